@@ -1,5 +1,7 @@
 """The parts of the demo: a folder with processes, a cluster, a sidecar, a JuiceFS volume."""
 
+import fcntl
+import functools
 import json
 import os
 import pathlib
@@ -27,13 +29,22 @@ def say(text):
     print(f"[{time.monotonic() - STARTED:6.1f} s] {text}", flush=True)
 
 
+@functools.cache
+def port_locks() -> int:
+    """A file with one byte to lock for each port: tests run in several processes, and a port is free until its server starts."""
+    path = pathlib.Path(tempfile.gettempdir()) / f"tikv-pitr-ports-{os.getuid()}"
+    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+
+
 def free_port():
     """No other caller gets it, and it is below those that the system gives to whoever dials: a free one of these may be taken a
     moment later."""
+    locks = port_locks()
     while True:
         port = random.randrange(10_000, 32_000)
         with socket.socket() as s:
             try:
+                fcntl.lockf(locks, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
                 s.bind(("127.0.0.1", port))
             except OSError:
                 continue
