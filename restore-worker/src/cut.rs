@@ -238,8 +238,8 @@ impl<'a> Cutter<'a> {
         Cutter { versions, ..self }
     }
 
-    /// Does not write what was committed up to `until`: the target takes that from a snapshot. Deletions that hide a part of it are
-    /// written then, whatever the [`Versions`] are.
+    /// Does not write what was committed up to `until`: the target takes that from a snapshot. A later deletion that is the newest
+    /// version of its key is written then, whatever the [`Versions`] are.
     #[must_use]
     pub fn with_fetched(self, until: Ts) -> Self {
         Cutter {
@@ -364,8 +364,6 @@ impl<'a> Cutter<'a> {
     /// Write records of the present key. Remembers the start ts of those whose values lie in the other column family.
     fn take_writes(&mut self, files: &mut Files<'_>) -> Result<(), CutError> {
         let mut is_newest = true;
-        // The newest record if it is a deletion that hides nothing so far.
-        let mut deletion = None;
         while let Some(entry) = self.write.peek() {
             // The filter has let only puts and deletions pass, which can be read.
             let write = WriteView::parse(entry.value).ok();
@@ -377,20 +375,15 @@ impl<'a> Cutter<'a> {
             let is_put = write.is_none_or(|write| write.kind == WriteType::Put);
             let ts = version(entry.key);
             let is_fetched = ts <= self.fetched_until;
-            if is_fetched && let Some((key, value)) = deletion.take() {
-                let (key, value): (&Vec<u8>, &Vec<u8>) = (&key, &value);
-                let tag = Tag::Value;
-                self.tally
-                    .put(Cf::Write, EntryRef { key, tag, value }, files)?;
-                self.superseded -= 1;
-            }
-            // Below the newest version there is nothing that a deletion has to hide, but what the target fetches.
+            // Also if no old version was found. Otherwise a key that the search missed would come back, and the proof would expect it.
+            let may_hide_fetched = !is_fetched && self.fetched_until > Ts::ZERO;
             if !is_read {
                 // Without a newer version, readers still see it.
                 let replaced = write.filter(|_| !is_newest);
                 self.replaced
                     .begin_key(replaced.map(|write| (entry.key, write)));
-            } else if self.versions == Versions::All || (is_newest && is_put) {
+            } else if self.versions == Versions::All || (is_newest && (is_put || may_hide_fetched))
+            {
                 let long = write.filter(|write| is_put && write.short_value.is_none());
                 self.referenced
                     .extend(long.map(|write| (write.start_ts, is_fetched)));
@@ -400,9 +393,6 @@ impl<'a> Cutter<'a> {
                     self.tally.put(Cf::Write, entry, files)?;
                 }
             } else {
-                if is_newest && self.fetched_until > Ts::ZERO {
-                    deletion = Some((entry.key.to_vec(), entry.value.to_vec()));
-                }
                 self.superseded += 1;
             }
             is_newest = false;

@@ -265,8 +265,8 @@ pub struct SharedRestore<'a> {
     pub ledger: &'a dyn Ledger,
     /// What has to be read for each partition, if that is known: [`SharedRestore::index`] of the same restore.
     pub index: Option<&'a PartitionIndex>,
-    /// Files of the snapshot that were read before. They are not read again if the target fetches them and the log has changed
-    /// nothing there.
+    /// Files of the snapshot that were read before. If the target fetches them, only old versions of the keys that the log has
+    /// changed are read again.
     pub known_files: &'a KnownFiles,
 }
 

@@ -194,8 +194,8 @@ async fn only_the_blocks_of_changed_keys_are_read_and_the_result_is_the_same() {
         let (read, known) = (read.report, known.report);
         assert_eq!(known.expected_scan.count(), seen.len() as u64);
         assert_eq!(known.expected_scan, read.expected_scan);
-        // The deletion of a key that the snapshot does not have is left out, and so is what it deletes.
-        let of_log = if versions == Versions::All { 9 } else { 7 };
+        // A version that the log itself deletes is left out.
+        let of_log = if versions == Versions::All { 9 } else { 8 };
         assert_eq!(known.written, snapshot.records.len() as u64 + of_log);
         assert!(
             known.stored_bytes < read.stored_bytes / 4,
@@ -230,4 +230,20 @@ async fn files_that_only_their_engine_can_read_are_read_whole() {
     assert_eq!(seen.len(), KEYS - 2 + 1);
     let size: u64 = snapshot.base.files.iter().map(|file| file.size).sum();
     assert!(outcome.report.stored_bytes > size);
+}
+
+#[tokio::test]
+async fn a_deleted_key_stays_deleted_even_if_its_old_version_is_not_found() {
+    let (archive, mut snapshot) = changed(&table_options(false)).await;
+    // The target fetches a record that the reader of the files does not see.
+    let deleted = EncodedKey::encode(b"key/soon gone").at(Ts::new(5));
+    let write = WriteRecord::put(Ts::new(4), Some("old".into()));
+    snapshot.records.push((
+        EngineCf::Write,
+        [&[DATA_PREFIX], deleted.as_bytes()].concat(),
+        write.to_bytes().to_vec(),
+    ));
+    let restored = restore(&archive, &snapshot, &snapshot.known, Versions::Newest).await;
+    let (_, seen) = restored.unwrap();
+    assert_eq!(seen.len(), KEYS - 2 + 1);
 }
