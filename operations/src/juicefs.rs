@@ -375,9 +375,12 @@ impl Mark {
 
 /// The path of the volume that has this key, if only volumes have it.
 pub fn mark_of(key: &[u8]) -> Option<(&str, Mark)> {
+    // A restore asks this for every key.
+    if !key.ends_with(SETTING) && !key.ends_with(NEXT_CHUNK) {
+        return None;
+    }
     let volume = volume_of(key)?;
-    let rest = &key[volume.len()..];
-    match rest.strip_prefix(&[SEPARATOR]).unwrap_or(rest) {
+    match key[volume.len()..].strip_prefix(&[SEPARATOR])? {
         SETTING => Some((volume, Mark::Setting)),
         NEXT_CHUNK => Some((volume, Mark::NextChunk)),
         _ => None,
@@ -457,11 +460,7 @@ mod tests {
 
     #[test]
     fn a_volume_is_known_by_its_settings_and_its_counter_of_names() {
-        for (key, path) in [
-            (&b"a/b c\xFDsetting"[..], "a/b c"),
-            (b"\xFDsetting", ""),
-            (b"setting", ""),
-        ] {
+        for (key, path) in [(&b"a/b c\xFDsetting"[..], "a/b c"), (b"\xFDsetting", "")] {
             assert_eq!(mark_of(key), Some((path, Mark::Setting)));
         }
         assert_eq!(
@@ -472,6 +471,7 @@ mod tests {
             &b"v\xFDA1"[..],
             b"v\xFDD\xFDsetting",
             b"vsetting",
+            b"setting",
             b"v\xFDmy-setting",
             b"",
         ] {

@@ -4,6 +4,8 @@
 //! The store's own checksum (request 105 of the coprocessor) would move no value, but it is an XOR of CRC-64, which is
 //! linear: over 2,000 rows of an ordinary table with regular keys it was 0, as if they were not there.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use pitr_format::Ts;
@@ -14,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::ranges::{self, RawRange};
-use crate::scan;
+use crate::{juicefs, scan};
 
 /// Parts of a partition that are read at a time.
 const AT_A_TIME: usize = 4;
@@ -29,6 +31,8 @@ pub struct Proof {
     pub now: ScanDigest,
     /// The first keys that differ.
     pub differs: Option<RawRange>,
+    /// The paths of the JuiceFS volumes among the keys that this process has read.
+    pub volumes: BTreeSet<String>,
 }
 
 impl Proof {
@@ -41,6 +45,7 @@ impl Proof {
     pub fn merge(&mut self, other: Proof) {
         self.then.merge(&other.then);
         self.now.merge(&other.now);
+        self.volumes.extend(other.volumes);
         self.differs = match (self.differs.take(), other.differs) {
             (Some(own), Some(other)) => Some(own.min(other)),
             (own, other) => own.or(other),
@@ -64,14 +69,20 @@ pub struct ProvenRanges<'a> {
 pub async fn proof(cluster: &Cluster, restored: ProvenRanges<'_>) -> Result<Proof, Failure> {
     let now = cluster.now().await?;
     let read = |part: Vec<RawRange>| async move {
-        let seen = scan::digest(cluster, &part, now, |_| ()).await?;
-        Ok::<_, Failure>((part, seen))
+        let mut volumes = BTreeSet::new();
+        let find_volumes = |page: &[(Bytes, Bytes)]| {
+            let marks = page.iter().filter_map(|(key, _)| juicefs::mark_of(key));
+            volumes.extend(marks.map(|(path, _)| path.to_owned()));
+        };
+        let seen = scan::digest(cluster, &part, now, find_volumes).await?;
+        Ok::<_, Failure>((part, seen, volumes))
     };
     let reads: Vec<_> = cut(&restored).into_iter().map(read).collect();
     let mut reads = futures::stream::iter(reads).buffered(AT_A_TIME);
     let (mut proof, mut parts) = (Proof::default(), restored.parts.iter());
     let mut is_same = true;
-    while let Some((part, seen)) = reads.try_next().await? {
+    while let Some((part, seen, volumes)) = reads.try_next().await? {
+        proof.volumes.extend(volumes);
         let part_expected = parts.next().map(|part| part.until_here);
         let expected = part_expected.unwrap_or(restored.expected);
         proof.now.merge(&seen);

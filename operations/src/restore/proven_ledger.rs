@@ -21,20 +21,26 @@ const WAIT_FOR_TARGET: Duration = Duration::from_secs(15 * 60);
 /// Between two attempts.
 const RETRY_EVERY: Duration = Duration::from_secs(2);
 
-/// A ledger that can keep apart what was written and not proven.
-pub(super) trait KeepsUnproven: Ledger {
+/// A ledger that keeps what the proof of each partition found.
+pub(super) trait KeepsProofs: Ledger {
     /// Called before [`Ledger::written`] for a partition that readers do not see as they must, or that could not be read: it is
     /// restored again if the restore is resumed.
     fn is_unproven(&self, partition: usize);
+
+    /// Called before [`Ledger::written`] with the JuiceFS volumes that readers see in a partition. The process that finishes the
+    /// restore needs those of all partitions.
+    fn set_volumes(&self, partition: usize, volumes: &BTreeSet<String>);
 }
 
-impl KeepsUnproven for MemoryLedger {
+impl KeepsProofs for MemoryLedger {
     fn is_unproven(&self, _: usize) {}
+
+    fn set_volumes(&self, _: usize, _: &BTreeSet<String>) {}
 }
 
 /// A ledger whose partitions are proven.
 pub(super) struct ProvenLedger<'a> {
-    pub ledger: &'a dyn KeepsUnproven,
+    pub ledger: &'a dyn KeepsProofs,
     pub cluster: &'a Cluster,
     pub restored: Ts,
     /// Ends proofs, which are the last thing that a restore does.
@@ -130,6 +136,9 @@ impl Ledger for ProvenLedger<'_> {
             proof = self.prove(&partition) => proof,
             () = self.stop.clone() => Err(Failure::new(Code::Interrupted, "ended by a signal")),
         };
+        if let Ok(proof) = &proven {
+            self.ledger.set_volumes(partition.partition, &proof.volumes);
+        }
         if !proven
             .as_ref()
             .is_ok_and(|proof| proof.holds(&partition.report.expected_scan))
@@ -160,7 +169,7 @@ impl Ledger for ProvenLedger<'_> {
                 state.proof.merge(Proof {
                     then: seen,
                     now: seen,
-                    differs: None,
+                    ..Proof::default()
                 });
             }
         }

@@ -133,10 +133,11 @@ pub async fn write(
             kept_files::remove(snapshot).await;
         }
     }
-    if shared.is_shared() || known_files.was_used() {
-        // Others have read a part of the records, now or before.
-        let now = cluster.now().await?;
-        restored.extend(juicefs::volumes(cluster, &plan.target_keys(), now).await?);
+    // The proof reads every key, also those that the stores fetched or another process wrote.
+    restored.extend(proof.iter().flat_map(|proof| proof.volumes.clone()));
+    restored.extend(shared.volumes());
+    if !shared.knows_all_volumes() && (shared.is_shared() || known_files.was_used()) {
+        restored.extend(search_volumes(cluster, plan).await?);
     }
     Ok(Written {
         report: outcome.report,
@@ -151,6 +152,19 @@ pub async fn write(
             .as_ref()
             .and_then(|volume| volumes.id_of(&volume.to)),
     })
+}
+
+/// Looks for volumes in a target that was not read back completely. This may miss some.
+async fn search_volumes(cluster: &Cluster, plan: &RestorePlan) -> Result<Vec<String>, Failure> {
+    let now = cluster.now().await?;
+    let mut found = Vec::new();
+    for path in juicefs::volumes(cluster, &plan.target_keys(), now).await? {
+        // Keys of other applications may resemble those of a volume, and must not get a counter.
+        if juicefs::setting_value(cluster, &path, now).await?.is_some() {
+            found.push(path);
+        }
+    }
+    Ok(found)
 }
 
 /// What a process needs to work on a restore.

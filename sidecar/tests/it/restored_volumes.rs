@@ -5,7 +5,8 @@ use bytes::Bytes;
 use pitr_cluster::kv::KvClient;
 use serde_json::Value;
 
-use crate::command::Ran;
+use crate::bucket::Bucket;
+use crate::command::{Ran, tikv_pitr};
 use crate::recorder::Recorder;
 use crate::system::{Client, Cluster, Sidecar, Storage};
 
@@ -52,10 +53,10 @@ impl Archives {
 }
 
 /// The value of a key now.
-fn value_of(cluster: &Cluster, key: &'static [u8]) -> Option<Bytes> {
+pub fn value_of(cluster: &Cluster, key: &[u8]) -> Option<Bytes> {
     let client = Client::of(cluster);
     let now = client.now();
-    let end = [key, &[0]].concat();
+    let (key, end) = (key.to_vec(), [key, &[0]].concat());
     let page =
         client.ask(|pd| async move { KvClient::new(pd).scan(key, end, now).next_page().await });
     Some(page.unwrap()?.remove(0).1)
@@ -74,6 +75,47 @@ fn a_volume_writes_under_names_of_its_own_although_the_target_cannot_be_read_for
         let next = value_of(&target, NEXT_CHUNK).unwrap();
         assert_ne!(next[..], LIVING_CHUNK, "{verb:?}: {}", ran.stderr);
     }
+}
+
+/// Restores these keys from a made snapshot that the stores fetch, so that the command reads none of its records.
+fn restore_made_snapshot(pairs: &[(Vec<u8>, Vec<u8>)]) -> (Cluster, Ran) {
+    let (source, archive, target) = (Cluster::start(), Storage::new(), Cluster::start());
+    source.log_start(&archive.url()).json();
+    let (sidecar, client) = (Sidecar::start(&source), Client::of(&source));
+    pairs.iter().for_each(|(key, value)| client.put(key, value));
+    source.wait_checkpoint(client.now());
+    sidecar.stop();
+    tikv_pitr(&["base", "make", "-s", &archive.url(), "--json"]).json();
+    let url = Bucket::of(archive.dir()).url();
+    let ran = target.run(&["restore", "point", "--json", "-s", &url]);
+    assert_eq!(ran.json()["verified"], true);
+    (target, ran)
+}
+
+#[test]
+fn every_volume_of_a_made_snapshot_gets_a_new_counter() {
+    let names: Vec<_> = (0..20).map(|number| format!("volume-{number}")).collect();
+    let counter = |name: &String| [name.as_bytes(), b"\xFDCnextChunk"].concat();
+    let other_keys = (0..100).map(|number| format!("app/{number}").into_bytes());
+    let pairs: Vec<_> = other_keys
+        .chain(names.iter().map(counter))
+        .map(|key| (key, LIVING_CHUNK.to_vec()))
+        .collect();
+    let (target, ran) = restore_made_snapshot(&pairs);
+    for name in &names {
+        let next = value_of(&target, &counter(name)).unwrap();
+        assert_ne!(next[..], LIVING_CHUNK, "{name}");
+        let warning = format!("/{name} /mnt/restored");
+        assert!(ran.stderr.contains(&warning), "{}", ran.stderr);
+    }
+}
+
+#[test]
+fn keys_that_only_resemble_those_of_a_volume_get_no_counter() {
+    let keys = [&b"order/\xFD\x01"[..], b"setting"];
+    let (target, ran) = restore_made_snapshot(&keys.map(|key| (key.to_vec(), b"1".to_vec())));
+    assert_eq!(keys_of(&target), 2);
+    assert!(!ran.stderr.contains("JuiceFS"), "{}", ran.stderr);
 }
 
 fn restore_volume(target: &Cluster, archive: &Storage, volume: &str, more: &[&str]) -> Ran {

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::archives::GoldenArchive;
 use crate::command::{Ran, tikv_pitr};
+use crate::restored_volumes::value_of;
 use crate::system::{Client, Cluster, Storage, wait_until};
 use crate::troubles::split;
 
@@ -22,6 +23,10 @@ struct Source {
 
 impl Source {
     fn new() -> Self {
+        Self::with(|_| {})
+    }
+
+    fn with(write_more: impl FnOnce(&Client)) -> Self {
         let (cluster, snapshot) = (Cluster::start(), Storage::new());
         let client = Client::of(&cluster);
         let bounds: Vec<_> = (1..REGIONS).map(|region| format!("{region}/")).collect();
@@ -36,6 +41,7 @@ impl Source {
             });
             client.write(&pairs.collect::<Vec<_>>());
         }
+        write_more(&client);
         cluster
             .run(&["backup", "txn", "-s", &snapshot.url(), "--json"])
             .json();
@@ -117,6 +123,27 @@ fn a_killed_restore_is_resumed_by_the_same_command_and_its_regions_are_spread() 
     none.fails_with(10, &["PITR1521"]);
     let again = target.run(&["restore", "txn", "-s", &url]);
     again.fails_with(11, &["PITR1505"]);
+}
+
+#[test]
+fn volumes_that_a_killed_process_restored_get_new_counters() {
+    let counter =
+        |region: usize| [format!("{region}/volume").as_bytes(), b"\xFDCnextChunk"].concat();
+    let live = 7u64.to_le_bytes();
+    let source = Source::with(|client| {
+        (0..REGIONS).for_each(|region| client.put(&counter(region), &live));
+    });
+    let target = Cluster::start();
+    let mut killed = source.restore_slowly(&target);
+    wait_for_parts(&target, 2);
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    let url = source.snapshot.url();
+    target.run(&["restore", "txn", "--json", "-s", &url]).json();
+    for region in 0..REGIONS {
+        let next = value_of(&target, &counter(region)).unwrap();
+        assert_ne!(next[..], live, "region {region}");
+    }
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! What PD keeps of a partition that is restored.
 
+use std::collections::BTreeSet;
+
 use pitr_format::Ts;
 use pitr_format::digest::{RecordDigest, ScanDigest};
 use pitr_restore_worker::Report;
@@ -31,10 +33,12 @@ pub(super) struct Done {
     file_bytes: u64,
     written_bytes: u64,
     recuts: u64,
+    /// The paths of its JuiceFS volumes. Absent if the target could not be read, or if an older version restored it.
+    pub volumes: Option<BTreeSet<String>>,
 }
 
 impl Done {
-    pub fn of(partition: &RestoredPartition) -> Self {
+    pub fn of(partition: &RestoredPartition, volumes: Option<BTreeSet<String>>) -> Self {
         let report = &partition.report;
         Done {
             log_records: partition.log_records,
@@ -57,6 +61,7 @@ impl Done {
             file_bytes: report.sst_bytes,
             written_bytes: report.written_bytes,
             recuts: report.recuts,
+            volumes,
         }
     }
 
@@ -112,6 +117,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn unknown_volumes_differ_from_no_volumes() {
+        let done = Done::of(&RestoredPartition::default(), Some(BTreeSet::new()));
+        let mut json = serde_json::to_value(done).unwrap();
+        assert_eq!(
+            Done::deserialize(&json).unwrap().volumes,
+            Some(BTreeSet::new())
+        );
+        json.as_object_mut().unwrap().remove("volumes");
+        assert_eq!(Done::deserialize(&json).unwrap().volumes, None);
+    }
+
+    #[test]
     fn a_partition_is_the_same_after_a_restart() {
         let mut partition = RestoredPartition {
             partition: 7,
@@ -126,7 +143,7 @@ mod tests {
             ..RestoredPartition::default()
         };
         partition.report.expected_scan.add(b"key", b"value");
-        let text = serde_json::to_string(&Done::of(&partition)).unwrap();
+        let text = serde_json::to_string(&Done::of(&partition, None)).unwrap();
         let done: Done = serde_json::from_str(&text).unwrap();
         let read = done.partition(7).unwrap();
         assert_eq!(format!("{read:?}"), format!("{partition:?}"));

@@ -23,7 +23,7 @@ use crate::failure::{Exit, Failure};
 use crate::process::ProcessName;
 use crate::restore::checks;
 use crate::restore::plan::RestorePlan;
-use crate::restore::proven_ledger::KeepsUnproven;
+use crate::restore::proven_ledger::KeepsProofs;
 
 /// Bounds in one key; a key may have 1.5 MiB.
 const BOUNDS_PER_KEY: usize = 4000;
@@ -59,6 +59,8 @@ struct State {
     here: BTreeSet<usize>,
     /// Partitions that this process has written, and that are not proven.
     unproven: BTreeSet<usize>,
+    /// The JuiceFS volumes of each partition that was read back.
+    volumes: BTreeMap<usize, BTreeSet<String>>,
     /// Whether others did a part of the restore, or this command when it ran before.
     is_shared: bool,
 }
@@ -84,6 +86,18 @@ impl<'a> PdLedger<'a> {
     /// Whether this process did not do everything.
     pub fn is_shared(&self) -> bool {
         self.state.lock().is_shared
+    }
+
+    /// The JuiceFS volumes that all processes found, once the restore is done.
+    pub fn volumes(&self) -> BTreeSet<String> {
+        let state = self.state.lock();
+        state.volumes.values().flatten().cloned().collect()
+    }
+
+    /// Whether [`PdLedger::volumes`] covers every partition.
+    pub fn knows_all_volumes(&self) -> bool {
+        let state = self.state.lock();
+        state.partitions > 0 && state.volumes.len() == state.partitions
     }
 
     /// Whether this process is the one that finishes the restore, when all partitions are done.
@@ -288,8 +302,9 @@ impl<'a> PdLedger<'a> {
         } else {
             done_key(number)
         };
+        let volumes = self.state.lock().volumes.get(&number).cloned();
         let operations = vec![
-            op::put(key, to_json(&Done::of(partition))),
+            op::put(key, to_json(&Done::of(partition, volumes))),
             op::delete(taken_key(number)),
         ];
         let exists = vec![compare::exists(format!("{PREFIX}plan"))];
@@ -311,8 +326,11 @@ impl<'a> PdLedger<'a> {
                 let number = name.and_then(|name| name.strip_prefix(&prefix)?.parse().ok());
                 let done = serde_json::from_slice::<Done>(&kv.value).ok();
                 let partition = number
-                    .and_then(|number| done?.partition(number))
+                    .and_then(|number| done.as_ref()?.partition(number))
                     .ok_or_else(|| damaged(&prefix))?;
+                if let Some(volumes) = done.and_then(|done| done.volumes) {
+                    self.set_volumes(partition.partition, &volumes);
+                }
                 all.insert(partition.partition, partition);
             }
         }
@@ -354,9 +372,13 @@ impl Ledger for PdLedger<'_> {
     }
 }
 
-impl KeepsUnproven for PdLedger<'_> {
+impl KeepsProofs for PdLedger<'_> {
     fn is_unproven(&self, partition: usize) {
         self.state.lock().unproven.insert(partition);
+    }
+
+    fn set_volumes(&self, partition: usize, volumes: &BTreeSet<String>) {
+        self.state.lock().volumes.insert(partition, volumes.clone());
     }
 }
 
