@@ -11,8 +11,8 @@ import time
 
 from against_tikv import WithTikv
 from parts import TARGET, Volume
-from peers import Br
-from tikv_stores import TikvCluster
+from peers import Br, Minio
+from tikv_stores import LOG_START_FLAGS, TikvCluster
 from txn_client import TxnClient
 
 
@@ -45,6 +45,34 @@ class Archives(WithTikv):
         sorted_log = json.loads(self.place.tikv_pitr("log", "compact", "-s", log, "--json"))
         self.assertGreater(sorted_log["parts"], 0)
         self.restores_equal("archive", ts)
+
+    def test_a_store_fetches_the_third_made_snapshot_and_later_changes_replace_its_rows(self) -> None:
+        self.start()
+        log = Minio(self.place).start().url("archive")
+        self.fleet.verb("log", "start", "--task-name", "t", "-s", log, *LOG_START_FLAGS)
+        self.fleet.wait_running("t")
+        keys = [b"row/%04d" % n for n in range(2000)]
+
+        def write(changed: list[bytes]) -> None:
+            # Short values and long ones, which lie in another column family.
+            self.client.begin().put_together(changed, [os.urandom(1 + n * 37 % 1000) for n in range(len(changed))])
+
+        write(keys)
+        for turn in range(3):
+            self.place.tikv_pitr("base", "make", "-s", log, "--at", self.wait_logged())
+            write(keys[turn::7])
+            txn, deleted = self.client.begin(), [*keys[turn::101], b"row/never written"]
+            for key in deleted:
+                txn.prewrite(key, None, deleted[0])
+            txn.commit(deleted)
+        ts = self.wait_logged()
+        target = TikvCluster(self.place, "target").start()
+        restore = [str(TARGET / "tikv-pitr"), "restore", "point", "-u", target.pd, "-s", log, "--restored-ts", str(ts), "--json"]
+        done = subprocess.run(restore, capture_output=True, text=True, timeout=600)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertNotIn("cannot fetch", done.stderr)
+        self.assertEqual(TxnClient(target.pd).checksum(ts), self.client.checksum(ts))
+        self.assertEqual(target.scan_digest(ts), self.fleet.scan_digest(ts))
 
 
 class Throughput(WithTikv):
