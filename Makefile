@@ -1,7 +1,7 @@
 # `make demo` runs the main job; `make test` is what CI runs. Both set up what is missing first.
 include scripts/env.mk
 
-.PHONY: setup build package test embedded lint demo playground soak bench sim fuzz interop interop-build
+.PHONY: setup build package test embedded lint demo playground soak bench bench-history sim fuzz interop interop-build
 
 setup:
 	@scripts/setup
@@ -61,7 +61,12 @@ soak: build
 	PITR_DAYS=$${PITR_DAYS:-30} cargo test --locked -p pitr-archive --lib -- many_small_flushes --nocapture
 	PITR_ROUNDS=$${PITR_ROUNDS:-20} $(PITR_VENV)/bin/python interop/run.py pd
 	PITR_MEMORY=full cargo test --locked -p pitr-sidecar --test it -- memory:: --nocapture --test-threads=1
-	cargo test --locked -p pitr-sidecar --test it -- long_history --ignored --nocapture
+
+# Restores behind 1, 10 and 100 days of changes; PITR_HISTORY_MB is the size of the data.
+bench-history: build
+	scripts/interop build pd minio
+	cargo build --locked --workspace --bin tikv-pitr-bench
+	$(PITR_VENV)/bin/python interop/long_history.py --megabytes $${PITR_HISTORY_MB:-20}
 
 # What each path costs against what the machine allows; BENCH=capture-grpc runs what begins so.
 # About three minutes; seconds per bench: BENCH_SECONDS.

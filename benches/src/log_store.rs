@@ -25,6 +25,8 @@ pub struct LogStore {
     /// Subscriptions, by region.
     subs: Vec<SubId>,
     next_sub: SubId,
+    /// Flushes since it started.
+    generations: u64,
     step: u64,
     flushes_between_moves: u64,
 }
@@ -43,6 +45,17 @@ impl LogStore {
         step: u64,
         flushes_between_moves: u64,
     ) -> Result<Self> {
+        Self::resume(storage, number, step, flushes_between_moves, 1).await
+    }
+
+    /// The same store after a restart: it continues with the flush that has the number `next_flush`.
+    pub async fn resume(
+        storage: &SharedStorage,
+        number: u64,
+        step: u64,
+        flushes_between_moves: u64,
+        next_flush: u64,
+    ) -> Result<Self> {
         let env = Env::with_registry(&Registry::new(), 1 << 30)?;
         let ranges = Arc::new(TaskRanges::new([EncodedRange::ALL]));
         let config = FlusherConfig::new(number + 1);
@@ -52,10 +65,12 @@ impl LogStore {
             first_region: number * REGIONS,
             subs: vec![0; REGIONS as usize],
             next_sub: 1,
+            generations: 0,
             step,
             flushes_between_moves,
         };
-        (0..REGIONS as usize).for_each(|region| store.subscribe(region, Ts::new(step)));
+        (0..REGIONS as usize)
+            .for_each(|region| store.subscribe(region, Ts::new(next_flush * step)));
         Ok(store)
     }
 
@@ -97,7 +112,8 @@ impl LogStore {
         for sub in self.subs.clone() {
             self.core.apply(SourceEvent::Resolved { sub, ts });
         }
-        let mut generation = Generation::assemble(number, vec![self.core.seal()])?;
+        self.generations += 1;
+        let mut generation = Generation::assemble(self.generations, vec![self.core.seal()])?;
         self.flusher.flush(&mut generation, ts.next()).await?;
         Ok(())
     }

@@ -23,6 +23,7 @@ mod grpc;
 mod latency;
 mod limits;
 mod log_store;
+mod long_history;
 mod month;
 mod parallel;
 mod pause;
@@ -93,6 +94,8 @@ enum Command {
         #[arg(long)]
         megabytes: usize,
     },
+    /// Adds simulated days to a log, and prints its end and the digest that a restore must have.
+    WriteHistory(long_history::Args),
 }
 
 fn main() -> ExitCode {
@@ -101,6 +104,7 @@ fn main() -> ExitCode {
         Some(Command::Feed { shape, megabytes }) => {
             core::leave().and_then(|()| feed::serve(*shape, *megabytes))
         }
+        Some(Command::WriteHistory(history)) => long_history::run(history),
         None => core::keep_to_one().and_then(|()| run(&args)),
     };
     match done {

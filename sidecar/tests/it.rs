@@ -50,8 +50,6 @@ mod interrupted_upkeep;
 mod juicefs;
 #[path = "it/locks.rs"]
 mod locks;
-#[path = "it/long_history.rs"]
-mod long_history;
 #[path = "it/memory/mod.rs"]
 mod memory;
 #[path = "it/misuse.rs"]
