@@ -319,15 +319,6 @@ impl Client {
         self.runtime.block_on(self.one(key, Some(value)));
     }
 
-    /// Puts keys of one region in one transaction.
-    pub fn put_together(&self, pairs: &[(Vec<u8>, Vec<u8>)]) {
-        let writes: Vec<_> = pairs
-            .iter()
-            .map(|(key, value)| (&key[..], Some(&value[..])))
-            .collect();
-        self.runtime.block_on(self.transaction(&writes));
-    }
-
     /// Deletes such a key.
     pub fn delete(&self, key: &[u8]) {
         self.runtime.block_on(self.one(key, None));
