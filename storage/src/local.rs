@@ -176,7 +176,7 @@ impl Storage for LocalStorage {
 
 fn remove_leftovers(root: &Path, older_than: Duration) -> io::Result<u64> {
     let mut removed = 0;
-    for (path, meta) in files_below(root, root, "")? {
+    for (path, meta) in files_below(root, root, "", "")? {
         let leftover = path
             .file_name()
             .and_then(|n| n.to_str())
@@ -203,7 +203,7 @@ fn list<T>(
     let directory = prefix
         .rsplit_once('/')
         .map_or(root.to_path_buf(), |(dir, _)| root.join(dir));
-    let files = files_below(root, &directory, after)?;
+    let files = files_below(root, &directory, prefix, after)?;
     let objects = files.into_iter().filter_map(|(path, meta)| {
         // A name that is not UTF-8 is no object's.
         let path = path.strip_prefix(root).ok()?.to_str()?.to_owned();
@@ -215,8 +215,14 @@ fn list<T>(
 }
 
 /// Every file below a directory, links followed. What vanishes meanwhile is left out; what is there
-/// and cannot be looked at is an error, unless it is foreign. Files with names up to `after` may be left out.
-fn files_below(root: &Path, directory: &Path, after: &str) -> io::Result<Vec<(PathBuf, Metadata)>> {
+/// and cannot be looked at is an error, unless it is foreign. Files whose names do not begin with `prefix`, or sort up to `after`, may be
+/// left out.
+fn files_below(
+    root: &Path,
+    directory: &Path,
+    prefix: &str,
+    after: &str,
+) -> io::Result<Vec<(PathBuf, Metadata)>> {
     let mut files = Vec::new();
     let mut directories = vec![directory.to_path_buf()];
     while let Some(directory) = directories.pop() {
@@ -233,8 +239,11 @@ fn files_below(root: &Path, directory: &Path, after: &str) -> io::Result<Vec<(Pa
             let entry = entry.map_err(|e| at(&directory, &e))?;
             let path = entry.path();
             let name = path.strip_prefix(root).ok().and_then(Path::to_str);
-            let is_before = name.is_some_and(|name| name <= after);
-            if is_before && entry.file_type().is_ok_and(|kind| kind.is_file()) {
+            let is_unwanted = |name: &str| {
+                // If `after` begins with the name, this may be a folder with later names in it.
+                !name.starts_with(prefix) || name < after && !after.starts_with(name)
+            };
+            if name.is_some_and(is_unwanted) {
                 continue;
             }
             match fs::metadata(&path) {

@@ -105,7 +105,11 @@ impl Listing {
                         found.insert(name.to_owned(), (meta.size, version_of(&meta)));
                     }
                 }
-                if is_sorted && found.len() < most {
+                // The server lists the whole folder, of which `prefix` may be a small part.
+                let is_past = last
+                    .strip_prefix(&self.root)
+                    .is_some_and(|name| name > prefix && !name.starts_with(prefix));
+                if is_sorted && found.len() < most && !is_past {
                     ControlFlow::Continue(())
                 } else {
                     ControlFlow::Break(())
