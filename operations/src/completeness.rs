@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use pitr_archive::Archive;
-use pitr_archive::coverage::{self, Completeness, Coverage, Stretch};
+use pitr_archive::coverage::{self, Completeness, Coverage, ProofScope, Stretch};
 use pitr_archive::open::{MetaWalk, meta_paths};
 use pitr_format::object_name::MetaName;
 use pitr_format::{EncodedRange, Ts, VersionedKey};
@@ -150,7 +150,16 @@ pub async fn look(
     until: Ts,
     kept: Option<&Path>,
 ) -> Result<CompletenessReport, Failure> {
-    let coverage = coverage::prove(archive, until, kept).await?;
+    look_within(archive, &ProofScope::up_to(until), kept).await
+}
+
+/// The same for one restore. What is missing before its scope may or may not be in the report.
+pub async fn look_within(
+    archive: &Archive,
+    scope: &ProofScope,
+    kept: Option<&Path>,
+) -> Result<CompletenessReport, Failure> {
+    let coverage = coverage::prove_scope(archive, scope, kept).await?;
     let mut report = CompletenessReport::new(&archive.info.uri, &coverage);
     if let Some(first) = coverage.holes.first() {
         let volumes = volumes_around(archive, first).await?;

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use pitr_archive::Archive;
-use pitr_archive::coverage::{Completeness, Coverage, prove};
+use pitr_archive::coverage::{Completeness, Coverage, prove, prove_scope};
 use pitr_archive::env::Env;
+use pitr_archive::plan::{Window, plan_with_scope};
 use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::meta::{decode_metadata, encode_metadata, file_groups};
 use pitr_format::object_name::{META_DIR, MetaName, TRUNCATE_SAFEPOINT};
@@ -109,6 +110,13 @@ pub(crate) async fn check(world: &World) -> Result<(), SimError> {
         if is_unknown && !matches!(harm, Harm::OldWriters) {
             let what = format!("{harm:?}: metas with a chain prove nothing: {coverage:#?}");
             return Err(SimError::Violation(what));
+        }
+        let snapshot = random_ts(world, &mut rng).max(truncated).min(until);
+        if let Some(lost) = copy.first_lost_unnoticed(world, snapshot, until).await? {
+            return Err(SimError::Violation(format!(
+                "{harm:?} at {bound}: a restore from {snapshot} to {until} lacks {lost:?}, and has no gap\n{}",
+                copy.notes()
+            )));
         }
     }
     Ok(())
@@ -268,21 +276,67 @@ impl Copy {
         Ok(())
     }
 
-    async fn prove(&self, until: Ts) -> Result<Coverage, SimError> {
+    async fn open(&self) -> Result<Archive, SimError> {
         let storage = open_url("memory://").map_err(failed)?;
         for (path, bytes) in &self.objects {
             let written = storage.put(path, bytes.clone().into()).await;
             written.map_err(failed)?;
         }
-        let archive = Archive::open(storage, Env::default()).await;
-        prove(&archive.map_err(failed)?, until, None)
+        Archive::open(storage, Env::default()).await.map_err(failed)
+    }
+
+    async fn prove(&self, until: Ts) -> Result<Coverage, SimError> {
+        prove(&self.open().await?, until, None)
             .await
             .map_err(failed)
+    }
+
+    /// A record that a restore from a snapshot needs and does not read, although its proof finds no gap.
+    async fn first_lost_unnoticed(
+        &self,
+        world: &World,
+        snapshot: Ts,
+        until: Ts,
+    ) -> Result<Option<Row>, SimError> {
+        let archive = self.open().await?;
+        if archive.info.log_max < Some(until) {
+            return Ok(None);
+        }
+        let window = Window {
+            start: Some(snapshot),
+            restored: until,
+            ranges: Vec::new(),
+            log_only: true,
+        };
+        let (plan, scope) = plan_with_scope(&archive, &window, None)
+            .await
+            .map_err(failed)?;
+        let coverage = prove_scope(&archive, &scope, None).await.map_err(failed)?;
+        let holes = coverage.holes.iter().map(|hole| hole.to);
+        if holes
+            .chain(coverage.damage_times.iter().map(|(_, to)| *to))
+            .any(|to| snapshot < to)
+        {
+            return Ok(None);
+        }
+        let logs = plan.reads.iter().map(|read| read.object).collect();
+        Ok(self.first_missing(&logs, world, snapshot, until))
     }
 
     /// A record of the window to which no meta leads any more.
     fn first_lost(&self, world: &World, truncated: Ts, until: Ts) -> Result<Option<Row>, SimError> {
         let logs = self.logs_of(|path| path.starts_with(META_DIR))?;
+        Ok(self.first_missing(&logs, world, truncated, until))
+    }
+
+    /// A record of the window that is in none of these log objects.
+    fn first_missing(
+        &self,
+        logs: &BTreeSet<String>,
+        world: &World,
+        truncated: Ts,
+        until: Ts,
+    ) -> Option<Row> {
         let there = logs.iter().filter(|path| self.objects.contains_key(*path));
         let there: Vec<_> = there.filter_map(|path| self.rows.get(path)).collect();
         let decided = world.oracle.decided.iter();
@@ -296,7 +350,7 @@ impl Copy {
             let row = (row.cf, row.key.clone());
             !there.iter().any(|rows| rows.contains(&row))
         });
-        Ok(lost.map(|row| (row.cf, row.key)))
+        lost.map(|row| (row.cf, row.key))
     }
 }
 

@@ -138,6 +138,22 @@ impl Chains {
         store.replaced.contains(&link.writer)
     }
 
+    /// Whether the writer of this meta may be a stranger, for a reader that has not seen the older metas. It is none if it has just
+    /// begun, or if it was the store's writer at `snapshot` and nobody has replaced it since.
+    pub fn may_be_by_a_stranger(&self, meta: &SeenMeta, snapshot: Ts) -> bool {
+        let Some(link) = meta.link.filter(|link| link.number > 1) else {
+            return false;
+        };
+        match self
+            .stores
+            .get(&meta.store_id)
+            .and_then(|store| store.writer)
+        {
+            Some(last) => last != link.writer,
+            None => snapshot < flush_ts(meta),
+        }
+    }
+
     fn add_chained(
         &mut self,
         link: ChainLink,

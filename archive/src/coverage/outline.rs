@@ -7,13 +7,12 @@ use std::path::Path;
 use std::{fs, io};
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use pitr_env::Clock;
 use pitr_format::Ts;
 use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::meta;
-use pitr_format::object_name::{LOG_SUFFIX, MetaName, ROOT_DIR};
-use pitr_storage::{ObjectVersion, Storage, StorageError};
+use pitr_format::object_name::{LOG_SUFFIX, MetaName, ROOT_DIR, log_folder};
+use pitr_storage::{ObjectInfo, ObjectVersion, Storage, StorageError};
 use prost::Message;
 
 use super::chains::SeenMeta;
@@ -70,29 +69,49 @@ struct Kept {
 /// Sizes of log objects, by the checksums of their names: whole names would take hundreds of megabytes.
 pub(super) struct Logs(HashMap<u64, u64>);
 
-fn checksum(bytes: &[u8]) -> u64 {
+pub(super) fn checksum(bytes: &[u8]) -> u64 {
     let mut digest = crc64fast::Digest::new();
     digest.write(bytes);
     digest.sum64()
 }
 
 impl Logs {
-    /// Lists every log object. Their folders are named after the year.
-    pub async fn list(storage: &dyn Storage) -> Result<Logs, StorageError> {
-        let folders = (1..=4).map(|millennium| format!("{ROOT_DIR}{millennium}"));
-        let listings = folders.map(|folder| async move {
-            let listed = storage.list(&folder).await?;
-            let logs = listed
-                .iter()
-                .filter(|object| object.path.ends_with(LOG_SUFFIX));
-            Ok::<_, StorageError>(
-                logs.map(|log| (checksum(log.path.as_bytes()), log.size))
-                    .collect::<Vec<_>>(),
-            )
-        });
-        let listed = try_join_all(listings).await?;
-        Ok(Logs(listed.into_iter().flatten().collect()))
+    /// Lists every log object of a log that reaches from `begin` to `end`.
+    pub async fn list(storage: &dyn Storage, begin: Ts, end: Ts) -> Result<Logs, StorageError> {
+        let mut logs = Logs(HashMap::new());
+        for prefix in log_prefixes(begin, end) {
+            logs.extend(storage.list(&prefix).await?);
+        }
+        Ok(logs)
     }
+
+    /// Lists those that have records after `first`, provided that they are named as ours are.
+    pub async fn list_since(
+        storage: &dyn Storage,
+        first: Ts,
+        end: Ts,
+    ) -> Result<Logs, StorageError> {
+        let (mut logs, after) = (Logs(HashMap::new()), log_folder(first));
+        for prefix in log_prefixes(first, end) {
+            let listed = storage.list_after(&prefix, &after, usize::MAX).await?;
+            logs.extend(listed.into_iter().map(|listed| listed.object));
+        }
+        Ok(logs)
+    }
+
+    fn extend(&mut self, objects: impl IntoIterator<Item = ObjectInfo>) {
+        let logs = objects
+            .into_iter()
+            .filter(|object| object.path.ends_with(LOG_SUFFIX));
+        self.0
+            .extend(logs.map(|log| (checksum(log.path.as_bytes()), log.size)));
+    }
+}
+
+/// How the names of log objects begin: with the first digit of their year. In a cloud, each prefix costs a listing of the whole log.
+fn log_prefixes(begin: Ts, end: Ts) -> impl Iterator<Item = String> {
+    let digit = |ts| log_folder(ts).chars().nth(ROOT_DIR.len()).unwrap_or('2');
+    (digit(begin).min('2')..=digit(end).max('2')).map(|digit| format!("{ROOT_DIR}{digit}"))
 }
 
 impl Outline {

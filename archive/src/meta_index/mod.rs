@@ -4,7 +4,7 @@
 //! The originals stay, so stock tools and earlier versions see no difference, and whatever is wrong with the index only costs time.
 //! `extend` writes it, `reader` is the place from which plans and proofs get their metas, `compare` is a part of `verify data`.
 //!
-//! **When a copy counts.** A reader has two ways:
+//! **When a copy counts.** A reader has three ways:
 //!
 //! - *Listing*: it lists every name, and the index only saves the reading. A copy counts if the listing has an object of that name and
 //!   size. This is always right, and takes one request for 1,000 metas.
@@ -12,6 +12,9 @@
 //!   that came later than that, or that somebody brought back, would be missed. So the result counts only if the chain of the metas
 //!   ([`pitr_format::chain`]) proves that nothing is missing; otherwise the reader begins again and lists. Logs of TiKV's own log backup
 //!   prove nothing, and are always listed.
+//! - *Since a moment*: either of the two, without what was flushed before. This is how a restore that begins with a snapshot costs
+//!   the same however old the log is. Here too the result counts only if the chain proves it, and the chain also says that the older
+//!   metas hold nothing newer.
 //!
 //! **Metas that others change.** `br log truncate` takes log objects out of a meta once all of their records lie below the truncate
 //! safepoint, which it writes first. So a copy that refers to such an object is not used, and names below the safepoint are listed.

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use pitr_format::chain::ChainLink;
 use pitr_format::object_name::{META_DIR, META_SUFFIX};
 use pitr_storage::{ObjectVersion, SharedStorage, StorageError};
 
@@ -72,5 +73,17 @@ impl<'a> Names<'a> {
             names.push(name);
         }
         Ok(names)
+    }
+
+    /// All that are left; `None` as soon as one shows that its writer keeps no chain.
+    pub async fn collect_chained(mut self) -> Result<Option<Vec<ObjectVersion>>, StorageError> {
+        let mut names = Vec::new();
+        while let Some(name) = self.next().await? {
+            if ChainLink::of(&name.object.path).is_none() {
+                return Ok(None);
+            }
+            names.push(name);
+        }
+        Ok(Some(names))
     }
 }

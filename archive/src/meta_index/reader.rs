@@ -6,7 +6,6 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::Stream;
 use pitr_budget::Reservation;
-use pitr_format::chain::ChainLink;
 use pitr_format::meta_index::{IndexedMeta, PartReader, position};
 use pitr_format::object_name::{Generation, META_DIR, META_SUFFIX, MOVED_OUT_DIR, MetaName};
 use pitr_format::{Ts, meta};
@@ -85,55 +84,78 @@ impl Metas {
     /// little.
     pub async fn trusting(archive: &Archive) -> Result<Option<Metas>, StorageError> {
         let mut metas = Metas::open(archive).await;
-        let Some(end) = metas.parts.back().map(|last| last.part.name.to) else {
+        Ok(metas.trust(Ts::ZERO).await?.then_some(metas))
+    }
+
+    /// The metas that were flushed at `first` or later. The caller has to find out whether it needs others. `None` if it could not:
+    /// they have no chain, or only older metas would show which keys the log has to cover.
+    pub async fn since(archive: &Archive, first: Ts) -> Result<Option<Metas>, StorageError> {
+        if archive.info.start_probe.is_none() {
             return Ok(None);
+        }
+        let mut metas = Metas::open(archive).await;
+        metas.parts.retain(|chosen| first < chosen.part.name.to);
+        if let Some(oldest) = metas.parts.front_mut() {
+            oldest.from = oldest.from.max(first);
+        }
+        if !metas.trust(first).await? {
+            let names = Names::between(archive.storage(), position(first), None);
+            let Some(listed) = names.collect_chained().await? else {
+                return Ok(None);
+            };
+            metas.listed = listed.into();
+        }
+        Ok(Some(metas))
+    }
+
+    /// Takes the names from `first` on from the index, and lists only those that it cannot know. Changes nothing, and returns false,
+    /// if that saves little.
+    async fn trust(&mut self, first: Ts) -> Result<bool, StorageError> {
+        let Some(end) = self.parts.back().map(|last| last.part.name.to) else {
+            return Ok(false);
         };
-        let indexed = metas.parts.iter().map(|chosen| chosen.part.name.metas);
+        let indexed = self.parts.iter().map(|chosen| chosen.part.name.metas);
         if indexed.map(u64::from).sum::<u64>() < WORTH_TRUST {
-            return Ok(None);
+            return Ok(false);
         }
         let until = Ts::compose(end.physical_ms().saturating_sub(LISTED_MS), 0);
-        let truncated = archive.info.truncate_safepoint;
+        let truncated = self.archive.info.truncate_safepoint;
         let from = if truncated.is_zero() {
-            Ts::ZERO
+            first
         } else {
-            truncated.next()
+            first.max(truncated.next())
         };
         if until <= from {
-            return Ok(None);
+            return Ok(false);
         }
         let mut gaps = Vec::new();
-        if !truncated.is_zero() {
-            gaps.push(META_DIR.to_owned()..position(from));
+        if first < from {
+            gaps.push((position(first), Some(position(from))));
         }
         let mut reached = from;
-        for chosen in &metas.parts {
+        for chosen in &self.parts {
             if reached < chosen.from && reached < until {
-                gaps.push(position(reached)..position(chosen.from.min(until)));
+                gaps.push((position(reached), Some(position(chosen.from.min(until)))));
             }
             reached = reached.max(chosen.part.name.to);
         }
-        let storage = archive.storage();
+        gaps.push((position(until), None));
         let mut listed = Vec::new();
-        for gap in gaps {
-            let names = Names::between(storage, gap.start, Some(gap.end));
-            listed.extend(names.collect().await?);
+        for (after, before) in gaps {
+            let names = Names::between(self.archive.storage(), after, before);
+            let Some(names) = names.collect_chained().await? else {
+                return Ok(false);
+            };
+            listed.extend(names);
         }
-        let newest = Names::between(storage, position(until), None);
-        listed.extend(newest.collect().await?);
         let newer = position(end);
         let newer = listed.iter().filter(|listed| listed.object.path >= newer);
         if newer.count() > MOST_NEWER {
-            return Ok(None);
+            return Ok(false);
         }
-        // Known from their names: these metas prove nothing.
-        let mut names = listed.iter().map(|listed| &listed.object.path);
-        if names.any(|path| ChainLink::of(path).is_none()) {
-            return Ok(None);
-        }
-        metas.listed = listed.into();
-        metas.trusted = position(from)..position(until);
-        Ok(Some(metas))
+        self.listed = listed.into();
+        self.trusted = position(from)..position(until);
+        Ok(true)
     }
 
     /// The names that were listed.
@@ -144,11 +166,6 @@ impl Metas {
     /// Leaves out some of the names that were listed.
     pub fn leave_out(&mut self, is_unwanted: impl Fn(&ObjectInfo) -> bool) {
         self.listed.retain(|listed| !is_unwanted(&listed.object));
-    }
-
-    /// Whether some names were not listed.
-    pub fn is_trusting(&self) -> bool {
-        !self.trusted.is_empty()
     }
 
     /// The index, as far as it can be used.

@@ -49,7 +49,7 @@ pub(crate) async fn read_one(
 }
 
 /// The bytes of one; damage is inside of it.
-pub(super) async fn read_bytes(
+pub(crate) async fn read_bytes(
     storage: &dyn Storage,
     clock: &dyn Clock,
     path: &str,

@@ -21,8 +21,8 @@ use crate::damage::Damage;
 use crate::env::Env;
 pub use claim::StandingClaim;
 pub use info::{ArchiveInfo, Recoverable};
-pub(crate) use metas::read_one;
 pub use metas::{MetaContent, MetaObject};
+pub(crate) use metas::{read_bytes, read_one};
 pub(crate) use walk::list;
 pub use walk::{MetaWalk, meta_paths};
 

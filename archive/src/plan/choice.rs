@@ -114,6 +114,12 @@ impl Choice {
         MetaName::parse(path).map_or(true, |name| !name.can_skip(first, self.restored))
     }
 
+    /// No record up to this ts is needed. To be asked when all slices of `write` were added.
+    pub(super) fn needed_after(&self) -> Ts {
+        self.shift
+            .map_or(self.start, |shift| shift.prev().min(self.start))
+    }
+
     pub(super) fn finish(self) -> Result<Plan, PlanError> {
         let shift = self.shift.unwrap_or(self.start);
         let finished = self.chosen.finish(shift, ReadLimits::default());

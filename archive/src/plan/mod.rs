@@ -8,53 +8,33 @@
 //! `br/pkg/stream/stream_metas.go` UpdateShiftTS). A value of 0 means "unknown": everything is
 //! read. Delete slices hold nothing that a restore needs (see `filter`).
 //!
-//! Metas come from their [index](crate::meta_index), if that has all of them. Otherwise they are listed and read one after the
-//! other. Where a [sorted part](crate::sorted) has the records of some of them, its slices are chosen instead of theirs. What another tool
+//! `passes` reads the metas: only those since the start of the window where their chain allows it, and from their
+//! [index](crate::meta_index) where that has them. Where a [sorted part](crate::sorted) has the records of some of them, its slices are chosen instead of theirs. What another tool
 //! took out of the log is in [tables](crate::compacted), which are chosen as if they were slices. Of each meta, only
 //! the chosen slices stay, in a quarter of the memory budget at most. With a directory ([`plan_in`]), the others wait there; without
 //! one, a longer log is refused.
 
 mod choice;
+mod meta_reader;
+mod passes;
 mod reads;
 mod slice_list;
 
 use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
 
-use futures::TryStreamExt;
-use pitr_budget::Reservation;
-use pitr_format::sorted_part::SortedPartName;
 use pitr_format::{Cf, Class, EncodedRange, Ts};
 use pitr_proto::backup::DataFileInfo;
 use pitr_storage::StorageError;
-use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::compacted::{self, Sources};
-use crate::coverage::MetaProof;
+use crate::coverage::ProofScope;
 use crate::damage::Damage;
 use crate::env::Env;
-use crate::fetch::get;
-use crate::merge::SortError;
-use crate::meta_index::reader::{FoundMeta, Metas};
 use crate::migrations::Migrations;
-use crate::open::{Archive, ArchiveError, ArchiveInfo, MetaObject, read_one};
-use crate::scratch::Scratch;
-use crate::sorted::parts::Candidates;
-use choice::Choice;
+use crate::open::{Archive, ArchiveError, ArchiveInfo};
+use passes::Planner;
 pub use reads::{Read, ReadLimits, coalesce};
 pub use slice_list::Reads;
-
-/// Metas read at once, if the budget has room for them.
-const METAS_AT_ONCE: usize = 32;
-/// The same of those that are newer than the index: they stay in their order, and are few.
-const NEWEST_AT_ONCE: usize = 8;
-/// Attempts of each read.
-const ATTEMPTS: u32 = 5;
-/// What a meta takes in memory, as a multiple of its bytes: itself, and decoded.
-const DECODED: u64 = 4;
-/// Bytes of a permit of their share.
-const SHARE_UNIT: u64 = 1 << 10;
 
 /// What to restore.
 #[derive(Clone, Debug)]
@@ -206,7 +186,7 @@ impl Amount {
     }
 }
 
-/// Slices that are not read, by reason.
+/// Slices that are not read, by reason. Those of metas that were not read either are not counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Skipped {
     /// Wholly outside the window of their column family.
@@ -292,9 +272,9 @@ impl fmt::Display for Plan {
     }
 }
 
-/// Reads all metas and chooses the slices of `window`, or says why there can be no restore.
+/// Reads the metas and chooses the slices of `window`, or says why there can be no restore.
 pub async fn plan(archive: &Archive, window: &Window) -> Result<Plan, PlanError> {
-    plan_with(archive, window, None).await
+    Ok(plan_with_scope(archive, window, None).await?.0)
 }
 
 /// [`plan`] of a log that may be long: slices that have no room in memory wait in `temp_dir` while there is a plan.
@@ -303,44 +283,34 @@ pub async fn plan_in(
     window: &Window,
     temp_dir: &Path,
 ) -> Result<Plan, PlanError> {
-    plan_with(archive, window, Some(temp_dir)).await
+    Ok(plan_with_scope(archive, window, Some(temp_dir)).await?.0)
 }
 
-async fn plan_with(
+/// [`plan`] or [`plan_in`], with what [`prove_scope`](crate::coverage::prove_scope) needs to find out whether this very plan lacks
+/// something.
+pub async fn plan_with_scope(
     archive: &Archive,
     window: &Window,
     temp_dir: Option<&Path>,
-) -> Result<Plan, PlanError> {
+) -> Result<(Plan, ProofScope), PlanError> {
     let mut archive = archive.clone();
     let mut migrations = read_migrations(&archive).await?;
     loop {
         let start = admit(&archive.info, window)?;
-        let random = archive.env().random.as_ref();
-        let choice = || {
-            let scratch = temp_dir.map(|dir| {
-                let scratch = Scratch::open(dir, random);
-                scratch.map(Arc::new).map_err(|source| {
-                    choice::failed(&SortError::Run {
-                        path: dir.to_owned(),
-                        action: "create",
-                        source,
-                    })
-                })
-            });
-            let scratch = scratch.transpose()?;
-            Ok::<_, PlanError>(Choice::new(&archive, window, start, scratch))
+        let planner = Planner {
+            archive: &archive,
+            window,
+            start,
+            temp_dir,
+            migrations: &migrations,
         };
-        let plan = match choose_indexed(&archive, choice, &migrations, window.restored).await {
-            Ok(None) => choose_all(&archive, choice()?, &migrations, window.restored).await,
-            Ok(Some(plan)) => Ok(plan),
-            Err(error) => Err(error),
-        };
+        let plan = planner.run().await;
         // Another tool writes its migration before it changes the metas.
         let before = std::mem::replace(&mut migrations, read_migrations(&archive).await?);
         let is_outdated = before.compactions != migrations.compactions;
         let needed = plan
             .as_ref()
-            .map_or(start, |plan| plan.shift.prev().min(start));
+            .map_or(start, |(plan, _)| plan.shift.prev().min(start));
         refuse_moved(&migrations, needed, window.restored)?;
         if !archive.raise_safepoint().await? && !is_outdated {
             return plan;
@@ -371,162 +341,6 @@ fn refuse_moved(migrations: &Migrations, from: Ts, to: Ts) -> Result<(), PlanErr
                    either",
         }),
     }
-}
-
-/// What a meta takes of the share of metas, and of the budget.
-type Held<'a> = (Option<SemaphorePermit<'a>>, Reservation);
-
-/// The plan according to the index and the metas that are newer; `None` unless their chain proves that these are all.
-async fn choose_indexed(
-    archive: &Archive,
-    choice: impl Fn() -> Result<Choice, PlanError>,
-    migrations: &Migrations,
-    restored: Ts,
-) -> Result<Option<Plan>, PlanError> {
-    // The index still has what was removed.
-    if !migrations.compactions.is_empty() {
-        return Ok(None);
-    }
-    let Some(mut proof) = MetaProof::new(&archive.info, restored) else {
-        return Ok(None);
-    };
-    let Some(metas) = Metas::trusting(archive).await? else {
-        return Ok(None);
-    };
-    let mut choice = choice()?;
-    let mut sorted = find_sorted(archive, &choice).await;
-    let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
-    let read = |FoundMeta { listed, content }| async move {
-        let bytes = match content {
-            Some(bytes) => Ok(bytes),
-            None => get(storage, clock, &listed.object.path, ATTEMPTS).await,
-        };
-        Ok::<_, StorageError>((listed, bytes))
-    };
-    let metas = metas.into_stream().map_ok(read);
-    let mut metas = Box::pin(metas.try_buffered(NEWEST_AT_ONCE));
-    while let Some((listed, bytes)) = metas.try_next().await? {
-        let Ok(bytes) = bytes else {
-            return Ok(None);
-        };
-        let path = listed.object.path.clone();
-        let is_sorted = sorted.add(&listed.object);
-        if !proof.add(listed, &bytes) {
-            return Ok(None);
-        }
-        if is_sorted {
-            continue;
-        }
-        match MetaObject::of(path, Ok(bytes)).content {
-            Ok(content) => choice.add(&content.slices)?,
-            Err(_) => return Ok(None),
-        }
-    }
-    let Some(sorted) = sorted.choose_all().filter(|_| proof.holds()) else {
-        return Ok(None);
-    };
-    for slices in &sorted.slices {
-        choice.add(slices)?;
-    }
-    choice.finish().map(Some)
-}
-
-/// The sorted parts that have less to read than the log.
-async fn find_sorted(archive: &Archive, choice: &Choice) -> Candidates {
-    let is_near = |part: &SortedPartName| choice.meets(part);
-    let is_wanted = |slices: &[Slice]| choice.wants_most_of(slices);
-    Candidates::find(archive.storage(), is_near, is_wanted).await
-}
-
-/// Adds the tables that have parts of the log, and says which ones if metas may still name them.
-async fn choose_tables(
-    archive: &Archive,
-    choice: &mut Choice,
-    migrations: &Migrations,
-    restored: Ts,
-) -> Result<Sources, PlanError> {
-    let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
-    let mut sources = Sources::default();
-    // Values may be far older than what refers to them.
-    let wanted = migrations.compactions.iter();
-    for compaction in wanted.filter(|compaction| compaction.times.from < restored) {
-        compacted::read(storage, clock, compaction, |sorted| {
-            if migrations.is_unfinished {
-                sources.add(&sorted.sources);
-            }
-            let tables: Vec<_> = sorted.tables.into_iter().map(|table| table.slice).collect();
-            choice.add(&tables)
-        })
-        .await?;
-    }
-    Ok(sources)
-}
-
-async fn choose_all(
-    archive: &Archive,
-    mut choice: Choice,
-    migrations: &Migrations,
-    restored: Ts,
-) -> Result<Plan, PlanError> {
-    let removed = choose_tables(archive, &mut choice, migrations, restored).await?;
-    let mut metas = Metas::listing(archive).await?;
-    let mut sorted = find_sorted(archive, &choice).await;
-    metas.listed().for_each(|meta| {
-        sorted.add(meta);
-    });
-    let sorted = sorted.choose();
-    metas.leave_out(|meta| sorted.has(meta));
-    for slices in &sorted.slices {
-        choice.add(slices)?;
-    }
-    // Half of the budget: what is chosen has a quarter, whoever comes first.
-    let half = archive.env().budget.limit() / 2 / SHARE_UNIT;
-    let half = u32::try_from(half).unwrap_or(u32::MAX).max(1);
-    let share = Semaphore::new(half as usize);
-    let contents = metas
-        .into_stream()
-        .map_ok(|found| read_meta(archive, found, &share, half));
-    let mut metas = Box::pin(contents.try_buffer_unordered(METAS_AT_ONCE));
-    let mut damaged = Vec::new();
-    while let Some((meta, held)) = metas.try_next().await? {
-        match meta.content {
-            Ok(mut content) => {
-                content.slices.retain(|slice| !removed.has(slice));
-                choice.add(&content.slices)?;
-            }
-            Err(damage) => damaged.push((meta.path, damage)),
-        }
-        drop(held);
-    }
-    damaged.retain(|(path, _)| choice.may_need(path));
-    // Of several, the first is named, whichever was read first.
-    match damaged.into_iter().map(|(_, damage)| damage).min() {
-        Some(damage) => Err(damage.into()),
-        None => choice.finish(),
-    }
-}
-
-async fn read_meta<'a>(
-    archive: &Archive,
-    found: FoundMeta,
-    share: &'a Semaphore,
-    most: u32,
-) -> Result<(MetaObject, Held<'a>), StorageError> {
-    let (storage, env) = (archive.storage().as_ref(), archive.env());
-    let object = found.listed.object;
-    let bytes = object.size.saturating_mul(DECODED);
-    let units = u32::try_from(bytes / SHARE_UNIT + 1)
-        .unwrap_or(u32::MAX)
-        .min(most);
-    // Nobody closes the semaphore.
-    let permit = share.acquire_many(units).await.ok();
-    let bytes = bytes.min(env.budget.limit() / 2);
-    let memory = env.budget.reserve(bytes).await;
-    let meta = match found.content {
-        Some(bytes) => MetaObject::of(object.path, Ok(bytes)),
-        None => read_one(storage, env.clock.as_ref(), object.path).await?,
-    };
-    Ok((meta, (permit, memory)))
 }
 
 /// The start of the window, if archive and window allow a restore.

@@ -214,14 +214,45 @@ impl Candidates {
         }
     }
 
-    /// The parts, if they have the records of every meta that [`Candidates::add`] said a part may have.
-    pub fn choose_all(self) -> Option<SortedParts> {
+    /// The flush after which the oldest part begins that may be used.
+    pub fn first_flush(&self) -> Option<Ts> {
+        let parts = self.parts.iter().zip(&self.contents);
+        let known = parts.filter(|(_, content)| matches!(content, Content::Known(..)));
+        known.map(|((name, _), _)| name.after).min()
+    }
+
+    /// The slices of each part that fits the metas which were added.
+    pub fn chosen_slices(&self) -> impl Iterator<Item = &[Slice]> {
+        self.chosen()
+            .into_iter()
+            .filter_map(|part| match &self.contents[part] {
+                Content::Known(slices, _) => Some(&slices[..]),
+                _ => None,
+            })
+    }
+
+    /// Whether the parts that fit have the records of every meta that [`Candidates::add`] said a part may have.
+    pub fn have_all_added(&self) -> bool {
         let is_added = |part: &usize| {
             matches!(self.contents[*part], Content::Known(..)) && self.found[*part].count() > 0
         };
-        let added = (0..self.parts.len()).filter(is_added);
         // Of two that overlap one is not chosen.
-        (added.eq(self.chosen())).then(|| self.choose())
+        (0..self.parts.len()).filter(is_added).eq(self.chosen())
+    }
+
+    /// Gives up the parts that do not fit the metas which were added.
+    pub fn drop_unfit(&mut self) {
+        let chosen = self.chosen();
+        for (part, content) in self.contents.iter_mut().enumerate() {
+            if chosen.binary_search(&part).is_err() {
+                *content = Content::Unwanted;
+            }
+        }
+    }
+
+    /// Forgets the metas that were added, for another pass over them.
+    pub fn rewind(&mut self) {
+        self.found.fill(MetaSum::default());
     }
 }
 

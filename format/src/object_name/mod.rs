@@ -70,15 +70,20 @@ pub const TRUNCATE_SAFEPOINT_AS_DOCUMENTED: &str = "v1_stream_truncate_safepoint
 /// Path of a merged object. Its folder is named after the UTC hour of the newest record in it,
 /// its name begins with the oldest; `uuid` is a random v4.
 pub fn log_path(store_id: u64, min_ts: Ts, max_ts: Ts, uuid: Uuid, is_meta: bool) -> String {
+    let folder = log_folder(max_ts);
+    let kind = if is_meta { "schema-meta/" } else { "" };
+    let uuid = uuid.hyphenated();
+    format!("{folder}{store_id}/{kind}{min_ts}-{uuid}{LOG_SUFFIX}")
+}
+
+/// Folder of the merged objects whose newest record is of the same UTC hour as `max_ts`. Later ones sort behind it.
+pub fn log_folder(max_ts: Ts) -> String {
     // The physical part has 46 bits: no ts is later than the year 4199, which jiff can express.
     let time = i64::try_from(max_ts.physical_ms())
         .ok()
         .and_then(|ms| Timestamp::from_millisecond(ms).ok())
         .unwrap_or(Timestamp::MAX);
-    let hour = time.strftime("%Y%m%d/%H");
-    let kind = if is_meta { "schema-meta/" } else { "" };
-    let uuid = uuid.hyphenated();
-    format!("{ROOT_DIR}{hour}/{store_id}/{kind}{min_ts}-{uuid}{LOG_SUFFIX}")
+    format!("{ROOT_DIR}{}/", time.strftime("%Y%m%d/%H"))
 }
 
 /// Path of a file of the snapshot in `folder`. A name that begins with `/` is that of a file of another snapshot, from the root of the

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use pitr_archive::plan::{Plan, Window, plan_in};
+use pitr_archive::plan::{Plan, Window, plan_with_scope};
 use pitr_format::key::{decode_prefix, split_versioned};
 use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
 use pitr_restore_worker::restore::Versions;
@@ -12,6 +12,7 @@ use super::folder_paths::FolderPaths;
 use super::scan::{Entry, Found, Scan};
 use super::{Options, PastData};
 use crate::codes::Code;
+use crate::completeness;
 use crate::failure::Failure;
 use crate::juicefs_keys::{self, Attributes, Key, Kind, Part, TRASH_INODE};
 use crate::restore::begin::Begin;
@@ -97,10 +98,11 @@ impl Differences {
     ) -> Result<Self, Failure> {
         let (archive, now) = (source.archive.clone(), source.now);
         let logged = crate::archive::ranges_of(&archive.info).unwrap_or_default();
-        let keys = if source.keys.is_empty() {
-            logged
-        } else {
+        let is_narrowed = !source.keys.is_empty();
+        let keys = if is_narrowed {
             source.keys.clone()
+        } else {
+            logged
         };
         let begin = Begin {
             base: source.base.take(),
@@ -110,7 +112,8 @@ impl Differences {
         // Without a snapshot the log has everything, or only the changes were asked for.
         source.log_only = base.is_none();
         source.base = base;
-        let temp_dir = options.temp_dir.clone();
+        let (temp_dir, accept_gaps) = (options.temp_dir.clone(), options.accept_gaps);
+        let cache = source.completeness_cache.clone();
         let data = PastData::open(source, Versions::All, options).await?;
         let to = data.plan().restored;
         if from > to {
@@ -123,9 +126,18 @@ impl Differences {
             ranges: data.plan().slices.ranges.clone(),
             log_only: true,
         };
-        let plan = plan_in(&archive, &window, &temp_dir)
-            .await
-            .map_err(plan_failure)?;
+        let planning = plan_with_scope(&archive, &window, Some(&temp_dir));
+        let (plan, scope) = planning.await.map_err(plan_failure)?;
+        // The data may come from an index that was kept when the archive still had everything.
+        if !accept_gaps {
+            let report = completeness::look_within(&archive, &scope, cache.as_deref()).await?;
+            let report = if is_narrowed {
+                report.within(&keys)
+            } else {
+                report
+            };
+            report.since(from).judge()?;
+        }
         Ok(Differences {
             changed: changed_ranges(&plan, &EncodedRange::of_user_keys(&keys)),
             data,

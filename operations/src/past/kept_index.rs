@@ -17,8 +17,8 @@ use crate::restore::chosen_log::ChosenLog;
 
 /// Files that are kept for each archive.
 const MAX_KEPT: usize = 4;
-/// A newer form has another number.
-const FORM: u32 = 1;
+/// A newer form has another number. Indexes of form 1 may lack metas that their proof had.
+const FORM: u32 = 2;
 
 /// Where the index of one moment is kept.
 pub(super) struct KeptIndex {

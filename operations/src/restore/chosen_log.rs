@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 
 use pitr_archive::Archive;
+use pitr_archive::coverage::ProofScope;
+use pitr_archive::plan::plan_with_scope;
 use pitr_format::EncodedRange;
 use pitr_restore_worker::base::Base;
-use pitr_restore_worker::{Plan, Window, plan_in};
+use pitr_restore_worker::{Plan, Window};
 
 use super::begin::Begin;
 use super::failures::plan_failure;
@@ -109,23 +111,20 @@ impl ChosenLog {
     pub async fn plan(self) -> Result<RestorePlan, Failure> {
         let restored = self.window.restored;
         let base_ts = self.base.as_ref().map(|base| base.ts);
-        let slices = if base_ts == Some(restored) {
+        let (slices, scope) = if base_ts == Some(restored) {
             // Nothing of the log is needed. It may end before, or be damaged there.
             let uri = self.archive.info.uri.clone();
-            let plan = Plan::of_snapshot(uri, restored, self.archive.env());
-            Plan {
+            let plan = Plan {
                 ranges: self.window.ranges.clone(),
-                ..plan
-            }
-        } else {
-            let plan = match &self.temp_dir {
-                Some(dir) => plan_in(&self.archive, &self.window, dir).await,
-                None => pitr_restore_worker::plan(&self.archive, &self.window).await,
+                ..Plan::of_snapshot(uri, restored, self.archive.env())
             };
-            plan.map_err(plan_failure)?
+            (plan, ProofScope::of_snapshot(restored))
+        } else {
+            let planning = plan_with_scope(&self.archive, &self.window, self.temp_dir.as_deref());
+            planning.await.map_err(plan_failure)?
         };
         let cache = self.completeness_cache.as_deref();
-        let mut completeness = completeness::look(&self.archive, restored, cache).await?;
+        let mut completeness = completeness::look_within(&self.archive, &scope, cache).await?;
         if let Some(ts) = base_ts {
             completeness = completeness.since(ts);
         }

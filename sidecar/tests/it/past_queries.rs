@@ -218,6 +218,19 @@ fn a_diff_lists_every_key_whose_value_changed() {
     tikv_pitr(&backwards).fails_with(2, &["after the second"]);
 }
 
+/// The second run finds the data by the index that the first one kept, and the changed keys by the metas.
+#[test]
+fn a_diff_that_is_repeated_notices_metas_that_were_lost_meanwhile() {
+    let (_source, archive, [early, late]) = source();
+    let (url, from, to) = (archive.url(), early.to_string(), late.to_string());
+    let diff = || tikv_pitr(&["diff", "--json", "--from", &from, "--to", &to, "-s", &url]);
+    assert!(lines(&diff()).len() > 1);
+    for meta in std::fs::read_dir(archive.dir().join("v1/backupmeta")).unwrap() {
+        std::fs::remove_file(meta.unwrap().path()).unwrap();
+    }
+    diff().fails_with(22, &["PITR1414"]);
+}
+
 #[test]
 fn an_object_that_disappears_is_named() {
     let archive = GoldenArchive::with_head("log-basic").proven_empty();

@@ -13,14 +13,12 @@ use pitr_format::chain::{ChainLink, ChainNote, CoveredRange, EarlierMetas};
 use pitr_format::meta::{build_group, build_metadata, encode_metadata};
 use pitr_format::object_name::{
     BACKUP_META, META_DIR, META_INDEX_DIR, META_SUFFIX, MetaName, START_PROBE, checkpoint_path,
+    log_folder,
 };
 use pitr_format::start_probe::{self, StartProbe};
 use pitr_format::{EncodedRange, Ts, checkpoint_ts};
-use pitr_proto::backup::{CompressionType, DataFileInfo};
-use pitr_storage::{
-    ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, Storage, StorageError,
-    StorageErrorKind, open_url,
-};
+use pitr_proto::backup::{CompressionType, DataFileInfo, FileType};
+use pitr_storage::{ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, Storage, open_url};
 
 const STORES: u64 = 3;
 pub const INTERVAL_MS: u64 = 10_000;
@@ -46,6 +44,10 @@ pub struct TestLog {
     pub shows_index: AtomicBool,
     /// Whether the metas have their places in a chain.
     pub has_chain: bool,
+    /// Where the keys of the stores begin and end.
+    pub bounds: [&'static str; 4],
+    /// A meta that the next listings leave out, and how many of them.
+    pub unlisted: Mutex<(String, u32)>,
     pub read: Mutex<Traffic>,
     pub written: Mutex<Traffic>,
 }
@@ -63,7 +65,7 @@ fn mix(seed: u64) -> u64 {
 }
 
 /// When a meta was flushed; the stores do it one after the other.
-fn flushed(number: u64) -> Ts {
+pub fn flushed(number: u64) -> Ts {
     let (round, store) = (number / STORES, number % STORES);
     Ts::compose(BEGIN_MS + round * INTERVAL_MS + store * 7, 1)
 }
@@ -80,6 +82,7 @@ fn slices(number: u64) -> Vec<DataFileInfo> {
         max_ts: Ts::compose(end, 0).get(),
         min_begin_ts_in_default_cf: Ts::compose(at - 5000, 0).get(),
         cf: cf.to_owned(),
+        r#type: FileType::Put.into(),
         start_key: format!("t-row-{}-first", number % STORES).into(),
         end_key: format!("t-row-{}-last", number % STORES).into(),
         length: 100 + mix(number) % 5000,
@@ -97,15 +100,16 @@ fn slices(number: u64) -> Vec<DataFileInfo> {
 }
 
 /// Whether nothing happened before the flush.
-fn is_idle(number: u64) -> bool {
+pub fn is_idle(number: u64) -> bool {
     mix(number ^ 99).is_multiple_of(10)
 }
 
-fn log_of(number: u64) -> String {
+pub fn log_of(number: u64) -> String {
     let (ms, store) = (flushed(number).physical_ms(), number % STORES + 1);
     let id = u128::from(mix(number)) << 64 | u128::from(mix(!number));
+    let folder = log_folder(Ts::compose(ms - 2000, 0));
     format!(
-        "v1/20260921/00/{store}/{}-{id:032x}.log",
+        "{folder}{store}/{}-{id:032x}.log",
         Ts::compose(ms - 5000, 0)
     )
 }
@@ -137,6 +141,8 @@ impl TestLog {
             others,
             shows_index: AtomicBool::new(true),
             has_chain: true,
+            bounds: ["", "t-row-1", "t-row-2", ""],
+            unlisted: Mutex::default(),
             read: Mutex::default(),
             written: Mutex::default(),
         };
@@ -184,7 +190,7 @@ impl TestLog {
             flush_ts: flushed(number - STORES),
             max_ts: flushed(number - STORES),
         });
-        let bounds = ["", "t-row-1", "t-row-2", ""].map(Bytes::from);
+        let bounds = self.bounds.map(Bytes::from);
         let [start, end] = [store as usize - 1, store as usize].map(|at| bounds[at].clone());
         let since = match round {
             0..6 => begin(),
@@ -231,6 +237,22 @@ impl TestLog {
             version: Some("1".to_owned()),
         });
         listed.take(most).collect()
+    }
+
+    fn list_logs(&self, prefix: &str) -> impl Iterator<Item = ObjectInfo> {
+        let written = if prefix == "v1/2" {
+            self.metas.load(Relaxed)
+        } else {
+            0
+        };
+        let sizes = |number| slices(number).iter().map(|info| info.range_length).sum();
+        let logs = (0..written)
+            .filter(|number| !is_idle(*number))
+            .map(move |number| ObjectInfo {
+                path: log_of(number),
+                size: sizes(number),
+            });
+        logs.filter(|log| self.is_there(&log.path))
     }
 
     fn count(traffic: &Mutex<Traffic>, requests: u64, bytes: u64) {
@@ -294,14 +316,9 @@ impl Storage for TestLog {
         read
     }
 
-    async fn get_range(&self, path: &str, _range: Range<u64>) -> Result<Bytes> {
-        Err(StorageError {
-            kind: StorageErrorKind::InvalidPath,
-            action: "read",
-            path: path.to_owned(),
-            uri: self.uri(),
-            detail: "this log has no records".to_owned(),
-        })
+    async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
+        TestLog::count(&self.read, 1, range.end - range.start);
+        self.others.get_range(path, range).await
     }
 
     async fn head(&self, path: &str) -> Result<Option<ObjectInfo>> {
@@ -313,14 +330,7 @@ impl Storage for TestLog {
             return Ok(Vec::new());
         }
         let mut found = self.others.list(prefix).await?;
-        if prefix == "v1/2" {
-            let metas = (0..self.metas.load(Relaxed)).filter(|number| !is_idle(*number));
-            let sizes = |number| slices(number).iter().map(|info| info.range_length).sum();
-            found.extend(metas.map(|number| ObjectInfo {
-                path: log_of(number),
-                size: sizes(number),
-            }));
-        }
+        found.extend(self.list_logs(prefix));
         Ok(self.listed(found))
     }
 
@@ -340,7 +350,19 @@ impl Storage for TestLog {
             found.extend(self.list_metas(after, most));
             found.sort();
             found.dedup_by(|a, b| a.object.path == b.object.path);
+            let (path, listings) = &mut *self.unlisted.lock().unwrap();
+            if *listings > 0 && found.iter().any(|listed| listed.object.path == *path) {
+                *listings -= 1;
+                found.retain(|listed| listed.object.path != *path);
+            }
         }
+        let logs = self
+            .list_logs(prefix)
+            .filter(|log| log.path.as_str() > after);
+        found.extend(logs.map(|object| ObjectVersion {
+            object,
+            version: None,
+        }));
         Ok(self.listed(found))
     }
 

@@ -1,6 +1,7 @@
 //! The index beside a log that grows, and what may happen to either.
 
 mod log;
+mod recent;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,7 +23,7 @@ use super::reader::{FoundMeta, Metas};
 use crate::coverage::{Completeness, prove};
 use crate::env::Env;
 use crate::open::Archive;
-use crate::plan::{Window, plan};
+use crate::plan::{Window, plan_in};
 
 /// More than are listed in any case.
 const SOME: u64 = 12_000;
@@ -43,7 +44,8 @@ async fn planned(storage: &SharedStorage) -> String {
         ranges: Vec::new(),
         log_only: true,
     };
-    plan(&archive, &window).await.unwrap().to_string()
+    let plan = plan_in(&archive, &window, &std::env::temp_dir()).await;
+    plan.unwrap().to_string()
 }
 
 /// The same by listing and reading every meta.

@@ -1,0 +1,229 @@
+//! The passes over the metas that make a plan, cheapest first.
+//!
+//! | Pass | Its plan counts |
+//! |---|---|
+//! | the metas since shortly before the window | if their chain proves that no other one has a record that is needed |
+//! | all metas that the index has, and newer ones | if their chain proves the same |
+//! | all metas that a listing has | always. Whether it lacks something, a proof over the same names has to find out |
+
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures::TryStreamExt;
+use pitr_format::Ts;
+use pitr_format::sorted_part::SortedPartName;
+
+use super::choice::{self, Choice};
+use super::meta_reader::MetaReader;
+use super::{Plan, PlanError, Slice, Window};
+use crate::compacted::{self, Sources};
+use crate::coverage::{MetaProof, ProofScope};
+use crate::merge::SortError;
+use crate::meta_index::reader::Metas;
+use crate::migrations::Migrations;
+use crate::open::{Archive, MetaObject};
+use crate::scratch::Scratch;
+use crate::sorted::parts::Candidates;
+
+/// Metas read at once, if the budget has room for them.
+const METAS_AT_ONCE: usize = 32;
+/// The first pass begins so long before the window, because transactions that commit in it may have written their values earlier.
+/// After a longer transaction it is repeated.
+const LOOK_BACK_MS: u64 = 60 * 60 * 1000;
+/// Passes over the recent metas at most: the first, one that begins earlier, and one without the sorted parts that do not fit.
+const MAX_PASSES: usize = 3;
+
+/// Makes one plan.
+pub(super) struct Planner<'a> {
+    pub archive: &'a Archive,
+    pub window: &'a Window,
+    /// The start of the window, which is known by now.
+    pub start: Ts,
+    pub temp_dir: Option<&'a Path>,
+    pub migrations: &'a Migrations,
+}
+
+impl Planner<'_> {
+    pub async fn run(&self) -> Result<(Plan, ProofScope), PlanError> {
+        let scope = ProofScope::between(self.start, self.window.restored);
+        let mut sorted = self.find_sorted().await;
+        // The index still has what a compaction removed, and the chain has holes there.
+        if self.migrations.compactions.is_empty() {
+            // Whether a part fits is known only from all of its metas.
+            let first = self
+                .first_guess()
+                .min(sorted.first_flush().unwrap_or(Ts::MAX));
+            for first in [Some(first), None] {
+                if let Some(choice) = self.choose_proven(first, &mut sorted).await? {
+                    return Ok((choice.finish()?, scope));
+                }
+            }
+        }
+        let mut choice = self.new_choice()?;
+        let removed = self.choose_tables(&mut choice).await?;
+        let metas = Metas::listing(self.archive).await?;
+        let scope = scope.limited_to(metas.listed());
+        let plan = self.choose_listed(choice, metas, sorted, &removed).await?;
+        Ok((plan, scope))
+    }
+
+    /// Where the first pass begins. A short log is treated like a long one: it looks back at most half way to its begin.
+    fn first_guess(&self) -> Ts {
+        let earlier = Ts::compose(self.start.physical_ms().saturating_sub(LOOK_BACK_MS), 0);
+        earlier.max(Ts::new(
+            self.archive.info.log_min().get().midpoint(self.start.get()),
+        ))
+    }
+
+    fn new_choice(&self) -> Result<Choice, PlanError> {
+        let open = |dir: &Path| {
+            let scratch = Scratch::open(dir, self.archive.env().random.as_ref());
+            scratch.map(Arc::new).map_err(|source| {
+                choice::failed(&SortError::Run {
+                    path: dir.to_owned(),
+                    action: "create",
+                    source,
+                })
+            })
+        };
+        let scratch = self.temp_dir.map(open).transpose()?;
+        Ok(Choice::new(self.archive, self.window, self.start, scratch))
+    }
+
+    /// The sorted parts that have less to read than the log.
+    async fn find_sorted(&self) -> Candidates {
+        let choice = Choice::new(self.archive, self.window, self.start, None);
+        let is_near = |part: &SortedPartName| choice.meets(part);
+        let is_wanted = |slices: &[Slice]| choice.wants_most_of(slices);
+        Candidates::find(self.archive.storage(), is_near, is_wanted).await
+    }
+
+    /// Chooses from the metas that were flushed since `first`, or without it from those of the index. `None` unless their chain
+    /// proves that nothing else is needed.
+    async fn choose_proven(
+        &self,
+        mut first: Option<Ts>,
+        sorted: &mut Candidates,
+    ) -> Result<Option<Choice>, PlanError> {
+        let info = &self.archive.info;
+        for _ in 0..MAX_PASSES {
+            let metas = match first {
+                Some(first) if first <= info.log_min() => None,
+                Some(first) => Metas::since(self.archive, first).await?,
+                None => Metas::trusting(self.archive).await?,
+            };
+            let proof = MetaProof::new(info, first, self.start, self.window.restored);
+            let Some((metas, mut proof)) = metas.zip(proof) else {
+                break;
+            };
+            let Some(choice) = self.choose_chained(metas, &mut proof, sorted).await? else {
+                break;
+            };
+            let needed = choice.needed_after();
+            if !proof.holds_after(needed) {
+                break;
+            }
+            if !sorted.have_all_added() {
+                sorted.drop_unfit();
+            } else if first.is_some_and(|first| needed < first) {
+                first = Some(needed);
+            } else {
+                return Ok(Some(choice));
+            }
+        }
+        Ok(None)
+    }
+
+    /// One pass over metas that are added to `proof`; `None` if one of them cannot be read, or proves nothing.
+    async fn choose_chained(
+        &self,
+        metas: Metas,
+        proof: &mut MetaProof,
+        sorted: &mut Candidates,
+    ) -> Result<Option<Choice>, PlanError> {
+        let mut choice = self.new_choice()?;
+        sorted.rewind();
+        let reader = MetaReader::new(self.archive);
+        let mut metas = pin!(reader.reads(metas).try_buffered(METAS_AT_ONCE));
+        while let Some(meta) = metas.try_next().await? {
+            let Ok(Ok(bytes)) = meta.bytes else {
+                return Ok(None);
+            };
+            let path = meta.listed.object.path.clone();
+            let is_sorted = sorted.add(&meta.listed.object);
+            if !proof.add(meta.listed, &bytes) {
+                return Ok(None);
+            }
+            if is_sorted {
+                continue;
+            }
+            match MetaObject::of(path, Ok(bytes)).content {
+                Ok(content) => choice.add(&content.slices)?,
+                Err(_) => return Ok(None),
+            }
+        }
+        for slices in sorted.chosen_slices() {
+            choice.add(slices)?;
+        }
+        Ok(Some(choice))
+    }
+
+    /// Adds the tables that have parts of the log, and says which ones if metas may still name them.
+    async fn choose_tables(&self, choice: &mut Choice) -> Result<Sources, PlanError> {
+        let storage = self.archive.storage().as_ref();
+        let clock = self.archive.env().clock.as_ref();
+        let mut sources = Sources::default();
+        // Values may be far older than what refers to them.
+        let wanted = self.migrations.compactions.iter();
+        for compaction in wanted.filter(|compaction| compaction.times.from < self.window.restored) {
+            compacted::read(storage, clock, compaction, |sorted| {
+                if self.migrations.is_unfinished {
+                    sources.add(&sorted.sources);
+                }
+                let tables: Vec<_> = sorted.tables.into_iter().map(|table| table.slice).collect();
+                choice.add(&tables)
+            })
+            .await?;
+        }
+        Ok(sources)
+    }
+
+    /// Completes a choice with the metas of a listing, without the slices that a compaction has `removed`.
+    async fn choose_listed(
+        &self,
+        mut choice: Choice,
+        mut metas: Metas,
+        mut sorted: Candidates,
+        removed: &Sources,
+    ) -> Result<Plan, PlanError> {
+        sorted.rewind();
+        for meta in metas.listed() {
+            sorted.add(meta);
+        }
+        let sorted = sorted.choose();
+        metas.leave_out(|meta| sorted.has(meta));
+        for slices in &sorted.slices {
+            choice.add(slices)?;
+        }
+        let reader = MetaReader::new(self.archive);
+        let mut metas = pin!(reader.reads(metas).try_buffer_unordered(METAS_AT_ONCE));
+        let mut damaged = Vec::new();
+        while let Some(meta) = metas.try_next().await? {
+            let object = MetaObject::of(meta.listed.object.path, meta.bytes?);
+            match object.content {
+                Ok(mut content) => {
+                    content.slices.retain(|slice| !removed.has(slice));
+                    choice.add(&content.slices)?;
+                }
+                Err(damage) => damaged.push((object.path, damage)),
+            }
+        }
+        damaged.retain(|(path, _)| choice.may_need(path));
+        // Of several, the first is named, whichever was read first.
+        match damaged.into_iter().map(|(_, damage)| damage).min() {
+            Some(damage) => Err(damage.into()),
+            None => choice.finish(),
+        }
+    }
+}
