@@ -40,6 +40,8 @@ const KEYS: u32 = 16;
 const VOLUMES: usize = 16;
 /// And regions of each whose bounds are looked at.
 const REGIONS: usize = 256;
+/// Keys that the search for all volumes asks for at a time.
+const SEARCH_PAGE: u32 = 1024;
 /// The history that GC leaves must be this many flush intervals at least.
 const INTERVALS: u32 = 4;
 /// Days of trash that are recommended to whoever has fewer.
@@ -300,6 +302,41 @@ async fn first_volumes(
     Ok(())
 }
 
+/// The paths of all volumes of the cluster, for callers that must not miss one. Keys of other applications are read too, unless
+/// their beginning rules out a volume, as that of TiDB's tables does.
+pub async fn all_volumes(cluster: &Cluster, now: Ts) -> Result<BTreeSet<String>, Failure> {
+    let client = KvClient::new(cluster.pd.clone());
+    let (mut found, mut start) = (BTreeSet::new(), Bytes::new());
+    loop {
+        let keys = client
+            .first_keys(start, Bytes::new(), now, SEARCH_PAGE)
+            .await?;
+        let volume = keys.iter().find_map(|key| Some((key, volume_of(key)?)));
+        start = match (volume, keys.last()) {
+            (Some((key, volume)), _) => {
+                found.insert(volume.to_owned());
+                behind_volume(key, volume)
+            }
+            (None, Some(last)) => next_possible_volume_key(last),
+            (None, None) => Bytes::new(),
+        };
+        if start.is_empty() {
+            return Ok(found);
+        }
+    }
+}
+
+/// The first key behind this one, which is of no volume, that may be of one; empty if there is none.
+fn next_possible_volume_key(key: &[u8]) -> Bytes {
+    // Control characters, and bytes with which no character of UTF-8 begins.
+    let ends_every_path = |byte: u8| byte < 0xC2 || byte > 0xF4 && byte != SEPARATOR;
+    match key.iter().position(|byte| !(b' '..=b'~').contains(byte)) {
+        Some(0) if key[0] == 0xFF => Bytes::new(),
+        Some(at) if ends_every_path(key[at]) => ranges::prefix_range(&key[..=at]).1,
+        _ => [key, &[0]].concat().into(),
+    }
+}
+
 /// The first key behind those of the volume that this key belongs to.
 fn behind_volume(key: &[u8], volume: &str) -> Bytes {
     match key == SETTING {
@@ -440,6 +477,28 @@ mod tests {
         assert_eq!(volume_of(b"setting"), Some(""));
         // The first one separates, whatever the record holds.
         assert_eq!(volume_of(b"v\xFDL\xFD\xFD"), Some("v"));
+    }
+
+    #[test]
+    fn the_search_for_volumes_skips_other_keys_and_never_a_volume() {
+        assert_eq!(next_possible_volume_key(b"t\x80\0\0_r1"), &b"t\x81"[..]);
+        let bytes = [0, b'a', b'b', 0x7F, 0x80, 0xBC, 0xC3, 0xFC, SEPARATOR, 0xFF];
+        let words = |shorter: Vec<Vec<u8>>| {
+            let longer = shorter
+                .iter()
+                .flat_map(|word| bytes.map(|byte| [&word[..], &[byte]].concat()));
+            longer.chain([Vec::new()]).collect::<Vec<_>>()
+        };
+        let keys = words(words(words(vec![Vec::new()])));
+        let (of_volumes, others): (Vec<_>, Vec<_>) =
+            keys.iter().partition(|key| volume_of(key).is_some());
+        for key in others {
+            let next = next_possible_volume_key(key);
+            assert!(next.is_empty() || next > **key, "{key:?}");
+            let is_skipped =
+                |other: &&&Vec<u8>| **other > key && (next.is_empty() || next > ***other);
+            assert_eq!(of_volumes.iter().find(is_skipped), None, "{key:?}");
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Hides contents again that [`undelete`](super::undelete) showed, apart from what a volume uses.
 //!
 //! Usually no live volume uses them. It does if objects were deleted that it needed, or if a restored volume took the place of the old one.
-//! Therefore the metadata of the live volume is read first, and that of all others that are found: where there are many, some may be missed.
+//! Therefore the metadata of the live volume is read first, and that of all others in the cluster.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,6 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::juicefs;
 use crate::juicefs_keys::{Key, Part};
-use crate::ranges::RawRange;
 
 /// Objects that are hidden at a time.
 const AT_ONCE: usize = 32;
@@ -115,7 +114,7 @@ async fn used_slices(
 ) -> Result<BTreeSet<u64>, Failure> {
     let asked: BTreeSet<u64> = objects.iter().filter_map(|path| slice_of(path)).collect();
     let now = cluster.now().await?;
-    let mut volumes = juicefs::volumes(cluster, &[RawRange::default()], now).await?;
+    let mut volumes = juicefs::all_volumes(cluster, now).await?;
     volumes.insert(volume.to_owned());
     let (client, mut used) = (KvClient::new(cluster.pd.clone()), BTreeSet::new());
     for volume in volumes {

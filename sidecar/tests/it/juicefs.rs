@@ -1,12 +1,15 @@
 //! JuiceFS, whose clients move GC past what holds it where PD has no GC states: what `log start` says
 //! and what a sidecar refuses.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use pitr_cluster::kv::KvClient;
 use pitr_cluster::pd::PdClient;
 use pitr_format::Ts;
+use pitr_operations::cluster::Cluster as Connected;
+use pitr_operations::juicefs;
 use serde_json::Value;
 
 use crate::command::tikv_pitr;
@@ -429,4 +432,29 @@ fn a_deleted_folder_is_found_with_the_moment_at_which_all_of_it_was_there() {
         "--json",
     ]);
     assert_eq!(restored.json()["keys"], 5, "settings, folder and all files");
+}
+
+/// `volumes hide` must not hide contents that any of them uses.
+#[test]
+fn the_search_for_all_volumes_finds_those_behind_many_others_and_behind_foreign_keys() {
+    let cluster = Cluster::start();
+    let client = Client::of(&cluster);
+    let mut volumes: BTreeSet<_> = (0..20).map(|n| format!("a{n}")).collect();
+    volumes.extend(["c", "vol", "ü"].map(str::to_owned));
+    for volume in &volumes {
+        client.put(&juicefs::setting_key(volume), b"{}");
+    }
+    for n in 0..20 {
+        for application in [&b"b/"[..], b"t\x80", b"\xFF\xFF"] {
+            client.put(&[application, &[b'a' + n]].concat(), b"other");
+        }
+    }
+    let now = client.now();
+    let found = client.ask(|_| async {
+        let connected = Connected::connect(&cluster.pds(), &cluster.security()).await;
+        juicefs::all_volumes(&connected.unwrap(), now)
+            .await
+            .unwrap()
+    });
+    assert_eq!(found, volumes);
 }
