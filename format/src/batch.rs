@@ -103,6 +103,12 @@ impl RecordBatch {
         self.plain.reserve(plain);
     }
 
+    /// Removes all records, and keeps their memory.
+    pub fn clear(&mut self) {
+        self.kinds.clear();
+        self.plain.clear();
+    }
+
     /// Gives back what was allocated and not used.
     pub fn shrink_to_fit(&mut self) {
         self.kinds.shrink_to_fit();
@@ -110,6 +116,7 @@ impl RecordBatch {
     }
 
     /// Adds a copy of a record; after an error the batch is as before.
+    #[inline]
     pub fn push(
         &mut self,
         cf: Cf,

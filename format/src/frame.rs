@@ -113,13 +113,22 @@ impl FrameEncoder {
         let Scratch { plain, out } = scratch;
         plain.clear();
         chunks.for_each(|chunk| plain.extend_from_slice(&chunk));
+        self.frame_of(plain, out)
+    }
+
+    /// One frame of plaintext that is in one piece; `out` is a buffer for its bytes.
+    pub(crate) fn frame_of(
+        &mut self,
+        plain: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<Frame, CompressError> {
         out.clear();
         out.reserve(compress_bound(plain.len()));
         let reset = self.context.reset(ResetDirective::SessionOnly);
         reset.map_err(zstd_error)?;
         self.context.compress2(out, plain).map_err(zstd_error)?;
         Ok(Frame {
-            sha256: Sha256::digest(&plain).into(),
+            sha256: Sha256::digest(plain).into(),
             pieces: vec![Bytes::copy_from_slice(out)],
         })
     }

@@ -43,6 +43,7 @@ impl RecordError {
 }
 
 /// Appends one record; on an error `stream` is unchanged.
+#[inline]
 pub fn append_record(stream: &mut Vec<u8>, key: &[u8], value: &[u8]) -> Result<(), RecordError> {
     let record = key
         .len()
@@ -81,6 +82,7 @@ impl<'a> RecordIter<'a> {
         self.offset
     }
 
+    #[inline]
     fn part(&self, at: usize, names: [&'static str; 2]) -> Result<&'a [u8], RecordError> {
         let cut = |part| RecordError::Truncated {
             offset: self.offset,
@@ -92,6 +94,7 @@ impl<'a> RecordIter<'a> {
             .ok_or(cut(names[1]))
     }
 
+    #[inline]
     fn read(&self) -> Result<(&'a [u8], &'a [u8]), RecordError> {
         let key = self.part(self.offset, ["key length", "key"])?;
         let value = self.part(self.offset + 4 + key.len(), ["value length", "value"])?;
@@ -102,6 +105,7 @@ impl<'a> RecordIter<'a> {
 impl<'a> Iterator for RecordIter<'a> {
     type Item = Result<(&'a [u8], &'a [u8]), RecordError>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         if self.offset >= self.stream.len() {
             return None;

@@ -4,6 +4,8 @@
 use super::{EntryRef, Repetitions, Tag};
 
 const CHUNK: usize = 1 << 20;
+/// Entries that are fetched into the processor's cache at a time.
+const READ_AHEAD: usize = 64;
 
 /// Where an entry lies. 32-bit numbers are enough: a record comes out of a slice, which is shorter.
 #[derive(Clone, Copy)]
@@ -87,6 +89,24 @@ impl Buffer {
 
     pub(super) fn get(&self, index: usize) -> Option<EntryRef<'_>> {
         self.slots.get(index).map(|slot| entry(&self.chunks, slot))
+    }
+
+    /// Like [`Buffer::get`], for a reader that takes one entry after the other. Sorted entries lie all over the memory, so now and then
+    /// it touches the next ones in a loop of its own, in which the processor fetches many at a time.
+    #[inline]
+    pub(super) fn get_in_order(&self, index: usize) -> Option<EntryRef<'_>> {
+        if index.is_multiple_of(READ_AHEAD) {
+            let mut touched = 0;
+            for slot in self.slots.iter().skip(index).take(READ_AHEAD) {
+                let bytes = &self.chunks[slot.chunk as usize][slot.offset as usize..];
+                let length = slot.key_len as usize + slot.value_len as usize;
+                for at in [0, length / 2, length.saturating_sub(1)] {
+                    touched ^= bytes.get(at).copied().unwrap_or_default();
+                }
+            }
+            std::hint::black_box(touched);
+        }
+        self.get(index)
     }
 
     /// Orders the entries and drops repetitions.

@@ -271,7 +271,7 @@ impl Sorter {
         self.repetitions.add(buffer.sort());
         let mut writer = self.next_run()?;
         for index in 0..buffer.len() {
-            if let Some(entry) = buffer.get(index) {
+            if let Some(entry) = buffer.get_in_order(index) {
                 writer.append(entry)?;
             }
         }

@@ -87,7 +87,7 @@ impl RunReader<'_> {
         match self {
             RunReader::Memory { buffer, at, head } => {
                 *at += u64::from(head.is_some());
-                *head = buffer.get(*at as usize);
+                *head = buffer.get_in_order(*at as usize);
                 Ok(())
             }
             RunReader::File(file) => file.advance(),

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pitr_format::digest::RecordDigest;
-use pitr_format::frame::{FrameEncoder, Scratch as Buffers};
+use pitr_format::frame::FrameEncoder;
 use pitr_format::record::RecordIter;
-use pitr_format::slice::{SliceBuildError, SliceBuilder, SliceId, verify_slice};
+use pitr_format::slice::{EncodedSlice, SliceBuildError, SliceId, verify_slice};
 use pitr_format::sorted_part::{MetaSum, SortedIndex};
 use pitr_format::{Cf, OpKind, RecordBatch};
 use pitr_proto::backup::DataFileInfo;
@@ -23,8 +23,6 @@ use crate::scratch::Scratch;
 
 /// Plaintext of a slice: what a reader of one key has to read, and what is compressed at once.
 const SLICE_BYTES: usize = 1 << 20;
-/// Plaintext that is copied at once; it stays in the processor's cache.
-const BLOCK_BYTES: usize = 64 << 10;
 /// Plaintext that is written before others may have the processor.
 const STEP_BYTES: u64 = 8 << 20;
 /// Both, in the order of a part.
@@ -101,11 +99,12 @@ impl Sorting {
                 (default.sorter.finish()?, default.read),
             ],
             at: Some(Place::default()),
+            records: RecordBatch::default(),
             slices: SliceFile {
                 file,
                 path,
                 encoder: FrameEncoder::new().map_err(SliceBuildError::from)?,
-                buffers: Buffers::new(),
+                frame: Vec::new(),
                 infos: Vec::new(),
                 records: 0,
                 plain_bytes: 0,
@@ -133,6 +132,8 @@ pub(super) struct PartFile {
     families: [(Sorted, RecordDigest); 2],
     /// `None` at the end.
     at: Option<Place>,
+    /// Those of one slice; the memory is kept for the next.
+    records: RecordBatch,
     slices: SliceFile,
     /// Goes away after the runs of the sorters.
     _scratch: Arc<Scratch>,
@@ -163,8 +164,10 @@ impl PartFile {
         };
         let enough = self.slices.plain_bytes + STEP_BYTES;
         while self.slices.plain_bytes < enough {
-            if let Some(slice) = next_slice(&mut stream, FAMILIES[place.family])? {
-                place.back.merge(&self.slices.add(slice)?);
+            let cf = FAMILIES[place.family];
+            next_slice(&mut stream, cf, &mut self.records)?;
+            if !self.records.is_empty() {
+                place.back.merge(&self.slices.add(cf, &self.records)?);
                 continue;
             }
             let mut all = place.back;
@@ -208,54 +211,30 @@ impl PartFile {
     }
 }
 
-/// The next records as a slice. All records of one versioned key are in one, so that the keys of a slice say which records it has.
-fn next_slice(stream: &mut MergeStream<'_>, cf: Cf) -> Result<Option<SliceBuilder>, SortError> {
-    let mut slice = SliceBuilder::new(SliceId {
-        table_id: 0,
-        region_id: 0,
-        cf,
-        op: OpKind::Put,
-        is_meta: false,
-    });
-    let mut last = Vec::new();
-    loop {
-        let block = next_block(stream, cf, slice.plain_len(), &mut last)?;
-        if block.is_empty() {
-            return Ok((!slice.is_empty()).then_some(slice));
-        }
-        for record in &block {
-            slice.append(record)?;
-        }
-    }
-}
-
-/// The next records of a slice that has `begun` bytes; none if it is full. `last` is the key that filled it.
+/// Replaces `records` with those of the next slice; none at the end. All records of one versioned key are in one slice, so that its keys
+/// say which records it has.
 ///
-/// Sorted records lie all over the memory. Copying many before anything is computed lets the processor fetch several at a time.
-fn next_block(
+/// Sorted records lie all over the memory. Copying all before anything is computed lets the processor fetch several at a time.
+fn next_slice(
     stream: &mut MergeStream<'_>,
     cf: Cf,
-    begun: usize,
-    last: &mut Vec<u8>,
-) -> Result<RecordBatch, SortError> {
-    let mut block = RecordBatch::default();
-    block.reserve(0, BLOCK_BYTES);
-    while block.plain_len() < BLOCK_BYTES
-        && let Some(EntryRef { key, value, .. }) = stream.peek()
-    {
-        let is_full = begun + block.plain_len() >= SLICE_BYTES;
-        if is_full && key != &last[..] {
+    records: &mut RecordBatch,
+) -> Result<(), SortError> {
+    records.clear();
+    let mut last_key: Option<Vec<u8>> = None;
+    while let Some(EntryRef { key, value, .. }) = stream.peek() {
+        if last_key.as_ref().is_some_and(|last| last != key) {
             break;
         }
-        let pushed = block.push(cf, OpKind::Put, key, value);
-        pushed.map_err(SliceBuildError::from)?;
-        if !is_full && begun + block.plain_len() >= SLICE_BYTES {
-            last.clear();
-            last.extend_from_slice(key);
+        records
+            .push(cf, OpKind::Put, key, value)
+            .map_err(SliceBuildError::from)?;
+        if records.plain_len() >= SLICE_BYTES {
+            last_key = Some(key.to_vec());
         }
         stream.advance()?;
     }
-    Ok(block)
+    Ok(())
 }
 
 /// The file with its slices.
@@ -263,7 +242,8 @@ struct SliceFile {
     file: File,
     path: PathBuf,
     encoder: FrameEncoder,
-    buffers: Buffers,
+    /// Memory for compressing a slice.
+    frame: Vec<u8>,
     infos: Vec<DataFileInfo>,
     records: u64,
     plain_bytes: u64,
@@ -272,8 +252,15 @@ struct SliceFile {
 
 impl SliceFile {
     /// Writes a slice; the digest of its records, read back as every reader will.
-    fn add(&mut self, slice: SliceBuilder) -> Result<RecordDigest, SortError> {
-        let encoded = slice.encode(&mut self.encoder, Some(&mut self.buffers))?;
+    fn add(&mut self, cf: Cf, records: &RecordBatch) -> Result<RecordDigest, SortError> {
+        let id = SliceId {
+            table_id: 0,
+            region_id: 0,
+            cf,
+            op: OpKind::Put,
+            is_meta: false,
+        };
+        let encoded = EncodedSlice::of_batch(id, records, &mut self.encoder, &mut self.frame)?;
         let (stored, info) = (encoded.stored(), encoded.info);
         let not_proven = |error: &dyn std::fmt::Display| SortError::NotProven(error.to_string());
         let plain = verify_slice(&info, &stored, MAX_SLICE_BYTES).map_err(|e| not_proven(&e))?;

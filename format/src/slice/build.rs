@@ -9,7 +9,7 @@ use super::SliceId;
 use super::facts::{SliceBuildError, SliceFacts};
 use super::plain::PlainBuffer;
 use crate::frame::{AT_ONCE, Frame, FrameEncoder, Scratch};
-use crate::{RecordRef, Ts};
+use crate::{RecordBatch, RecordRef, Ts};
 
 /// Collects the records of one slice as plaintext.
 pub struct SliceBuilder {
@@ -132,6 +132,25 @@ impl SliceBuilder {
 }
 
 impl EncodedSlice {
+    /// The slice that a [`SliceBuilder`] makes of these records, without copying them. `buffer` can be used for the next one too.
+    pub fn of_batch(
+        id: SliceId,
+        records: &RecordBatch,
+        encoder: &mut FrameEncoder,
+        buffer: &mut Vec<u8>,
+    ) -> Result<Self, SliceBuildError> {
+        if records.is_empty() {
+            return Err(SliceBuildError::Empty);
+        }
+        let mut facts = SliceFacts::new(id);
+        for record in records {
+            let admitted = facts.admit(&record)?;
+            facts.note(&record, &admitted);
+        }
+        let (_, plain) = records.parts();
+        Ok(EncodedSlice::new(facts, encoder.frame_of(plain, buffer)?))
+    }
+
     /// The bytes to store, in one piece.
     pub fn stored(&self) -> Bytes {
         match &self.pieces[..] {
@@ -223,6 +242,34 @@ mod tests {
         assert_eq!(info.range_length, slice.stored.len() as u64);
         assert_eq!(info.compression_type(), CompressionType::Zstd);
         assert_eq!((info.range_offset, info.path.as_str()), (0, ""));
+    }
+
+    #[test]
+    fn a_batch_becomes_the_slice_that_its_records_become_one_by_one() {
+        let records = [put(b"b", 30, 40), put(b"c", 10, 50), put(b"a", 20, 25)];
+        let (id, mut batch) = (
+            id(Cf::Write, OpKind::Put),
+            RecordBatch::of(&records).unwrap(),
+        );
+        let (mut encoder, mut buffer) =
+            (FrameEncoder::new().unwrap(), b"of the last slice".to_vec());
+        let mut encode =
+            |id, batch: &RecordBatch| EncodedSlice::of_batch(id, batch, &mut encoder, &mut buffer);
+        let (encoded, expected) = (encode(id, &batch).unwrap(), sealed(id, &records));
+        assert_eq!(
+            (encoded.stored(), encoded.info),
+            (expected.stored, expected.info)
+        );
+        let misplaced = encode(
+            SliceId {
+                cf: Cf::Default,
+                ..id
+            },
+            &batch,
+        );
+        assert!(matches!(misplaced, Err(SliceBuildError::Misplaced { .. })));
+        batch.clear();
+        assert_eq!(encode(id, &batch), Err(SliceBuildError::Empty));
     }
 
     #[test]

@@ -153,12 +153,13 @@ impl SliceFacts {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
         };
-        let first = self.count == 1;
-        if first || key < &self.min_key[..] {
+        if self.count == 1 {
             replace(&mut self.min_key, key);
-        }
-        if first || key > &self.max_key[..] {
             replace(&mut self.max_key, key);
+        } else if key > &self.max_key[..] {
+            replace(&mut self.max_key, key);
+        } else if key < &self.min_key[..] {
+            replace(&mut self.min_key, key);
         }
     }
 
