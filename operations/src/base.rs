@@ -32,6 +32,7 @@ use crate::backup::kept::Head;
 use crate::backup::{self, Progress, Request, SnapshotReport, folders};
 use crate::cluster::Cluster;
 use crate::codes::Code;
+use crate::derived_snapshot::derivation::Derivation;
 use crate::encrypted::Keys;
 use crate::failure::Failure;
 use crate::ranges::RawRange;
@@ -42,6 +43,8 @@ use crate::time;
 
 /// A snapshot that could not be finished for so long is given up: it would hold GC for ever.
 const GIVE_UP: Duration = Duration::from_secs(24 * 60 * 60);
+
+const FEWER_KEYS: &str = "the snapshot does not have all keys of the log";
 
 /// A snapshot from which a restore begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -70,10 +73,7 @@ const EXAMINED_AT_ONCE: usize = 2;
 
 /// Results for the folder of each snapshot, by its URL, with the digest of its listing. Sidecars ask every few minutes, a
 /// `backupmeta` may have hundreds of megabytes, and a finished snapshot does not change.
-static EXAMINED: Mutex<BTreeMap<String, (u64, Examined)>> = Mutex::new(BTreeMap::new());
-
-/// State of a snapshot, and the size of its files.
-type Examined = (SnapshotState, u64);
+static EXAMINED: Mutex<BTreeMap<String, (u64, Snapshot)>> = Mutex::new(BTreeMap::new());
 
 /// A finished snapshot in an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,6 +86,8 @@ pub struct Snapshot {
     pub bytes: u64,
     /// Whether a restore of the log can begin with it.
     pub state: SnapshotState,
+    /// Of what it was made, if `base make` made it.
+    pub derivation: Option<Derivation>,
 }
 
 /// Whether a restore can begin with a snapshot.
@@ -112,13 +114,20 @@ pub async fn list(archive: &SharedStorage) -> Result<Vec<(Ts, String)>, Failure>
     Ok(finished(&snapshot_folders::objects(archive).await?))
 }
 
-/// Examines every finished snapshot in an archive, ascending: one listing, and the `backupmeta` of each that is new or has changed.
-pub async fn examine(archive: &SharedStorage, log: &LogKeys<'_>) -> Result<Vec<Snapshot>, Failure> {
-    let listed = snapshot_folders::objects(archive).await?;
+/// Examines the finished snapshots among `listed` whose moments are wanted, ascending. Reads the `backupmeta` of each that is new or
+/// has changed.
+pub async fn examine(
+    archive: &SharedStorage,
+    log: &LogKeys<'_>,
+    listed: &[ObjectVersion],
+    is_wanted: impl Fn(Ts) -> bool,
+) -> Result<Vec<Snapshot>, Failure> {
     let objects = listed.iter().map(|listed| &listed.object);
-    let sizes: HashMap<_, _> = objects.map(|o| (o.path.as_str(), o.size)).collect();
-    let (listed, sizes) = (&listed, &sizes);
-    let examined = finished(listed).into_iter().map(|(at, folder)| async move {
+    let sizes = &objects.map(|o| (o.path.as_str(), o.size)).collect();
+    let wanted = finished(listed)
+        .into_iter()
+        .filter(|(at, _)| is_wanted(*at));
+    let examined = wanted.map(|(at, folder)| async move {
         let place = format!("{}/{folder}", archive.uri());
         // Files of one that refers to others may lie in any of the folders.
         let places = if is_referring(&folder) { "" } else { &folder };
@@ -126,18 +135,12 @@ pub async fn examine(archive: &SharedStorage, log: &LogKeys<'_>) -> Result<Vec<S
         let known = EXAMINED.lock().get(&place).cloned();
         let examined = match known.filter(|(of, _)| Some(*of) == digest) {
             Some((_, examined)) => Some(examined),
-            None => examine_one(archive, &folder, log, sizes).await?,
+            None => examine_one(archive, at, folder, log, sizes).await?,
         };
         if let (Some(digest), Some(examined)) = (digest, &examined) {
             EXAMINED.lock().insert(place, (digest, examined.clone()));
         }
-        let snapshot = |(state, bytes)| Snapshot {
-            at,
-            folder,
-            bytes,
-            state,
-        };
-        Ok::<_, Failure>(examined.map(snapshot))
+        Ok::<_, Failure>(examined)
     });
     let examined: Vec<_> = examined.collect();
     let found: Vec<_> = stream::iter(examined)
@@ -180,24 +183,43 @@ fn origin_of(path: &str, snapshot: Ts) -> String {
 /// `None` if the snapshot has been removed meanwhile.
 async fn examine_one(
     archive: &SharedStorage,
-    folder: &str,
+    at: Ts,
+    folder: String,
     log: &LogKeys<'_>,
     sizes: &HashMap<&str, u64>,
-) -> Result<Option<Examined>, Failure> {
-    let base = match open(archive, folder).await {
+) -> Result<Option<Snapshot>, Failure> {
+    let (state, bytes, derivation) = match open(archive, &folder).await {
         Err(failure) if failure.code == Code::NoBackupMeta => return Ok(None),
         Err(failure) if [Code::NotASnapshot, Code::ObjectArchived].contains(&failure.code) => {
-            let what = format!("{}: {}", list_path(folder), failure.what);
-            return Ok(Some((SnapshotState::Damaged(what), 0)));
+            let what = format!("{}: {}", list_path(&folder), failure.what);
+            (SnapshotState::Damaged(what), 0, None)
         }
-        opened => opened?,
+        opened => {
+            let base = opened?;
+            let head = Head::read(archive, &folder).await;
+            let derivation = head
+                .iter()
+                .flatten()
+                .find_map(|head| Derivation::of(&base, head));
+            (
+                state_of(&base, head, log, sizes).await?,
+                base.bytes(),
+                derivation,
+            )
+        }
     };
-    let state = state_of(&base, log, sizes).await?;
-    Ok(Some((state, base.bytes())))
+    Ok(Some(Snapshot {
+        at,
+        folder,
+        bytes,
+        state,
+        derivation,
+    }))
 }
 
 async fn state_of(
     base: &Base,
+    head: Result<Option<Head>, Failure>,
     log: &LogKeys<'_>,
     sizes: &HashMap<&str, u64>,
 ) -> Result<SnapshotState, Failure> {
@@ -205,15 +227,15 @@ async fn state_of(
         let what = format!("it is of cluster {}", base.cluster_id);
         return Ok(SnapshotState::Unsuited(what));
     }
-    match refuse_fewer_keys(base, log.ranges).await {
-        Err(failure) if failure.code == Code::NotASnapshot => {
-            return Ok(SnapshotState::Unsuited(failure.what));
-        }
+    let head = match head {
         Err(failure) if [Code::ArchiveDamaged, Code::ObjectArchived].contains(&failure.code) => {
             let what = format!("{}{SNAPSHOT_HEAD}: {}", base.folder, failure.what);
             return Ok(SnapshotState::Damaged(what));
         }
-        checked => checked?,
+        head => head?,
+    };
+    if head.is_some_and(|head| !has_all(&head.ranges(), log.ranges)) {
+        return Ok(SnapshotState::Unsuited(FEWER_KEYS.to_owned()));
     }
     for file in &base.files {
         let path = base.path_of(file);
@@ -244,8 +266,7 @@ pub async fn refuse_fewer_keys(base: &Base, ranges: &[RawRange]) -> Result<(), F
     if head.is_none_or(|head| has_all(&head.ranges(), ranges)) {
         return Ok(());
     }
-    let what = "the snapshot does not have all keys of the log";
-    Err(Failure::new(Code::NotASnapshot, what)
+    Err(Failure::new(Code::NotASnapshot, FEWER_KEYS)
         .at(format!("{} in {}", base.folder, base.storage.uri()))
         .action("give one of all keys, or of the ranges of the log"))
 }

@@ -13,6 +13,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::codes::Code;
+use crate::derived_snapshot::derivation::Derivation;
 use crate::failure::Failure;
 use crate::last_proof::{self, LastCheck};
 use crate::ranges::{self, RawRange};
@@ -79,6 +80,9 @@ pub struct CompletenessReport {
     /// Snapshots in the archive that no restore can begin with.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub damaged_snapshots: Vec<DamagedSnapshot>,
+    /// The snapshots that `base make` made, and of what, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub made_snapshots: Vec<Derivation>,
     /// All moments that can be restored from this archive, in stretches; absent where only one restore was looked at.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restorable: Option<Vec<Restorable>>,
@@ -225,6 +229,7 @@ pub async fn assess(
         .is_none_or(|window| window.needs_full_copy)
         && !state.damaged_snapshots.is_empty();
     report.damaged_snapshots = state.damaged_snapshots;
+    report.made_snapshots = facts.made_snapshots;
     report.judge_again();
     Ok(Assessment {
         report,
@@ -274,6 +279,7 @@ impl CompletenessReport {
             damaged: coverage.damage.iter().map(ToString::to_string).collect(),
             damage_times: coverage.damage_times.clone(),
             damaged_snapshots: Vec::new(),
+            made_snapshots: Vec::new(),
             restorable: None,
             window: None,
             needed_after: Ts::ZERO,
@@ -375,6 +381,11 @@ impl CompletenessReport {
             start.map_or("unknown".to_owned(), |start| start.local.clone()),
             self.until.local
         ));
+        let begin = self
+            .made_snapshots
+            .iter()
+            .find(|made| made.at.tso == self.needed_after.get());
+        lines.extend(begin.map(|made| format!("snapshot: {}", made.line())));
         lines.extend(
             self.gaps
                 .iter()

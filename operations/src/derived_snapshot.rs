@@ -14,6 +14,7 @@
 //!
 //! A reference names the folder that has the file, and never another reference: a reader needs one list, and the snapshots between can go.
 
+pub mod derivation;
 pub mod growth;
 mod new_files;
 mod publish;
@@ -204,10 +205,12 @@ async fn make_unwatched(
         folder: folder.clone(),
     };
     target.known.retain(&files);
+    let mut head = Head::new(logged.cluster_id, at, &ranges);
+    head.made_from = Some(plan.base.as_ref().map_or(0, |base| base.ts.get()));
     let snapshot = WrittenSnapshot {
         storage: storage.clone(),
         folder: folder.clone(),
-        head: Head::new(logged.cluster_id, at, &ranges),
+        head,
         meta: SnapshotMeta {
             cluster_id: logged.cluster_id,
             cluster_version: logged.cluster_version.clone(),

@@ -101,7 +101,9 @@ impl Export {
         let folder = self.choose().await?;
         let mut meta = read_list(&self.archive, &folder).await?;
         let known = Head::read(&self.archive, &folder).await?;
-        let head = known.unwrap_or_else(|| Head::new(meta.cluster_id, meta.ts, &[]));
+        let mut head = known.unwrap_or_else(|| Head::new(meta.cluster_id, meta.ts, &[]));
+        // The copy stands alone.
+        head.made_from = None;
         self.begin(&head).await?;
         copied
             .total

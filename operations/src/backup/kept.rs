@@ -29,6 +29,9 @@ pub struct Head {
     pub ts: u64,
     /// The keys: hex, an empty bound is none.
     ranges: Vec<(String, String)>,
+    /// If `base make` made it: the moment of the snapshot with which that began, or 0 if the log had everything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub made_from: Option<u64>,
 }
 
 impl Head {
@@ -40,6 +43,7 @@ impl Head {
             cluster_id,
             ts: ts.get(),
             ranges: ranges.collect(),
+            made_from: None,
         }
     }
 

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use pitr_archive::open::{ArchiveInfo, StandingClaim};
 use pitr_format::Ts;
-use pitr_storage::SharedStorage;
+use pitr_storage::{ObjectVersion, SharedStorage};
 
 use super::{ArchiveState, DamagedSnapshot, RecoverableReport};
 use crate::base::{self, LogKeys, SnapshotState};
+use crate::derived_snapshot::derivation::Derivation;
 use crate::failure::Failure;
 use crate::last_proof::{self, LastCheck};
 use crate::ranges::RawRange;
 use crate::verification::last_runs::{self, Kind, LastRun, Outcome};
-use crate::{archive, archive_cost, past_log, time};
+use crate::{archive, archive_cost, past_log, snapshot_folders, time};
 
 /// The state of an archive, and what only a restore has to know. Cheap to read: no `.meta`, no log file and no SST file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +29,8 @@ pub struct ArchiveFacts {
     pub newest_snapshot_bytes: u64,
     /// The newest snapshot is whole, but not of all keys of the log, or of another cluster.
     pub newest_is_unsuited: bool,
+    /// The snapshots that `base make` made, damaged ones too, oldest first.
+    pub made_snapshots: Vec<Derivation>,
 }
 
 impl ArchiveFacts {
@@ -47,6 +50,39 @@ impl ArchiveFacts {
         ArchiveFacts::read_after(archive, info, ranges, last_check).await
     }
 
+    /// Reads the facts that choose the snapshot of a restore to `moment`. Where two snapshots decide that, the newest one and the
+    /// newest before the moment, the others are not read and not in the result: an archive may have hundreds.
+    pub async fn read_for_restore(
+        archive: &SharedStorage,
+        info: &ArchiveInfo,
+        ranges: &[RawRange],
+        moment: Ts,
+    ) -> Result<Self, Failure> {
+        let last_check = last_proof::read(archive).await?;
+        let listed = snapshot_folders::objects(archive).await?;
+        let finished = snapshot_folders::finished(&listed);
+        let newest_up_to = |ts| finished.iter().map(|(at, _)| *at).rfind(|at| *at <= ts);
+        if let (Some(begin), Some(newest)) = (newest_up_to(moment), newest_up_to(Ts::MAX)) {
+            let is_wanted = |at| at == begin || at == newest;
+            let facts = Self::read_some(
+                archive,
+                info,
+                ranges,
+                last_check.clone(),
+                &listed,
+                is_wanted,
+            )
+            .await?;
+            let window = facts.window();
+            if window.snapshot_for(moment) == Some(begin)
+                && window.newest_snapshot() == Some(newest)
+            {
+                return Ok(facts);
+            }
+        }
+        Self::read_some(archive, info, ranges, last_check, &listed, |_| true).await
+    }
+
     /// Reads the facts but for the last check, which the caller knows.
     pub async fn read_after(
         archive: &SharedStorage,
@@ -54,12 +90,25 @@ impl ArchiveFacts {
         ranges: &[RawRange],
         last_check: LastCheck,
     ) -> Result<Self, Failure> {
+        let listed = snapshot_folders::objects(archive).await?;
+        Self::read_some(archive, info, ranges, last_check, &listed, |_| true).await
+    }
+
+    /// Reads the facts as if the archive had only those of the `listed` snapshots that are wanted.
+    async fn read_some(
+        archive: &SharedStorage,
+        info: &ArchiveInfo,
+        ranges: &[RawRange],
+        last_check: LastCheck,
+        listed: &[ObjectVersion],
+        is_wanted: impl Fn(Ts) -> bool,
+    ) -> Result<Self, Failure> {
         let log = LogKeys {
             cluster_id: info.backup_meta.as_ref().map(|meta| meta.cluster_id),
             ranges,
         };
         let (found, bypasses, verifications, cost) = tokio::join!(
-            base::examine(archive, &log),
+            base::examine(archive, &log, listed, is_wanted),
             past_log::bypasses(archive, info),
             last_runs::read(archive),
             archive_cost::last(archive),
@@ -89,6 +138,7 @@ impl ArchiveFacts {
         facts.newest_is_unsuited = matches!(newest, Some(SnapshotState::Unsuited(_)));
         let mut usable = Vec::new();
         for snapshot in found {
+            facts.made_snapshots.extend(snapshot.derivation);
             let is_damaged_inside = last_check.damaged_snapshots.contains(&snapshot.at);
             let what = match snapshot.state {
                 SnapshotState::Usable if is_damaged_inside => {

@@ -36,7 +36,11 @@ impl Begin {
             return Ok((restored, self.base));
         }
         let (info, storage) = (&archive.info, archive.storage());
-        let facts = ArchiveFacts::read_of(storage, info, ranges).await?;
+        // Which moment is the latest depends on the snapshots.
+        let moment = point.and_then(|point| point.resolve(now, None).ok());
+        let facts =
+            ArchiveFacts::read_for_restore(storage, info, ranges, moment.unwrap_or(Ts::MAX))
+                .await?;
         let window = facts.window();
         let newest = window.newest_snapshot();
         let restored = restored_ts(archive, newest, point, now)?;

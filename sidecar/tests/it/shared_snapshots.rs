@@ -184,6 +184,46 @@ fn three_generations_equal_the_cluster_while_the_snapshots_before_them_go() {
 }
 
 #[test]
+fn gaps_follows_a_snapshot_back_to_that_of_the_cluster() {
+    let regions = Regions::new();
+    let all = [&[3, 4][..], &[4, 5]].map(|changed| {
+        let at = regions.change(changed);
+        regions.make(at);
+        at.get()
+    });
+    let (first, url) = (regions.first.get(), regions.archive.url());
+    let tso = |at: &Value| at["tso"].as_u64().unwrap();
+    let derivations = || {
+        let gaps = tikv_pitr(&["gaps", "-s", &url, "--json"]).json();
+        let made = gaps["made_snapshots"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|made| {
+                let files = made["uses_files_of"].as_array().unwrap().iter().map(tso);
+                (
+                    tso(&made["at"]),
+                    tso(&made["began_with"]),
+                    files.collect::<Vec<_>>(),
+                )
+            });
+        made.collect::<Vec<_>>()
+    };
+    let newest = (all[1], all[0], vec![first, all[0]]);
+    assert_eq!(
+        derivations(),
+        [(all[0], first, vec![first]), newest.clone()]
+    );
+    let text = tikv_pitr(&["gaps", "-s", &url]).stdout;
+    assert!(
+        text.contains(", made of the snapshot of ") && text.contains("; it uses files of "),
+        "{text}"
+    );
+    regions.truncate(Ts::new(all[1]));
+    assert_eq!(derivations(), [newest]);
+}
+
+#[test]
 fn a_file_that_is_gone_is_reported_and_no_restore_leaves_it_out() {
     let regions = Regions::new();
     let at = regions.change(&[3]);
