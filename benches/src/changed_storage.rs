@@ -24,6 +24,9 @@ pub trait Change: Send + Sync {
         Vec::new()
     }
 
+    /// Sees how many objects a listing has returned.
+    fn listed(&self, _objects: usize) {}
+
     /// Waits as long as the transfer of so many bytes takes.
     async fn transfer(&self, _bytes: usize) {}
 }
@@ -71,11 +74,14 @@ impl<C: Change> Storage for ChangedStorage<C> {
     async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
         let mut found = self.storage.list(prefix).await?;
         found.extend(self.change.list_added(prefix));
+        self.change.listed(found.len());
         Ok(found)
     }
 
     async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
-        self.storage.list_versions(prefix).await
+        let found = self.storage.list_versions(prefix).await?;
+        self.change.listed(found.len());
+        Ok(found)
     }
 
     async fn list_after(
@@ -84,7 +90,9 @@ impl<C: Change> Storage for ChangedStorage<C> {
         after: &str,
         most: usize,
     ) -> Result<Vec<ObjectVersion>> {
-        self.storage.list_after(prefix, after, most).await
+        let found = self.storage.list_after(prefix, after, most).await?;
+        self.change.listed(found.len());
+        Ok(found)
     }
 
     async fn delete(&self, path: &str) -> Result<()> {

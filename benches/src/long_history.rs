@@ -51,13 +51,15 @@ pub fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
-struct History {
+/// A cluster whose rows are known for every day.
+pub struct History {
     rows: Rows,
     keys_per_region: u64,
 }
 
 impl History {
-    fn new(megabytes: u64) -> Self {
+    /// With so many MB of keys and values.
+    pub fn new(megabytes: u64) -> Self {
         let mut history = History {
             rows: Rows::new(Shape::Long),
             keys_per_region: 0,
@@ -68,7 +70,13 @@ impl History {
         history
     }
 
-    async fn write(&self, storage: &SharedStorage, first_day: u64, last_day: u64) -> Result<Ts> {
+    /// Adds days to its log, and returns their end.
+    pub async fn write(
+        &self,
+        storage: &SharedStorage,
+        first_day: u64,
+        last_day: u64,
+    ) -> Result<Ts> {
         let hours = first_hour(first_day)..first_hour(last_day + 1);
         for number in 0..STORES {
             let mut store =

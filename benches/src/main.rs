@@ -25,6 +25,7 @@ mod limits;
 mod log_store;
 mod long_history;
 mod month;
+mod opening;
 mod parallel;
 mod pause;
 mod planning;
@@ -54,6 +55,7 @@ type Result<T> = std::result::Result<T, Error>;
 /// `pause NAME p50=MS p99=MS max=MS`, `gaps RUN metas=N S, MiB` (the proof that an archive is complete, with 20 ms
 /// for each request), `history flushes=N log S, reads; sorted S, reads; sorting S` (CPU seconds, and
 /// what a restore reads from the storage), `month NAME: N objects, MB` (what an archive needs, with its sorted log and indexes),
+/// `opening days=N N reads, N listings, N names` (what a restore asks of the storage until it has a proven plan),
 /// `latency put|get ms=MS MB/s RATIO` (large objects on a gigabit line of so long a way, by the clock; ratio to none).
 ///
 /// MB are 10^6 bytes of log records (length fields, keys, values). MB/s means per CPU second: the CPU
@@ -79,6 +81,9 @@ struct Args {
     /// Metas of the archive whose proof is measured.
     #[arg(long, default_value_t = 100_000)]
     metas: u64,
+    /// Days of the longest log whose opening is measured.
+    #[arg(long, default_value_t = 100)]
+    days: u64,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -155,6 +160,9 @@ fn run(args: &Args) -> Result<()> {
     }
     if wanted("month") {
         month::run(args.metas)?;
+    }
+    if wanted("opening") {
+        opening::run(args.days)?;
     }
     if wanted("planning") {
         planning::run(args.metas)?;

@@ -143,6 +143,21 @@ fn latency_is_measured_for_writes_and_reads_against_none() {
     }
 }
 
+/// Counts, which do not depend on the machine.
+#[test]
+fn opening_a_log_does_not_read_or_list_the_days_before_its_snapshot() {
+    let lines = lines(&["--filter", "opening", "--days", "20"]);
+    let [_, short, long] = &lines[..] else {
+        panic!("{lines:?}");
+    };
+    assert_eq!([&short[1], &long[1]], ["days=2", "days=20"]);
+    let more = |word: usize| number(&long[word]) - number(&short[word]);
+    // The index has the last day in more or fewer objects.
+    assert!(more(2) <= 4.0 && more(4) <= 0.0, "{lines:?}");
+    // A day has 72 metas and as many log files. Only the few objects of its snapshot are listed.
+    assert!(more(6) <= 18.0 * 10.0, "{lines:?}");
+}
+
 #[test]
 fn a_name_that_no_bench_has_is_an_error_and_help_says_what_is_measured() {
     let output = bench(&["--filter", "capture-shrot"]);
