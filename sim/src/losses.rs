@@ -264,6 +264,16 @@ impl Copy {
             let is_gone = |path: &String| gone.iter().any(|group| group.path == *path);
             metadata.files.retain(|entry| !is_gone(&entry.path));
             self.objects.retain(|path, _| !is_gone(path));
+            metadata.min_ts = left
+                .iter()
+                .map(|group| group.min_ts)
+                .min()
+                .unwrap_or_default();
+            metadata.max_ts = left
+                .iter()
+                .map(|group| group.max_ts)
+                .max()
+                .unwrap_or_default();
             metadata.file_groups = left;
             match metadata.file_groups.is_empty() && metadata.files.is_empty() {
                 true => self.objects.remove(&path),

@@ -186,8 +186,8 @@ fn three_generations_equal_the_cluster_while_the_snapshots_before_them_go() {
 #[test]
 fn gaps_follows_a_snapshot_back_to_that_of_the_cluster() {
     let regions = Regions::new();
-    let all = [&[3, 4][..], &[4, 5]].map(|changed| {
-        let at = regions.change(changed);
+    let all = [3, 7].map(|changed| {
+        let at = regions.change(&[changed]);
         regions.make(at);
         at.get()
     });
