@@ -1,12 +1,12 @@
-//! Whether the metas that a reader got are all there are, for readers that did not list them. Log objects are not looked for.
+//! Whether the metas that a reader got are all there are, for readers that did not list them. Log objects are only noted.
 
 use pitr_format::Ts;
 use pitr_storage::ObjectVersion;
 
 use super::chains::Chains;
 use super::map::CoverageMap;
-use super::outline::Outline;
-use super::{begin_of, ranges_of};
+use super::outline::{Logs, Outline};
+use super::{ProofScope, begin_of, ranges_of};
 use crate::compacted::CompactedLog;
 use crate::open::ArchiveInfo;
 
@@ -14,11 +14,15 @@ use crate::open::ArchiveInfo;
 pub(crate) struct MetaProof {
     /// Begin of the log, or the end of what was truncated.
     begin: Ts,
-    /// Start of the window, if the metas long before it are not added.
-    snapshot: Option<Ts>,
+    start: Ts,
     until: Ts,
+    /// The metas long before the window are not added.
+    is_partial: bool,
     chains: Chains,
     map: CoverageMap,
+    metas: u64,
+    /// The log objects with records of the window.
+    logs: Logs,
 }
 
 impl MetaProof {
@@ -29,39 +33,45 @@ impl MetaProof {
         let from = begin.max(first.unwrap_or_default());
         Some(MetaProof {
             begin,
-            snapshot: first.map(|_| start),
+            start,
             until,
+            is_partial: first.is_some(),
             chains: Chains::new(from, Vec::new()),
             map: CoverageMap::new(ranges_of(info), from),
+            metas: 0,
+            logs: Logs::default(),
         })
     }
 
     /// Adds the next meta. `false`: there will be no proof.
     pub fn add(&mut self, listed: ObjectVersion, content: &[u8]) -> bool {
-        let outline = Outline::of(listed, content);
-        let Ok(seen) =
-            outline.and_then(|outline| outline.seen(self.begin, &CompactedLog::default()))
-        else {
+        let Ok(outline) = Outline::of(listed, content) else {
             return false;
         };
-        let needs_older_metas = self.snapshot.is_some_and(|snapshot| {
-            seen.note.is_none() || self.chains.may_be_by_a_stranger(&seen, snapshot)
-        });
+        let Ok(seen) = outline.seen(self.begin, &CompactedLog::default()) else {
+            return false;
+        };
+        // Without a note, nothing says which metas came before it.
+        let needs_older_metas = self.is_partial
+            && (seen.note.is_none() || self.chains.may_be_by_a_stranger(&seen, self.start));
         if needs_older_metas || seen.link.is_none() || self.chains.is_by_a_stranger(&seen) {
             return false;
         }
         self.chains.add(&seen, &mut self.map);
+        self.metas += 1;
+        self.logs.add_needed(&outline, self.start, self.until);
         true
     }
 
-    /// Whether none is missing that has records after `needed`.
-    pub fn holds_after(mut self, needed: Ts) -> bool {
+    /// What is left to prove, if no meta is missing that has records after `needed`.
+    pub fn finish(mut self, needed: Ts) -> Option<ProofScope> {
         let missing = self.chains.finish(self.until, &mut self.map);
         let (holes, unproven) = self.map.finish(self.until);
-        missing.iter().all(|metas| metas.flush_ts <= needed)
+        let holds = missing.iter().all(|metas| metas.flush_ts <= needed)
             && holes
                 .iter()
                 .chain(&unproven)
-                .all(|stretch| stretch.to <= needed)
+                .all(|stretch| stretch.to <= needed);
+        holds.then(|| ProofScope::of_proven(self.start, self.until, self.metas, self.logs))
     }
 }

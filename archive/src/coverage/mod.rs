@@ -7,8 +7,7 @@
 //!
 //! `chains` reads the metas as their writers wrote them, `map` puts together what they cover, `outline` reads
 //! one meta and remembers it, `past_log` reads the notes of what restores and other tools did. `meta_proof` is the part of it that
-//! needs metas alone, for readers that got them from the [index](crate::meta_index). `scope` ties a proof to the plan of a
-//! restore.
+//! needs metas alone, for plans that did not list all of them. `scope` ties a proof to the plan of a restore.
 
 mod chains;
 mod map;
@@ -120,7 +119,7 @@ pub async fn prove(
     prove_scope(archive, &ProofScope::up_to(until), kept).await
 }
 
-/// [`prove`] for one restore. What is missing before the scope may or may not be reported.
+/// [`prove`] for one restore. What is missing before its start may or may not be reported.
 pub async fn prove_scope(
     archive: &Archive,
     scope: &ProofScope,
@@ -128,7 +127,10 @@ pub async fn prove_scope(
 ) -> Result<Coverage, ArchiveError> {
     let mut archive = archive.clone();
     loop {
-        let coverage = prove_once(&archive, scope, kept).await?;
+        let coverage = match scope.confirm(&archive).await? {
+            Some(coverage) => coverage,
+            None => look_twice(&archive, scope, kept).await?,
+        };
         if !archive.raise_safepoint().await? {
             return Ok(coverage);
         }
@@ -136,57 +138,37 @@ pub async fn prove_scope(
     }
 }
 
-/// Which metas a pass reads. Only a pass over all of them can show that something is missing.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Pass {
-    /// Those that were flushed since this moment.
-    Since(Ts),
-    /// Those that the index has, and newer ones.
-    Indexed,
-    /// All that a listing has.
-    Listed,
-}
-
-/// Tries the cheapest pass first.
-async fn prove_once(
+/// Looks at what the index has. What is not proven by that may have been missing there alone.
+async fn look_twice(
     archive: &Archive,
     scope: &ProofScope,
     kept: Option<&Path>,
 ) -> Result<Coverage, ArchiveError> {
-    let (after, until) = (scope.after, scope.until);
-    if !scope.is_limited() {
-        if begin_of(&archive.info).is_some_and(|begin| begin < after)
-            && let Some(metas) = Metas::since(archive, after).await?
-            && let Some(coverage) = look(archive, metas, Pass::Since(after), until, kept).await?
-        {
-            return Ok(coverage);
-        }
-        if let Some(metas) = Metas::trusting(archive).await?
-            && let Some(coverage) = look(archive, metas, Pass::Indexed, until, kept).await?
-        {
-            return Ok(coverage);
-        }
+    if !scope.is_limited()
+        && let Some(metas) = Metas::trusting(archive).await?
+        && let Some(coverage) = look(archive, metas, scope.until, kept).await?
+    {
+        return Ok(coverage);
     }
     loop {
         let mut metas = Metas::listing(archive).await?;
         metas.leave_out(|meta| scope.excludes(meta));
-        if let Some(coverage) = look(archive, metas, Pass::Listed, until, kept).await? {
+        if let Some(coverage) = look(archive, metas, scope.until, kept).await? {
             return Ok(coverage);
         }
     }
 }
 
-/// `None`: not all names of the metas were listed, and these prove nothing without the others; or another tool took a part of the log
+/// `None`: the names of the metas were not listed, and these prove nothing without the others; or another tool took a part of the log
 /// out of it meanwhile.
 async fn look(
     archive: &Archive,
     metas: Metas,
-    pass: Pass,
     until: Ts,
     kept: Option<&Path>,
 ) -> Result<Option<Coverage>, ArchiveError> {
     let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
-    let is_trusting = pass != Pass::Listed;
+    let is_trusting = metas.is_trusting();
     let compacted = CompactedLog::read(storage, clock, |table| table.damage.is_some()).await?;
     // The index still has what was taken out of the log.
     if is_trusting && !compacted.compactions.is_empty() {
@@ -196,13 +178,9 @@ async fn look(
     let kept = kept.filter(|_| !is_trusting);
     let info = &archive.info;
     let start = begin_of(info);
-    let begin = start.unwrap_or(Ts::ZERO);
-    let end = info.log_max.unwrap_or_default().max(until);
+    let from = start.unwrap_or(Ts::ZERO);
     // Listed later: a writer puts the logs of a meta first.
-    let (from, logs) = match pass {
-        Pass::Since(first) => (first, Logs::list_since(storage, first, end).await?),
-        Pass::Indexed | Pass::Listed => (begin, Logs::list(storage, begin, end).await?),
-    };
+    let logs = Logs::list(storage, from, info.log_max.unwrap_or_default().max(until)).await?;
     let mut known = load(archive, kept).await;
     let mut map = CoverageMap::new(ranges_of(info), from);
     let mut chains = Chains::new(from, compacted.compactions.clone());
@@ -242,7 +220,7 @@ async fn look(
         count += 1;
         read += u64::from(is_new);
         let seen = outline.and_then(|outline| {
-            let mut seen = outline.seen(begin, &compacted)?;
+            let mut seen = outline.seen(from, &compacted)?;
             let missing = outline.missing_logs(&logs, from);
             for (log, (after, up_to)) in missing.filter(|(log, _)| !compacted.has_log(log)) {
                 // One that was written later is not needed.
@@ -262,8 +240,6 @@ async fn look(
         });
         match seen {
             Ok(seen) if is_trusting && seen.link.is_none() => return Ok(None),
-            // Without a note, nothing says which metas came before it.
-            Ok(seen) if begin < from && seen.note.is_none() => return Ok(None),
             Ok(seen) => {
                 if chains.is_by_a_stranger(&seen) {
                     damage_times.push(times_of(&path));
@@ -272,7 +248,7 @@ async fn look(
                 chains.add(&seen, &mut map);
             }
             // A truncation is removing it just now.
-            Err(_) if is_below(&path, begin) => {}
+            Err(_) if is_below(&path, from) => {}
             Err(found) => {
                 let (after, up_to) = times_of(&path);
                 // One that was written later is not needed.
@@ -293,10 +269,8 @@ async fn look(
     if past_log.compactions != compacted.compactions {
         return Ok(None);
     }
-    for stretch in past_log.stretches(begin) {
-        if from < stretch.to {
-            map.lose(&stretch);
-        }
+    for stretch in past_log.stretches(from) {
+        map.lose(&stretch);
     }
     for (from, to) in lost_tables {
         let range = EncodedRange::ALL;

@@ -67,6 +67,7 @@ struct Kept {
 }
 
 /// Sizes of log objects, by the checksums of their names: whole names would take hundreds of megabytes.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Logs(HashMap<u64, u64>);
 
 pub(super) fn checksum(bytes: &[u8]) -> u64 {
@@ -78,7 +79,7 @@ pub(super) fn checksum(bytes: &[u8]) -> u64 {
 impl Logs {
     /// Lists every log object of a log that reaches from `begin` to `end`.
     pub async fn list(storage: &dyn Storage, begin: Ts, end: Ts) -> Result<Logs, StorageError> {
-        let mut logs = Logs(HashMap::new());
+        let mut logs = Logs::default();
         for prefix in log_prefixes(begin, end) {
             logs.extend(storage.list(&prefix).await?);
         }
@@ -91,12 +92,36 @@ impl Logs {
         first: Ts,
         end: Ts,
     ) -> Result<Logs, StorageError> {
-        let (mut logs, after) = (Logs(HashMap::new()), log_folder(first));
+        let (mut logs, after) = (Logs::default(), log_folder(first));
         for prefix in log_prefixes(first, end) {
             let listed = storage.list_after(&prefix, &after, usize::MAX).await?;
             logs.extend(listed.into_iter().map(|listed| listed.object));
         }
         Ok(logs)
+    }
+
+    /// Adds those of a meta that have records after `after` and up to `until`.
+    pub fn add_needed(&mut self, meta: &Outline, after: Ts, until: Ts) {
+        let needed = meta
+            .logs
+            .iter()
+            .filter(|log| after.get() < log.max_ts && log.min_ts <= until.get());
+        for log in needed {
+            let size = self.0.entry(checksum(log.path.as_bytes())).or_default();
+            *size = log.size.max(*size);
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether all of `others` are among these, and none is shorter here.
+    pub fn has_all(&self, others: &Logs) -> bool {
+        others
+            .0
+            .iter()
+            .all(|(name, size)| self.0.get(name).is_some_and(|found| found >= size))
     }
 
     fn extend(&mut self, objects: impl IntoIterator<Item = ObjectInfo>) {

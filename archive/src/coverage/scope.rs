@@ -1,57 +1,103 @@
-//! What a proof is about: which time, and which metas may count for it.
+//! What is left to prove of a plan, and which metas may count for it.
 
 use std::collections::HashSet;
 
 use pitr_format::Ts;
 use pitr_storage::ObjectInfo;
 
-use super::outline::checksum;
+use super::outline::{Logs, checksum};
+use super::{Coverage, PastLog, begin_of};
+use crate::open::{Archive, ArchiveError};
 
 /// What has to be there for one restore. [`plan_with_scope`](crate::plan::plan_with_scope) returns it.
 #[derive(Clone, Debug)]
 pub struct ProofScope {
-    pub(super) after: Ts,
     pub(super) until: Ts,
-    /// Checksums of the names from which a plan was made, unless their chain has proven that these are all.
-    listed: Option<HashSet<u64>>,
+    planned: Planned,
+}
+
+/// What a plan has seen of the metas.
+#[derive(Clone, Debug)]
+enum Planned {
+    /// There is no plan.
+    Nothing,
+    /// So many metas, whose chain proves that they have every change after this ts, in these log objects.
+    Proven { after: Ts, metas: u64, logs: Logs },
+    /// Those with these checksums of their names, which may not be all.
+    Listed(HashSet<u64>),
 }
 
 impl ProofScope {
     /// The whole log up to `until`.
     pub fn up_to(until: Ts) -> Self {
-        ProofScope::between(Ts::ZERO, until)
+        ProofScope {
+            until,
+            planned: Planned::Nothing,
+        }
     }
 
     /// No change at all: for a restore to the moment of a snapshot.
     pub fn of_snapshot(at: Ts) -> Self {
-        ProofScope::between(at, at)
+        ProofScope::of_proven(at, at, 0, Logs::default())
     }
 
-    /// The changes after `after` and up to `until`. Only for plans, which have looked for strangers among the writers before `after`.
-    pub(crate) fn between(after: Ts, until: Ts) -> Self {
+    pub(super) fn of_proven(after: Ts, until: Ts, metas: u64, logs: Logs) -> Self {
         ProofScope {
-            after,
             until,
-            listed: None,
+            planned: Planned::Proven { after, metas, logs },
         }
     }
 
-    /// The same for a plan that was made of these metas. Others must not count: the restore will not read them, even if the index has
-    /// a copy of them, or if a second listing shows them.
-    pub(crate) fn limited_to<'a>(self, metas: impl Iterator<Item = &'a ObjectInfo>) -> Self {
+    /// For a plan that was made of these metas. Others must not count: the restore will not read them, even if the index has a copy
+    /// of them, or if a second listing shows them.
+    pub(crate) fn of_listed<'a>(until: Ts, metas: impl Iterator<Item = &'a ObjectInfo>) -> Self {
         let names = metas.map(|meta| checksum(meta.path.as_bytes()));
         ProofScope {
-            listed: Some(names.collect()),
-            ..self
+            until,
+            planned: Planned::Listed(names.collect()),
         }
     }
 
     pub(super) fn is_limited(&self) -> bool {
-        self.listed.is_some()
+        matches!(self.planned, Planned::Listed(_))
     }
 
     pub(super) fn excludes(&self, meta: &ObjectInfo) -> bool {
-        let listed = self.listed.as_ref();
-        listed.is_some_and(|listed| !listed.contains(&checksum(meta.path.as_bytes())))
+        matches!(&self.planned, Planned::Listed(names) if !names.contains(&checksum(meta.path.as_bytes())))
+    }
+
+    /// Completes the proof of a plan that has proven its metas: their log objects are there, and nothing went past the log. `None`
+    /// if there is any doubt, which a look at all metas has to explain.
+    pub(super) async fn confirm(
+        &self,
+        archive: &Archive,
+    ) -> Result<Option<Coverage>, ArchiveError> {
+        let Planned::Proven { after, metas, logs } = &self.planned else {
+            return Ok(None);
+        };
+        let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
+        let end = archive.info.log_max.unwrap_or_default().max(self.until);
+        if !logs.is_empty() && !Logs::list_since(storage, *after, end).await?.has_all(logs) {
+            return Ok(None);
+        }
+        let past_log = PastLog::read(storage, clock).await?;
+        let is_bypassed = past_log
+            .stretches(*after)
+            .iter()
+            .any(|stretch| stretch.from < self.until);
+        if is_bypassed || !past_log.compactions.is_empty() || !past_log.damage.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Coverage {
+            start: begin_of(&archive.info),
+            until: self.until,
+            metas: *metas,
+            holes: Vec::new(),
+            unproven: Vec::new(),
+            missing: Vec::new(),
+            damage: Vec::new(),
+            damage_times: Vec::new(),
+            ingested: past_log.ingested,
+        }))
     }
 }

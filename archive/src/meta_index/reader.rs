@@ -168,6 +168,11 @@ impl Metas {
         self.listed.retain(|listed| !is_unwanted(&listed.object));
     }
 
+    /// Whether some names were taken from the index.
+    pub fn is_trusting(&self) -> bool {
+        !self.trusted.is_empty()
+    }
+
     /// The index, as far as it can be used.
     async fn open(archive: &Archive) -> Metas {
         let storage = archive.storage();

@@ -46,7 +46,6 @@ pub(super) struct Planner<'a> {
 
 impl Planner<'_> {
     pub async fn run(&self) -> Result<(Plan, ProofScope), PlanError> {
-        let scope = ProofScope::between(self.start, self.window.restored);
         let mut sorted = self.find_sorted().await;
         // The index still has what a compaction removed, and the chain has holes there.
         if self.migrations.compactions.is_empty() {
@@ -55,7 +54,7 @@ impl Planner<'_> {
                 .first_guess()
                 .min(sorted.first_flush().unwrap_or(Ts::MAX));
             for first in [Some(first), None] {
-                if let Some(choice) = self.choose_proven(first, &mut sorted).await? {
+                if let Some((choice, scope)) = self.choose_proven(first, &mut sorted).await? {
                     return Ok((choice.finish()?, scope));
                 }
             }
@@ -63,7 +62,7 @@ impl Planner<'_> {
         let mut choice = self.new_choice()?;
         let removed = self.choose_tables(&mut choice).await?;
         let metas = Metas::listing(self.archive).await?;
-        let scope = scope.limited_to(metas.listed());
+        let scope = ProofScope::of_listed(self.window.restored, metas.listed());
         let plan = self.choose_listed(choice, metas, sorted, &removed).await?;
         Ok((plan, scope))
     }
@@ -105,7 +104,7 @@ impl Planner<'_> {
         &self,
         mut first: Option<Ts>,
         sorted: &mut Candidates,
-    ) -> Result<Option<Choice>, PlanError> {
+    ) -> Result<Option<(Choice, ProofScope)>, PlanError> {
         let info = &self.archive.info;
         for _ in 0..MAX_PASSES {
             let metas = match first {
@@ -121,15 +120,15 @@ impl Planner<'_> {
                 break;
             };
             let needed = choice.needed_after();
-            if !proof.holds_after(needed) {
+            let Some(scope) = proof.finish(needed) else {
                 break;
-            }
+            };
             if !sorted.have_all_added() {
                 sorted.drop_unfit();
             } else if first.is_some_and(|first| needed < first) {
                 first = Some(needed);
             } else {
-                return Ok(Some(choice));
+                return Ok(Some((choice, scope)));
             }
         }
         Ok(None)

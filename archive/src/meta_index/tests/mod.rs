@@ -16,7 +16,7 @@ use pitr_format::truncate_safepoint;
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 use pitr_storage::{SharedStorage, StorageErrorKind};
 
-use self::log::{INTERVAL_MS, TestLog};
+use self::log::{INTERVAL_MS, TestLog, flushed};
 use super::compare::{Copies, Original};
 use super::extend;
 use super::reader::{FoundMeta, Metas};
@@ -386,6 +386,15 @@ async fn opening_a_log_of_many_small_flushes_takes_few_requests() {
         "{coverage:#?}"
     );
     assert_eq!(coverage.metas, metas);
+    let snapshot = flushed(metas - (metas / 2).min(DAY_MS / INTERVAL_MS * 3));
+    let (_, completeness) = recent::restore_since(&log, Some(snapshot)).await;
+    let recent = log.traffic();
+    println!(
+        "from a snapshot of the last day, plan and proof together took {} requests and {} bytes",
+        recent.requests, recent.bytes
+    );
+    assert_eq!(completeness, Completeness::Proven);
+    assert!(recent.requests <= 100, "{recent:?}");
     assert_eq!(with_index, planned_without_index(&log, &storage).await);
     let without = log.traffic();
     println!(

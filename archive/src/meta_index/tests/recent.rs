@@ -22,7 +22,10 @@ use crate::plan::{Read, Window, plan_with_scope};
 const HOUR: u64 = 3 * 360;
 
 /// What a restore to the end of the log reads, and whether that counts as complete.
-async fn restore_since(log: &Arc<TestLog>, start: Option<Ts>) -> (Vec<Read>, Completeness) {
+pub(super) async fn restore_since(
+    log: &Arc<TestLog>,
+    start: Option<Ts>,
+) -> (Vec<Read>, Completeness) {
     let (reads, coverage) = coverage_since(log, start).await;
     (reads, coverage.completeness())
 }
