@@ -89,9 +89,9 @@ def run(place: Workplace, args: argparse.Namespace) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--megabytes", type=int, default=20, help="size of the final data; the disk needs 25 times as much (default: 20)")
-    parser.add_argument("--snapshot-every", type=int, default=33, metavar="DAYS", help="days between the older snapshots (default: 33)")
-    parser.add_argument("--runs", type=int, default=3, help="restores of each history (default: 3)")
+    parser.add_argument("--megabytes", type=int, default=20, help="size of the final data; the disk needs 30 times as much (default: 20)")
+    parser.add_argument("--snapshot-every", type=int, default=10, metavar="DAYS", help="days between the older snapshots (default: 10)")
+    parser.add_argument("--runs", type=int, default=5, help="restores of each history (default: 5)")
     args = parser.parse_args()
     if min(vars(args).values()) < 1:
         parser.error("all numbers must be at least 1")
