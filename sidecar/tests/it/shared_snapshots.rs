@@ -7,6 +7,7 @@ use std::thread::scope;
 use pitr_format::{EncodedKey, Ts};
 use serde_json::Value;
 
+use crate::bucket::Bucket;
 use crate::command::{Ran, tikv_pitr};
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
@@ -221,6 +222,31 @@ fn gaps_follows_a_snapshot_back_to_that_of_the_cluster() {
     );
     regions.truncate(Ts::new(all[1]));
     assert_eq!(derivations(), [newest]);
+}
+
+/// Counted by the server: one call of the storage can be thousands of requests.
+#[test]
+fn older_log_objects_cost_a_restore_from_a_bucket_no_requests() {
+    let mut regions = Regions::new();
+    regions.make(regions.change(&[3]));
+    let at = regions.change(&[7]);
+    regions.stop_log();
+    let listings = || {
+        let (bucket, target) = (Bucket::of(regions.archive.dir()), Cluster::start());
+        bucket.cut_listings(10);
+        let (url, ts) = (bucket.url(), at.to_string());
+        let verb = ["restore", "point", "-s", &url, "--restored-ts", &ts];
+        target.run(&[&verb[..], &["--json"]].concat()).json();
+        assert_eq!(target.scan_digest(at), regions.source.scan_digest(at));
+        bucket.count("GET", "list-type")
+    };
+    let before = listings();
+    let old_hour = regions.archive.dir().join("v1/20200101/00/1");
+    fs::create_dir_all(&old_hour).unwrap();
+    for n in 0..100 {
+        fs::write(old_hour.join(format!("{n}-old.log")), b"old").unwrap();
+    }
+    assert_eq!(listings(), before);
 }
 
 #[test]

@@ -104,8 +104,8 @@ pub(super) fn connect(
         }
     };
     let prefix = Path::parse(prefix.trim_matches('/'))?;
-    let begins_anywhere = !matches!(place.backend, Backend::AzureBlobStorage(_));
-    let listing = Listing::new(pages, &prefix, begins_anywhere);
+    let is_azure = matches!(place.backend, Backend::AzureBlobStorage(_));
+    let listing = Listing::new(pages, &prefix, is_azure);
     let store: Store = if prefix.is_root() {
         store
     } else {

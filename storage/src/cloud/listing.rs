@@ -29,23 +29,18 @@ use pitr_format::Class;
 use super::storage::transport;
 use crate::error::{Context, StorageErrorKind};
 use crate::object_reader::{directory_of, is_listed, version_of};
-use crate::{ObjectInfo, ObjectVersion, Result};
+use crate::{ObjectInfo, ObjectVersion, Result, StorageError};
 
 /// Lists what is below a prefix of a bucket.
 pub(super) struct Listing {
     store: Arc<dyn PaginatedListStore>,
     /// Empty, or with `/` at its end.
     root: String,
-    /// Whether the protocol can begin behind a name. Azure's can only in versions that not every server knows.
-    begins_anywhere: bool,
+    is_azure: bool,
 }
 
 impl Listing {
-    pub(super) fn new(
-        store: Arc<dyn PaginatedListStore>,
-        root: &Path,
-        begins_anywhere: bool,
-    ) -> Self {
+    pub(super) fn new(store: Arc<dyn PaginatedListStore>, root: &Path, is_azure: bool) -> Self {
         let root = match root.as_ref() {
             "" => String::new(),
             root => format!("{root}/"),
@@ -53,7 +48,7 @@ impl Listing {
         Self {
             store,
             root,
-            begins_anywhere,
+            is_azure,
         }
     }
 
@@ -86,14 +81,14 @@ impl Listing {
         most: usize,
         context: Context<'_>,
     ) -> Result<Vec<ObjectVersion>> {
-        if self.begins_anywhere {
-            let directory = self.directory(prefix, context)?;
+        // Azure's protocol can begin behind a name only in versions that not every server knows.
+        if !self.is_azure {
             let (mut found, mut last, mut is_sorted) = (BTreeMap::new(), String::new(), true);
             let first = PaginatedListOptions {
                 offset: Some(format!("{}{after}", self.root)),
                 ..Default::default()
             };
-            let listed = self.each_page(&directory, first, context, |page| {
+            let listed = self.each_page_of(prefix, first, context, |page| {
                 for meta in page.objects {
                     let key = meta.location.as_ref();
                     is_sorted &= *last <= *key;
@@ -105,11 +100,7 @@ impl Listing {
                         found.insert(name.to_owned(), (meta.size, version_of(&meta)));
                     }
                 }
-                // The server lists the whole folder, of which `prefix` may be a small part.
-                let is_past = last
-                    .strip_prefix(&self.root)
-                    .is_some_and(|name| name > prefix && !name.starts_with(prefix));
-                if is_sorted && found.len() < most && !is_past {
+                if is_sorted && found.len() < most {
                     ControlFlow::Continue(())
                 } else {
                     ControlFlow::Break(())
@@ -117,7 +108,7 @@ impl Listing {
             });
             match listed.await {
                 Ok(()) if is_sorted => return Ok(with_versions(found)),
-                Err(error) if error.class() == Class::Retry => return Err(error),
+                Err(error) if !is_unsupported(&error) => return Err(error),
                 _ => {}
             }
         }
@@ -151,48 +142,65 @@ impl Listing {
         context: Context<'_>,
         describe: fn(&ObjectMeta) -> T,
     ) -> Result<BTreeMap<String, T>> {
-        let directory = self.directory(prefix, context)?;
         // Names that come twice, because pages overlap or an object was replaced, are one object.
         let mut found = BTreeMap::new();
-        self.each_page(
-            &directory,
-            PaginatedListOptions::default(),
-            context,
-            |page| {
-                for meta in page.objects {
-                    let name = meta.location.as_ref().strip_prefix(&self.root);
-                    if let Some(name) = name.filter(|name| is_listed(name, prefix)) {
-                        found.insert(name.to_owned(), describe(&meta));
-                    }
+        self.each_page_of(prefix, PaginatedListOptions::default(), context, |page| {
+            for meta in page.objects {
+                let name = meta.location.as_ref().strip_prefix(&self.root);
+                if let Some(name) = name.filter(|name| is_listed(name, prefix)) {
+                    found.insert(name.to_owned(), describe(&meta));
                 }
-                ControlFlow::Continue(())
-            },
-        )
+            }
+            ControlFlow::Continue(())
+        })
         .await?;
         Ok(found)
     }
 
-    /// What the server is asked for where a listing of `prefix` is wanted.
-    fn directory(&self, prefix: &str, context: Context<'_>) -> Result<String> {
-        Ok(match directory_of(prefix, context)? {
-            Some(directory) => format!("{}{directory}/", self.root),
-            None => self.root.clone(),
-        })
-    }
-
-    async fn each_page(
+    /// The pages with the names that begin with `prefix`. They may have other names too, and repeat some.
+    ///
+    /// The server filters, because the folder of a prefix may be the whole archive. One that refuses a prefix that ends inside a name
+    /// is asked for that folder.
+    async fn each_page_of(
         &self,
-        directory: &str,
+        prefix: &str,
         first: PaginatedListOptions,
         context: Context<'_>,
         mut take: impl FnMut(ListResult) -> ControlFlow<()> + Send,
     ) -> Result<()> {
-        let directory = Some(directory).filter(|directory| !directory.is_empty());
+        let folder = match directory_of(prefix, context)? {
+            Some(directory) => format!("{}{directory}/", self.root),
+            None => self.root.clone(),
+        };
+        let mut narrow = format!("{}{prefix}", self.root);
+        if self.is_azure && narrow != folder {
+            // `object_store` drops the blob whose name is the prefix that it sent.
+            narrow.pop();
+        }
+        match self
+            .each_page(&narrow, first.clone(), context, &mut take)
+            .await
+        {
+            Err(error) if narrow != folder && is_unsupported(&error) => {
+                self.each_page(&folder, first, context, take).await
+            }
+            listed => listed,
+        }
+    }
+
+    async fn each_page(
+        &self,
+        prefix: &str,
+        first: PaginatedListOptions,
+        context: Context<'_>,
+        mut take: impl FnMut(ListResult) -> ControlFlow<()> + Send,
+    ) -> Result<()> {
+        let prefix = Some(prefix).filter(|prefix| !prefix.is_empty());
         let mut next = Some(first);
         while let Some(asked) = next {
             let page = self
                 .store
-                .list_paginated(directory, asked.clone())
+                .list_paginated(prefix, asked.clone())
                 .await
                 .map_err(|e| context.object_store(&e))?;
             next = what_follows(&asked, &page)
@@ -203,6 +211,12 @@ impl Listing {
         }
         Ok(())
     }
+}
+
+/// Whether a simpler request may succeed where this one failed. Servers answer 400 to a parameter that they do not know, which
+/// otherwise counts as an error to retry.
+fn is_unsupported(error: &StorageError) -> bool {
+    error.class() != Class::Retry || error.detail.contains("status code: 400")
 }
 
 fn with_versions(found: BTreeMap<String, (u64, String)>) -> Vec<ObjectVersion> {

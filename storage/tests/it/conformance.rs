@@ -247,6 +247,8 @@ async fn listings_are_sorted_and_filtered_by_any_prefix(storage: &SharedStorage)
     assert_eq!(list("v1/a").await, names[1..5]);
     assert_eq!(list("v1/a/1").await, names[1..3]);
     assert_eq!(list("backupmeta").await, names[..1]);
+    assert_eq!(list("v1/a/1.log").await, names[1..2]);
+    assert_eq!(list("v1/b/x y%").await, names[5..]);
     assert_eq!(list("v2/").await, [""; 0]);
     assert_eq!(list("backupmeta/").await, [""; 0]);
     storage.put("other/a", "other/a".into()).await.unwrap();

@@ -2,7 +2,7 @@
 
 use pitr_storage::{SharedStorage, StorageErrorKind};
 
-use crate::clouds::{CloudServer, Dialect, Pages};
+use crate::clouds::{CloudServer, DIALECTS, Dialect, Pages};
 
 /// Azure's protocol has one sign for "more follows", which is also what goes on: nothing can be left
 /// out of it.
@@ -90,6 +90,31 @@ async fn the_end_of_an_archive_is_listed_without_its_begin() {
         let first = storage.list_after("v1/", "", 1).await.unwrap();
         assert_eq!((first.len(), server.requests()), (3, 1), "{dialect:?}");
     }
+}
+
+/// Every reader looks for `truncating.lock*`, whose folder is the whole archive.
+#[tokio::test]
+async fn a_prefix_inside_a_name_does_not_list_its_whole_folder() {
+    for dialect in DIALECTS {
+        let (server, storage) = with_objects(dialect, Pages::Orderly).await;
+        assert_eq!(storage.list("truncating.lock").await.unwrap(), []);
+        assert_eq!(server.requests(), 1, "{dialect:?}");
+        for (prefix, name) in [("v1/a+b", NAMES[2]), (NAMES[7], NAMES[7])] {
+            let listed = storage.list(prefix).await.unwrap();
+            assert_eq!(listed.iter().map(|o| &o.path).collect::<Vec<_>>(), [name]);
+            let listed = storage.list_after(prefix, "", usize::MAX).await.unwrap();
+            assert_eq!((listed.len(), server.requests()), (1, 2), "{dialect:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_server_that_lists_only_folders_is_asked_for_the_folder() {
+    let (_server, storage) = with_objects(Dialect::S3, Pages::FoldersOnly).await;
+    assert_eq!(storage.list("v1/a").await.unwrap().len(), 7);
+    let listed = storage.list_after("v1/a", NAMES[4], usize::MAX).await;
+    let listed = listed.unwrap().into_iter().map(|o| o.object.path);
+    assert_eq!(listed.collect::<Vec<_>>(), NAMES[5..7]);
 }
 
 #[tokio::test]

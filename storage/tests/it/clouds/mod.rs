@@ -104,6 +104,8 @@ pub enum Pages {
     Foreign,
     /// The answer is well, and ends in the middle of the document.
     Unfinished,
+    /// `start-after`, and a prefix that does not end with `/`, are refused, as in Amazon's directory buckets.
+    FoldersOnly,
 }
 
 /// How requests fail.

@@ -140,6 +140,9 @@ pub fn list(model: &Model, asked: &Asked) -> Result<Response, Refused> {
     match model.pages {
         Pages::FirstVersion | Pages::Endless => after.clear(),
         Pages::Failing if token.is_some() => return refuse(500, "InternalError"),
+        Pages::FoldersOnly if !prefix.ends_with('/') || asked.query("start-after").is_some() => {
+            return refuse(400, "InvalidRequest");
+        }
         Pages::Foreign => return Ok("<html><body>Welcome</body></html>".into_response()),
         _ => {}
     }
