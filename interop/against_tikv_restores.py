@@ -28,6 +28,16 @@ MIB = 1 << 20
 SMALL_REGIONS = f'[coprocessor]\nregion-split-size = "{SPLIT_MIB}MiB"\nregion-max-size = "{SPLIT_MIB * 3 // 2}MiB"\n'
 
 
+def regions_of(pd):
+    return json.loads(http(f"http://{pd}/pd/api/v1/regions"))["regions"]
+
+
+def starts_in_data(pd):
+    """The keys of the test's data at which regions begin."""
+    starts = (bytes.fromhex(region["start_key"]) for region in regions_of(pd))
+    return [start for start in starts if start.startswith(b"data/")]
+
+
 class Target(TikvFleet):
     """Stores without a sidecar."""
 
@@ -35,7 +45,7 @@ class Target(TikvFleet):
         pass
 
     def regions(self):
-        return json.loads(http(f"http://{self.pd}/pd/api/v1/regions"))["regions"]
+        return regions_of(self.pd)
 
     def settle(self, replicas):
         """Waits until each region has this many replicas."""
@@ -80,6 +90,8 @@ class ParallelRestores(WithTikv):
         numbers = random.Random(7)
         keys = [b"data/%08d" % n for n in range(MEGABYTES * 1_000_000 // VALUE)]
         self.write(keys, numbers.randbytes)
+        # The store splits some time after the writes. Before that, the snapshot would be one file, and the restore one partition.
+        wait_until("the source has split its data", 180, lambda: len(starts_in_data(self.fleet.pd)) >= MEGABYTES // (SPLIT_MIB * 3 // 2))
         self.log_start("archive", "--with-base")
         self.write(keys[: len(keys) // 20], numbers.randbytes)
         for key in keys[-50:]:
@@ -118,7 +130,9 @@ class ParallelRestores(WithTikv):
             self.assertTrue(report["verified"])
             self.assertEqual(TxnClient(fleet.pd).checksum(ts), expected)
             fleet.wait_sizes(MEGABYTES * 0.9)
-            leaders, data = fleet.by_store(lambda region: 1), fleet.by_store(mebibytes)
+            # PD counts leaders of empty regions too. With one replica they cannot move, and stay where the cluster began.
+            leaders = fleet.by_store((lambda region: 1) if replicas > 1 else (lambda region: min(mebibytes(region), 1)))
+            data = fleet.by_store(mebibytes)
             speed, after_writing = report["mb_per_second"], report["seconds_after_writing"]
             print(
                 f"  {replicas} replicas: {seconds:.0f} s, {speed:.0f} MB/s, verified {after_writing:.1f} s after the last write;"
@@ -126,7 +140,6 @@ class ParallelRestores(WithTikv):
             )
             self.assertLess(after_writing, 10)
             self.assertLessEqual(max(map(mebibytes, fleet.regions())), SPLIT_MIB * 3 / 2)
-            # PD counts leaders of empty regions too.
             for shares, one_region in [(leaders, 1), *([(data, SPLIT_MIB)] if replicas == 1 else [])]:
                 mean = sum(shares.values()) / 3
                 self.assertEqual(len(shares), 3)
