@@ -133,7 +133,7 @@ impl Logs {
     }
 }
 
-/// How the names of log objects begin: with the first digit of their year. Each prefix costs a request.
+/// How the names of log objects begin: with the first digit of their year. Each prefix costs a listing.
 fn log_prefixes(begin: Ts, end: Ts) -> impl Iterator<Item = String> {
     let digit = |ts| log_folder(ts).chars().nth(ROOT_DIR.len()).unwrap_or('2');
     (digit(begin).min('2')..=digit(end).max('2')).map(|digit| format!("{ROOT_DIR}{digit}"))
