@@ -28,16 +28,6 @@ MIB = 1 << 20
 SMALL_REGIONS = f'[coprocessor]\nregion-split-size = "{SPLIT_MIB}MiB"\nregion-max-size = "{SPLIT_MIB * 3 // 2}MiB"\n'
 
 
-def regions_of(pd):
-    return json.loads(http(f"http://{pd}/pd/api/v1/regions"))["regions"]
-
-
-def starts_in_data(pd):
-    """The keys of the test's data at which regions begin."""
-    starts = (bytes.fromhex(region["start_key"]) for region in regions_of(pd))
-    return [start for start in starts if start.startswith(b"data/")]
-
-
 class Target(TikvFleet):
     """Stores without a sidecar."""
 
@@ -45,7 +35,7 @@ class Target(TikvFleet):
         pass
 
     def regions(self):
-        return regions_of(self.pd)
+        return json.loads(http(f"http://{self.pd}/pd/api/v1/regions"))["regions"]
 
     def settle(self, replicas):
         """Waits until each region has this many replicas."""
@@ -91,7 +81,8 @@ class ParallelRestores(WithTikv):
         keys = [b"data/%08d" % n for n in range(MEGABYTES * 1_000_000 // VALUE)]
         self.write(keys, numbers.randbytes)
         # The store splits some time after the writes. Before that, the snapshot would be one file, and the restore one partition.
-        wait_until("the source has split its data", 180, lambda: len(starts_in_data(self.fleet.pd)) >= MEGABYTES // (SPLIT_MIB * 3 // 2))
+        fewest, data = MEGABYTES // (SPLIT_MIB * 3 // 2), b"data/".hex()
+        wait_until("the source has split its data", 180, lambda: sum(r["start_key"].startswith(data) for r in self.fleet.regions()) >= fewest)
         self.log_start("archive", "--with-base")
         self.write(keys[: len(keys) // 20], numbers.randbytes)
         for key in keys[-50:]:
