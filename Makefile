@@ -30,7 +30,7 @@ test: build embedded interop-build
 # PEER=tikv needs TIKV_SERVER=/path/to/tikv-server, PEER=released needs PITR_RELEASED=/path/to/tikv-pitr of the released version.
 # PITR_ROUNDS is the number of an operator's worst days (3).
 interop: build interop-build
-	@$(PITR_VENV)/bin/python interop/run.py $(PEER)
+	@$(PITR_VENV)/bin/python tests/interop/run.py $(PEER)
 
 # What an engine fork links: both libraries without RocksDB, gRPC and the clouds' HTTP client, and the example engine.
 embedded: setup
@@ -59,14 +59,14 @@ playground: build
 soak: build
 	PITR_ROUNDS=$${PITR_ROUNDS:-10} cargo test --locked -p pitr-sidecar --test it -- soak --nocapture
 	PITR_DAYS=$${PITR_DAYS:-30} cargo test --locked -p pitr-archive --lib -- many_small_flushes --nocapture
-	PITR_ROUNDS=$${PITR_ROUNDS:-20} $(PITR_VENV)/bin/python interop/run.py pd
+	PITR_ROUNDS=$${PITR_ROUNDS:-20} $(PITR_VENV)/bin/python tests/interop/run.py pd
 	PITR_MEMORY=full cargo test --locked -p pitr-sidecar --test it -- memory:: --nocapture --test-threads=1
 
 # Restores behind 1, 10 and 100 days of changes; PITR_HISTORY_MB is the size of the data.
 bench-history: build
 	scripts/interop build pd minio
 	cargo build --locked --workspace --bin tikv-pitr-bench
-	$(PITR_VENV)/bin/python interop/long_history.py --megabytes $${PITR_HISTORY_MB:-20}
+	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.long_history --megabytes $${PITR_HISTORY_MB:-20}
 
 # What each path costs against what the machine allows; BENCH=capture-grpc runs what begins so.
 # About three minutes; seconds per bench: BENCH_SECONDS.

@@ -14,9 +14,10 @@ import pathlib
 import signal
 import sys
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "tests"))
 
-from parts import ROOT, Cluster, Failure, Sidecar, View, Volume, Workplace, end, say  # noqa: E402
+from harness.parts import Cluster, Sidecar, View, Volume
+from harness.workplace import ROOT, Failure, Workplace, end, say
 
 VOLUME = "demo"  # outside of m, t, r, x: those first bytes mean something to TiKV or TiDB
 

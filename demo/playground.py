@@ -2,13 +2,14 @@
 """Keeps a playground and a sidecar up and prints how to connect. Ends on Ctrl-C."""
 
 import argparse
-import sys
 import pathlib
+import sys
 import time
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "tests"))
 
-from parts import JUICEFS, TARGET, Cluster, Failure, Sidecar, Workplace  # noqa: E402
+from harness.parts import Cluster, Sidecar
+from harness.workplace import JUICEFS, TARGET, Failure, Workplace
 
 
 def main():

@@ -2,18 +2,21 @@
 
 use std::process::Command;
 
-/// Folders beside this one whose sources are in the binary. A commit alone compiles nothing anew: a binary that was built
-/// just before it says `-dirty`.
-const SOURCES: [&str; 13] = [
-    "allocator",
+/// Crates whose sources are in the binary. A commit alone compiles nothing anew: a binary that was built just before it says
+/// `-dirty`.
+const SOURCES: [&str; 16] = [
     "archive",
     "budget",
-    "cluster",
-    "coordinator",
+    "crates/allocator",
+    "crates/authority",
+    "crates/cluster",
+    "crates/coordinator",
+    "crates/endpoint",
+    "crates/operations",
+    "crates/operator",
     "env",
     "format",
     "observer",
-    "operations",
     "proto",
     "restore-worker",
     "sidecar",

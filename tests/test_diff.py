@@ -1,15 +1,11 @@
 """`tikv-pitr diff` on a JuiceFS volume says the same as the trees that `juicefs dump` printed at the two moments."""
 
 import json
-import pathlib
-import sys
 import tempfile
 import unittest
 
-ROOT = pathlib.Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT / "demo"))
-
-from parts import Cluster, Sidecar, Volume, Workplace  # noqa: E402
+from harness.parts import Cluster, Sidecar, Volume
+from harness.workplace import Workplace
 
 
 def files(tree, path=""):

@@ -18,10 +18,8 @@ import unittest
 import grpc
 from google.protobuf import text_format
 
-sys.path.insert(0, str(pathlib.Path(__file__).parent))
-
-import import_client as client
-from import_client import GOLDEN, WIRE, encode_key, local, new, pairs_of, sst_meta, times
+from harness import import_client as client
+from harness.import_client import GOLDEN, WIRE, encode_key, local, new, pairs_of, sst_meta, times
 
 SNAPSHOT = GOLDEN / "txn-snapshot" / "archive"
 SNAPSHOT_TS = times("log-splits")["end_ts"]

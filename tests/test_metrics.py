@@ -1,5 +1,5 @@
 """The table of metrics has every metric of the sources, with its labels, and no other; what comes from it is written anew; each
-alert has its section. Read from the sources: what a running sidecar says is compared by interop/against_prometheus.py."""
+alert has its section. Read from the sources: what a running sidecar says is compared by tests/interop/prometheus/against_prometheus.py."""
 
 import pathlib
 import re

@@ -7,8 +7,8 @@ import unittest
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 # A panic in disguise: on data from outside it would end the daemon.
 PANICS = re.compile(r"\.unwrap\(\)|\bpanic!\(|\btodo!\(|\bunimplemented!\(")
-# The simulation, the fuzz targets and the real peers are tests by what they do.
-TEST_FOLDERS = {"tests", "sim", "fuzz", "interop"}
+# The fuzz targets are tests by what they do.
+TEST_FOLDERS = {"tests", "fuzz"}
 VAGUE = {"utils.rs", "util.rs", "common.rs", "helpers.rs", "misc.rs"}
 
 
@@ -50,7 +50,7 @@ def sources():
 
 class Tidy(unittest.TestCase):
     def test_every_test_that_the_list_of_faults_names_exists(self):
-        faults = (ROOT / "sim" / "FAULTS.md").read_text()
+        faults = (ROOT / "tests" / "sim" / "FAULTS.md").read_text()
         named = {name for name in re.findall(r"`([a-z0-9_]+)`", faults) if name.count("_") > 2}
         written = {
             name

@@ -70,7 +70,7 @@ mod parsing;
 mod past_queries;
 #[path = "it/pauses.rs"]
 mod pauses;
-#[path = "../../interop/pd_servers.rs"]
+#[path = "../../tests/interop/launchers/pd_servers.rs"]
 mod pd_servers;
 #[path = "it/phantoms.rs"]
 mod phantoms;

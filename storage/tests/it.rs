@@ -35,7 +35,7 @@ mod servers;
 mod shared_folders;
 #[path = "it/slow_lines.rs"]
 mod slow_lines;
-#[path = "../../interop/storage_servers.rs"]
+#[path = "../../tests/interop/launchers/storage_servers.rs"]
 mod storage_servers;
 #[path = "it/wrappers.rs"]
 mod wrappers;

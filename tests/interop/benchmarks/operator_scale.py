@@ -1,0 +1,64 @@
+"""How much memory and how many API requests the Kubernetes operator takes: `operator_scale.py [OBJECTS]` (200).
+
+All objects name one cluster, and are paused, so that no pod has to run: the operator reads as much for each as for one whose log runs."""
+
+import re
+import shutil
+import sys
+import tempfile
+import time
+
+from harness.parts import Cluster
+from harness.workplace import TARGET, Workplace, say, wait_until
+from interop.kubernetes.operator_test import IMAGE
+from interop.launchers.kubernetes.kubernetes_cluster import KubernetesCluster
+from interop.launchers.storages import Minio
+
+
+def requests(cluster):
+    counts = re.findall(r"^apiserver_request_total\{.*\} (\S+)$", cluster.run("kubectl get --raw /metrics").stdout, re.M)
+    return sum(map(float, counts))
+
+
+def resident(process):
+    with open(f"/proc/{process.pid}/status") as status:
+        return int(re.search(r"VmRSS:\s+(\d+)", status.read())[1]) / 1024
+
+
+def main(count):
+    place = Workplace(tempfile.mkdtemp(prefix="tikv-pitr-interop-"))
+    try:
+        cluster, minio, tikv = KubernetesCluster(place).start(), Minio(place).start(), Cluster(place, "source").start()
+        before = requests(cluster)
+        time.sleep(60)
+        own = requests(cluster) - before
+        cluster.run(f"{TARGET / 'tikv-pitr'} operator manifests --image {IMAGE} | kubectl apply --server-side -f -")
+        cluster.run("kubectl scale deployment tikv-pitr-operator --replicas=0")
+        cluster.run(f"kubectl create secret generic backup-keys --from-literal=AWS_ACCESS_KEY_ID={Minio.KEY} "
+                    f"--from-literal=AWS_SECRET_ACCESS_KEY={Minio.KEY}")
+        for number in range(count):
+            name = f"c{number}"
+            cluster.api.create("/apis/tikv-pitr.io/v1alpha1/namespaces/default/storagelocations", {
+                "apiVersion": "tikv-pitr.io/v1alpha1", "kind": "StorageLocation", "metadata": {"name": name},
+                "spec": {"url": minio.url_without_keys(name), "credentials": "backup-keys"},
+            })
+            cluster.api.create("/apis/tikv-pitr.io/v1alpha1/namespaces/default/protectedclusters", {
+                "apiVersion": "tikv-pitr.io/v1alpha1", "kind": "ProtectedCluster", "metadata": {"name": name},
+                "spec": {"cluster": {"pdAddresses": [tikv.pd]}, "storage": name, "paused": True},
+            })
+        config = cluster.account_config("default", "tikv-pitr-operator")
+        command = TARGET / "tikv-pitr", "operator", "run", "--image", IMAGE, "--namespace", "default"
+        process = place.spawn("operator", "env", f"KUBECONFIG={config}", *command)
+        known = lambda: cluster.run("kubectl get protectedclusters -o name --field-selector metadata.name=c0").returncode == 0  # noqa: E731
+        wait_until("the objects are there", 60, known)
+        for minute in range(1, 5):
+            before = requests(cluster)
+            time.sleep(60)
+            say(f"minute {minute}: {requests(cluster) - before - own:.0f} API requests, {resident(process):.0f} MiB")
+    finally:
+        place.stop_all()
+        shutil.rmtree(place.folder)
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]) if len(sys.argv) > 1 else 200)

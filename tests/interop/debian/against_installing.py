@@ -1,0 +1,173 @@
+"""The commands of docs/installing.md, as they stand there, in a fresh Debian that is up. A playground stands for the cluster,
+and another one for that into which it is restored; JuiceFS is who writes."""
+
+import json
+import os
+import pathlib
+import re
+import shutil
+import subprocess
+import tempfile
+import textwrap
+import time
+import unittest
+
+from harness.workplace import ROOT
+from interop.launchers.debian import FreshDebian, Machine, contained, run
+
+BUILT = pathlib.Path(os.environ["CARGO_TARGET_DIR"]) / "debug"
+JUICEFS = pathlib.Path(os.environ["PITR_VENV"]) / "bin" / "juicefs"
+CONFIGURATION = "/etc/tikv-pitr/tikv-pitr.toml"
+# What scripts/package asks a program for.
+STAND_IN = """#!/bin/sh
+case $1 in
+--version) echo tikv-pitr 1.2.3 ;;
+man) echo .TH tikv-pitr 1 >"$3/tikv-pitr.1" ;;
+completions) echo "# $2" ;;
+esac
+"""
+
+
+def commands(heading: str) -> list[str]:
+    """Those below a heading of the page."""
+    page = (ROOT / "docs" / "installing.md").read_text()
+    section = re.search(rf"^#+ {heading}\n(.*?)(?=^#+ |\Z)", page, re.M | re.S)
+    return re.findall(r"^\$ (.*)", section[1], re.M)
+
+
+class Installing(FreshDebian):
+    def setUp(self) -> None:
+        super().setUp()
+        self.home = self.root / "root"
+        (self.root / "etc" / "hostname").write_text("localhost\n")
+        (self.root / "etc" / "hosts").write_text("127.0.0.1 localhost PD\n127.0.0.2 OTHER_PD\n")
+        environment = os.environ | {"PROGRAM": str(BUILT / "tikv-pitr"), "DIST": str(self.home / "dist")}
+        for command in commands("Installing"):
+            run("bash", "-c", command, cwd=ROOT, env=environment)
+
+    def test_the_page_from_the_first_command_to_the_last(self) -> None:
+        self.machine = Machine(self.root, BUILT, JUICEFS)
+        self.addCleanup(self.machine.stop)
+        for host in ("127.0.0.1", "127.0.0.2"):
+            addresses = f"--pd-addr {host}:2379 --store-addr {host}:20160"
+            self.machine.run(f"systemd-run {BUILT}/tikv-pitr-playground --data-dir /srv/{host} {addresses}")
+        self.protect_and_restore()
+        self.upgrade()
+        self.break_the_configuration()
+        self.remove()
+        self.install_the_archive()
+        self.machine.stop()
+        self.run_in_a_container()
+
+    def protect_and_restore(self) -> None:
+        """Four commands and less than five minutes, from nothing to a restore that is proved."""
+        machine, began = self.machine, time.monotonic()
+        install, enable, log_start, restore = commands("Debian and Ubuntu")
+        machine.run(install)
+        self.assertEqual(machine.run("systemd-analyze verify --man=no tikv-pitr.service"), "")
+        machine.run("systemd-analyze security --threshold=15 tikv-pitr.service")
+        # So that nobody waits for three minutes.
+        machine.run(f"sed -i 's/^#max-flush-interval.*/max-flush-interval = \"1s\"/' {CONFIGURATION}")
+        machine.run(enable)
+        machine.run(log_start)
+        self.assertEqual(machine.run(f"stat --format %U /proc/{self.property('MainPID')}"), "tikv-pitr\n")
+        machine.run(f"{JUICEFS} format --storage file --bucket /srv/objects/ tikv://PD:2379/photos photos")
+        written = json.loads(machine.run("tikv-pitr log status -u PD:2379 --json"))["now"]
+        reached = f"import json, sys; sys.exit(json.load(sys.stdin)['tasks'][0]['checkpoint'] < {written})"
+        machine.wait(f'tikv-pitr log status -u PD:2379 --json | python3 -c "{reached}"')
+        self.assertRegex(machine.run(restore), "verified: +yes")
+        self.assertLess(time.monotonic() - began, 300)
+        self.assertIn('"photos"', machine.run("tikv-pitr volumes -u OTHER_PD:2379"))
+
+    def upgrade(self) -> None:
+        old, tree = next(self.home.glob("dist/*.deb")), self.home / "tree"
+        run("dpkg-deb", "--raw-extract", old, tree)
+        control = tree / "DEBIAN" / "control"
+        control.write_text(re.sub("^Version: .*", "Version: 99", control.read_text(), flags=re.M))
+        run("dpkg-deb", "--build", "-Znone", tree, self.home / "dist" / "tikv-pitr_99_amd64.deb", stdout=subprocess.DEVNULL)
+        old.unlink()
+        before = self.property("MainPID"), self.machine.run(f"cat {CONFIGURATION}")
+        self.machine.run(commands("Upgrade and removal")[0])
+        after = self.property("MainPID"), self.machine.run(f"cat {CONFIGURATION}")
+        self.assertEqual(self.property("ActiveState"), "active")
+        self.assertNotEqual(after[0], before[0])
+        self.assertEqual(after[1], before[1])
+
+    def break_the_configuration(self) -> None:
+        """No restart would mend it."""
+        self.machine.run(f"echo nonsense = 1 >>{CONFIGURATION}")
+        self.machine.call("systemctl restart tikv-pitr")
+        self.machine.wait("systemctl is-failed tikv-pitr")
+        self.assertEqual((self.property("ExecMainStatus"), self.property("NRestarts")), ("3", "0"))
+
+    def remove(self) -> None:
+        _, remove, purge = commands("Upgrade and removal")
+        self.machine.run(remove)
+        self.machine.run(f"! command -v tikv-pitr && cat {CONFIGURATION}")
+        self.machine.run(purge)
+        self.assertEqual(self.traces(), ["/var/lib/tikv-pitr"])
+        self.assertEqual(self.machine.run("ls -A /var/lib/tikv-pitr"), "daily\n")
+
+    def install_the_archive(self) -> None:
+        """On what is another system then."""
+        self.machine.run("userdel tikv-pitr && rm -r /var/lib/tikv-pitr")
+        *install, disable, remove_files, remove_folders = commands("Other systems with systemd")
+        for command in install:
+            self.machine.run(command)
+        self.assertEqual(self.property("ActiveState"), "active")
+        for command in (disable, remove_files, remove_folders):
+            self.machine.run(command)
+        self.assertEqual(self.traces(), ["/etc/tikv-pitr", "/var/lib/tikv-pitr"])
+
+    def run_in_a_container(self) -> None:
+        """The steps of the container file, in this system instead of its image; then what a pod runs."""
+        file = re.search(r"-f (\S+)", commands("A container")[0])[1]
+        steps = dict(re.findall(r"^([A-Z]+) (.*)", (ROOT / file).read_text().replace("\\\n", ""), re.M))
+        source, target, command = re.match(r"--mount=type=bind,source=(\S+),target=(\S+) +(.*)", steps["RUN"]).groups()
+        self.contain(0, f"--bind-ro={self.home / source}:{target}", "sh", "-c", command)
+
+        manifest = (ROOT / "packaging" / "kubernetes.yaml").read_text()
+        configuration = re.search(r"^  tikv-pitr.toml: \|\n((?:    .*\n)+)", manifest, re.M)[1]
+        (self.root / CONFIGURATION[1:]).write_text(textwrap.dedent(configuration))
+        script = " ".join(re.search(r"^ +- >-\n(.*?)\n +env:", manifest, re.M | re.S)[1].split())
+        pod = ("--read-only", f"--tmpfs={steps['VOLUME']}:mode=1777", f"--user={steps['USER']}", "--setenv=POD_NAME=tikv-0")
+        # There is no PD to be found: it says so and waits.
+        said = self.contain(0, *pod, "timeout", "--preserve-status", "12", "sh", "-c", script)
+        self.assertIn("admin HTTP is up addr=0.0.0.0:20190", said)
+        self.assertIn("waiting for PD", said)
+
+    def contain(self, ends: int, *command: str) -> str:
+        """What a command prints in a container."""
+        done = subprocess.run(contained(self.root, "--pipe", *command), stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
+                              stderr=subprocess.STDOUT, text=True)
+        self.assertEqual(done.returncode, ends, done.stdout)
+        return done.stdout
+
+    def property(self, name: str) -> str:
+        """What systemd says of the service."""
+        return self.machine.run(f"systemctl show --value --property {name} tikv-pitr").strip()
+
+    def traces(self) -> list[str]:
+        """All that has the name of the program."""
+        return self.machine.run("find / -xdev -path /root -prune -o -name '*tikv-pitr*' -prune -print").split()
+
+
+@unittest.skipUnless(shutil.which("apt-get"), "needs a Debian")
+class Package(unittest.TestCase):
+    def test_the_same_program_gives_the_same_bytes(self) -> None:
+        with tempfile.TemporaryDirectory() as folder:
+            program = pathlib.Path(folder, "tikv-pitr")
+            program.write_text(STAND_IN)
+            program.chmod(0o755)
+            made = []
+            for name in ("one", "another"):
+                run(ROOT / "scripts" / "package", program, f"{folder}/{name}", env=os.environ | {"SOURCE_DATE_EPOCH": "1700000000"})
+                made.append({path.name: path.read_bytes() for path in pathlib.Path(folder, name).iterdir()})
+            self.assertEqual(sorted(made[0]), [
+                "tikv-pitr-1.2.3+20231114.221320-x86_64.tar.gz", "tikv-pitr_1.2.3+20231114.221320_amd64.deb",
+            ])
+            self.assertTrue(made[0] == made[1])
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,344 @@
+"""The alerts and the dashboard on a real Prometheus: each alert by promtool, and for real where its fault can be staged soon;
+a healthy cluster, in which every query finds its series and nothing fires."""
+
+import base64
+import json
+import os
+import pathlib
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import unittest
+import urllib.parse
+
+from harness.ports import free_port
+from harness.txn_client import TxnClient
+from harness.workplace import ROOT, Workplace, end, wait_until
+from interop.launchers.certificates import Plain, Tls
+from interop.launchers.fleet import Fleet, http
+from interop.launchers.programs import program
+
+MONITORING = ROOT / "monitoring"
+sys.path.insert(0, str(MONITORING))
+from dashboard import dashboard  # noqa: E402
+from metrics import SECTIONS  # noqa: E402
+
+RULES = MONITORING / "alerts.yml"
+JOB = "tikv-pitr"
+DAY = 86400
+SECOND = 262144 * 1000
+TABLE = {metric.name: metric for metrics in SECTIONS.values() for metric in metrics}
+REACHED, INTERVAL = 'tikv_pitr_coordinator_checkpoint_ts{task="t"}', "tikv_pitr_flush_interval_seconds"
+STATUS, PROOF = 'tikv_log_backup_task_status{task="t"}', 'tikv_pitr_last_proof_ts{{task="t",outcome="{}"}}'
+VERIFIED = 'tikv_pitr_last_verification_ts{{task="t",kind="live",outcome="{}"}}'
+# When a case is judged, in minutes.
+AT = 120
+
+
+def behind(seconds):
+    """A checkpoint that moves, always so far behind the clock."""
+    return f"{-seconds * SECOND}+{60 * SECOND}x{AT}"
+
+
+# For each alert and severity: series with which it fires, and series with which it does not, in promtool's notation. Time begins
+# at 0 there, so a moment long ago is below 0.
+CASES = {
+    ("TikvPitrLag", "warning"): ({REACHED: behind(361), INTERVAL: "180"}, {REACHED: behind(359), INTERVAL: "180"}),
+    ("TikvPitrLag", "critical"): ({REACHED: behind(601), INTERVAL: "180"}, {REACHED: behind(601), INTERVAL: "900"}),
+    ("TikvPitrPaused", "warning"): ({STATUS: "1"}, {STATUS: "0"}),
+    ("TikvPitrFails", "critical"): ({STATUS: "2"}, {STATUS: "1"}),
+    ("TikvPitrNoTask", "critical"): ({"tikv_pitr_tasks": "0"}, {"tikv_pitr_tasks": "1"}),
+    ("TikvPitrGcAhead", "critical"): (
+        {'tikv_pitr_gc_margin_seconds{task="t"}': "-1"}, {'tikv_pitr_gc_margin_seconds{task="t"}': "0"},
+    ),
+    ("TikvPitrFlushFails", "warning"): (
+        {'tikv_log_backup_errors{type="flush"}': "0+1"}, {'tikv_log_backup_errors{type="flush"}': "7"},
+    ),
+    ("TikvPitrMemory", "warning"): (
+        {"tikv_log_backup_heap_memory": "91", "tikv_pitr_memory_budget_bytes": "100"},
+        {"tikv_log_backup_heap_memory": "90", "tikv_pitr_memory_budget_bytes": "100"},
+    ),
+    ("TikvPitrDisk", "warning"): (
+        {"tikv_pitr_temp_files_bytes": "1", "tikv_pitr_temp_files_quota_bytes": "100", "tikv_pitr_temp_disk_free_bytes": "1000"},
+        {"tikv_pitr_temp_files_bytes": "0", "tikv_pitr_temp_files_quota_bytes": "0", "tikv_pitr_temp_disk_free_bytes": "99000000"},
+    ),
+    ("TikvPitrSnapshotFails", "warning"): (
+        {'tikv_pitr_snapshot_failures{task="t"}': "2"}, {'tikv_pitr_snapshot_failures{task="t"}': "0"},
+    ),
+    ("TikvPitrProofOld", "warning"): (
+        {'tikv_pitr_recoverable_from_ts{task="t"}': str(-DAY * SECOND)},
+        {'tikv_pitr_recoverable_from_ts{task="t"}': str(-DAY * SECOND), PROOF.format("proven"): "0"},
+    ),
+    ("TikvPitrProofFailed", "critical"): ({PROOF.format("restored, but not proved"): "7"}, {PROOF.format("restored"): "7"}),
+    ("TikvPitrVerificationFailed", "critical"): ({VERIFIED.format("failed"): "7"}, {VERIFIED.format("passed"): "7"}),
+    ("TikvPitrRestoreSlow", "warning"): (
+        {'tikv_pitr_restore_seconds{task="t"}': "3601", "tikv_pitr_restore_time_limit_seconds": "3600"},
+        {'tikv_pitr_restore_seconds{task="t"}': "3601", "tikv_pitr_restore_time_limit_seconds": "0"},
+    ),
+    ("TikvPitrHole", "critical"): ({PROOF.format("gaps"): "7"}, {PROOF.format("proven"): "7"}),
+    ("TikvPitrHole", "warning"): ({'tikv_pitr_archive_losses{task="t"}': "1"}, {'tikv_pitr_archive_losses{task="t"}': "0"}),
+    ("TikvPitrCertificate", "warning"): (
+        {"tikv_pitr_certificate_expiry_timestamp_seconds": str(13 * DAY)},
+        {"tikv_pitr_certificate_expiry_timestamp_seconds": str(15 * DAY)},
+    ),
+    ("TikvPitrCertificateFiles", "warning"): (
+        {"tikv_pitr_certificate_files_unusable": "1"}, {"tikv_pitr_certificate_files_unusable": "0"},
+    ),
+    ("TikvPitrStoreAlone", "warning"): (
+        {'tikv_pitr_store_state{store="4",task="t",state="no_sidecar"}': "1"},
+        {'tikv_pitr_store_state{store="4",task="t",state="running"}': "1"},
+    ),
+    ("TikvPitrSidecarGone", "warning"): ({'up{job="tikv-pitr"}': "0"}, {'up{job="tikv-pitr"}': "1", 'up{job="node"}': "0"}),
+    # Of two clusters in one job, one loses all its sidecars.
+    ("TikvPitrNobody", "critical"): (
+        {'tikv_pitr_cluster{cluster_id="1"}': "1x30", 'tikv_pitr_cluster{cluster_id="2"}': "1"},
+        {'tikv_pitr_cluster{cluster_id="1"}': "1", 'tikv_pitr_cluster{cluster_id="2"}': "1"},
+    ),
+    ("TikvPitrGcStuck", "warning"): ({"tikv_pitr_gc_driver_stuck": "1"}, {"tikv_pitr_gc_driver_stuck": "0"}),
+}
+
+
+def case(alert, severity, series, fires):
+    """A test of promtool: an alert, as the series that Prometheus makes of it."""
+    values = {name: value if "x" in value else f"{value}x{AT}" for name, value in series.items()}
+    return {
+        "name": f"{alert}, {severity}: {'fires' if fires else 'does not fire'}",
+        "interval": "1m",
+        "input_series": [{"series": name, "values": value} for name, value in values.items()],
+        "promql_expr_test": [{
+            "expr": f'count(ALERTS{{alertname="{alert}",severity="{severity}",alertstate="firing"}})',
+            "eval_time": f"{AT}m",
+            "exp_samples": [{"labels": "{}", "value": 1}] if fires else [],
+        }],
+    }
+
+
+class Workshop(unittest.TestCase):
+    peer = "prometheus"
+
+    def setUp(self):
+        self.prometheus = pathlib.Path(program(self.peer))
+        folder = tempfile.mkdtemp(prefix="tikv-pitr-interop-")
+        self.place = Workplace(folder)
+        self.addCleanup(shutil.rmtree, folder)
+        self.addCleanup(self.place.stop_all)
+
+
+class Rules(Workshop):
+    def test_each_alert_fires_for_its_fault_and_not_without_it(self):
+        # JSON is YAML too.
+        tests = [case(*name, series, fires) for name, both in CASES.items() for series, fires in zip(both, (True, False), strict=True)]
+        file = self.place.path("cases.yml")
+        file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "5m", "tests": tests}))
+        promtool = self.prometheus.with_name("promtool")
+        self.place.run(promtool, "check", "rules", RULES)
+        self.place.run(promtool, "test", "rules", file)
+        written = re.findall(r"- alert: (\w+).*?severity: (\w+)", RULES.read_text(), re.S)
+        self.assertEqual(list(CASES), written)
+
+
+class Dashboard(unittest.TestCase):
+    peer = "prometheus"
+
+    def test_grafana_knows_all_that_it_asks_for(self):
+        read = subprocess.run([program("grafana"), MONITORING / "dashboard.json"], capture_output=True, text=True)
+        self.assertEqual((read.returncode, read.stderr), (0, ""))
+
+
+class Scraped(Workshop):
+    """A cluster whose sidecars a Prometheus asks every second."""
+
+    def begin(self, stores, security=Plain, **more):
+        self.fleet = Fleet(self.place, stores=stores, flush="1s", fronts=False, security=security, **more)
+        self.fleet.pd_server.start()
+        self.fleet.start_stores()
+        rules = self.place.path("alerts.yml")
+        # Without the patience that keeps an operator's night quiet.
+        rules.write_text(re.sub(r"\n +for: .*", "", RULES.read_text()))
+        scraped = {"job_name": JOB, "scheme": security.scheme, "static_configs": [{"targets": self.fleet.status}]}
+        if security is not Plain:
+            # Copies, for a test that spoils the sidecar's.
+            own = shutil.copytree(security.folder, self.place.path("prometheus-tls"))
+            ca, cert, key = (str(own / name) for name in ("ca.pem", "cert.pem", "key.pem"))
+            scraped["tls_config"] = {"ca_file": ca, "cert_file": cert, "key_file": key}
+        config = self.place.path("prometheus.yml")
+        config.write_text(json.dumps({
+            "global": {"scrape_interval": "1s", "scrape_timeout": "1s", "evaluation_interval": "1s"},
+            "rule_files": [str(rules)], "scrape_configs": [scraped],
+        }))
+        self.addr = f"127.0.0.1:{free_port()}"
+        self.place.spawn(
+            "prometheus", self.prometheus, f"--config.file={config}", f"--storage.tsdb.path={self.place.path('tsdb')}",
+            f"--web.listen-address={self.addr}",
+        )
+        wait_until("Prometheus is ready", 30, lambda: self.answers("/-/ready"))
+
+    def answers(self, path):
+        try:
+            return http(f"http://{self.addr}{path}")
+        except OSError:
+            return None
+
+    def query(self, expression):
+        answer = http(f"http://{self.addr}/api/v1/query?{urllib.parse.urlencode({'query': expression})}")
+        return json.loads(answer)["data"]["result"]
+
+    def firing(self):
+        """Name and summary of each alert that fires."""
+        alerts = json.loads(http(f"http://{self.addr}/api/v1/alerts"))["data"]["alerts"]
+        return {alert["labels"]["alertname"].removeprefix("TikvPitr"): alert["annotations"]["summary"] for alert in alerts}
+
+    def wait_for(self, *alerts, seconds=40):
+        def all_fire():
+            self.seen = self.firing()
+            return set(alerts) <= set(self.seen)
+
+        try:
+            wait_until(f"{alerts} fire", seconds, all_fire)
+        except Exception as failure:
+            raise AssertionError(f"{failure}; these do: {self.seen}") from failure
+        for summary in self.seen.values():
+            self.assertNotRegex(summary, r"error|no value|task  |\{\{")
+
+    def log_start(self, task, *flags):
+        archive = self.place.path(f"archive-{task}")
+        self.place.tikv_pitr("log", "start", "-u", self.fleet.pd, "--task-name", task, "-s", f"local://{archive}", *flags, *self.fleet.security.flags)
+        return archive
+
+    def exported(self, at=0):
+        """What a sidecar says: the kind and the labels of each metric."""
+        text = http(f"{self.fleet.security.scheme}://{self.fleet.status[at]}/metrics", context=self.fleet.security.context)
+        kinds = dict(re.findall(r"^# TYPE (\w+) (\w+)$", text, re.M))
+        labels = {name: set() for name in kinds}
+        for series, named in re.findall(r"^(\w+)(?:\{(.*)\})? [^ ]+$", text, re.M):
+            name = series if series in kinds else re.sub(r"_(bucket|sum|count)$", "", series)
+            labels[name] |= set(re.findall(r'(\w+)="', named)) - {"le"}
+        return {name: (kind, labels[name]) for name, kind in kinds.items()}
+
+
+class Healthy(Scraped):
+    NEW = ("openssl", "req", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=test")
+
+    def found_authority(self):
+        """Where `Tls` looks for a triple before it makes one."""
+        self.tls = self.place.path("tls")
+        self.tls.mkdir()
+        self.place.run(*self.NEW, "-x509", "-days", 30, "-keyout", self.tls / "ca.key", "-out", self.tls / "ca.pem")
+
+    def issue(self, days):
+        """A certificate that ends then."""
+        asked, names = self.tls / "asked", self.tls / "names"
+        names.write_text("subjectAltName=DNS:localhost,IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth\n")
+        self.place.run(*self.NEW, "-keyout", self.tls / "key.pem", "-out", asked)
+        self.place.run(
+            "openssl", "x509", "-req", "-in", asked, "-CA", self.tls / "ca.pem", "-CAkey", self.tls / "ca.key", "-CAcreateserial",
+            "-days", days, "-extfile", names, "-out", self.tls / "cert.pem",
+        )
+
+    def test_every_metric_is_in_the_table_and_every_query_finds_its_series(self):
+        self.found_authority()
+        self.issue(days=10)
+        self.begin(1, Tls(self.place))
+        self.fleet.start_sidecar(0)
+        # What an archive costs is measured once its log is an hour long.
+        archive = self.log_start("daily", "--start-ts=-2h")
+        self.fleet.wait_running("daily")
+        self.fleet.wait_checkpoint("daily", self.fleet.now())
+        wait_until("the archive's cost is measured", 90, (archive / "tikv-pitr/cost.json").exists)
+        end(self.fleet.sidecars[0], signal.SIGTERM)
+        self.place.tikv_pitr("gaps", "-s", f"local://{archive}")
+        self.place.tikv_pitr("verify", "restore", "-s", f"local://{archive}")
+        # It looks for the last proof when it begins.
+        self.fleet.start_sidecar(0)
+
+        declared = {name: (metric.kind, set(metric.labels)) for name, metric in TABLE.items()}
+
+        def complete():
+            self.said = self.exported()
+            return set(self.said) >= set(declared)
+
+        self.fleet.wait_running("daily")
+        wait_until("all metrics have a value", 40, complete)
+        self.assertEqual(self.said, declared)
+
+        made = dashboard()
+        panels = [part for panel in made["panels"] for part in (panel, *panel.get("panels", ()))]
+        queries = {target["expr"]: panel for panel in panels for target in panel.get("targets", ())}
+        rules = re.findall(r"expr: (?:>-)?(.*?)\n +(?:for|labels):", RULES.read_text(), re.S)
+        for query in (*queries, *rules):
+            for name, matchers in re.findall(r"\b(tikv_\w+)(?:\{([^}]*)\})?", query):
+                kind, labels = self.said[re.sub(r"_bucket$", "", name)]
+                self.assertEqual(name.endswith("_bucket"), kind == "histogram", query)
+                self.assertLessEqual(set(re.findall(r"(\w+)[=!]", matchers)), labels | {"job", "instance"}, query)
+        self.wait_for("Certificate")
+        for query, panel in queries.items():
+            chosen = re.sub(r"\$(job|instance)", ".*", query.replace("$__rate_interval", "1m"))
+            found = self.query(chosen)
+            # A panel of the first screen has something to show, or says what nothing means.
+            if panel in made["panels"] and "noValue" not in panel["fieldConfig"]["defaults"]:
+                self.assertTrue(found, f"{panel['title']}: {chosen}")
+        broken = {"Fails", "NoTask", "GcAhead", "ProofFailed", "Hole", "Nobody"}
+        self.assertFalse(broken & set(self.firing()))
+
+        (self.tls / "cert.pem").write_text("half a file")
+        self.wait_for("CertificateFiles")
+        self.issue(days=20)
+        wait_until("the new certificate ends both alerts", 40, lambda: not {"Certificate", "CertificateFiles"} & set(self.firing()))
+
+
+class Faults(Scraped):
+    def write(self, client, *keys, size=9):
+        for key in keys:
+            txn = client.begin()
+            txn.prewrite(key.encode(), os.urandom(size), key.encode())
+            txn.commit([key.encode()])
+
+    def test_alerts_fire_for_real_faults(self):
+        self.begin(2, lines='memory-budget = "32MiB"\ntemp-file-quota = "16MiB"\n[gc-driver]\nenable = true\nrun-interval = "1s"\n')
+        self.wait_for("SidecarGone", "Nobody")
+        self.fleet.start_sidecar(0)
+        self.wait_for("NoTask")
+
+        archives = {task: self.log_start(task, "--prefix", task) for task in ("away", "damaged", "holed", "old")}
+        self.wait_for("StoreAlone")
+        client = TxnClient(self.fleet.pd)
+        self.write(client, *(f"{task}-1" for task in archives))
+        for task in archives:
+            self.fleet.wait_checkpoint(task, self.fleet.now())
+        self.place.tikv_pitr("log", "pause", "-u", self.fleet.pd, "--task-name", "old")
+        self.wait_for("Paused")
+
+        # A file where a folder was takes nothing. What is written fills memory and disk, and no more: the rest would be given back.
+        metas, kept = archives["away"] / "v1" / "backupmeta", self.place.path("kept")
+        metas.rename(kept)
+        metas.touch()
+        self.write(client, *(f"away-{at}" for at in range(45)), size=1 << 20)
+        self.wait_for("Lag", "FlushFails", "Fails", "Memory", "Disk")
+        client.ask_pd("UpdateGCSafePoint", safe_point=client.now())
+        self.wait_for("GcAhead")
+
+        end(self.fleet.sidecars[0], signal.SIGTERM)
+        metas.unlink()
+        kept.rename(metas)
+        log = next(archives["damaged"].rglob("*.log"))
+        log.write_bytes(log.read_bytes()[:-1] + b"?")
+        # The flush that brought the change: an empty one is not missed.
+        max(archives["holed"].rglob("*.meta"), key=lambda meta: meta.stat().st_size).unlink()
+        found = range(1, 64)
+        self.place.tikv_pitr("verify", "data", "-s", f"local://{archives['damaged']}", ends=found)
+        self.place.tikv_pitr("gaps", "-s", f"local://{archives['holed']}", ends=found)
+        proof = {"verb": "gaps", "at": client.now() - 2 * DAY * SECOND, "until": 0, "outcome": "proven"}
+        (archives["old"] / "tikv-pitr" / "last-proof.json").write_text(json.dumps(proof))
+        self.fleet.start_sidecar(0)
+        self.wait_for("ProofFailed", "Hole", "ProofOld")
+        # GC is a TiDB's own, once there is one.
+        key, value = (base64.b64encode(text).decode() for text in (b"/topology/tidb/10.0.0.1:4000/info", b"{}"))
+        self.fleet.etcd("kv/put", {"key": key, "value": value})
+        self.wait_for("GcStuck")
+
+
+if __name__ == "__main__":
+    unittest.main()

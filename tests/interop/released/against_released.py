@@ -1,0 +1,109 @@
+"""The released version beside this one, on one store: a sidecar is upgraded under load, and set back again."""
+
+import json
+import os
+import shutil
+import tempfile
+import threading
+import unittest
+
+from harness.parts import Cluster, Sidecar, Volume
+from harness.workplace import Failure, Workplace
+
+
+class WithReleased(unittest.TestCase):
+    peer = "released"
+
+    def setUp(self):
+        self.released = os.environ.get("PITR_RELEASED")
+        if not self.released:
+            self.skipTest("PITR_RELEASED does not name the released tikv-pitr")
+        folder = tempfile.mkdtemp(prefix="tikv-pitr-interop-")
+        self.place = Workplace(folder)
+        self.addCleanup(shutil.rmtree, folder)
+        self.addCleanup(self.place.stop_all)
+
+    def test_an_upgrade_under_load_and_the_way_back_leave_no_hole(self):
+        source = Cluster(self.place, "source").start()
+        archive = f"local://{self.place.path('archive')}"
+        # Of all keys the released version can start no log on a TiKV with its first regions.
+        self.place.run(
+            self.released, "log", "start", "-u", source.pd, "--task-name", "demo", "-s", archive, "--prefix", "vol",
+        )
+        sidecar = Sidecar(self.place, source, archive)
+        ours = sidecar.program
+        volume = Volume(self.place, source, "vol")
+        volume.format()
+        ended = threading.Event()
+        load = threading.Thread(target=self.write, args=(volume, ended))
+        load.start()
+        try:
+            for program in (self.released, ours, self.released, ours):
+                sidecar.program = program
+                sidecar.start()
+                sidecar.wait_running()
+                for _ in range(3):
+                    sidecar.wait_checkpoint(sidecar.now())
+                sidecar.stop()
+        finally:
+            ended.set()
+            load.join()
+        sidecar.start()
+        ts = sidecar.now()
+        sidecar.wait_checkpoint(ts)
+        sidecar.stop()
+        expected = source.scan_digest(ts)
+
+        found = json.loads(self.place.tikv_pitr("gaps", "-s", archive, "--json"))
+        # What the first released version wrote proves nothing. Nothing is missing.
+        self.assertIn(found["completeness"], ("proven", "unknown"))
+        self.assertEqual(found["gaps"], [])
+        target = Cluster(self.place, "target").start()
+        target.restore(archive, ts)
+        self.assertEqual(target.scan_digest(ts), expected)
+        older = Cluster(self.place, "older").start()
+        self.place.run(
+            self.released, "restore", "point", "-u", older.pd, "-s", archive, "--restored-ts", ts,
+        )
+        self.assertEqual(older.scan_digest(ts), expected)
+
+    def test_it_restores_an_archive_that_this_version_has_tidied_up_and_removes_nothing_that_snapshots_share(self):
+        source = Cluster(self.place, "source").start()
+        archive = f"local://{self.place.path('archive')}"
+        volume = Volume(self.place, source, "vol")
+        volume.format()
+        self.place.tikv_pitr("log", "start", "-u", source.pd, "--task-name", "demo", "-s", archive, "--with-base")
+        sidecar = Sidecar(self.place, source, archive)
+        sidecar.start()
+        sidecar.wait_running()
+        for turn in range(2):
+            made_at = sidecar.now()
+            sidecar.wait_checkpoint(made_at)
+            made = json.loads(self.place.tikv_pitr("base", "make", "-s", archive, "--at", made_at, "--json"))
+            self.assertEqual(made["referenced_files"] > 0, turn == 0, made)
+            volume.mdtest(f"turn-{turn}", 3)
+        ts = sidecar.now()
+        sidecar.wait_checkpoint(ts)
+        sidecar.stop()
+        expected = source.scan_digest(ts)
+        self.assertGreater(json.loads(self.place.tikv_pitr("log", "compact", "-s", archive, "--json"))["parts"], 0)
+
+        older = Cluster(self.place, "older").start()
+        self.place.run(self.released, "restore", "point", "-u", older.pd, "-s", archive, "--restored-ts", ts)
+        self.assertEqual(older.scan_digest(ts), expected)
+        for keep in (("--until", ts), ("--keep-daily", 1)):
+            with self.assertRaisesRegex(Failure, "snapshot="):
+                self.place.run(self.released, "log", "truncate", "-s", archive, *keep, "--yes")
+        target = Cluster(self.place, "target").start()
+        target.restore(archive, ts)
+        self.assertEqual(target.scan_digest(ts), expected)
+
+    def write(self, volume, ended):
+        rounds = 0
+        while not ended.is_set():
+            rounds += 1
+            volume.mdtest(f"load{rounds}", 5)
+
+
+if __name__ == "__main__":
+    unittest.main()
