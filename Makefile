@@ -1,5 +1,6 @@
-# `make demo` runs the main job; `make test` is what CI runs. Both set up what is missing first.
+# `make demo` runs the main job; CI runs `make lint test interop`. All set up what is missing first.
 include scripts/env.mk
+SHELL := bash
 
 .PHONY: setup build package test embedded lint demo playground soak bench bench-history sim fuzz interop interop-build
 
@@ -18,19 +19,22 @@ package: setup
 	$(if $(PROGRAM),,cargo build --locked --release -p pitr-sidecar --bin tikv-pitr)
 	@scripts/package $(or $(PROGRAM),$(CARGO_TARGET_DIR)/release/tikv-pitr) $(or $(DIST),dist)
 
-# Real servers and tools for the tests (Go builds them, into the cache; br takes ten minutes once; Azurite comes from npm). Without Go or Node.js the
-# tests that need them say so and are left out, but in CI (CI is set) that is a failure.
+# ONLY selects the tests whose names contain one of its words; JOBS fixes how many run at a time.
+TESTS = $(PITR_VENV)/bin/python scripts/tests
+SELECTION = --only $(ONLY) --jobs $(JOBS)
+
+# Every test that needs no outside server.
+test: build embedded
+	@$(TESTS) test $(SELECTION)
+
+# Real servers and tools, into the cache. Those that cannot be had on this machine are reported as absent.
 interop-build:
-	@scripts/interop build || { [ $$? = 3 ] && [ -z "$$CI" ]; }
+	@scripts/interop build
 
-test: build embedded interop-build
-	$(PITR_VENV)/bin/python scripts/tests
-
-# Every test against a real peer, one line each: `interop PEER TEST ok|FAIL|absent`; PEER=br runs those of br.
-# PEER=tikv needs TIKV_SERVER=/path/to/tikv-server, PEER=released needs PITR_RELEASED=/path/to/tikv-pitr of the released version.
-# PITR_ROUNDS is the number of an operator's worst days (3).
-interop: build interop-build
-	@$(PITR_VENV)/bin/python tests/interop/run.py $(PEER)
+# Every test against a real peer; PEER=br runs those of br. If a peer fails to build, the tests of the others still run.
+# TIKV_SERVER, PD_SERVER, BR and PITR_RELEASED supply programs (docs/developing.md).
+interop: build
+	@scripts/interop build; built=$$?; $(TESTS) interop --peer $(PEER) $(SELECTION) && exit $$built
 
 # What an engine fork links: both libraries without RocksDB, gRPC and the clouds' HTTP client, and the example engine.
 embedded: setup
@@ -46,10 +50,11 @@ lint: setup
 	else echo 'lint: cargo-deny is not installed; licences and sources are not checked'; fi
 	@$(PITR_VENV)/bin/pip install --quiet --disable-pip-version-check --only-binary :all: ruff==0.17.7 mypy==2.4.1
 	$(PITR_VENV)/bin/ruff check --no-cache
-	$(PITR_VENV)/bin/mypy --strict --cache-dir /dev/null --scripts-are-modules scripts/rocksdb scripts/tests
+	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/rocksdb scripts/tests tests/runner
 
 # `make demo PD=real` runs it on a real PD.
-demo: build $(if $(filter real,$(PD)),interop-build)
+demo: build
+	@$(if $(filter real,$(PD)),scripts/interop build pd)
 	@$(PITR_VENV)/bin/python demo/demo.py $(if $(filter real,$(PD)),--real-pd)
 
 playground: build
@@ -57,10 +62,11 @@ playground: build
 
 # The long rounds and the full sizes of the memory tests: PITR_ROUNDS is the number of kills and of faulty runs (CI runs 3 of each).
 soak: build
-	PITR_ROUNDS=$${PITR_ROUNDS:-10} cargo test --locked -p pitr-sidecar --test it -- soak --nocapture
-	PITR_DAYS=$${PITR_DAYS:-30} cargo test --locked -p pitr-archive --lib -- many_small_flushes --nocapture
-	PITR_ROUNDS=$${PITR_ROUNDS:-20} $(PITR_VENV)/bin/python tests/interop/run.py pd
-	PITR_MEMORY=full cargo test --locked -p pitr-sidecar --test it -- memory:: --nocapture --test-threads=1
+	PITR_ROUNDS=$${PITR_ROUNDS:-10} cargo test --locked --workspace --test it -- soak --nocapture
+	PITR_DAYS=$${PITR_DAYS:-30} cargo test --locked --workspace --lib -- many_small_flushes --nocapture
+	scripts/interop build pd minio
+	PITR_ROUNDS=$${PITR_ROUNDS:-20} $(TESTS) interop --peer pd --time-factor 20
+	PITR_MEMORY=full cargo test --locked --workspace --test it -- memory:: --skip memory::costs --nocapture --test-threads=1
 
 # Restores behind 1, 10 and 100 days of changes; PITR_HISTORY_MB is the size of the data.
 bench-history: build
@@ -71,14 +77,15 @@ bench-history: build
 # What each path costs against what the machine allows; BENCH=capture-grpc runs what begins so.
 # About three minutes; seconds per bench: BENCH_SECONDS.
 bench: setup
-	cargo build --locked -p pitr-bench
+	cargo build --locked --workspace --bin tikv-pitr-bench
 	@$(CARGO_TARGET_DIR)/debug/tikv-pitr-bench --filter "$(BENCH)" --seconds "$${BENCH_SECONDS:-6}"
-	@$(if $(BENCH),,cargo test --locked --workspace --test it -- memory::costs --ignored --nocapture --test-threads=1 | grep -o 'bench sidecar-.*')
+	@$(if $(BENCH),,set -o pipefail; PITR_MEMORY=full cargo test --locked --workspace --test it -- memory::costs --nocapture --test-threads=1 | grep -o 'bench sidecar-.*')
 
 # Every decoder for FUZZ_SECONDS (20) each; installs the nightly compiler and cargo-fuzz if they are missing.
 fuzz: setup
 	@scripts/fuzz
 
 # One seed of the simulation with every step (`make sim SEED=7`); without SEED as many as SEEDS says.
-sim:
-	cargo run --locked -q -p pitr-sim -- $(if $(SEED),replay $(SEED) --trace,run --seeds $(or $(SEEDS),1000))
+sim: setup
+	cargo build --locked --workspace --bin pitr-sim
+	@$(CARGO_TARGET_DIR)/debug/pitr-sim $(if $(SEED),replay $(SEED) --trace,run --seeds $(or $(SEEDS),1000))

@@ -74,6 +74,8 @@ mod pauses;
 mod pd_servers;
 #[path = "it/phantoms.rs"]
 mod phantoms;
+#[path = "../../tests/harness/ports.rs"]
+mod ports;
 #[path = "it/raw_keys.rs"]
 mod raw_keys;
 #[path = "it/real_pd/mod.rs"]

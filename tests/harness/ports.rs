@@ -1,25 +1,70 @@
-//! Addresses for servers that a test starts.
+//! Addresses for servers that a test starts, reserved across processes. `ports.py` takes the same locks.
 
-use std::collections::BTreeSet;
+use std::fs::{DirBuilder, File, TryLockError};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::net::SocketAddr;
+use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
 use std::sync::Mutex;
 
 use tokio::net::TcpSocket;
 
-static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+/// Below the ports that the system gives to outgoing connections, which could take a free one at any time.
+const PORTS: Range<u16> = 10_000..32_000;
+/// One lock reserves this many, so that a process needs few file descriptors.
+const BLOCK_PORTS: u16 = 20;
 
-/// An address of this machine at which nobody listens. No other caller in this process gets it, and its port is below those
-/// that the system gives to whoever dials: a free one of these may be taken a moment later.
+/// The ports of this process' newest block that are not given out yet.
+static RESERVED: Mutex<Range<u16>> = Mutex::new(0..0);
+
+/// An address of this machine on which nothing listens, and which no other test gets.
 pub fn free_address() -> SocketAddr {
+    let mut reserved = RESERVED.lock().unwrap();
     loop {
-        let random = RandomState::new().build_hasher().finish();
-        let port = 10_000 + (random % 22_000) as u16;
-        let address = SocketAddr::from(([127, 0, 0, 1], port));
-        if GIVEN.lock().unwrap().insert(port) && is_free(address) {
+        let mut addresses = reserved.by_ref().map(|port| ([127, 0, 0, 1], port).into());
+        if let Some(address) = addresses.find(|address| is_free(*address)) {
             return address;
         }
+        *reserved = reserve_block();
     }
+}
+
+/// The file whose lock reserves a port.
+fn lock_of(port: u16) -> PathBuf {
+    // Not in TMPDIR, which differs from test to test.
+    let user = rustix::process::getuid().as_raw();
+    let first = port - port % BLOCK_PORTS;
+    format!("/tmp/tikv-pitr-port-locks-{user}/{first}").into()
+}
+
+/// Locks a block of ports until the process ends.
+fn reserve_block() -> Range<u16> {
+    let mut blocks: Vec<u16> = PORTS.step_by(BLOCK_PORTS.into()).collect();
+    let start = RandomState::new().build_hasher().finish() as usize % blocks.len();
+    blocks.rotate_left(start);
+    for first in blocks {
+        let path = lock_of(first);
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(path.parent().unwrap())
+            .unwrap();
+        let lock = File::options()
+            .append(true)
+            .create(true)
+            .open(path)
+            .unwrap();
+        match lock.try_lock() {
+            Ok(()) => {
+                std::mem::forget(lock);
+                return first..first + BLOCK_PORTS;
+            }
+            Err(TryLockError::WouldBlock) => {}
+            Err(TryLockError::Error(error)) => panic!("port {first} cannot be locked: {error}"),
+        }
+    }
+    panic!("all ports in {PORTS:?} are reserved");
 }
 
 /// Whether nobody listens there. The socket that finds out never listens itself: a child process that another test is just
@@ -28,4 +73,21 @@ fn is_free(address: SocketAddr) -> bool {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();
     socket.bind(address).is_ok()
+}
+
+#[test]
+fn the_python_harness_cannot_reserve_a_port_of_this_process() {
+    let port = free_address().port();
+    let first = port - port % BLOCK_PORTS;
+    let script = format!(
+        "from harness import ports\n\
+         ports.FIRST_PORT, ports.END_PORT = {first}, {first} + ports.BLOCK_PORTS\n\
+         print(list(ports.reserved_ports()))"
+    );
+    let asked = std::process::Command::new("python3")
+        .args(["-c", &script])
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests"))
+        .output()
+        .unwrap();
+    assert_eq!(asked.stdout, b"[]\n", "{asked:?}");
 }

@@ -4,12 +4,13 @@ import os
 import pathlib
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-TARGET = pathlib.Path(os.environ["CARGO_TARGET_DIR"]) / "debug"
-JUICEFS = pathlib.Path(os.environ["PITR_VENV"]) / "bin" / "juicefs"
+TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target") / "debug"
+JUICEFS = pathlib.Path(os.environ.get("PITR_VENV") or sys.prefix) / "bin" / "juicefs"
 STARTED = time.monotonic()
 
 

@@ -9,7 +9,7 @@ use pitr_operations::pause_key::Pause;
 use crate::bucket::nobody;
 use crate::command::tikv_pitr;
 use crate::pauses::Keys;
-use crate::pd_servers::ports::free_address;
+use crate::ports::free_address;
 use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
 use crate::troubles::run_gc;
 

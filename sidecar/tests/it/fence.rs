@@ -262,10 +262,9 @@ fn a_sidecar_that_slept_until_it_was_replaced_writes_nothing_more_and_ends() {
 }
 
 #[test]
+#[ignore = "needs pd"]
 fn on_a_real_pd_a_sidecar_that_slept_until_it_was_replaced_writes_nothing_more_and_ends() {
-    let Some(pd) = PdServers::start(1) else {
-        return;
-    };
+    let pd = PdServers::start(1);
     a_sleeper_that_was_replaced_goes(&Cluster::at(pd.urls()));
 }
 

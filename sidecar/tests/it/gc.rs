@@ -147,10 +147,10 @@ fn a_pd_that_is_upgraded_and_rolled_back_under_a_sidecar_holds_gc_all_the_time()
 }
 
 #[test]
+#[ignore = "needs pd"]
 fn gc_is_driven_at_a_real_pd() {
-    if let Some(pd) = PdServers::start(1) {
-        drives(|config| config.real_pd = pd.urls());
-    }
+    let pd = PdServers::start(1);
+    drives(|config| config.real_pd = pd.urls());
 }
 
 #[test]

@@ -148,10 +148,9 @@ fn leads(sidecar: &Sidecar) -> bool {
 }
 
 #[test]
+#[ignore = "needs pd"]
 fn a_task_that_lags_too_much_is_paused_and_holds_gc_no_longer_until_it_is_resumed() {
-    let Some(pd) = PdServers::start(1) else {
-        return;
-    };
+    let pd = PdServers::start(1);
     let (cluster, archive) = (Cluster::at(pd.urls()), Storage::new());
     let client = Client::of(&cluster);
     client.write(&[("key".to_owned(), Some(b"v".to_vec()))]);

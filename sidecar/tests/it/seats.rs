@@ -63,10 +63,9 @@ async fn a_seat_has_one_holder_and_is_given_on_by_leaving() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pd"]
 async fn a_seat_at_a_real_pd_has_one_holder_and_is_given_on_by_leaving() {
-    let Some(pd) = tokio::task::block_in_place(|| PdServers::start(1)) else {
-        return;
-    };
+    let pd = tokio::task::block_in_place(|| PdServers::start(1));
     one_holder_at_a_time(EtcdClient::new(&pd.urls()).unwrap()).await;
     tokio::task::block_in_place(|| drop(pd));
 }

@@ -24,7 +24,7 @@ use tempfile::TempDir;
 use tonic::transport::Channel;
 
 use crate::command::{Ran, tikv_pitr};
-use crate::pd_servers::ports::free_address;
+use crate::ports::free_address;
 
 /// How long anything may take before a test gives up.
 const PATIENCE: Duration = Duration::from_secs(60);

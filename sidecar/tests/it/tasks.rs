@@ -132,10 +132,9 @@ fn a_task_with_an_end_is_finished_there_and_its_archive_promises_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pd"]
 async fn of_two_tasks_with_a_common_key_that_start_at_once_at_a_real_pd_one_is_refused() {
-    let Some(pd) = tokio::task::block_in_place(|| PdServers::start(1)) else {
-        return;
-    };
+    let pd = tokio::task::block_in_place(|| PdServers::start(1));
     let registry = || TaskRegistry::new(EtcdClient::new(&pd.urls()).unwrap());
     let (one, other) = (registry(), registry());
     let task = |name: &str| Task {

@@ -388,11 +388,11 @@ async fn the_fault_wrapper_without_faults_conforms() {
 
 /// The same suite on real servers: their URLs, separated by blanks, each with a fresh prefix.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PITR_STORAGE_TEST_URLS"]
 async fn the_servers_that_the_environment_names_conform() {
-    for url in std::env::var("PITR_STORAGE_TEST_URLS")
-        .unwrap_or_default()
-        .split_whitespace()
-    {
+    let urls = std::env::var("PITR_STORAGE_TEST_URLS").unwrap_or_default();
+    assert_ne!(urls.trim(), "", "PITR_STORAGE_TEST_URLS names no storage");
+    for url in urls.split_whitespace() {
         conformance(open_url(url).unwrap()).await;
     }
 }

@@ -16,11 +16,9 @@ fn object(number: u32) -> Bytes {
 /// Not a test of its own: the process that the test below kills. It says which objects it was
 /// told are durable.
 #[tokio::test]
-#[ignore = "only as a child of the crash test"]
+#[ignore = "a child process of another test"]
 async fn child_that_writes_until_it_is_killed() {
-    let Ok(root) = std::env::var(ROOT) else {
-        return;
-    };
+    let root = std::env::var(ROOT).expect("only the parent test starts this");
     let storage = open_url(&root).unwrap();
     for number in 0u32.. {
         storage

@@ -141,8 +141,20 @@ async fn what_cannot_be_looked_at_fails_the_listing_instead_of_missing_from_it()
 }
 
 /// `lost+found` is root's alone; nobody else could list an archive at the root of a mount.
-#[tokio::test]
-async fn a_folder_that_nobody_may_read_is_skipped_only_where_no_object_can_be() {
+#[test]
+fn a_folder_that_nobody_may_read_is_skipped_only_where_no_object_can_be() {
+    // Root would read everything. Capabilities belong to a thread, and the threads of the runtime inherit them.
+    let unprivileged = std::thread::spawn(|| {
+        let mut capabilities = rustix::thread::capabilities(None).unwrap();
+        capabilities.effective = rustix::thread::CapabilitySet::empty();
+        rustix::thread::set_capabilities(None, capabilities).unwrap();
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        runtime.block_on(list_with_unreadable_folders());
+    });
+    unprivileged.join().unwrap();
+}
+
+async fn list_with_unreadable_folders() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open(dir.path());
     storage.put("v1/a.log", "x".into()).await.unwrap();
@@ -153,10 +165,7 @@ async fn a_folder_that_nobody_may_read_is_skipped_only_where_no_object_can_be() 
         folder
     };
     let foreign = close("lost+found");
-    if fs::read_dir(&foreign).is_ok() {
-        // Root reads everything.
-        return;
-    }
+    assert!(fs::read_dir(&foreign).is_err());
     assert_eq!(storage.list("").await.unwrap().len(), 1);
     let own = close("v1/20261122");
     let error = storage.list("").await.unwrap_err();

@@ -21,19 +21,19 @@ fn open(url: &str) -> SharedStorage {
     Location::parse(url).unwrap().open(&options).unwrap()
 }
 
-fn start(peer: Peer) -> Option<StorageServer> {
+fn start(peer: Peer) -> StorageServer {
     tokio::task::block_in_place(|| StorageServer::start(peer))
 }
 
 async fn conforms(peer: Peer) {
-    let Some(server) = start(peer) else { return };
+    let server = start(peer);
     conformance(open(&server.url("some/prefix"))).await;
     conformance(open(&server.url(""))).await;
 }
 
 /// `busy` is the status by which the cloud asks for patience.
 async fn conforms_on_a_bad_line(peer: Peer, busy: u16) {
-    let Some(server) = start(peer) else { return };
+    let server = start(peer);
     let line = Line {
         latency: LATENCY,
         throttled: Some((busy, 5)),
@@ -50,39 +50,46 @@ async fn conforms_on_a_bad_line(peer: Peer, busy: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs minio"]
 async fn the_conformance_suite_holds_on_a_real_minio() {
     conforms(Peer::Minio).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs gcs"]
 async fn the_conformance_suite_holds_on_fake_gcs_server() {
     conforms(Peer::Gcs).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs azurite"]
 async fn the_conformance_suite_holds_on_azurite() {
     conforms(Peer::Azurite).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs minio"]
 async fn it_holds_on_a_bad_line_to_minio() {
     conforms_on_a_bad_line(Peer::Minio, 503).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs gcs"]
 async fn it_holds_on_a_bad_line_to_fake_gcs_server() {
     conforms_on_a_bad_line(Peer::Gcs, 429).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs azurite"]
 async fn it_holds_on_a_bad_line_to_azurite() {
     conforms_on_a_bad_line(Peer::Azurite, 503).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs minio, gcs, azurite"]
 async fn an_object_of_many_parts_is_whole_and_ranges_of_it_are_exact() {
     for peer in Peer::ALL {
-        let Some(server) = start(peer) else { continue };
+        let server = start(peer);
         let storage = open(&server.url("big"));
         let bytes: Bytes = (0..40_000_007u32).map(|i| (i % 251) as u8).collect();
         storage.put("a.log", bytes.clone().into()).await.unwrap();
@@ -94,10 +101,9 @@ async fn an_object_of_many_parts_is_whole_and_ranges_of_it_are_exact() {
 
 /// MinIO compares the checksums with what it got.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs minio"]
 async fn the_conformance_suite_holds_with_the_checksums_that_object_lock_wants() {
-    let Some(server) = start(Peer::Minio) else {
-        return;
-    };
+    let server = start(Peer::Minio);
     let url = format!("{}&object-lock-enabled=true", server.url("locked"));
     conformance(open(&url)).await;
     let big: Bytes = vec![7; 20 << 20].into();
@@ -106,10 +112,9 @@ async fn the_conformance_suite_holds_with_the_checksums_that_object_lock_wants()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs minio"]
 async fn wrong_credentials_and_a_missing_bucket_are_told_apart_without_a_secret() {
-    let Some(minio) = start(Peer::Minio) else {
-        return;
-    };
+    let minio = start(Peer::Minio);
     let wrong = minio.url("x").replace(
         &format!("secret-access-key={KEY}"),
         "secret-access-key=nottherightone",
@@ -129,10 +134,9 @@ async fn wrong_credentials_and_a_missing_bucket_are_told_apart_without_a_secret(
 
 /// Azurite looks at the end of a signature; MinIO lends no keys for less than a quarter of an hour.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs azurite"]
 async fn a_signature_that_has_ended_is_a_refusal_and_nothing_to_wait_for() {
-    let Some(azurite) = start(Peer::Azurite) else {
-        return;
-    };
+    let azurite = start(Peer::Azurite);
     let good = azurite.url_with_signature("x", SIGNATURE);
     open(&good).put("a.log", "x".into()).await.unwrap();
     let ended = azurite.url_with_signature("x", ENDED_SIGNATURE);

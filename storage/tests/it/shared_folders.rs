@@ -15,11 +15,9 @@ const GROUP: u32 = 61100;
 
 /// Not a test of its own: what each user does.
 #[tokio::test]
-#[ignore = "only as a child of the test below"]
+#[ignore = "a child process of another test"]
 async fn child_that_writes_as_another_user() {
-    let Ok(root) = std::env::var(ROOT) else {
-        return;
-    };
+    let root = std::env::var(ROOT).expect("only the parent test starts this");
     let storage = open_url(&root).unwrap();
     let user = std::process::id().to_string();
     // What the other one wrote is read, replaced and deleted.
@@ -60,11 +58,8 @@ fn write_as(user: &str, umask: &str, program: &Path, root: &Path) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn users_with_a_common_group_write_one_archive_whatever_their_umask_is() {
-    if !rustix::process::geteuid().is_root() {
-        println!("not run: only root can be several users");
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
     fs::set_permissions(dir.path(), Permissions::from_mode(0o755)).unwrap();
     // The folder of the build may be closed to others.

@@ -47,7 +47,7 @@ class FreshMachine(FreshDebian):
         path = f"{rust[0]}/bin:/usr/sbin:/usr/bin:/sbin:/bin"
         inside = f"cd /home/tikv-pitr && exec make {target}"
         environment = os.environ | {"HOME": str(pathlib.Path.home()), "PATH": path, "RUSTC_WRAPPER": "/stop", "LC_ALL": "C"}
-        for name in ("CARGO_TARGET_DIR", "PITR_VENV", "LIBCLANG_PATH", "MAKEFLAGS", "MAKELEVEL", "CI"):
+        for name in ("CARGO_TARGET_DIR", "PITR_VENV", "LIBCLANG_PATH", "MAKEFLAGS", "MAKELEVEL", "CI", "TMPDIR"):
             environment.pop(name, None)
         # The mounts end with the process.
         command = f'set -e; {mounts}{system}exec chroot "$0" sh -c "{inside}"'

@@ -5,7 +5,6 @@ import json
 import os
 import pathlib
 import re
-import shutil
 import subprocess
 import tempfile
 import textwrap
@@ -13,6 +12,7 @@ import time
 import unittest
 
 from harness.workplace import ROOT
+from interop.launchers import programs
 from interop.launchers.debian import FreshDebian, Machine, contained, run
 
 BUILT = pathlib.Path(os.environ["CARGO_TARGET_DIR"]) / "debug"
@@ -37,6 +37,7 @@ def commands(heading: str) -> list[str]:
 
 class Installing(FreshDebian):
     def setUp(self) -> None:
+        programs.program("debhelper")
         super().setUp()
         self.home = self.root / "root"
         (self.root / "etc" / "hostname").write_text("localhost\n")
@@ -152,8 +153,10 @@ class Installing(FreshDebian):
         return self.machine.run("find / -xdev -path /root -prune -o -name '*tikv-pitr*' -prune -print").split()
 
 
-@unittest.skipUnless(shutil.which("apt-get"), "needs a Debian")
 class Package(unittest.TestCase):
+    def setUp(self) -> None:
+        programs.program("debhelper")
+
     def test_the_same_program_gives_the_same_bytes(self) -> None:
         with tempfile.TemporaryDirectory() as folder:
             program = pathlib.Path(folder, "tikv-pitr")

@@ -37,6 +37,7 @@ class ClusterTest(unittest.TestCase):
     printed is shown."""
 
     peer = "kubernetes"
+    shares_servers = True
     namespace = ""
 
     def setUp(self) -> None:

@@ -7,7 +7,8 @@ import urllib.parse
 import urllib.request
 
 from harness.ports import free_port
-from harness.workplace import ROOT, Failure, end, wait_until
+from harness.workplace import Failure, end, wait_until
+from interop.launchers.programs import program
 
 
 class RealPd:
@@ -19,20 +20,25 @@ class RealPd:
         self.scheme = security.scheme if security else "http"
         self.client, self.peer = free_port(), free_port()
         self.addr = f"127.0.0.1:{self.client}"
+        self.peer_url = f"{self.scheme}://127.0.0.1:{self.peer}"
         self.data = place.path(self.name)
+        self.founders = [self]
 
     def start(self):
-        program = self.place.run(ROOT / "scripts" / "interop", "path", "pd").strip()
-        client, peer = f"{self.scheme}://{self.addr}", f"{self.scheme}://127.0.0.1:{self.peer}"
-        cluster = f"--join={self.scheme}://{self.join}" if self.join else f"--initial-cluster={self.name}={peer}"
+        self.spawn()
+        wait_healthy([self])
+        return self
+
+    def spawn(self) -> None:
+        client = f"{self.scheme}://{self.addr}"
+        founders = ",".join(f"{member.name}={member.peer_url}" for member in self.founders)
+        cluster = f"--join={self.scheme}://{self.join}" if self.join else f"--initial-cluster={founders}"
         self.process = self.place.spawn(
-            self.name, program, f"--name={self.name}", f"--data-dir={self.data}",
+            self.name, program("pd"), f"--name={self.name}", f"--data-dir={self.data}",
             f"--client-urls={client}", f"--advertise-client-urls={client}",
-            f"--peer-urls={peer}", f"--advertise-peer-urls={peer}", cluster,
+            f"--peer-urls={self.peer_url}", f"--advertise-peer-urls={self.peer_url}", cluster,
             *(self.security.pd_flags if self.security else []),
         )
-        wait_until(f"PD {self.name} is healthy", 60, self.healthy)
-        return self
 
     def healthy(self):
         if self.process.poll() is not None:
@@ -41,10 +47,24 @@ class RealPd:
             url = f"{self.scheme}://{self.addr}/pd/api/v1/health"
             context = self.security.context if self.security else None
             with urllib.request.urlopen(url, timeout=2, context=context) as r:
-                return all(member["health"] for member in json.load(r))
+                members = json.load(r)
+            return len(members) >= len(self.founders) and all(member["health"] for member in members)
         except OSError:
             return False
 
     def destroy(self):
         end(self.process, signal.SIGKILL)
         shutil.rmtree(self.data)
+
+
+def start_together(members: list[RealPd]) -> None:
+    """Starts a new cluster. None of its members is healthy before a majority runs."""
+    for member in members:
+        member.founders = members
+        member.spawn()
+    wait_healthy(members)
+
+
+def wait_healthy(members: list[RealPd]) -> None:
+    for member in members:
+        wait_until(f"PD {member.name} is healthy", 60, member.healthy)

@@ -1,22 +1,11 @@
-//! Real storage servers of a test's own: one bucket, a free loopback port and a temporary folder for each. They are
-//! killed when the test ends, also by a panic.
+//! Real storage servers of a test's own, each with one bucket. Mark a test that uses them with their names:
+//! `#[ignore = "needs minio, gcs, azurite"]`.
 #![allow(dead_code, reason = "each program that includes it uses its part")]
 
-#[path = "../../harness/ports.rs"]
-mod ports;
-#[path = "program.rs"]
-mod program;
+#[path = "launcher.rs"]
+mod launcher;
 
-use std::fs::File;
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-
-use tempfile::TempDir;
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use launcher::Launcher;
 
 /// The one bucket that there is.
 pub const BUCKET: &str = "logs";
@@ -57,39 +46,6 @@ impl Peer {
             Peer::Azurite => "azurite",
         }
     }
-
-    fn command(self, program: &Path, dir: &Path, port: u16) -> Command {
-        let address = format!("127.0.0.1:{port}");
-        let mut command = Command::new(program);
-        match self {
-            Peer::Minio => {
-                // MinIO takes a folder of its drive for a bucket.
-                std::fs::create_dir_all(dir.join("drive").join(BUCKET)).unwrap();
-                command
-                    .args(["server", "--address", &address])
-                    .arg(dir.join("drive"))
-                    .env("MINIO_ROOT_USER", KEY)
-                    .env("MINIO_ROOT_PASSWORD", KEY)
-                    .env("MINIO_BROWSER", "off")
-                    .env("MINIO_UPDATE", "off")
-                    .env("MINIO_CI_CD", "1")
-            }
-            Peer::Gcs => command.args(["-address", &address, "-bucket", BUCKET]),
-            Peer::Azurite => command
-                .args(["--blobHost", "127.0.0.1", "--blobPort", &port.to_string()])
-                .args(["--silent", "--skipApiVersionCheck", "--inMemoryPersistence"]),
-        };
-        command
-    }
-
-    /// A request that succeeds once the server serves. That to Azurite makes the container.
-    fn greeting(self) -> String {
-        match self {
-            Peer::Minio => "GET /minio/health/cluster".to_owned(),
-            Peer::Gcs => "GET /_internal/healthcheck".to_owned(),
-            Peer::Azurite => format!("PUT /{ACCOUNT}/{BUCKET}?restype=container&{SIGNATURE}"),
-        }
-    }
 }
 
 /// See the module.
@@ -98,36 +54,18 @@ pub struct StorageServer {
     pub peer: Peer,
     /// Where it listens on 127.0.0.1.
     pub port: u16,
-    child: Child,
-    _dir: TempDir,
+    _launcher: Launcher,
 }
 
 impl StorageServer {
-    /// Starts it and waits until it serves; `None` without the program.
-    pub fn start(peer: Peer) -> Option<Self> {
-        let program = program::program(peer.name())?;
-        let dir = tempfile::tempdir().unwrap();
-        let port = ports::free_address().port();
-        let log = File::create(dir.path().join("log")).unwrap();
-        let child = peer
-            .command(&program, dir.path(), port)
-            .current_dir(dir.path())
-            .stdout(log.try_clone().unwrap())
-            .stderr(Stdio::from(log))
-            .spawn()
-            .unwrap();
-        let server = Self {
+    /// Starts it and waits until it serves.
+    pub fn start(peer: Peer) -> Self {
+        let launcher = Launcher::start(peer.name(), |_| {});
+        Self {
             peer,
-            port,
-            child,
-            _dir: dir,
-        };
-        let end = Instant::now() + PATIENCE;
-        while !server.serves() {
-            assert!(Instant::now() < end, "{peer:?} does not serve");
-            std::thread::sleep(Duration::from_millis(50));
+            port: launcher.ports[0],
+            _launcher: launcher,
         }
-        Some(server)
     }
 
     /// URL of a place in the bucket, with the credentials in it but for those of [`Peer::Gcs`], which no URL can hold.
@@ -155,26 +93,5 @@ impl StorageServer {
         let without_key = url.split("&account-key").next().unwrap_or_default();
         let escaped = signature.replace('%', "%25").replace('&', "%26");
         format!("{without_key}&sas-token={escaped}")
-    }
-
-    fn serves(&self) -> bool {
-        let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.port)) else {
-            return false;
-        };
-        let request = format!(
-            "{} HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
-            self.peer.greeting()
-        );
-        let mut answer = String::new();
-        stream.write_all(request.as_bytes()).is_ok()
-            && stream.read_to_string(&mut answer).is_ok()
-            && answer.starts_with("HTTP/1.1 20")
-    }
-}
-
-impl Drop for StorageServer {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

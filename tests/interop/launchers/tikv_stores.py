@@ -54,7 +54,7 @@ LOG_START_FLAGS = ("--allow-unsafe-version",)
 
 
 def server():
-    """The tikv-server that TIKV_SERVER names; without it the test is left out, also where CI is set."""
+    """The tikv-server that TIKV_SERVER names; without it the test is absent."""
     program = os.environ.get("TIKV_SERVER")
     if not program:
         raise unittest.SkipTest("TIKV_SERVER does not name a tikv-server")

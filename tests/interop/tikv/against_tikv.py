@@ -12,17 +12,16 @@ import os
 import random
 import shutil
 import signal
+import sys
 import tempfile
 import threading
 import time
 import unittest
 
-import demo
-
 from harness.import_client import apply_request, at_ts, new
 from harness.parts import View, Volume
 from harness.txn_client import Mixture, Refused, TxnClient, encode_key
-from harness.workplace import TARGET, Workplace, end, wait_until
+from harness.workplace import ROOT, TARGET, Workplace, end, wait_until
 from interop.launchers.br import Br
 from interop.launchers.fleet import http
 from interop.launchers.programs import program
@@ -30,6 +29,9 @@ from interop.launchers.tikv_stores import LOG_START_FLAGS, TikvCluster, TikvFlee
 from interop.pd.against_fleet import Chaos
 from interop.pd.against_pd_members import MEMBERS, replace_members
 from interop.tikv.living_volume import LivingVolumes
+
+sys.path.insert(0, str(ROOT / "demo"))
+import demo  # noqa: E402
 
 FLUSH_SECONDS = 5
 # Rounds of archive A, B, A again.
@@ -39,6 +41,7 @@ CHAOS_SECONDS = 60
 
 class WithTikv(unittest.TestCase):
     peer = "tikv"
+    limit_seconds = 3600
 
     def setUp(self):
         server(), program("pd")

@@ -251,14 +251,8 @@ fn every_state() -> Vec<(&'static str, String)> {
 
 /// Screenshots stay in the folder `PITR_SCREENSHOTS`, if it is given.
 #[test]
+#[ignore = "needs chromium"]
 fn a_browser_draws_every_state_without_a_word_in_the_way() {
-    let found = std::process::Command::new("chromium")
-        .arg("--version")
-        .output();
-    if found.is_err() {
-        println!("left out: chromium is not in PATH");
-        return;
-    }
     let folder = tempfile::tempdir().unwrap();
     let kept = std::env::var_os("PITR_SCREENSHOTS").map_or(folder.path().to_owned(), Into::into);
     for (name, page) in every_state() {

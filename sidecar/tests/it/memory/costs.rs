@@ -1,5 +1,5 @@
 //! What a sidecar costs beside its store: processor and memory of the real process under load and at
-//! rest. Measurements without a bound of their own; `make bench` runs and prints them.
+//! rest. Measurements without a bound of their own; `make bench` runs them at full size and prints them.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use pitr_playground::store::Store;
 
 use super::daemon::Daemon;
 use super::writer::{self, Writer};
-use super::{MIB, with_task_at};
+use super::{MIB, full, with_task_at};
 use crate::system::{Cluster, Storage};
 use crate::tls::Site;
 
@@ -53,19 +53,16 @@ fn tell(name: &str, daemon: &Daemon, more: &str) {
 }
 
 #[test]
-#[ignore = "a measurement: make bench"]
 fn bench_load_of_small_rows_over_10000_regions() {
     load("sidecar-load", 800, None);
 }
 
 #[test]
-#[ignore = "a measurement: make bench"]
 fn bench_load_of_large_rows_over_10000_regions() {
     load("sidecar-load", 4000, None);
 }
 
 #[test]
-#[ignore = "a measurement: make bench"]
 fn bench_load_of_large_rows_over_10000_regions_by_tls() {
     let site = Site::new(&Authority::new().unwrap());
     load("sidecar-load-tls", 4000, Some(&site));
@@ -73,8 +70,12 @@ fn bench_load_of_large_rows_over_10000_regions_by_tls() {
 
 /// Rows with values of this length, at [`RATE`] if the machine can.
 fn load(name: &str, len: usize, site: Option<&Site>) {
-    const REGIONS: usize = 10_000;
-    let (cluster, _archive) = start(REGIONS, site);
+    let (regions, duration) = if full() {
+        (10_000, Duration::from_secs(30))
+    } else {
+        (20, Duration::from_millis(50))
+    };
+    let (cluster, _archive) = start(regions, site);
     let daemon = Daemon::start(&cluster, 512 * MIB);
     let writer = Writer::of(&cluster);
     daemon.wait_checkpoint(&cluster, writer.put(0..ROWS, len));
@@ -82,13 +83,13 @@ fn load(name: &str, len: usize, site: Option<&Site>) {
     let turns = AtomicUsize::new(0);
     let one_client = || {
         let writer = Writer::of(&cluster);
-        while began.elapsed() < Duration::from_secs(30) {
+        while began.elapsed() < duration || turns.load(Ordering::Relaxed) == 0 {
             let n = turns.fetch_add(1, Ordering::Relaxed);
             let due = (n * ROWS * len) as f64 / RATE;
             let early = due - began.elapsed().as_secs_f64();
             std::thread::sleep(Duration::from_secs_f64(early.max(0.0)));
             // Far apart, so that every flush has slices of very many regions.
-            let region = n * 7919 % REGIONS;
+            let region = n * 7919 % regions;
             writer.put(region * ROWS..(region + 1) * ROWS, len);
         }
     };
@@ -97,25 +98,36 @@ fn load(name: &str, len: usize, site: Option<&Site>) {
     let rate = written / began.elapsed().as_secs_f64() / 1e6;
     daemon.wait_checkpoint(&cluster, cluster.playground.timestamp().unwrap());
     let cpu = (daemon.cpu() - cpu).as_secs_f64() / (written / 1e9);
-    let more = format!("regions {REGIONS} value-bytes {len} mb-s {rate:.1} cpu-s-per-gb {cpu:.2}");
+    let more = format!("regions {regions} value-bytes {len} mb-s {rate:.1} cpu-s-per-gb {cpu:.2}");
+    let status = daemon.status();
+    let (_, page) = status.split_once("\r\n\r\n").unwrap();
+    let page: serde_json::Value = serde_json::from_str(page).unwrap();
+    let captured = page["tasks"][0]["bytes"].as_f64().unwrap();
+    assert!(
+        captured >= written,
+        "{captured} of {written} bytes were captured"
+    );
     tell(name, &daemon, &more);
     daemon.stop();
 }
 
 #[test]
-#[ignore = "a measurement: make bench"]
 fn bench_rest_with_100000_regions() {
-    const REGIONS: usize = 100_000;
-    let (cluster, _archive) = start(REGIONS, None);
+    let (regions, duration) = if full() {
+        (100_000, Duration::from_secs(20))
+    } else {
+        (100, Duration::from_millis(50))
+    };
+    let (cluster, _archive) = start(regions, None);
     let daemon = Daemon::start(&cluster, 512 * MIB);
     let began = Instant::now();
     daemon.wait_checkpoint(&cluster, cluster.playground.timestamp().unwrap());
     let ready = began.elapsed().as_secs_f64();
     let (cpu, began) = (daemon.cpu(), Instant::now());
-    std::thread::sleep(Duration::from_secs(20));
+    std::thread::sleep(duration);
     let share = (daemon.cpu() - cpu).as_secs_f64() / began.elapsed().as_secs_f64();
     let more = format!(
-        "regions {REGIONS} cpu-percent {:.1} ready-s {ready:.1}",
+        "regions {regions} cpu-percent {:.1} ready-s {ready:.1}",
         share * 100.0
     );
     tell("sidecar-rest", &daemon, &more);

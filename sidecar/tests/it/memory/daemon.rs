@@ -11,7 +11,7 @@ use pitr_format::Ts;
 use tempfile::TempDir;
 
 use super::stall;
-use crate::pd_servers::ports::free_address;
+use crate::ports::free_address;
 use crate::system::{Cluster, section};
 
 /// How long the daemon may take for anything.

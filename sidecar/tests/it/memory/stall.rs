@@ -43,11 +43,9 @@ pub fn command(dir: &TempDir, stall: Duration) -> Command {
 }
 
 #[test]
-#[ignore = "the process that another test starts; alone it does nothing"]
+#[ignore = "a child process of another test"]
 fn a_process_with_a_storage_that_stalls() {
-    let Ok(config) = std::env::var(CONFIG) else {
-        return;
-    };
+    let config = std::env::var(CONFIG).expect("only the parent test starts this");
     pitr_allocator::return_memory_soon();
     let config = Config::load(Path::new(&config)).unwrap();
     let flag = PathBuf::from(std::env::var(FLAG).unwrap());

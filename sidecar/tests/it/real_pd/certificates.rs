@@ -8,13 +8,12 @@ use crate::system::{Client, Cluster, Storage, load, wait_until};
 use crate::tls::{Site, page};
 
 #[test]
+#[ignore = "needs pd"]
 fn a_sidecar_whose_common_name_a_store_does_not_allow_says_so_and_goes_on_with_another_certificate()
 {
     let authority = Authority::new().unwrap();
     let site = Site::new(&authority);
-    let Some(pd) = PdServers::with_tls(1, &site.config("cluster")) else {
-        return;
-    };
+    let pd = PdServers::with_tls(1, &site.config("cluster"));
     let mut source = Cluster::start_with(|config| {
         config.real_pd = pd.urls();
         config.tls = Some(TlsConfig {

@@ -132,11 +132,7 @@ impl Archive {
     /// `tests/check_archive.py` must find it sound.
     #[track_caller]
     pub fn passes_the_independent_checker(&self, unreferenced: usize) {
-        let Ok(venv) = std::env::var("PITR_VENV") else {
-            assert!(std::env::var("CI").is_err(), "PITR_VENV is not set in CI");
-            println!("PITR_VENV is not set: the independent checker is left out");
-            return;
-        };
+        let venv = std::env::var("PITR_VENV").expect("PITR_VENV is not set: run make setup");
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/check_archive.py");
         let ran = Command::new(Path::new(&venv).join("bin/python"))
             .arg(script)

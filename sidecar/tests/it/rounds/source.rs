@@ -12,7 +12,7 @@ use pitr_playground::{Playground, PlaygroundConfig};
 use tempfile::TempDir;
 
 use super::PATIENCE;
-use crate::pd_servers::ports::free_address;
+use crate::ports::free_address;
 
 const DIR: &str = "PITR_ROUNDS_PLAYGROUND_DIR";
 const PD: &str = "PITR_ROUNDS_PLAYGROUND_PD";
@@ -109,11 +109,9 @@ fn spawn(dir: &TempDir, pd: SocketAddr, store: SocketAddr) -> Child {
 }
 
 #[test]
-#[ignore = "the process that other tests start; alone it does nothing"]
+#[ignore = "a child process of another test"]
 fn a_process_of_the_source() {
-    let Ok(dir) = std::env::var(DIR) else {
-        return;
-    };
+    let dir = std::env::var(DIR).expect("only the parent test starts this");
     let addr = |name| std::env::var(name).unwrap().parse().unwrap();
     let config = PlaygroundConfig {
         pd_addr: addr(PD),

@@ -439,9 +439,13 @@ async fn a_pd_without_gc_states_refuses_each_of_their_calls() {
     let url = format!("http://{}", playground.pd_addr());
     classic(url, playground.cluster_id()).await;
     end(playground).await;
-    if let Some(pd) = PdServers::start(1) {
-        let url = pd.urls().remove(0);
-        let cluster_id = bootstrap(url.clone()).await;
-        classic(url, cluster_id).await;
-    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pd"]
+async fn a_real_pd_without_gc_states_refuses_each_of_their_calls() {
+    let pd = PdServers::start(1);
+    let url = pd.urls().remove(0);
+    let cluster_id = bootstrap(url.clone()).await;
+    classic(url, cluster_id).await;
 }

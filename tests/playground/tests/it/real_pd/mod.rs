@@ -62,10 +62,9 @@ async fn the_playgrounds_pd_answers_as_a_real_one_did() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pd"]
 async fn a_real_pd_answers_as_it_was_recorded() {
-    let Some(pd) = PdServers::start(1) else {
-        return;
-    };
+    let pd = PdServers::start(1);
     let dir = tempfile::tempdir().unwrap();
     let mut config = PlaygroundConfig::new(dir.path());
     config.real_pd = pd.urls();
@@ -83,10 +82,9 @@ async fn a_real_pd_answers_as_it_was_recorded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pd"]
 async fn a_store_does_not_join_a_cluster_that_has_another() {
-    let Some(pd) = PdServers::start(1) else {
-        return;
-    };
+    let pd = PdServers::start(1);
     let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let at = |dir: &tempfile::TempDir| {
         let mut config = PlaygroundConfig::new(dir.path());

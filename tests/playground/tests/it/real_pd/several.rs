@@ -53,10 +53,9 @@ async fn follower(stores: &Stores, key: &[u8]) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pd"]
 async fn pd_knows_every_store_and_peer_by_ids_of_its_own_that_outlive_the_process() {
-    let Some(pd) = PdServers::start(1) else {
-        return;
-    };
+    let pd = PdServers::start(1);
     let stores = start(&pd).await;
     let ids = |stores: &Stores| -> BTreeSet<u64> {
         let addresses = stores.playground.addresses().into_iter();
@@ -127,10 +126,9 @@ async fn pd_knows_every_store_and_peer_by_ids_of_its_own_that_outlive_the_proces
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pd"]
 async fn leaders_move_by_command_and_by_pds_operator_and_pd_sees_both() {
-    let Some(pd) = PdServers::start(1) else {
-        return;
-    };
+    let pd = PdServers::start(1);
     let stores = start(&pd).await;
     let region = stores.region_of(b"k").await.0;
     let to = follower(&stores, b"k").await;
@@ -158,10 +156,9 @@ async fn leaders_move_by_command_and_by_pds_operator_and_pd_sees_both() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pd"]
 async fn pd_splits_in_the_middle_and_merges_again_and_no_row_is_lost() {
-    let Some(pd) = PdServers::start(1) else {
-        return;
-    };
+    let pd = PdServers::start(1);
     let stores = start(&pd).await;
     let keys: Vec<String> = (0..20).map(|n| format!("k{n:02}")).collect();
     for key in &keys {
@@ -220,10 +217,9 @@ async fn pd_splits_in_the_middle_and_merges_again_and_no_row_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pd"]
 async fn a_store_that_leaves_is_silent_at_pd_and_leads_again_after_it_came_back() {
-    let Some(pd) = PdServers::start(1) else {
-        return;
-    };
+    let pd = PdServers::start(1);
     let stores = start(&pd).await;
     stores.put(b"k", b"1").await;
     let away = stores.leader_of(b"k");
@@ -260,10 +256,9 @@ async fn a_store_that_leaves_is_silent_at_pd_and_leads_again_after_it_came_back(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pd"]
 async fn another_number_of_stores_than_that_of_the_directory_is_refused_before_pd_is_told() {
-    let Some(pd) = PdServers::start(1) else {
-        return;
-    };
+    let pd = PdServers::start(1);
     let stores = start(&pd).await;
     let refused = stores.restart_with(|config| config.stores = 2).await;
     assert!(refused.contains("made by 3 stores, not 2"), "{refused}");

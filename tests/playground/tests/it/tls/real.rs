@@ -63,36 +63,41 @@ async fn treats(triple: &Triple, pd: SocketAddr) -> Vec<(&'static str, bool)> {
     found
 }
 
+/// Which clients a real PD answers.
+const ANSWERED: [(&str, bool); 9] = [
+    ("no certificate", false),
+    ("no certificate, TLS 1.2", false),
+    ("another authority", false),
+    ("ended", false),
+    // PD lets its own members in by their name, not its clients.
+    ("another name", true),
+    ("the right one", true),
+    ("the right one, TLS 1.2", true),
+    ("HTTP/2", false),
+    ("HTTP/1.1", false),
+];
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_playgrounds_pd_treats_clients_as_a_real_one_does() {
-    let wanted = [
-        ("no certificate", false),
-        ("no certificate, TLS 1.2", false),
-        ("another authority", false),
-        ("ended", false),
-        // PD lets its own members in by their name, not its clients.
-        ("another name", true),
-        ("the right one", true),
-        ("the right one, TLS 1.2", true),
-        ("HTTP/2", false),
-        ("HTTP/1.1", false),
-    ];
     let world = World::start(&["server"]);
     assert_eq!(
         treats(&world.triple, world.playground.pd_addr()).await,
-        wanted
+        ANSWERED
     );
     world.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pd"]
+async fn a_real_pd_treats_clients_as_recorded() {
     let triple = Triple::new(&["server"]);
-    let Some(pd) = PdServers::with_tls(1, &triple.files) else {
-        return;
-    };
+    let pd = PdServers::with_tls(1, &triple.files);
     let addr = pd.urls()[0]
         .strip_prefix("https://")
         .unwrap()
         .parse()
         .unwrap();
-    assert_eq!(treats(&triple, addr).await, wanted);
+    assert_eq!(treats(&triple, addr).await, ANSWERED);
 }
 
 async fn ids(pd: &PdClient) -> Vec<u64> {
@@ -102,11 +107,10 @@ async fn ids(pd: &PdClient) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pd"]
 async fn stores_register_at_a_real_pd_and_a_client_sees_them_also_after_a_change_of_leader() {
     let triple = Triple::new(&["server"]);
-    let Some(mut pd) = PdServers::with_tls(3, &triple.files) else {
-        return;
-    };
+    let mut pd = PdServers::with_tls(3, &triple.files);
     assert!(pd.urls().iter().all(|url| url.starts_with("https://")));
     let mut config = PlaygroundConfig::new(triple.dir.path().join("data"));
     config.stores = 3;

@@ -1,0 +1,77 @@
+"""The process of a job, with its own temporary folder and a time limit for each test. Nothing that it starts outlives it."""
+
+import contextlib
+import dataclasses
+import os
+import pathlib
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+
+from runner.jobs import Job, Result
+
+OUTPUT_FILE = ".output"
+# How much of the end of its output is read.
+OUTPUT_BYTES = 64 << 10
+
+
+class Process:
+    def __init__(self, job: Job) -> None:
+        self.job = job
+        # A short name, because the paths of Unix sockets below it are limited. Open to all, because some tests change their user.
+        self.scratch = pathlib.Path(tempfile.mkdtemp(prefix="pitr-"))
+        self.scratch.chmod(0o755)
+        environment = os.environ | job.variables | {"TMPDIR": str(self.scratch)}
+        with open(self.scratch / OUTPUT_FILE, "ab") as output:
+            self.child = subprocess.Popen(
+                job.command, cwd=job.folder, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True,
+            )
+        # Readable once the process has ended. It is reaped only after its group is killed, so that its id cannot be reused before.
+        self.exit_event = os.pidfd_open(self.child.pid)
+        self.began = self.test_began = time.monotonic()
+        self.finished_tests = 0
+
+    def fileno(self) -> int:
+        return self.exit_event
+
+    def is_overdue(self) -> bool:
+        if (finished := len(self.job.progress(self.scratch))) > self.finished_tests:
+            self.finished_tests, self.test_began = finished, time.monotonic()
+        return time.monotonic() - self.test_began > self.job.limit_seconds
+
+    def kill(self) -> int:
+        """Ends the process and all that it has started; its exit status."""
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.child.pid, signal.SIGKILL)
+        os.close(self.exit_event)
+        return self.child.wait()
+
+    def output(self) -> str:
+        with open(self.scratch / OUTPUT_FILE, "rb") as file:
+            file.seek(max(0, os.fstat(file.fileno()).st_size - OUTPUT_BYTES))
+            return file.read().decode(errors="replace")
+
+    def finish(self, *, overdue: bool) -> list[Result]:
+        """A result for every test of the job. The temporary folder is kept if one has failed."""
+        status, output, now = self.kill(), self.output(), time.monotonic()
+        if overdue:
+            results = self.job.progress(self.scratch)[: len(self.job.tests) - 1]
+            cause = f"killed at its time limit of {self.job.limit_seconds:g} s"
+        else:
+            results = self.job.results(self.scratch, status, output, now - self.began)
+            cause = f"the process ended with status {status}" + ("" if status else " and did not run the test")
+        if missing := self.job.tests[len(results) :]:
+            results.append(Result(missing[0], "FAIL", now - self.test_began, cause))
+            results += [Result(test, "FAIL", detail=f"not run, because its process ended in {missing[0].name}") for test in missing[1:]]
+        if all(result.outcome != "FAIL" for result in results):
+            self.discard()
+            return results
+        return [
+            dataclasses.replace(result, detail=f"{output}{result.detail.rstrip()}\nits files are in {self.scratch}") if result.outcome == "FAIL" else result
+            for result in results
+        ]
+
+    def discard(self) -> None:
+        shutil.rmtree(self.scratch, ignore_errors=True)

@@ -1,0 +1,82 @@
+"""Prints results, and stores them for the totals of several runs and for the order of the next one."""
+
+import collections
+import json
+import pathlib
+import textwrap
+from collections.abc import Iterable
+
+from runner.jobs import Job, Result
+
+SLOWEST_TESTS = 3
+# The end of each failure's report is repeated last, because CI shows only the last lines.
+REPEATED_LINES = 30
+
+
+def counts_line(label: str, outcomes: Iterable[str]) -> str:
+    counts = collections.Counter(outcomes)
+    return f"{label}: {counts['ok']} passed, {counts['FAIL']} failed, {counts['absent']} absent"
+
+
+class Report:
+    """The results of one tier."""
+
+    def __init__(self, tier: str) -> None:
+        self.tier = tier
+        self.results: list[Result] = []
+
+    def add(self, result: Result) -> None:
+        self.results.append(result)
+        print(f"{self.tier} {result.test} {result.outcome} {result.seconds:.1f} s", flush=True)
+        if result.detail:
+            print(textwrap.indent(result.detail, "  "), flush=True)
+
+    def print_summary(self) -> None:
+        for result in sorted(self.results, key=lambda result: -result.seconds)[:SLOWEST_TESTS]:
+            print(f"slowest: {result.seconds:6.1f} s  {result.test}")
+        for reason, count in collections.Counter(result.detail for result in self.results if result.outcome == "absent").items():
+            print(f"absent: {count:3}  {reason}")
+        for result in self.failures():
+            print(f"failed: {result.test}")
+            print(textwrap.indent("\n".join(result.detail.splitlines()[-REPEATED_LINES:]), "  "))
+        print(counts_line(self.tier, (result.outcome for result in self.results)))
+
+    def failures(self) -> list[Result]:
+        return [result for result in self.results if result.outcome == "FAIL"]
+
+    def save_outcomes(self, folder: pathlib.Path) -> None:
+        (folder / f"{self.tier}.json").write_text(json.dumps([result.outcome for result in self.results]))
+
+
+def print_total(folder: pathlib.Path, tiers: Iterable[str]) -> bool:
+    """Prints the counts of all tiers; whether each has finished without a failure."""
+    outcomes: list[str] = []
+    for tier in tiers:
+        path = folder / f"{tier}.json"
+        if path.exists():
+            of_tier = json.loads(path.read_text())
+            print(counts_line(tier, of_tier))
+        else:
+            of_tier = ["FAIL"]
+            print(f"{tier}: ended before its tests did, which counts as one failure")
+        outcomes += of_tier
+    print(counts_line("total", outcomes))
+    return "FAIL" not in outcomes
+
+
+class Durations:
+    """How long each test took last time. Starting the longest first keeps the processors busy until the end."""
+
+    def __init__(self, path: pathlib.Path) -> None:
+        self.path = path
+        try:
+            self.seconds: dict[str, float] = json.loads(path.read_text())
+        except (OSError, ValueError):
+            self.seconds = {}
+
+    def of(self, job: Job) -> float:
+        return sum(self.seconds.get(str(test), job.estimated_seconds / len(job.tests)) for test in job.tests)
+
+    def save(self, results: Iterable[Result]) -> None:
+        self.seconds |= {str(result.test): round(result.seconds, 2) for result in results if result.outcome == "ok"}
+        self.path.write_text(json.dumps(self.seconds, indent=0))
