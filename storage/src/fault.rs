@@ -363,6 +363,11 @@ impl Storage for FaultyStorage {
         self.leave(&strike, "list", prefix, listed)
     }
 
+    async fn folders(&self) -> Result<Vec<String>> {
+        let strike = self.enter(Call::List, "list", "").await?;
+        self.leave(&strike, "list", "", self.inner.folders().await)
+    }
+
     async fn delete(&self, path: &str) -> Result<()> {
         let strike = self.enter(Call::Delete, "delete", path).await?;
         self.leave(&strike, "delete", path, self.inner.delete(path).await)
