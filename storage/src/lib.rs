@@ -69,6 +69,9 @@ pub struct ObjectVersion {
 
 /// An archive's objects. All names are relative to its root; see the crate documentation for the
 /// promises that hold for every backend.
+///
+/// A wrapper around another storage must also forward the methods that have a default, or it hides what the inner storage can do.
+/// `#[warn(clippy::missing_trait_methods)]` on the implementation finds those that it forgets.
 #[async_trait]
 pub trait Storage: Send + Sync {
     /// Writes the object, replacing one of the same name. Durable when it returns `Ok`.
@@ -80,9 +83,11 @@ pub trait Storage: Send + Sync {
 
     /// Replaces the object if it holds exactly `expected`, else [`StorageErrorKind::AlreadyExists`] and it stays
     /// untouched: of several who try at once one succeeds. After an error that may have come behind the effect, read
-    /// it. A backend without such an operation, as a directory, returns [`StorageError::no_replace`]. There is no default,
-    /// because a wrapper that took it over would lose the operation without any error.
-    async fn replace(&self, path: &str, expected: &[u8], data: Payload) -> Result<()>;
+    /// it. A backend without such an operation, as a directory, returns [`StorageError::no_replace`], which is the default.
+    async fn replace(&self, path: &str, expected: &[u8], data: Payload) -> Result<()> {
+        let _ = (expected, data);
+        Err(StorageError::no_replace(path, self.uri()))
+    }
 
     /// The whole object. Callers that do not trust its size ask [`Storage::head`] first.
     async fn get(&self, path: &str) -> Result<Bytes>;
