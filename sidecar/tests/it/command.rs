@@ -1,10 +1,14 @@
 //! Runs the binary and looks at what it said. Whatever is asked with `--json` is compared with
 //! the schema in `docs/schemas/`, results and failures alike.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
+use jsonschema::Validator;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::system::Cluster;
@@ -155,18 +159,31 @@ fn schema_file(name: &str) -> PathBuf {
     docs.join(format!("{name}.json"))
 }
 
+/// A schema and its text. It is cached, because tests poll a command many times and compiling costs more than the command.
+fn compiled_schema(name: &str) -> Arc<(Validator, String)> {
+    type Schemas = BTreeMap<String, Arc<(Validator, String)>>;
+    static CACHE: Mutex<Schemas> = Mutex::new(BTreeMap::new());
+    let mut cache = CACHE.lock();
+    let compiled = cache.entry(name.to_owned()).or_insert_with(|| {
+        let text = std::fs::read_to_string(schema_file(name)).unwrap();
+        let rules: Value = serde_json::from_str(&text).unwrap();
+        Arc::new((jsonschema::validator_for(&rules).unwrap(), text))
+    });
+    Arc::clone(compiled)
+}
+
 /// Checks a JSON text against a schema of `docs/schemas/`.
 #[track_caller]
 pub fn fits(schema: &str, text: &str) {
     let document: Value = serde_json::from_str(text).unwrap_or_else(|e| panic!("{e}: {text}"));
-    let schema_text = std::fs::read(schema_file(schema)).unwrap();
-    let rules: Value = serde_json::from_slice(&schema_text).unwrap();
-    if let Err(error) = jsonschema::validate(&rules, &document) {
+    let compiled = compiled_schema(schema);
+    let (validator, schema_text) = &*compiled;
+    if let Err(error) = validator.validate(&document) {
         panic!("{schema}: {error} at {}: {text}", error.instance_path());
     }
     // The fields of a log line may have any name.
     if schema != "serve" {
-        strings_are_described(&document, &String::from_utf8_lossy(&schema_text));
+        strings_are_described(&document, schema_text);
     }
 }
 

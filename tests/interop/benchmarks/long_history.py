@@ -69,15 +69,15 @@ def measure(place: Workplace, moments: dict[str, Moment], runs: int) -> None:
 def run(place: Workplace, args: argparse.Namespace) -> None:
     storage = Minio(place).start()
     compared = {}
-    for days in DAYS:
+    for days in args.days:
         # The last one is a whole day old: the worst moment of a daily schedule.
         snapshots = sorted(range(days - 1, -1, -args.snapshot_every))
         archive = storage.url(f"days-{days}")
         moments = write_days(place, archive, args.megabytes, [*snapshots, days])
-        if days == DAYS[-1]:
+        if days == max(args.days):
             measure(place, {f"days={days}, log only": moments[days]}, 1)
         place.tikv_pitr("log", "compact", "-s", archive, timeout=COMMAND_SECONDS)
-        if days == DAYS[-1]:
+        if days == max(args.days):
             measure(place, {f"days={days}, sorted log only": moments[days]}, 1)
         for day in snapshots:
             place.tikv_pitr("base", "make", "-s", archive, "--at", moments[day].ts, timeout=COMMAND_SECONDS)
@@ -90,8 +90,9 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=20, help="size of the final data; the disk needs 30 times as much (default: 20)")
     parser.add_argument("--snapshot-every", type=int, default=10, metavar="DAYS", help="days between the older snapshots (default: 10)")
     parser.add_argument("--runs", type=int, default=5, help="restores of each history (default: 5)")
+    parser.add_argument("--days", type=int, nargs="+", default=DAYS, help="lengths of the histories (default: 1 10 100)")
     args = parser.parse_args()
-    if min(vars(args).values()) < 1:
+    if min(args.megabytes, args.snapshot_every, args.runs, *args.days) < 1:
         parser.error("all numbers must be at least 1")
     place = Workplace(tempfile.mkdtemp(prefix="tikv-pitr-history-"))
     try:

@@ -1,4 +1,4 @@
-"""How much memory and how many API requests the Kubernetes operator takes: `operator_scale.py [OBJECTS]` (200).
+"""How much memory and how many API requests the Kubernetes operator takes: `python -m interop.benchmarks.operator_scale [OBJECTS]` (200).
 
 All objects name one cluster, and are paused, so that no pod has to run: the operator reads as much for each as for one whose log runs."""
 
@@ -14,6 +14,8 @@ from interop.kubernetes.operator_test import IMAGE
 from interop.launchers.kubernetes.kubernetes_cluster import KubernetesCluster
 from interop.launchers.storages import Minio
 
+PERIODS = 4
+
 
 def requests(cluster):
     counts = re.findall(r"^apiserver_request_total\{.*\} (\S+)$", cluster.run("kubectl get --raw /metrics").stdout, re.M)
@@ -25,14 +27,15 @@ def resident(process):
         return int(re.search(r"VmRSS:\s+(\d+)", status.read())[1]) / 1024
 
 
-def main(count):
+def main(count, period_seconds=60):
     place = Workplace(tempfile.mkdtemp(prefix="tikv-pitr-interop-"))
     try:
         cluster, minio, tikv = KubernetesCluster(place).start(), Minio(place).start(), Cluster(place, "source").start()
         before = requests(cluster)
-        time.sleep(60)
+        time.sleep(period_seconds)
         own = requests(cluster) - before
         cluster.run(f"{TARGET / 'tikv-pitr'} operator manifests --image {IMAGE} | kubectl apply --server-side -f -")
+        cluster.run("kubectl wait --for=condition=Established crd --all --timeout=60s")
         cluster.run("kubectl scale deployment tikv-pitr-operator --replicas=0")
         cluster.run(f"kubectl create secret generic backup-keys --from-literal=AWS_ACCESS_KEY_ID={Minio.KEY} "
                     f"--from-literal=AWS_SECRET_ACCESS_KEY={Minio.KEY}")
@@ -49,12 +52,16 @@ def main(count):
         config = cluster.account_config("default", "tikv-pitr-operator")
         command = TARGET / "tikv-pitr", "operator", "run", "--image", IMAGE, "--namespace", "default"
         process = place.spawn("operator", "env", f"KUBECONFIG={config}", *command)
-        known = lambda: cluster.run("kubectl get protectedclusters -o name --field-selector metadata.name=c0").returncode == 0  # noqa: E731
-        wait_until("the objects are there", 60, known)
-        for minute in range(1, 5):
+
+        def has_reconciled_all():
+            objects = cluster.api.get("/apis/tikv-pitr.io/v1alpha1/namespaces/default/protectedclusters")["items"]
+            return sum("status" in each for each in objects) == count
+
+        wait_until("the operator has given every object a status", 60 + count, has_reconciled_all)
+        for period in range(1, PERIODS + 1):
             before = requests(cluster)
-            time.sleep(60)
-            say(f"minute {minute}: {requests(cluster) - before - own:.0f} API requests, {resident(process):.0f} MiB")
+            time.sleep(period_seconds)
+            say(f"after {period * period_seconds:g} s: {requests(cluster) - before - own:.0f} API requests, {resident(process):.0f} MiB")
     finally:
         place.stop_all()
         shutil.rmtree(place.folder)

@@ -75,7 +75,7 @@ fn restores_equal(source: &Cluster, archive: &Storage, at: Ts) {
 
 #[test]
 fn uploads_that_stall_do_not_grow_the_process() {
-    let stall = Duration::from_secs(if full() { 60 } else { 20 });
+    let stall = Duration::from_secs(if full() { 60 } else { 7 });
     let budget = 64 * MIB;
     let (cluster, archive) = with_task();
     let daemon = Daemon::stalling(&cluster, budget, stall);
@@ -86,7 +86,8 @@ fn uploads_that_stall_do_not_grow_the_process() {
     daemon.stall();
     let began = Instant::now();
     let (mut written, mut last, mut n) = (0, warm, 64);
-    while began.elapsed() < stall {
+    // A slow machine writes for longer: less than this would fit into the bound anyway.
+    while began.elapsed() < stall || written <= budget + SLACK as usize {
         // 30 MB in each second.
         let due = began.elapsed().as_secs_f64() * 30e6;
         if written as f64 > due {
@@ -99,10 +100,6 @@ fn uploads_that_stall_do_not_grow_the_process() {
     }
     let rate = written as f64 / began.elapsed().as_secs_f64() / 1e6;
     println!("{written} bytes were written at {rate:.1} MB/s while the storage stood still");
-    assert!(
-        written > budget + SLACK as usize,
-        "the machine is too slow for this test: so little fits into the bound anyway"
-    );
     daemon.go_on();
     daemon.wait_checkpoint(&cluster, last);
     within_the_budget("stalled uploads", &daemon, budget);

@@ -1,0 +1,31 @@
+"""The benchmarks with real servers run once at a tiny size, so that they keep working."""
+
+import contextlib
+import io
+import re
+import subprocess
+import sys
+import unittest
+
+from harness.workplace import ROOT
+from interop.benchmarks import operator_scale
+from interop.launchers.programs import program
+
+
+class LongHistory(unittest.TestCase):
+    peer = "minio"
+
+    def test_every_history_is_restored_and_compared(self) -> None:
+        program("minio")
+        command = [sys.executable, "-m", "interop.benchmarks.long_history", "--megabytes", "1", "--runs", "1", "--days", "1", "3"]
+        printed = subprocess.run(command, cwd=ROOT / "tests", check=True, stdout=subprocess.PIPE, text=True).stdout
+        self.assertEqual(re.findall(r"^history (.+): ", printed, re.M), ["days=3, log only", "days=3, sorted log only", "days=1", "days=3"])
+
+
+class OperatorScale(unittest.TestCase):
+    peer = "kubernetes"
+
+    def test_requests_and_memory_are_measured(self) -> None:
+        with contextlib.redirect_stdout(io.StringIO()) as printed:
+            operator_scale.main(2, period_seconds=0.2)
+        self.assertEqual(len(re.findall(r"API requests, [1-9]\d* MiB", printed.getvalue())), operator_scale.PERIODS)
