@@ -7,8 +7,8 @@ use bytes::Bytes;
 use pitr_proto::backup::{CompressionType, DataFileInfo, FileType};
 
 use super::SliceId;
+use super::checksum::SliceChecksum;
 use crate::compress::CompressError;
-use crate::digest::Crc64Xor;
 use crate::key::split_versioned;
 use crate::record::{MAX_STREAM_LEN, RecordError};
 use crate::write_cf::{WriteError, start_ts_of};
@@ -64,7 +64,7 @@ pub(super) struct Admitted {
 pub(super) struct SliceFacts {
     pub(super) id: SliceId,
     plain_len: u64,
-    crc64xor: Crc64Xor,
+    crc64xor: SliceChecksum,
     resolved_ts: Ts,
     count: i64,
     min_ts: Ts,
@@ -80,7 +80,7 @@ impl SliceFacts {
         SliceFacts {
             id,
             plain_len: 0,
-            crc64xor: Crc64Xor::default(),
+            crc64xor: SliceChecksum::default(),
             resolved_ts: Ts::ZERO,
             count: 0,
             min_ts: Ts::MAX,
@@ -101,7 +101,7 @@ impl SliceFacts {
 
     /// Bytes allocated.
     pub(super) fn held_bytes(&self) -> usize {
-        self.min_key.capacity() + self.max_key.capacity()
+        self.min_key.capacity() + self.max_key.capacity() + self.crc64xor.held_bytes()
     }
 
     pub(super) fn note_resolved(&mut self, resolved_ts: Ts) {
@@ -144,7 +144,7 @@ impl SliceFacts {
     pub(super) fn note(&mut self, record: &RecordRef<'_>, admitted: &Admitted) {
         let Admitted { ts, start_ts } = *admitted;
         let key = record.key;
-        self.crc64xor.add(key, record.value);
+        self.crc64xor.add(key, record.value, self.plain_len);
         self.plain_len += record.framed.len() as u64;
         self.count += 1;
         self.min_ts = self.min_ts.min(ts);
@@ -192,7 +192,7 @@ impl SliceFacts {
             min_begin_ts_in_default_cf: min_begin_ts.get(),
             range_length: stored_len,
             compression_type: CompressionType::Zstd.into(),
-            crc64xor: self.crc64xor.get(),
+            crc64xor: self.crc64xor.finish(),
             ..DataFileInfo::default()
         }
     }

@@ -7,6 +7,7 @@
 //! `components/backup-stream/src/router.rs`.
 
 mod build;
+mod checksum;
 mod facts;
 mod plain;
 mod verify;
