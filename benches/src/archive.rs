@@ -10,6 +10,7 @@ use pitr_storage::SharedStorage;
 
 use crate::Result;
 use crate::capture::{Capture, END, send};
+use crate::check::expect_count;
 
 /// Writes `events` of the regions 1 to `regions`, slices closed at `slice_limit`.
 pub async fn write(
@@ -37,15 +38,16 @@ pub async fn write_in(
     });
     storage.put(object_name::BACKUP_META, meta.into()).await?;
     let mut capture = Capture::start(storage.clone(), 1..=regions, slice_limit).await?;
-    let in_each = events.len().div_ceil(flushes).max(1);
-    let (mut events, mut flush_ts) = (events.into_iter().peekable(), Ts::new(1));
-    while events.peek().is_some() {
-        for event in events.by_ref().take(in_each) {
+    let (total, mut events) = (events.len(), events.into_iter());
+    for flush in 0..flushes {
+        let count = total * (flush + 1) / flushes - total * flush / flushes;
+        for event in events.by_ref().take(count) {
             send(capture.observer(), event).await?;
         }
-        flush_ts = flush_ts.next();
-        capture.flush_at(flush_ts).await?;
+        capture.flush_at(Ts::new(flush as u64 + 2)).await?;
     }
+    let metas = storage.list(object_name::META_DIR).await?.len();
+    expect_count("metas written", metas as u64, flushes as u64)?;
     let checkpoint = Bytes::copy_from_slice(&END.get().to_le_bytes());
     let path = object_name::checkpoint_path(1);
     Ok(storage.put(&path, checkpoint.into()).await?)

@@ -28,6 +28,7 @@ use crate::Result;
 use crate::base;
 use crate::bench::Bench;
 use crate::capture::runtime;
+use crate::check::expect_count;
 use crate::clock::timed_async;
 use crate::limits::Corpus;
 use crate::rows::Shape;
@@ -36,6 +37,7 @@ use crate::rows::Shape;
 struct Source {
     cluster: Cluster,
     ts: Ts,
+    keys: u64,
     _playground: Playground,
     _dir: TempDir,
 }
@@ -83,6 +85,7 @@ async fn fill(playground: Playground, dir: TempDir, corpus: &Arc<Corpus>) -> Res
     registration.leave().await;
     Ok(Source {
         ts: cluster.now().await?,
+        keys: corpus.rows,
         cluster,
         _playground: playground,
         _dir: dir,
@@ -110,17 +113,15 @@ async fn ask(source: &Source) -> Result<Duration> {
     let mut client = BackupClient::new(stores.of(1).await?);
     let asked = async {
         let mut answers = client.backup(request).await?.into_inner();
-        let mut files = 0;
+        let mut keys = 0;
         while let Some(answer) = answers.message().await? {
-            files += answer.files.len();
+            keys += answer.files.iter().map(|file| file.total_kvs).sum::<u64>();
         }
-        Ok::<_, tonic::Status>(files)
+        Ok::<_, tonic::Status>(keys)
     };
-    let (time, files) = timed_async(asked).await;
-    match files? {
-        0 => Err("the store wrote nothing".into()),
-        _ => Ok(time),
-    }
+    let (time, keys) = timed_async(asked).await;
+    expect_count("keys that the store wrote", keys?, source.keys)?;
+    Ok(time)
 }
 
 async fn take(source: &Source) -> Result<Duration> {
@@ -136,8 +137,6 @@ async fn take(source: &Source) -> Result<Duration> {
     };
     let progress = Progress::default();
     let (time, report) = timed_async(backup::take(&source.cluster, request, &progress)).await;
-    match report?.keys {
-        0 => Err("the snapshot is empty".into()),
-        _ => Ok(time),
-    }
+    expect_count("keys in the snapshot", report?.keys, source.keys)?;
+    Ok(time)
 }

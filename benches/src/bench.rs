@@ -89,6 +89,12 @@ impl Bench {
 
     /// Measures and prints.
     pub fn run(mut self, rounds: Rounds) -> Result<()> {
+        // A misspelled limit would be left out of the sum without a trace.
+        for need in self.paths.iter().flat_map(|path| &path.needs) {
+            if !self.limits.iter().any(|limit| limit.name == *need) {
+                return Err(format!("the limit {need} is not measured").into());
+            }
+        }
         let began = Instant::now();
         let mut round = 0;
         while round < 2 || began.elapsed() < rounds.wall {

@@ -1,6 +1,7 @@
 //! `capture`: events of a source → shards → slices → seal → payloads of objects; no network.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use tokio::runtime::Runtime;
 
 use crate::bench::Bench;
 use crate::changed_storage::{Change, ChangedStorage};
+use crate::check::expect_count;
 use crate::clock::timed_async;
 use crate::limits::{self, Corpus};
 use crate::rows::{REGIONS, Shape, region};
@@ -67,18 +69,24 @@ impl Capture {
     }
 
     /// Seals what was sent and makes it durable.
-    pub async fn flush(&mut self) -> Result<()> {
+    pub async fn flush(&mut self) -> Result<Flushed> {
         self.flush_at(Ts::new(1)).await
     }
 
     /// The same as the flush of this moment.
-    pub async fn flush_at(&mut self, ts: Ts) -> Result<()> {
+    pub async fn flush_at(&mut self, ts: Ts) -> Result<Flushed> {
         let mut generation = self.observer.seal().await?;
         if let Some(fault) = generation.faults().first() {
             return Err(format!("a row was not kept: {}", fault.reason).into());
         }
+        let mut flushed = Flushed::default();
+        for slice in generation.slices() {
+            flushed.records += slice.info.number_of_entries as u64;
+            flushed.plain_bytes += slice.info.length;
+            flushed.stored_bytes += slice.info.range_length;
+        }
         self.flusher.flush(&mut generation, ts).await?;
-        Ok(())
+        Ok(flushed)
     }
 
     /// Removes what was flushed, so that the next round writes into an empty storage.
@@ -90,27 +98,61 @@ impl Capture {
     }
 }
 
+/// Totals over the slices of a flush.
+#[derive(Default)]
+pub struct Flushed {
+    records: u64,
+    plain_bytes: u64,
+    stored_bytes: u64,
+}
+
+impl Flushed {
+    /// Fails unless the slices hold `records` of `bytes` in total, and `sink` has received them.
+    pub fn check(&self, records: u64, bytes: u64, sink: &Sink) -> Result<()> {
+        expect_count("records captured", self.records, records)?;
+        expect_count("bytes captured", self.plain_bytes, bytes)?;
+        let uploaded = sink.change.discarded_bytes.swap(0, Relaxed);
+        expect_count("bytes uploaded", uploaded, self.stored_bytes)
+    }
+}
+
 /// Keeps everything but the bytes of some objects, whose pieces are only read: a storage in memory makes room for the whole object and
 /// copies it, while a real backend hands the pieces to the network or to the kernel.
-pub struct Discard(pub fn(&str) -> bool);
+pub struct Discard {
+    is_discarded: fn(&str) -> bool,
+    discarded_bytes: AtomicU64,
+}
+
+impl Discard {
+    /// Discards the objects whose names `is_discarded` accepts.
+    pub fn new(is_discarded: fn(&str) -> bool) -> Self {
+        Discard {
+            is_discarded,
+            discarded_bytes: AtomicU64::new(0),
+        }
+    }
+}
 
 impl Change for Discard {
     fn write(&self, path: &str, data: Payload) -> Payload {
-        let Discard(is_discarded) = self;
-        if !is_discarded(path) {
+        if !(self.is_discarded)(path) {
             return data;
         }
+        self.discarded_bytes.fetch_add(data.len(), Relaxed);
         let read = data.pieces(0..data.len()).find_map(std::io::Result::err);
         // What cannot be read fails in the storage behind.
         read.map_or(Bytes::new().into(), |_| data)
     }
 }
 
+/// A storage that counts the bytes of log files and drops them.
+pub type Sink = Arc<ChangedStorage<Discard>>;
+
 /// Where the figures' slices go.
-pub fn nowhere() -> Result<SharedStorage> {
+pub fn nowhere() -> Result<Sink> {
     Ok(Arc::new(ChangedStorage {
         storage: open_url("memory://")?,
-        change: Discard(|path| path.ends_with(".log")),
+        change: Discard::new(|path| path.ends_with(".log")),
     }))
 }
 
@@ -164,19 +206,20 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
 fn path(corpus: Arc<Corpus>) -> Result<impl FnMut() -> Result<Duration>> {
     let runtime = runtime()?;
     let limit = ObserverConfig::default().slice_limit;
-    let start = Capture::start(nowhere()?, 1..=REGIONS, limit);
+    let sink = nowhere()?;
+    let start = Capture::start(sink.clone(), 1..=REGIONS, limit);
     let mut capture = runtime.block_on(start)?;
     Ok(move || {
         let events = events_of(&corpus);
         runtime.block_on(async {
-            let (time, sent) = timed_async(async {
+            let (time, flushed) = timed_async(async {
                 for event in events {
                     send(&capture.observer, event).await?;
                 }
                 capture.flush().await
             })
             .await;
-            sent?;
+            flushed?.check(corpus.record_count(), corpus.bytes, &sink)?;
             capture.clear().await?;
             Ok::<_, Error>(time)
         })

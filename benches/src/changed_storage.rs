@@ -1,4 +1,5 @@
-//! A storage that a benchmark changes in a few calls. All other calls reach the storage behind it.
+//! A storage whose calls a benchmark counts or delays, or whose writes it changes. Listings and reads always return what the
+//! storage behind it has; [`crate::generated_storage`] adds objects.
 
 use std::ops::Range;
 
@@ -14,21 +15,11 @@ pub trait Change: Send + Sync {
         data
     }
 
-    /// The object of this name, if the storage behind does not have it.
-    fn added(&self, _path: &str) -> Option<Bytes> {
-        None
-    }
-
-    /// The objects below `prefix` that the storage behind does not have.
-    fn list_added(&self, _prefix: &str) -> Vec<ObjectInfo> {
-        Vec::new()
-    }
-
     /// Sees how many objects a listing has returned.
     fn listed(&self, _objects: usize) {}
 
     /// Waits as long as the transfer of so many bytes takes.
-    async fn transfer(&self, _bytes: usize) {}
+    async fn transfer(&self, _path: &str, _bytes: usize) {}
 }
 
 /// `change` in front of `storage`.
@@ -49,21 +40,19 @@ impl<C: Change> Storage for ChangedStorage<C> {
     }
 
     async fn replace(&self, path: &str, expected: &[u8], data: Payload) -> Result<()> {
+        let data = self.change.write(path, data);
         self.storage.replace(path, expected, data).await
     }
 
     async fn get(&self, path: &str) -> Result<Bytes> {
-        let bytes = match self.change.added(path) {
-            Some(bytes) => bytes,
-            None => self.storage.get(path).await?,
-        };
-        self.change.transfer(bytes.len()).await;
+        let bytes = self.storage.get(path).await?;
+        self.change.transfer(path, bytes.len()).await;
         Ok(bytes)
     }
 
     async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
         let bytes = self.storage.get_range(path, range).await?;
-        self.change.transfer(bytes.len()).await;
+        self.change.transfer(path, bytes.len()).await;
         Ok(bytes)
     }
 
@@ -72,8 +61,7 @@ impl<C: Change> Storage for ChangedStorage<C> {
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
-        let mut found = self.storage.list(prefix).await?;
-        found.extend(self.change.list_added(prefix));
+        let found = self.storage.list(prefix).await?;
         self.change.listed(found.len());
         Ok(found)
     }

@@ -5,6 +5,8 @@
 //! tell of the machine. So the measured process keeps to one processor, and the sender of a
 //! change stream to the others.
 
+use std::sync::LazyLock;
+
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
 use crate::Result;
@@ -13,18 +15,15 @@ fn allowed() -> Result<CpuSet> {
     Ok(sched_getaffinity(None::<Pid>)?)
 }
 
-/// Keeps this thread, and the threads and processes that it starts, to one processor.
-pub fn keep_to_one() -> Result<()> {
-    let (all, mut one) = (allowed()?, CpuSet::new());
-    let first = (0..CpuSet::MAX_CPU).find(|cpu| all.is_set(*cpu));
-    first.into_iter().for_each(|cpu| one.set(cpu));
-    Ok(sched_setaffinity(None::<Pid>, &one)?)
-}
+/// The processors that this process was given, before [`keep_to`] narrowed them.
+static GIVEN: LazyLock<rustix::io::Result<CpuSet>> =
+    LazyLock::new(|| sched_getaffinity(None::<Pid>));
 
-/// Lets this thread, and the threads that it starts, use the first `count` processors; all if there are fewer.
+/// Lets this thread, and the threads and processes that it starts, use the first `count` processors; all if there are fewer.
 pub fn keep_to(count: usize) -> Result<()> {
-    let mut few = CpuSet::new();
-    (0..count).for_each(|cpu| few.set(cpu));
+    let (given, mut few) = ((*GIVEN)?, CpuSet::new());
+    let cpus = (0..CpuSet::MAX_CPU).filter(|cpu| given.is_set(*cpu));
+    cpus.take(count).for_each(|cpu| few.set(cpu));
     Ok(sched_setaffinity(None::<Pid>, &few)?)
 }
 

@@ -3,14 +3,16 @@
 //!
 //! The value and its neighbors were written in a hundred of the flushes. Others write a hundred other regions.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use pitr_format::meta::{build_group, build_metadata, encode_metadata};
-use pitr_format::object_name::MetaName;
+use pitr_format::object_name::{META_DIR, MetaName};
 use pitr_format::record::append_record;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{EncodedKey, Ts};
@@ -20,16 +22,17 @@ use pitr_operations::time::Point;
 use pitr_proto::backup::{CompressionType, DataFileInfo, FileType};
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{Archive, Env};
-use pitr_storage::{ObjectInfo, SharedStorage, open_url};
+use pitr_storage::{SharedStorage, open_url};
 use sha2::{Digest as _, Sha256};
 
 use crate::Result;
 use crate::capture::runtime;
 use crate::changed_storage::{Change, ChangedStorage};
+use crate::check::expect_count;
 use crate::gaps::write_head;
-use crate::planning::{Metas, STEP};
+use crate::planning::{SLICES, STEP, with_generated_metas};
 
-/// Flushes in which the value was written.
+/// Flushes in which the value was written, if there are that many.
 const WRITES: u64 = 100;
 /// Neighbors, each time: enough for a partition of their own.
 const KEYS: u64 = 1_000;
@@ -40,17 +43,13 @@ pub fn run(metas: u64) -> Result<()> {
         let end = Ts::new((metas + 2) * STEP);
         let heads = open_url("memory://")?;
         write_head(&heads, Ts::new(STEP), end).await?;
-        for write in 0..WRITES {
-            write_value(&heads, write * metas / WRITES + 1, write).await?;
+        let writes = WRITES.min(metas);
+        for write in 0..writes {
+            write_value(&heads, write * metas / writes + 1, write).await?;
         }
-        let change = Counted {
-            metas: Metas::new(metas),
-            requests: AtomicU64::new(0),
-            bytes: AtomicU64::new(0),
-        };
         let counted = Arc::new(ChangedStorage {
-            storage: heads,
-            change,
+            storage: with_generated_metas(heads, metas),
+            change: Counted::default(),
         });
         let dir = tempfile::tempdir()?;
         let options = || Options {
@@ -59,7 +58,7 @@ pub fn run(metas: u64) -> Result<()> {
             accept_gaps: true,
             index_dir: Some(dir.path().join("indexes")),
         };
-        for run in ["first", "second"] {
+        for (run, metas_to_read) in [("first", metas + writes), ("second", 0)] {
             let began = Instant::now();
             let storage: SharedStorage = counted.clone();
             let archive = Archive::open(storage, Env::default()).await?;
@@ -73,9 +72,16 @@ pub fn run(metas: u64) -> Result<()> {
             let found = data.while_read(data.get(&key(KEYS / 2), end)).await?;
             let seconds = began.elapsed().as_secs_f64();
             let value = found.and_then(|found| found.value);
-            if value.as_deref() != Some(&value_of(WRITES - 1)[..]) {
+            if value.as_deref() != Some(&value_of(writes - 1)[..]) {
                 return Err(format!("the value is {value:?}").into());
             }
+            // A plan that is made of a kept index does not count its slices.
+            if metas_to_read > 0 {
+                let slices = data.plan().slices.write.slices;
+                expect_count("slices in the plan", slices, metas * SLICES + writes)?;
+            }
+            let metas_read = std::mem::take(&mut *counted.change.metas.lock()).len();
+            expect_count("metas read", metas_read as u64, metas_to_read)?;
             let [requests, bytes] = [&counted.change.requests, &counted.change.bytes]
                 .map(|counter| counter.swap(0, Relaxed));
             println!(
@@ -127,23 +133,19 @@ async fn write_value(storage: &SharedStorage, flush: u64, write: u64) -> Result<
 }
 
 /// Counts what is read.
+#[derive(Default)]
 struct Counted {
-    metas: Metas,
+    metas: Mutex<HashSet<String>>,
     requests: AtomicU64,
     bytes: AtomicU64,
 }
 
 #[async_trait]
 impl Change for Counted {
-    fn added(&self, path: &str) -> Option<Bytes> {
-        self.metas.added(path)
-    }
-
-    fn list_added(&self, prefix: &str) -> Vec<ObjectInfo> {
-        self.metas.list_added(prefix)
-    }
-
-    async fn transfer(&self, bytes: usize) {
+    async fn transfer(&self, path: &str, bytes: usize) {
+        if path.starts_with(META_DIR) {
+            self.metas.lock().insert(path.to_owned());
+        }
         self.requests.fetch_add(1, Relaxed);
         self.bytes.fetch_add(bytes as u64, Relaxed);
     }

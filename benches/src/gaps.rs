@@ -17,6 +17,7 @@ use pitr_storage::{SharedStorage, open_url};
 
 use crate::Result;
 use crate::capture::runtime;
+use crate::check::expect_count;
 use crate::log_store::{LogStore, STORES};
 
 const LATENCY: Duration = Duration::from_millis(20);
@@ -29,6 +30,8 @@ const FLUSHES_BETWEEN_MOVES: u64 = 10;
 pub fn run(metas: u64) -> Result<()> {
     runtime()?.block_on(async {
         let storage = open_url("memory://")?;
+        // Every store flushes equally often.
+        let metas = metas - metas % STORES;
         let end = write(&storage, metas).await?;
         let slow = [Call::Read, Call::List].map(|call| Rule::always(call, Fault::Delay(LATENCY)));
         let plan = slow.into_iter().fold(FaultPlan::none(), FaultPlan::with);
@@ -44,6 +47,7 @@ pub fn run(metas: u64) -> Result<()> {
             if coverage.completeness() != Completeness::Proven {
                 return Err(format!("not proven: {:?}", coverage.holes.first()).into());
             }
+            expect_count("metas in the proof", coverage.metas, metas)?;
             let grown = resident()?.saturating_sub(before) >> 20;
             println!(
                 "gaps {run} metas={metas} {seconds:.1} s, {grown} MiB above the archive's own"

@@ -67,7 +67,7 @@ fn regions(runtime: &Runtime, most: u64) -> Result<()> {
         let mut best = Duration::MAX;
         for _ in 0..RUNS {
             let events = batches(&rows, regions, each, SLICE_EVENTS / 4)?;
-            best = best.min(runtime.block_on(captured(regions, slice_bytes, events))?);
+            best = best.min(runtime.block_on(captured(regions, each, slice_bytes, events))?);
         }
         series.print(regions, regions * each, best);
     }
@@ -87,7 +87,7 @@ fn slices(runtime: &Runtime, most: u64, megabytes: usize) -> Result<()> {
         for _ in 0..RUNS {
             let events = batches(&rows, regions, each, 16)?;
             let limit = ObserverConfig::default().slice_limit;
-            best = best.min(runtime.block_on(captured(regions, limit, events))?);
+            best = best.min(runtime.block_on(captured(regions, each, limit, events))?);
         }
         series.print(regions, regions * each, best);
     }
@@ -109,17 +109,25 @@ fn batches(rows: &Rows, regions: u64, each: u64, size: u64) -> Result<Vec<Source
     Ok(events)
 }
 
-/// CPU time to send and flush `events` of `regions` regions.
-async fn captured(regions: u64, slice_limit: u64, events: Vec<SourceEvent>) -> Result<Duration> {
-    let mut capture = Capture::start(nowhere()?, 1..=regions, slice_limit).await?;
-    let (time, done) = timed_async(async {
+/// CPU time to send and flush `events`, which hold `each` short rows of `regions` regions.
+async fn captured(
+    regions: u64,
+    each: u64,
+    slice_limit: u64,
+    events: Vec<SourceEvent>,
+) -> Result<Duration> {
+    let sink = nowhere()?;
+    let mut capture = Capture::start(sink.clone(), 1..=regions, slice_limit).await?;
+    let (time, flushed) = timed_async(async {
         for event in events {
             send(capture.observer(), event).await?;
         }
         capture.flush().await
     })
     .await;
-    done.map(|()| time)
+    let rows = regions * each;
+    flushed?.check(rows, rows * Shape::Short.row_bytes() as u64, &sink)?;
+    Ok(time)
 }
 
 fn versions(runtime: &Runtime, megabytes: usize) -> Result<()> {

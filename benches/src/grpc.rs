@@ -16,6 +16,7 @@ use pitr_format::{EncodedRange, Ts};
 use pitr_observer::{ObserverConfig, SourceEvent};
 use pitr_proto::cdcpb::change_data_client::ChangeDataClient;
 use pitr_proto::cdcpb::change_data_request::{Register, Request as Kind};
+use pitr_proto::cdcpb::event::Event as Content;
 use pitr_proto::cdcpb::{ChangeDataRequest, Header};
 use pitr_proto::metapb;
 use tokio::runtime::Runtime;
@@ -25,6 +26,7 @@ use tonic::transport::Endpoint;
 
 use crate::bench::Bench;
 use crate::capture::{Capture, END, nowhere, runtime, send, slice_limits};
+use crate::check::expect_count;
 use crate::clock::timed_async;
 use crate::limits::Corpus;
 use crate::rows::{REGIONS, Shape, region};
@@ -79,20 +81,21 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
     slice_limits(&mut bench, &corpus)?;
     let (runtime, sender) = (runtime()?, Arc::new(Sender::start(shape, megabytes)?));
     let (also, peer) = (Arc::clone(&runtime), Arc::clone(&sender));
+    let rows = corpus.rows;
     bench.limit("receive-decode", move || {
-        also.block_on(receive(&peer.address))
+        also.block_on(receive(&peer.address, rows))
     });
     let (also, peer) = (Arc::clone(&runtime), Arc::clone(&sender));
-    let records = corpus.records().count();
+    let records = corpus.record_count();
     bench.stage("matcher", &["receive-decode"], move || {
         also.block_on(matched(&peer.address, records))
     });
-    bench.whole(&[], path(runtime, sender, records)?);
+    bench.whole(&[], path(runtime, sender, records, corpus.bytes)?);
     Ok(bench)
 }
 
 /// A bare client: receives, decodes and drops every message.
-async fn receive(address: &str) -> Result<Duration> {
+async fn receive(address: &str, rows: u64) -> Result<Duration> {
     let channel = Endpoint::from_shared(format!("http://{address}"))?
         .initial_stream_window_size(WINDOW)
         .initial_connection_window_size(WINDOW)
@@ -114,9 +117,16 @@ async fn receive(address: &str) -> Result<Duration> {
     let mut stub = ChangeDataClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
     let received = timed_async(async {
         let mut answers = stub.event_feed_v2(request).await?.into_inner();
+        let mut found = 0;
         while let Some(message) = answers.message().await? {
+            for event in &message.events {
+                if let Some(Content::Entries(batch)) = &event.event {
+                    found += batch.entries.len() as u64;
+                }
+            }
             if message.resolved_ts.is_some() {
-                return Ok(());
+                // A prewrite and a commit for each row, and INITIALIZED for each region.
+                return expect_count("entries received", found, 2 * rows + REGIONS);
             }
         }
         Err(Error::from("the stream ended early"))
@@ -154,13 +164,13 @@ fn subscribe(address: &str) -> Result<(CdcClient, pitr_cluster::cdc::CdcEvents)>
 }
 
 /// Our client alone: the records are dropped.
-async fn matched(address: &str, records: usize) -> Result<Duration> {
+async fn matched(address: &str, records: u64) -> Result<Duration> {
     let (time, found) = timed_async(async {
         let (client, mut events) = subscribe(address)?;
         let mut found = 0;
         loop {
             match next(&mut events).await? {
-                CdcEvent::Records { records, .. } => found += records.len(),
+                CdcEvent::Records { records, .. } => found += records.len() as u64,
                 CdcEvent::Resolved { .. } => break,
                 _ => {}
             }
@@ -169,7 +179,7 @@ async fn matched(address: &str, records: usize) -> Result<Duration> {
         Ok::<_, Error>(found)
     })
     .await;
-    complete(found?, records)?;
+    expect_count("records matched", found?, records)?;
     Ok(time)
 }
 
@@ -183,30 +193,24 @@ async fn next(events: &mut pitr_cluster::cdc::CdcEvents) -> Result<CdcEvent> {
     }
 }
 
-fn complete(found: usize, records: usize) -> Result<()> {
-    match found == records {
-        true => Ok(()),
-        false => Err(format!("{found} records arrived instead of {records}").into()),
-    }
-}
-
 fn path(
     runtime: Arc<Runtime>,
     sender: Arc<Sender>,
-    records: usize,
+    records: u64,
+    bytes: u64,
 ) -> Result<impl FnMut() -> Result<Duration>> {
     let limit = ObserverConfig::default().slice_limit;
-    let start = Capture::start(nowhere()?, 1..=REGIONS, limit);
+    let sink = nowhere()?;
+    let start = Capture::start(sink.clone(), 1..=REGIONS, limit);
     let mut capture = runtime.block_on(start)?;
     Ok(move || {
         runtime.block_on(async {
-            let (time, found) = timed_async(async {
-                let found = pump(&sender.address, &capture).await?;
-                capture.flush().await?;
-                Ok::<_, Error>(found)
+            let (time, flushed) = timed_async(async {
+                pump(&sender.address, &capture).await?;
+                capture.flush().await
             })
             .await;
-            complete(found?, records)?;
+            flushed?.check(records, bytes, &sink)?;
             capture.clear().await?;
             Ok(time)
         })
@@ -214,13 +218,11 @@ fn path(
 }
 
 /// From the socket into the observer until everything is resolved.
-async fn pump(address: &str, capture: &Capture) -> Result<usize> {
+async fn pump(address: &str, capture: &Capture) -> Result<()> {
     let (_client, mut events) = subscribe(address)?;
-    let mut found = 0;
     loop {
         match next(&mut events).await? {
             CdcEvent::Records { sub, records } => {
-                found += records.len();
                 let sub = sub.0;
                 send(capture.observer(), SourceEvent::Batch { sub, records }).await?;
             }
@@ -230,7 +232,7 @@ async fn pump(address: &str, capture: &Capture) -> Result<usize> {
                     send(capture.observer(), SourceEvent::Resolved { sub, ts }).await?;
                 }
                 if ts == END {
-                    return Ok(found);
+                    return Ok(());
                 }
             }
             _ => {}

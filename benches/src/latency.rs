@@ -6,6 +6,8 @@
 //! those of the clock: waiting is what is measured.
 
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,6 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::Result;
 use crate::capture::runtime;
+use crate::check::expect_count;
 use crate::proxy::{Head, Line, Proxy};
 
 const WAYS: [Duration; 2] = [Duration::ZERO, Duration::from_millis(50)];
@@ -28,9 +31,11 @@ pub fn run(size: usize) -> Result<()> {
     runtime()?.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let server = listener.local_addr()?.port();
+        let uploaded = Arc::new(AtomicU64::new(0));
+        let counter = uploaded.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(answer(client, size));
+                tokio::spawn(answer(client, size, counter.clone()));
             }
         });
         let mut without = None;
@@ -45,6 +50,8 @@ pub fn run(size: usize) -> Result<()> {
                 "s3://bucket?endpoint=http://127.0.0.1:{port}&access-key=a&secret-access-key=b"
             );
             let (put, get) = measure(&open_url(&url)?, size).await?;
+            let bytes = (AT_A_TIME * size) as u64;
+            expect_count("bytes uploaded", uploaded.swap(0, Relaxed), bytes)?;
             let (put_before, get_before) = *without.get_or_insert((put, get));
             for (call, rate, before) in [("put", put, put_before), ("get", get, get_before)] {
                 let ms = latency.as_millis();
@@ -75,13 +82,19 @@ async fn measure(storage: &SharedStorage, size: usize) -> Result<(f64, f64)> {
     }
 }
 
-/// Takes every write, and gives every object the same size.
-async fn answer(mut client: TcpStream, size: usize) -> io::Result<()> {
+/// Takes every write, and gives every object the same size. Adds the bytes of objects that arrive to `uploaded`.
+async fn answer(mut client: TcpStream, size: usize, uploaded: Arc<AtomicU64>) -> io::Result<()> {
     let Some(request) = Head::read(&mut client).await? else {
         return Ok(());
     };
     let mut body = (&mut client).take(request.missing());
-    tokio::io::copy(&mut body, &mut tokio::io::sink()).await?;
+    let rest = tokio::io::copy(&mut body, &mut tokio::io::sink()).await?;
+    if request.bytes.starts_with(b"PUT ") {
+        // The start of the body may have been read together with the head.
+        let head_end = request.bytes.windows(4).position(|end| end == b"\r\n\r\n");
+        let start = head_end.map_or(0, |end| request.bytes.len() - end - 4);
+        uploaded.fetch_add(start as u64 + rest, Relaxed);
+    }
     let reads = request.bytes.starts_with(b"GET ");
     let text = match request.bytes.starts_with(b"POST ") {
         // The first answer to an upload needs the one element, the last the other.

@@ -19,6 +19,7 @@ use zstd::zstd_safe::{CCtx, CParameter, DCtx, compress_bound, get_error_name};
 
 use crate::Result;
 use crate::bench::Bench;
+use crate::check::expect_count;
 use crate::clock::timed;
 use crate::rows::{REGIONS, Rows, Shape, rows_per_region};
 
@@ -37,6 +38,8 @@ pub struct Corpus {
     pub slices: Vec<(Cf, Vec<u8>)>,
     /// Bytes of all slices.
     pub bytes: u64,
+    /// Rows as clients wrote them; each is one record or two.
+    pub rows: u64,
 }
 
 impl Corpus {
@@ -66,11 +69,22 @@ impl Corpus {
             .iter()
             .map(|(_, records)| records.plain_len() as u64)
             .sum();
+        let rows = per_region * REGIONS;
+        expect_count("bytes of rows", bytes, rows * shape.row_bytes() as u64)?;
         Ok(Arc::new(Corpus {
             events,
             slices,
             bytes,
+            rows,
         }))
+    }
+
+    /// Number of records.
+    pub fn record_count(&self) -> u64 {
+        self.events
+            .iter()
+            .map(|(_, batch)| batch.len() as u64)
+            .sum()
     }
 
     /// Every record, in the order of arrival.
@@ -102,6 +116,7 @@ pub fn copy(bench: &mut Bench, corpus: &Arc<Corpus>) {
             }
         });
         std::hint::black_box(&out);
+        expect_count("bytes copied", out.len() as u64, corpus.bytes)?;
         Ok(time)
     });
 }
@@ -139,7 +154,9 @@ pub fn sha256(bench: &mut Bench, corpus: &Arc<Corpus>) {
 /// SHA-256 of each key with its value, as a client sees them: the digest that a restored cluster is compared with.
 pub fn visible(bench: &mut Bench, corpus: &Arc<Corpus>) {
     let rows: Vec<Vec<u8>> = corpus.records().filter_map(visible_row).collect();
+    let expected = corpus.rows;
     bench.limit("visible-sha256", move || {
+        expect_count("visible rows", rows.len() as u64, expected)?;
         let (time, ()) = timed(|| {
             for row in &rows {
                 std::hint::black_box(Sha256::digest(row));
@@ -205,7 +222,8 @@ pub fn decompress(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
             for (frame, len) in &frames {
                 out.clear();
                 out.reserve(*len);
-                zstd(context.decompress(&mut out, frame))?;
+                let found = zstd(context.decompress(&mut out, frame))?;
+                expect_count("bytes decompressed", found as u64, *len as u64)?;
             }
             Ok(())
         });
@@ -271,9 +289,11 @@ pub fn scan(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
         db.ingest_external_file_cf(family(&db, cf)?, vec![path])?;
         families.push(cf);
     }
+    let records = corpus.record_count();
     bench.limit("scan", move || {
         let _dir = &dir;
         let (time, done) = timed(|| {
+            let mut found = 0;
             for cf in &families {
                 let mut options = ReadOptions::default();
                 options.set_verify_checksums(true);
@@ -283,11 +303,12 @@ pub fn scan(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
                 scan.seek_to_first();
                 while let Some(pair) = scan.item() {
                     std::hint::black_box(pair);
+                    found += 1;
                     scan.next();
                 }
                 scan.status()?;
             }
-            Ok(())
+            expect_count("records scanned", found, records)
         });
         done.map(|()| time)
     });

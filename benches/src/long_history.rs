@@ -110,6 +110,12 @@ impl History {
         Ok(records)
     }
 
+    /// Rows that are written on `day`.
+    pub fn rows_written(&self, day: u64) -> u64 {
+        let keys = (0..self.keys_per_region).filter(|key| is_written(*key, day));
+        keys.count() as u64 * STORES * REGIONS
+    }
+
     /// Computed from the rows, without reading the archive.
     fn digest_after(&self, day: u64) -> ScanDigest {
         let mut digest = ScanDigest::default();

@@ -13,11 +13,13 @@ mod base;
 mod bench;
 mod capture;
 mod changed_storage;
+mod check;
 mod clock;
 mod core;
 mod feed;
 mod first_read;
 mod gaps;
+mod generated_storage;
 mod growth;
 mod grpc;
 mod latency;
@@ -37,9 +39,11 @@ mod rows;
 mod sorting;
 mod stages;
 
-use std::process::ExitCode;
+use std::process::{ExitCode, ExitStatus};
+use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::builder::RangedU64ValueParser;
+use clap::{Parser, Subcommand, value_parser};
 
 /// The allocator of the daemon.
 #[global_allocator]
@@ -49,6 +53,8 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 type Result<T> = std::result::Result<T, Error>;
 
 /// Measures the paths of tikv-pitr against the machine.
+///
+/// Each bench runs in a process of its own, and fails unless it did the work that it reports.
 ///
 /// Lines: `limit NAME MB/s` (bare library calls, nothing of this project), `bench NAME MB/s RATIO`
 /// (ratio to the limits of the same bytes), `growth NAME x=N NS/EVENT RATIO` (ratio to the first x),
@@ -68,24 +74,34 @@ struct Args {
     /// Only benches whose name begins with this, for example `capture-grpc` or `restore-sst-long`.
     #[arg(long, default_value = "")]
     filter: String,
+    /// Prints the names of the benches instead of running them.
+    #[arg(long)]
+    list: bool,
+    /// Runs the bench of exactly this name, in this process.
+    #[arg(long, hide = true)]
+    only: Option<String>,
     /// Wall seconds for each bench, at least two rounds; setting up comes on top.
     #[arg(long, default_value_t = 6.0)]
     seconds: f64,
     /// MB of records that one round works on.
-    #[arg(long, default_value_t = 32)]
+    #[arg(long, default_value_t = 32, value_parser = positive())]
     megabytes: usize,
     /// Largest number of regions and of slices in the growth benches and of regions in the pause
     /// bench.
-    #[arg(long, default_value_t = 10_000)]
+    #[arg(long, default_value_t = 10_000, value_parser = positive())]
     regions: usize,
-    /// Metas of the archive whose proof is measured.
-    #[arg(long, default_value_t = 100_000)]
+    /// Metas of the archives of `gaps`, `month`, `planning` and `first-read`.
+    #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u64).range(log_store::STORES..))]
     metas: u64,
     /// Days of the longest log whose opening is measured.
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 100, value_parser = value_parser!(u64).range(1..))]
     days: u64,
     #[command(subcommand)]
     command: Option<Command>,
+}
+
+fn positive() -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(1..)
 }
 
 #[derive(Subcommand)]
@@ -110,7 +126,7 @@ fn main() -> ExitCode {
             core::leave().and_then(|()| feed::serve(*shape, *megabytes))
         }
         Some(Command::WriteHistory(history)) => long_history::run(history),
-        None => core::keep_to_one().and_then(|()| run(&args)),
+        None => run(&args),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -121,69 +137,93 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(args: &Args) -> Result<()> {
-    let rounds = bench::Rounds {
-        wall: std::time::Duration::try_from_secs_f64(args.seconds)?,
-    };
-    let mut ran = 0;
-    let mut wanted = |name: &str| {
-        let wanted = name.starts_with(&args.filter) || args.filter.starts_with(&format!("{name}-"));
-        ran += usize::from(wanted);
-        wanted
-    };
+/// A bench that can be selected by name.
+struct Benchmark {
+    name: String,
+    run: Box<dyn Fn(&Args) -> Result<()>>,
+}
+
+/// Every bench, in the order in which they run.
+fn benchmarks() -> Vec<Benchmark> {
+    type Make = fn(rows::Shape, usize) -> Result<bench::Bench>;
+    type Run = fn(&Args) -> Result<()>;
+    let paths: &[(&str, Make)] = &[
+        ("capture", capture::bench),
+        ("capture-grpc", grpc::bench),
+        ("restore-sst", restore::bench),
+        ("restore-apply", apply::bench),
+        ("restore-base", base::bench),
+        ("backup-scan", backup_scan::bench),
+        ("sorting", sorting::bench),
+    ];
+    let others: &[(&str, Run)] = &[
+        ("growth", |args| growth::run(args.regions, args.megabytes)),
+        ("pause", |args| pause::run(args.regions)),
+        ("gaps", |args| gaps::run(args.metas)),
+        ("month", |args| month::run(args.metas)),
+        ("opening", |args| opening::run(args.days)),
+        ("planning", |args| planning::run(args.metas)),
+        ("first-read", |args| first_read::run(args.metas)),
+        ("parallel", |args| parallel::run(4 * args.megabytes)),
+        ("sorting-limited", |args| sorting::limited(args.megabytes)),
+        ("history", |args| sorting::history(args.megabytes)),
+        ("latency", |args| {
+            latency::run(4 * args.megabytes * 1_000_000)
+        }),
+    ];
+    let mut all = Vec::new();
     for shape in rows::Shape::ALL {
-        let named = |path: &str| format!("{path}-{shape}");
-        type Make = fn(rows::Shape, usize) -> Result<bench::Bench>;
-        let benches: [(&str, Make); 7] = [
-            ("capture", capture::bench),
-            ("capture-grpc", grpc::bench),
-            ("restore-sst", restore::bench),
-            ("restore-apply", apply::bench),
-            ("restore-base", base::bench),
-            ("backup-scan", backup_scan::bench),
-            ("sorting", sorting::bench),
-        ];
-        for (path, make) in benches {
-            if wanted(&named(path)) {
-                make(shape, args.megabytes)?.run(rounds)?;
+        all.extend(paths.iter().map(|&(path, make)| Benchmark {
+            name: format!("{path}-{shape}"),
+            run: Box::new(move |args| {
+                let wall = Duration::try_from_secs_f64(args.seconds)?;
+                make(shape, args.megabytes)?.run(bench::Rounds { wall })
+            }),
+        }));
+    }
+    all.extend(others.iter().map(|&(name, run)| Benchmark {
+        name: name.to_owned(),
+        run: Box::new(run),
+    }));
+    all
+}
+
+fn run(args: &Args) -> Result<()> {
+    let mut selected = benchmarks();
+    selected.retain(|benchmark| match &args.only {
+        Some(name) => benchmark.name == *name,
+        None => benchmark.name.starts_with(&args.filter),
+    });
+    if selected.is_empty() {
+        let wanted = args.only.as_ref().unwrap_or(&args.filter);
+        return Err(format!("no bench has a name that begins with {wanted:?}; see --list").into());
+    }
+    let mut failed = Vec::new();
+    for Benchmark { name, run } in selected {
+        if args.list {
+            println!("{name}");
+        } else if args.only.is_some() {
+            core::keep_to(1)?;
+            run(args).map_err(|error| format!("{name}: {error}"))?;
+        } else {
+            let status = run_in_own_process(&name)?;
+            if !status.success() {
+                failed.push(format!("{name} ({status})"));
             }
         }
     }
-    if wanted("growth") {
-        growth::run(args.regions, args.megabytes)?;
+    if failed.is_empty() {
+        return Ok(());
     }
-    if wanted("pause") {
-        pause::run(args.regions)?;
-    }
-    if wanted("gaps") {
-        gaps::run(args.metas)?;
-    }
-    if wanted("month") {
-        month::run(args.metas)?;
-    }
-    if wanted("opening") {
-        opening::run(args.days)?;
-    }
-    if wanted("planning") {
-        planning::run(args.metas)?;
-    }
-    if wanted("first-read") {
-        first_read::run(args.metas)?;
-    }
-    if wanted("parallel") {
-        parallel::run(4 * args.megabytes)?;
-    }
-    if wanted("sorting-limited") {
-        sorting::limited(args.megabytes)?;
-    }
-    if wanted("history") {
-        sorting::history(args.megabytes)?;
-    }
-    if wanted("latency") {
-        latency::run(4 * args.megabytes * 1_000_000)?;
-    }
-    match ran {
-        0 => Err(format!("no bench has a name that begins with {:?}", args.filter).into()),
-        _ => Ok(()),
-    }
+    Err(failed.join(", ").into())
+}
+
+/// Peak memory and the choice of processors belong to a process: in a shared one, they would carry
+/// over into the figures of the next bench.
+fn run_in_own_process(name: &str) -> Result<ExitStatus> {
+    let status = std::process::Command::new(std::env::current_exe()?)
+        .args(["--only", name])
+        .args(std::env::args_os().skip(1))
+        .status()?;
+    Ok(status)
 }

@@ -1,6 +1,8 @@
 //! What the storage of a log needs that is flushed every ten seconds: three stores, a gigabyte of rows, a tenth of which changes in a day.
 //! Compared with the bytes that clients wrote.
 
+use std::collections::HashSet;
+
 use pitr_archive::sorted::SortRequest;
 use pitr_archive::sorted::pace::Limits;
 use pitr_archive::{Archive, Env, meta_index};
@@ -14,6 +16,7 @@ use pitr_storage::{SharedStorage, open_url};
 
 use crate::Result;
 use crate::capture::runtime;
+use crate::check::expect_count;
 use crate::gaps::write_head;
 use crate::log_store::{LogStore, REGIONS, STORES, region_start};
 use crate::rows::{Row, Rows, Shape};
@@ -29,6 +32,9 @@ const ROWS: u64 = 5;
 /// Keys of a region: a gigabyte in all.
 const KEYS: u64 = 14_000;
 
+/// The index leaves out the newest metas until they are worth a request.
+const MAX_UNINDEXED_METAS: u64 = 32;
+
 /// What a log has in its storage, and where.
 const KINDS: [(&str, &str); 4] = [
     ("metas", META_DIR),
@@ -43,6 +49,8 @@ pub fn run(flushes: u64) -> Result<()> {
         let storage = open_url("memory://")?;
         let rounds = flushes / STORES;
         let written = write(&storage, rounds).await?;
+        let metas = storage.list(META_DIR).await?.len() as u64;
+        expect_count("metas written", metas, rounds * STORES)?;
         let sizes = Size::of_kinds(&storage, &KINDS).await?;
         let mut all = Size::default();
         for ((name, _), size) in KINDS.iter().zip(sizes) {
@@ -51,18 +59,19 @@ pub fn run(flushes: u64) -> Result<()> {
             all.bytes += size.bytes;
         }
         println!(
-            "month days={} wrote {:.1} MB: {} objects, {:.1} MB, {:.2} of it",
-            rounds / DAY,
-            written as f64 / 1e6,
+            "month days={:.1} wrote {:.1} MB: {} objects, {:.1} MB, {:.2} of it",
+            rounds as f64 / DAY as f64,
+            written.bytes as f64 / 1e6,
             all.objects,
             all.bytes as f64 / 1e6,
-            all.bytes as f64 / written as f64
+            all.bytes as f64 / written.bytes as f64
         );
         let archive = Archive::open(storage.clone(), Env::default()).await?;
         let dir = tempfile::tempdir()?;
         let source = LogSource::whole(archive);
         let made = derived_snapshot::make(source, dir.path().to_owned(), Default::default());
-        made.await?;
+        let keys = written.keys.len() as u64;
+        expect_count("keys in the snapshot", made.await?.keys, keys)?;
         let snapshot = [("new snapshot", SNAPSHOTS_DIR)];
         for size in Size::of_kinds(&storage, &snapshot).await? {
             size.print(snapshot[0].0);
@@ -100,15 +109,26 @@ impl Size {
     }
 }
 
-/// Writes the log, and keeps it as sidecars do. Returns the bytes of the keys and values that clients wrote.
-async fn write(storage: &SharedStorage, rounds: u64) -> Result<u64> {
+/// What clients wrote.
+#[derive(Default)]
+struct Written {
+    /// Of keys and values.
+    bytes: u64,
+    keys: HashSet<Vec<u8>>,
+}
+
+/// Writes the log, and keeps it as sidecars do.
+async fn write(storage: &SharedStorage, rounds: u64) -> Result<Written> {
     write_head(storage, Ts::new(STEP), Ts::new(STEP)).await?;
     let mut stores = Vec::new();
     for store in 0..STORES {
         stores.push(LogStore::start(storage, store, STEP, DAY / 24).await?);
     }
     let (rows, dir) = (Rows::new(Shape::Long), tempfile::tempdir()?);
-    let mut written = 0;
+    let mut written = Written::default();
+    let (mut indexed_metas, mut log_bytes, mut sorted_bytes) = (0, 0, 0);
+    // Less than a day of this log is too little for a part; a short run is to sort something too.
+    let least_bytes = if rounds < DAY { 0 } else { LEAST_BYTES };
     for round in 1..=rounds {
         for (number, store) in (0..).zip(&mut stores) {
             let mut changes = Vec::new();
@@ -129,9 +149,11 @@ async fn write(storage: &SharedStorage, rounds: u64) -> Result<u64> {
                     commit_ts: Ts::new(ts + 2),
                     ..row
                 };
-                written += (row.key.len() + row.value.len()) as u64;
+                written.bytes += (row.key.len() + row.value.len()) as u64;
+                written.keys.insert(row.key.clone());
                 let mut records = RecordBatch::default();
                 row.records(Shape::Long, &mut records)?;
+                log_bytes += records.plain_len() as u64;
                 changes.push((region as usize, records));
             }
             store.flush(round, changes).await?;
@@ -139,7 +161,13 @@ async fn write(storage: &SharedStorage, rounds: u64) -> Result<u64> {
         if round % EXTENSION == 0 || round == rounds {
             let end = Ts::new((round + 1) * STEP);
             write_head(storage, Ts::new(STEP), end).await?;
-            while !meta_index::extend(storage, &Env::default()).await?.is_done {}
+            loop {
+                let extension = meta_index::extend(storage, &Env::default()).await?;
+                indexed_metas += extension.metas;
+                if extension.is_done {
+                    break;
+                }
+            }
         }
         if round % DAY == 0 || round == rounds {
             let archive = Archive::open(storage.clone(), Env::default()).await?;
@@ -148,12 +176,21 @@ async fn write(storage: &SharedStorage, rounds: u64) -> Result<u64> {
                 looks_back: false,
                 until: Ts::new((round + 1) * STEP),
                 part_bytes: PART_BYTES,
-                least_bytes: LEAST_BYTES,
+                least_bytes,
                 temp_dir: dir.path().to_owned(),
                 limits: Limits::default(),
             };
-            compact::sort_all(&archive, &request, |_| ()).await?;
+            compact::sort_all(&archive, &request, |part| sorted_bytes += part.plain_bytes).await?;
         }
+    }
+    let metas = rounds * STORES;
+    if indexed_metas + MAX_UNINDEXED_METAS < metas {
+        return Err(format!("only {indexed_metas} of {metas} metas are in the index").into());
+    }
+    // Each store may be left with its last flush, and with what is too little for a part.
+    let flush_bytes = ROWS * Shape::Long.row_bytes() as u64;
+    if sorted_bytes + STORES * (flush_bytes + least_bytes) < log_bytes {
+        return Err(format!("only {sorted_bytes} of {log_bytes} bytes are sorted").into());
     }
     Ok(written)
 }

@@ -14,6 +14,7 @@ use pitr_storage::{SharedStorage, open_url};
 use crate::Result;
 use crate::capture::runtime;
 use crate::changed_storage::{Change, ChangedStorage};
+use crate::check::expect_count;
 use crate::long_history::History;
 
 /// Counts what is read and listed.
@@ -26,7 +27,7 @@ struct Requests {
 
 #[async_trait]
 impl Change for Requests {
-    async fn transfer(&self, _bytes: usize) {
+    async fn transfer(&self, _path: &str, _bytes: usize) {
         self.reads.fetch_add(1, Relaxed);
     }
 
@@ -44,21 +45,32 @@ pub fn run(days: u64) -> Result<()> {
         history.write(&storage, 0, 0).await?;
         for day in 1..=days {
             let source = LogSource::whole(Archive::open(storage.clone(), Env::default()).await?);
-            derived_snapshot::make(source, dir.path().to_owned(), Default::default()).await?;
+            let snapshot =
+                derived_snapshot::make(source, dir.path().to_owned(), Default::default()).await?;
+            expect_count(
+                "keys in the snapshot",
+                snapshot.keys,
+                history.rows_written(0),
+            )?;
             history.write(&storage, day, day).await?;
             if [1, days / 10, days].contains(&day) {
-                measure(day, storage.clone()).await?;
+                measure(day, history.rows_written(day), storage.clone()).await?;
             }
         }
         Ok(())
     })
 }
 
-async fn measure(day: u64, storage: SharedStorage) -> Result<()> {
+/// `rows` were written after the newest snapshot.
+async fn measure(day: u64, rows: u64, storage: SharedStorage) -> Result<()> {
     let change = Requests::default();
     let counted = Arc::new(ChangedStorage { storage, change });
     let archive = Archive::open(counted.clone(), Env::default()).await?;
     let plan = RestorePlan::of_log(LogSource::whole(archive)).await?;
+    if plan.base.is_none() {
+        return Err(format!("the plan of {day} days uses no snapshot").into());
+    }
+    expect_count("write records in the plan", plan.slices.write.records, rows)?;
     if plan
         .log
         .is_none_or(|log| log.completeness.completeness != Verdict::Proven)

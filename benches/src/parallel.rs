@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use futures::future::try_join_all;
 use pitr_restore_worker::engine::rocks::RocksEngine;
+use pitr_restore_worker::engine::{Engine as _, EngineCf};
 use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, SharedRestore, Versions};
 use pitr_restore_worker::target::EngineTarget;
 use pitr_restore_worker::{Env, Plan, RestoreOptions};
@@ -18,6 +19,7 @@ use tokio::time::sleep;
 
 use crate::capture::events_of;
 use crate::changed_storage::{Change, ChangedStorage};
+use crate::check::expect_count;
 use crate::limits::Corpus;
 use crate::rows::{REGIONS, Shape};
 use crate::{Result, archive, core};
@@ -57,6 +59,7 @@ pub fn run(megabytes: usize) -> Result<()> {
 struct Data {
     storage: SharedStorage,
     bytes: u64,
+    records: u64,
 }
 
 impl Data {
@@ -68,6 +71,7 @@ impl Data {
         Ok(Data {
             storage,
             bytes: corpus.bytes,
+            records: corpus.record_count(),
         })
     }
 
@@ -75,14 +79,15 @@ impl Data {
     fn restore(&self, processes: usize, line: Option<u64>) -> Result<f64> {
         // Several partitions for each process.
         let partition = self.bytes / REGIONS / 2;
-        let took = restore(&self.storage, processes, line, partition)?;
+        let took = restore(&self.storage, self.records, processes, line, partition)?;
         Ok(self.bytes as f64 / took.as_secs_f64() / 1e6)
     }
 }
 
-/// How long `processes` take together for a restore into a new engine.
+/// How long `processes` take together for a restore into a new engine; fails unless `records` arrive.
 fn restore(
     storage: &SharedStorage,
+    records: u64,
     processes: usize,
     line: Option<u64>,
     partition: u64,
@@ -116,7 +121,11 @@ fn restore(
             work(&plan, storage, &ledger, &engine, options)
         });
         try_join_all(all).await?;
-        Ok(began.elapsed())
+        let elapsed = began.elapsed();
+        let count = |cf| engine.scan(cf, &[], &[]).count() as u64;
+        let found = count(EngineCf::Default) + count(EngineCf::Write);
+        expect_count("records restored", found, records)?;
+        Ok(elapsed)
     })
 }
 
@@ -150,7 +159,7 @@ struct Line {
 
 #[async_trait]
 impl Change for Line {
-    async fn transfer(&self, bytes: usize) {
+    async fn transfer(&self, _path: &str, bytes: usize) {
         let _busy = self.busy.lock().await;
         sleep(Duration::from_secs_f64(bytes as f64 / self.rate as f64)).await;
     }

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use pitr_format::{EncodedRange, RecordBatch, Ts};
-use pitr_observer::{Env, ShardCore, SourceEvent, TaskRanges};
+use pitr_observer::{Env, Generation, ShardCore, SourceEvent, TaskRanges};
 use prometheus::Registry;
 
 use crate::Result;
+use crate::check::expect_count;
 use crate::clock::timed;
 use crate::rows::{Rows, Shape, region};
 
@@ -43,8 +44,15 @@ pub fn run(regions: usize) -> Result<()> {
             }
             core.apply(SourceEvent::Batch { sub, records });
         }
+        let bytes = regions * ROWS * Shape::Short.row_bytes() as u64;
+        expect_count("bytes before the seal", core.plain_bytes(), bytes)?;
         let (time, sealed) = timed(|| core.seal());
-        drop(sealed);
+        expect_count("bytes after the seal", core.plain_bytes(), 0)?;
+        // Looking into a seal compresses its slices, which takes too long to do every time.
+        if seal + 1 == SEALS as u64 {
+            let slices = Generation::assemble(1, vec![sealed])?.slices().len();
+            expect_count("slices sealed", slices as u64, regions)?;
+        }
         pauses.push(time.as_secs_f64() * 1e3);
     }
     pauses.sort_by(f64::total_cmp);

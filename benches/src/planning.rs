@@ -4,7 +4,6 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
-use bytes::Bytes;
 use pitr_format::meta::{build_group, build_metadata, encode_metadata};
 use pitr_format::object_name::MetaName;
 use pitr_format::{EncodedKey, Ts};
@@ -15,11 +14,12 @@ use pitr_storage::{ObjectInfo, SharedStorage, open_url};
 
 use crate::Result;
 use crate::capture::runtime;
-use crate::changed_storage::{Change, ChangedStorage};
+use crate::check::expect_count;
 use crate::gaps::{resident, write_head};
+use crate::generated_storage::GeneratedStorage;
 
 /// Slices of each meta, one for each region.
-const SLICES: u64 = 100;
+pub const SLICES: u64 = 100;
 /// Between two flushes.
 pub const STEP: u64 = 1 << 20;
 
@@ -29,10 +29,7 @@ pub fn run(metas: u64) -> Result<()> {
         let end = Ts::new((metas + 2) * STEP);
         let heads = open_url("memory://")?;
         write_head(&heads, Ts::new(STEP), end).await?;
-        let storage: SharedStorage = Arc::new(ChangedStorage {
-            storage: heads,
-            change: Metas::new(metas),
-        });
+        let storage = with_generated_metas(heads, metas);
         let (dir, before, began) = (tempfile::tempdir()?, resident()?, Instant::now());
         let archive = Archive::open(storage, Env::default()).await?;
         let window = Window {
@@ -44,9 +41,7 @@ pub fn run(metas: u64) -> Result<()> {
         let plan = plan_in(&archive, &window, dir.path()).await?;
         let grown = resident()?.saturating_sub(before) >> 20;
         let (slices, seconds) = (plan.write.slices, began.elapsed().as_secs_f64());
-        if slices != metas * SLICES {
-            return Err(format!("{slices} slices are in the plan").into());
-        }
+        expect_count("slices in the plan", slices, metas * SLICES)?;
         println!("planning metas={metas} slices={slices} {seconds:.1} s, {grown} MiB");
         Ok(())
     })
@@ -83,33 +78,15 @@ fn meta(flush: u64) -> Metadata {
     build_metadata(1, Ts::ZERO, vec![group])
 }
 
-/// The metas of a long log, which are made when they are read.
-pub struct Metas {
-    names: Vec<String>,
-}
-
-impl Metas {
-    /// As many as this.
-    pub fn new(metas: u64) -> Self {
-        let name = |flush| MetaName::of_flush(Ts::new((flush + 3) * STEP), &meta(flush)).write();
-        Metas {
-            names: (0..metas).map(name).collect(),
+/// Adds the metas of a long log to `storage`. Their log files do not exist.
+pub fn with_generated_metas(storage: SharedStorage, metas: u64) -> SharedStorage {
+    let objects = (0..metas).map(|flush| {
+        let meta = meta(flush);
+        ObjectInfo {
+            path: MetaName::of_flush(Ts::new((flush + 3) * STEP), &meta).write(),
+            size: encode_metadata(&meta).len() as u64,
         }
-    }
-}
-
-impl Change for Metas {
-    fn added(&self, path: &str) -> Option<Bytes> {
-        let found = self.names.binary_search_by(|name| name.as_str().cmp(path));
-        found.ok().map(|flush| encode_metadata(&meta(flush as u64)))
-    }
-
-    fn list_added(&self, prefix: &str) -> Vec<ObjectInfo> {
-        let names = self.names.iter().filter(|name| name.starts_with(prefix));
-        let info = |name: &String| ObjectInfo {
-            path: name.clone(),
-            size: 20_000,
-        };
-        names.map(info).collect()
-    }
+    });
+    let content = |flush| encode_metadata(&meta(flush));
+    Arc::new(GeneratedStorage::new(storage, objects, content))
 }

@@ -15,6 +15,7 @@ use pitr_storage::{SharedStorage, open_url};
 use crate::bench::Bench;
 use crate::capture::{Discard, events_of, runtime};
 use crate::changed_storage::{Change, ChangedStorage};
+use crate::check::expect_count;
 use crate::clock::timed_async;
 use crate::limits::{self, Corpus};
 use crate::restore::restore_once;
@@ -52,7 +53,7 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
     let records = corpus.records().count() as u64;
     let storage: SharedStorage = Arc::new(ChangedStorage {
         storage,
-        change: Discard(is_sorted),
+        change: Discard::new(is_sorted),
     });
     bench.whole(&[], move || {
         runtime.block_on(sort_once(storage.clone(), records))
@@ -62,12 +63,18 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
 
 /// Counts the objects, or parts of them, that are read.
 #[derive(Default)]
-struct Reads(AtomicU64);
+struct Reads {
+    all: AtomicU64,
+    of_unsorted_log: AtomicU64,
+}
 
 #[async_trait]
 impl Change for Reads {
-    async fn transfer(&self, _bytes: usize) {
-        self.0.fetch_add(1, Relaxed);
+    async fn transfer(&self, path: &str, _bytes: usize) {
+        self.all.fetch_add(1, Relaxed);
+        if path.ends_with(".log") && !is_sorted(path) {
+            self.of_unsorted_log.fetch_add(1, Relaxed);
+        }
     }
 }
 
@@ -76,6 +83,10 @@ pub fn history(megabytes: usize) -> Result<()> {
     let corpus = Corpus::new(Shape::Short, megabytes)?;
     let records = corpus.records().count() as u64;
     for flushes in [10, 100, 1000] {
+        // Most flushes would be empty.
+        if flushes > corpus.events.len() {
+            break;
+        }
         let runtime = runtime()?;
         let counted = Arc::new(ChangedStorage {
             storage: open_url("memory://")?,
@@ -90,13 +101,16 @@ pub fn history(megabytes: usize) -> Result<()> {
             flushes,
         );
         runtime.block_on(writing)?;
-        let reads = || counted.change.0.swap(0, Relaxed);
+        let reads = || counted.change.all.swap(0, Relaxed);
         reads();
         let log = runtime.block_on(restore_once(storage.clone(), records))?;
         let log_reads = reads();
         let sorting = runtime.block_on(sort(storage.clone(), records))?.0;
         reads();
+        let unsorted_reads = || counted.change.of_unsorted_log.swap(0, Relaxed);
+        unsorted_reads();
         let sorted = runtime.block_on(restore_once(storage, records))?;
+        expect_count("reads of the log after sorting it", unsorted_reads(), 0)?;
         println!(
             "history flushes={flushes} log {:.2} s, {log_reads} reads; sorted {:.2} s, {} reads; sorting {:.2} s",
             log.as_secs_f64(),

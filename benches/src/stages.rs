@@ -14,6 +14,7 @@ use pitr_restore_worker::sst::rocks::RocksSstFactory;
 
 use crate::Result;
 use crate::bench::Bench;
+use crate::check::expect_count;
 use crate::clock::timed;
 use crate::limits::Corpus;
 use crate::rows::REGIONS;
@@ -60,7 +61,12 @@ pub fn build_slices(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
         &["copy", "crc64", "sha256", "zstd-1"],
         move || {
             let (time, done) = timed(|| build(&corpus, &mut encoder, &mut scratch));
-            done.map(|_| time)
+            let records = done?
+                .iter()
+                .map(|slice| slice.info.number_of_entries as u64)
+                .sum();
+            expect_count("records in slices", records, corpus.record_count())?;
+            Ok(time)
         },
     );
     Ok(())
@@ -71,12 +77,14 @@ pub fn verify_slices(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
     let built = build(corpus, &mut FrameEncoder::new()?, &mut Scratch::new())?;
     let stored = |slice: EncodedSlice| (slice.info, slice.pieces.concat());
     let sealed: Vec<_> = built.into_iter().map(stored).collect();
+    let bytes = corpus.bytes;
     bench.stage("verify", &["crc64", "sha256", "unzstd"], move || {
         let (time, done) = timed(|| -> Result<()> {
+            let mut found = 0;
             for (info, stored) in &sealed {
-                std::hint::black_box(verify_slice(info, stored, SLICE_LIMIT)?);
+                found += verify_slice(info, stored, SLICE_LIMIT)?.len() as u64;
             }
-            Ok(())
+            expect_count("bytes verified", found, bytes)
         });
         done.map(|()| time)
     });
@@ -103,17 +111,20 @@ fn sorters(corpus: &Corpus, dir: &std::path::Path) -> Result<[Sorter; 2]> {
 /// Records into the external sort and out of it.
 pub fn sort(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
     let (corpus, dir) = (Arc::clone(corpus), tempfile::tempdir()?);
+    let records = corpus.record_count();
     bench.stage("sorter", &["copy", "sort"], move || {
         let (time, done) = timed(|| -> Result<()> {
+            let mut found = 0;
             for sorter in sorters(&corpus, dir.path())? {
                 let sorted = sorter.finish()?;
                 let mut stream = sorted.stream()?;
                 while let Some(entry) = stream.peek() {
                     std::hint::black_box(&entry);
+                    found += 1;
                     stream.advance()?;
                 }
             }
-            Ok(())
+            expect_count("records out of the sorter", found, records)
         });
         done.map(|()| time)
     });
@@ -139,9 +150,12 @@ pub fn write_ssts(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
             }
             Ok(files)
         });
+        let mut found = 0;
         for file in done? {
+            found += file.entries;
             std::fs::remove_file(file.path)?;
         }
+        expect_count("records in SST files", found, corpus.record_count())?;
         Ok(time)
     });
     Ok(())
