@@ -148,6 +148,8 @@ class Metas(WithCluster):
         self.client.call("SplitRegion", b"n", split_keys=[b"n"])
         sidecar.log_start()
         sidecar.start()
+        # Slices have a resolved ts only after the store has reported one.
+        sidecar.wait_checkpoint(self.client.now())
         self.write(b"mDB:1", b"a key of TiDB's schema")
         ts = self.write(b"t\x80\0\0\0\0\0\0\x07_r1", b"a row that is too long for the write record" * 10)
         sidecar.wait_checkpoint(ts)

@@ -1,4 +1,4 @@
-//! Writes the log of many days with a simulated clock, for `interop/long_history.py`.
+//! Writes the log of many days with a simulated clock, for `make bench-history`.
 //!
 //! Day 0 inserts all rows. Each later day rewrites every tenth one, so that every block of a snapshot has changed rows: the worst case for
 //! a restore.

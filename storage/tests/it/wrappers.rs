@@ -11,6 +11,10 @@ use std::path::{Path, PathBuf};
 const INHERITED_DEFAULTS: &[(&str, &[&str])] = &[
     // Backends. Only a directory has leftovers, and only a cloud can list folders or pages without visiting every object.
     ("CloudStorage", &["remove_leftovers"]),
+    (
+        "GeneratedStorage",
+        &["folders", "list_after", "remove_leftovers"],
+    ),
     ("LocalStorage", &["folders"]),
     (
         "MemoryStorage",
