@@ -31,7 +31,9 @@ class Source:
     def __init__(self, path):
         self.path = path.relative_to(ROOT)
         self.lines = path.read_text().splitlines()
-        in_test_folder = bool(TEST_FOLDERS & set(self.path.parts))
+        # The playground is a program that users run.
+        folders = self.path.parts[1:] if self.path.is_relative_to("tests/playground") else self.path.parts
+        in_test_folder = bool(TEST_FOLDERS & set(folders))
         self.whole_is_test = in_test_folder or bool(re.search(r"^(tests|fixture)$|_tests$", self.path.stem))
         self.code = [] if self.whole_is_test else self.lines[: self.first_test_line()]
 

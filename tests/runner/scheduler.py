@@ -14,9 +14,11 @@ from runner.jobs import Job, Result
 from runner.process import Process
 
 SAMPLE_SECONDS = 0.25
-MAX_SLOTS_PER_PROCESSOR = 8
+MIN_SLOTS_PER_PROCESSOR, MAX_SLOTS_PER_PROCESSOR = 2, 10
 # With more idle time than this share, another job fits.
 IDLE_SHARE = 0.15
+# Columns of /proc/stat.
+IDLE, IO_WAIT = 3, 4
 
 
 class Slots:
@@ -24,8 +26,8 @@ class Slots:
 
     def __init__(self, fixed: int | None) -> None:
         self.processors = os.sched_getaffinity(0)
-        self.least = self.count = fixed or len(self.processors)
-        self.most = fixed or MAX_SLOTS_PER_PROCESSOR * self.least
+        self.least = self.count = fixed or MIN_SLOTS_PER_PROCESSOR * len(self.processors)
+        self.most = fixed or MAX_SLOTS_PER_PROCESSOR * len(self.processors)
         self.idle, self.total = self.ticks()
 
     def ticks(self) -> tuple[int, int]:
@@ -33,7 +35,7 @@ class Slots:
         names = {f"cpu{number}" for number in self.processors}
         lines = (line.split() for line in pathlib.Path("/proc/stat").read_text().splitlines())
         rows = [[int(field) for field in fields[1:9]] for fields in lines if fields[0] in names]
-        return sum(row[3] + row[4] for row in rows), sum(map(sum, rows))
+        return sum(row[IDLE] + row[IO_WAIT] for row in rows), sum(map(sum, rows))
 
     def adjust(self, running: int) -> None:
         idle, total = self.ticks()

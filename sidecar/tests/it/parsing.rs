@@ -2,8 +2,10 @@
 //! accepted is what was written; what is not is refused with a reason; and no secret survives
 //! being shown.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
+use jsonschema::Validator;
 use pitr_sidecar::config::effective::{self, Source};
 use pitr_sidecar::config::{ByteSize, Config, ConfigError, KEYS, Span, schema};
 use pitr_storage::redact::redact_url;
@@ -31,7 +33,9 @@ fn editor_accepts(line: &str) -> bool {
         _ => format!("{SMALLEST}{line}\n"),
     };
     let table: toml::Table = text.parse().unwrap();
-    jsonschema::is_valid(&schema(), &serde_json::to_value(table).unwrap())
+    static VALIDATOR: LazyLock<Validator> =
+        LazyLock::new(|| jsonschema::validator_for(&schema()).unwrap());
+    VALIDATOR.is_valid(&serde_json::to_value(table).unwrap())
 }
 
 proptest! {

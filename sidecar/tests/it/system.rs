@@ -205,10 +205,20 @@ pub fn copy_dir(from: &Path, to: &Path) {
 #[track_caller]
 pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let end = Instant::now() + PATIENCE;
-    while !holds() {
-        assert!(Instant::now() < end, "{what}: not within {PATIENCE:?}");
-        std::thread::sleep(Duration::from_millis(100));
+    loop {
+        let asked = Instant::now();
+        if holds() {
+            return;
+        }
+        assert!(asked < end, "{what}: not within {PATIENCE:?}");
+        pause_after_poll(asked);
     }
+}
+
+/// Many conditions start the program. Polling them at a fixed rate would take most of the processor time of all tests.
+fn pause_after_poll(asked: Instant) {
+    let (shortest, longest) = (Duration::from_millis(100), Duration::from_secs(1));
+    std::thread::sleep((5 * asked.elapsed()).clamp(shortest, longest));
 }
 
 /// Writes transactions as a client of TiKV does: prewrite, then commit.

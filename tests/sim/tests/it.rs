@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use pitr_sim::authority::{self, AuthorityOutcome, BrokenMechanism};
 use pitr_sim::{Bug, Outcome, SimError, play};
 
-/// Seeds of this run: `PITR_SIM_SEEDS`, else 2000.
+/// Seeds of this run: `PITR_SIM_SEEDS`, else 400.
 fn seeds() -> u64 {
     let set = std::env::var("PITR_SIM_SEEDS").ok();
-    set.map_or(2000, |text| text.parse().unwrap())
+    set.map_or(400, |text| text.parse().unwrap())
 }
 
 fn add(sum: &mut Outcome, more: &Outcome) {

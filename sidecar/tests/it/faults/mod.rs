@@ -266,7 +266,7 @@ fn observe(fault: &Fault, staged: &Staged) -> Result<Duration, String> {
                     "{fault} ({mode}): {place} does not say {part:?}: {text}"
                 ));
             }
-            sleep(Duration::from_millis(500));
+            sleep(Duration::from_secs(1));
         }
     };
     let (part, code) = fault.status;

@@ -1,6 +1,7 @@
 //! What a sidecar costs beside its store: processor and memory of the real process under load and at
 //! rest. Measurements without a bound of their own; `make bench` runs them at full size and prints them.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -43,6 +44,16 @@ fn start(regions: usize, site: Option<&Site>) -> (Cluster, Storage) {
     with_task_at(cluster)
 }
 
+fn stored_bytes(path: &Path) -> u64 {
+    match std::fs::read_dir(path) {
+        Ok(entries) => entries
+            .map(|entry| stored_bytes(&entry.unwrap().path()))
+            .sum(),
+        // The daemon still runs, and may have renamed a temporary file.
+        Err(_) => path.metadata().map_or(0, |file| file.len()),
+    }
+}
+
 fn tell(name: &str, daemon: &Daemon, more: &str) {
     let (now, peak) = (daemon.memory("VmRSS:"), daemon.peak());
     println!(
@@ -73,9 +84,9 @@ fn load(name: &str, len: usize, site: Option<&Site>) {
     let (regions, duration) = if full() {
         (10_000, Duration::from_secs(30))
     } else {
-        (20, Duration::from_millis(50))
+        (100, Duration::from_millis(50))
     };
-    let (cluster, _archive) = start(regions, site);
+    let (cluster, archive) = start(regions, site);
     let daemon = Daemon::start(&cluster, 512 * MIB);
     let writer = Writer::of(&cluster);
     daemon.wait_checkpoint(&cluster, writer.put(0..ROWS, len));
@@ -99,14 +110,9 @@ fn load(name: &str, len: usize, site: Option<&Site>) {
     daemon.wait_checkpoint(&cluster, cluster.playground.timestamp().unwrap());
     let cpu = (daemon.cpu() - cpu).as_secs_f64() / (written / 1e9);
     let more = format!("regions {regions} value-bytes {len} mb-s {rate:.1} cpu-s-per-gb {cpu:.2}");
-    let status = daemon.status();
-    let (_, page) = status.split_once("\r\n\r\n").unwrap();
-    let page: serde_json::Value = serde_json::from_str(page).unwrap();
-    let captured = page["tasks"][0]["bytes"].as_f64().unwrap();
-    assert!(
-        captured >= written,
-        "{captured} of {written} bytes were captured"
-    );
+    // The values are random, so compression cannot shrink them.
+    let stored = stored_bytes(archive.dir()) as f64;
+    assert!(stored >= written, "{stored} of {written} bytes were stored");
     tell(name, &daemon, &more);
     daemon.stop();
 }

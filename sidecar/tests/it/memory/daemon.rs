@@ -81,7 +81,7 @@ impl Daemon {
         };
         while !reached() {
             assert!(Instant::now() < end, "{}\n{}", self.status(), self.said());
-            std::thread::sleep(Duration::from_millis(200));
+            std::thread::sleep(Duration::from_millis(500));
         }
     }
 

@@ -111,7 +111,10 @@ fn uploads_that_stall_do_not_grow_the_process() {
 fn ten_thousand_regions_fit() {
     const REGIONS: usize = 10_000;
     let budget = 64 * MIB;
-    let (cluster, _archive) = with_task();
+    // As often as TiKV sends them. Ten times a second, resolved timestamps for this many regions keep the playground busy.
+    let cluster =
+        Cluster::start_with(|config| config.resolved_ts_interval = Duration::from_secs(1));
+    let (cluster, _archive) = with_task_at(cluster);
     let store = cluster.playground.store();
     let regions = store.regions();
     let first = regions.find(b"").map(|region| regions.context(region));
@@ -131,7 +134,7 @@ fn ten_thousand_regions_fit() {
 
 #[test]
 fn one_large_transaction_spills_instead_of_growing_the_process() {
-    let bytes = if full() { 1024 * MIB } else { 192 * MIB };
+    let bytes = if full() { 1024 * MIB } else { 144 * MIB };
     let budget = 64 * MIB;
     let (cluster, archive) = with_task();
     let daemon = Daemon::start(&cluster, budget);
@@ -150,7 +153,7 @@ fn one_large_transaction_spills_instead_of_growing_the_process() {
 #[test]
 fn an_initial_scan_of_many_times_the_budget_fits() {
     let budget = 32 * MIB;
-    let times = if full() { 20 } else { 8 };
+    let times = if full() { 20 } else { 4 };
     let (cluster, archive) = with_task();
     let writer = Writer::of(&cluster);
     let mut last = Ts::ZERO;

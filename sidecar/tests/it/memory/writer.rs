@@ -56,9 +56,21 @@ impl<'a> Writer<'a> {
         commit
     }
 
-    /// Writes one row into each region, in transactions of their own.
+    /// Writes one row into each region, in transactions of their own; a timestamp after all of them.
     pub fn put_scattered(&self, rows: Range<usize>, len: usize) -> Ts {
-        rows.map(|n| self.put(n..n + 1, len)).last().unwrap()
+        // One client alone would mostly wait for its answers.
+        const CLIENTS: usize = 8;
+        std::thread::scope(|scope| {
+            for first in 0..CLIENTS {
+                let share = rows.clone().skip(first).step_by(CLIENTS);
+                scope.spawn(move || {
+                    for n in share {
+                        self.put(n..n + 1, len);
+                    }
+                });
+            }
+        });
+        self.now()
     }
 
     /// Writes `bytes` in one transaction; its commit ts.

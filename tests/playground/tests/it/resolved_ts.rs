@@ -27,13 +27,19 @@ async fn nothing_commits_at_or_below_a_resolved_timestamp_that_was_sent() {
     let opened = bank::open(&client).await;
     let (mut ends, mut reads, mut checked) = (Ends::new(), 0, 0);
     // A busy machine needs more than one round.
-    for _ in 0..MAX_ROUNDS {
+    for round in 0..MAX_ROUNDS {
         let until = Instant::now() + WORK;
         let workers = workers(&client, until);
         let reader = reader(&client, until);
         let working = || workers.iter().any(|w| !w.is_finished());
         let watching = watch(&mut subscriber, opened, working);
-        let (snapshots, ()) = tokio::join!(watching, splits(&system));
+        // A second split at the same key is refused.
+        let splitting = async {
+            if round == 0 {
+                splits(&system).await;
+            }
+        };
+        let (snapshots, ()) = tokio::join!(watching, splitting);
         checked += snapshots;
         reads += reader.join().expect("the reader");
         for worker in workers {
