@@ -4,7 +4,6 @@ allocator has the settings that keep its memory small."""
 import json
 import os
 import pathlib
-import shutil
 import subprocess
 import tempfile
 import unittest
@@ -16,30 +15,29 @@ BUILT = pathlib.Path(os.environ["CARGO_TARGET_DIR"])
 
 
 class Install(unittest.TestCase):
+    limit_seconds = 3600
+
     def setUp(self):
         folder = tempfile.TemporaryDirectory(prefix="tikv-pitr-install-")
         self.addCleanup(folder.cleanup)
         self.folder = pathlib.Path(folder.name)
-        # Cargo leaves what it installs in the shared folder too, in the place of what the other tests run.
-        program = BUILT / "debug" / "tikv-pitr"
-        shutil.copy2(program, self.folder / "kept")
-        self.addCleanup(shutil.move, self.folder / "kept", program)
 
     def install(self, head):
         # In a shared folder cargo takes what another checkout or commit left for its own, because it expects no changes below its
         # home. Another number of code units per commit, which changes nothing else, keeps them apart.
         units = 1000 + int(head[:7], 16)
-        crates = [path.parent.name for path in sorted(ROOT.glob("*/Cargo.toml"))]
-        settings = [
-            f'profile.dev.package."pitr-{crate}".{setting}' for crate in crates for setting in (f"codegen-units = {units}", "opt-level = 0")
-        ]
+        crates = [path.parent.name for path in sorted([*ROOT.glob("*/Cargo.toml"), *ROOT.glob("crates/*/Cargo.toml")])]
+        quick = f"codegen-units = {units}", "opt-level = 0", "debug = false"
+        settings = [f'profile.dev.package."pitr-{crate}".{setting}' for crate in crates for setting in quick]
+        # Only what is compiled on the way is shared. The program would replace the one that other tests are running.
+        settings.append(f"build.build-dir = {json.dumps(str(BUILT))}")
         done = subprocess.run(
             [
                 # What set-up found is shared as well: RocksDB is not compiled once more.
                 "cargo", "install", "--config", ROOT / ".cargo" / "setup.toml",
                 *(part for setting in settings for part in ("--config", setting)),
                 "--git", ROOT.as_uri(), "--locked", "--debug", "--message-format", "json-render-diagnostics",
-                "--target-dir", BUILT, "--root", self.folder, "--no-track", "pitr-sidecar",
+                "--target-dir", self.folder / "target", "--root", self.folder, "--no-track", "pitr-sidecar",
             ],
             cwd=self.folder, check=True, stdout=subprocess.PIPE, text=True,
         )
@@ -52,7 +50,9 @@ class Install(unittest.TestCase):
 
     def test_what_cargo_installs_from_git_runs_the_main_job(self):
         head = subprocess.run(["git", "rev-parse", "HEAD"], cwd=ROOT, check=True, capture_output=True, text=True).stdout
+        shared = (BUILT / "debug" / "tikv-pitr").stat().st_ino
         program = self.install(head)
+        self.assertEqual((BUILT / "debug" / "tikv-pitr").stat().st_ino, shared)
         asked = subprocess.run([program, "version"], check=True, capture_output=True, text=True,
                                env=os.environ | {"_RJEM_MALLOC_CONF": "stats_print:true"})
         self.assertIn(f"commit: {head[:12]}\n", asked.stdout)
