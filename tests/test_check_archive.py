@@ -1,7 +1,4 @@
-"""The checker passes archives that a real TiKV wrote and names the object of each planted fault.
-
-Run by `make test`: python -m unittest discover -s tests
-"""
+"""The checker passes archives that a real TiKV wrote and names the object of each planted fault."""
 
 import hashlib
 import pathlib

@@ -1,8 +1,6 @@
 """A foreign client against the playground's import service: golden archives through `Apply`, golden
 SST files through `Upload`, `Download` and the ingests, the calls that a real TiKV was recorded
 with, damaged input, and a process that is killed in the middle.
-
-Run by `make test`: python -m unittest discover -s tests
 """
 
 import hashlib

@@ -52,7 +52,7 @@ class Peers(unittest.TestCase):
     def test_any_other_error_is_a_failure_also_for_the_tests_that_need_the_peer(self) -> None:
         for errors in (
             {"DOWNLOAD_ERROR": f"{READING}: 502 Bad Gateway"},
-            {"DOWNLOAD_ERROR": "verifying github.com/pingcap/tidb@v1.1.0: checksum mismatch"},
+            {"DOWNLOAD_ERROR": f"{READING}: 403 Forbidden\nverifying github.com/pingcap/tidb@v1.1.0: checksum mismatch"},
             {"BUILD_ERROR": 'main.go:3:1: cannot use "403 Forbidden" as int value'},
         ):
             with self.subTest(errors):

@@ -20,7 +20,7 @@ from runner.jobs import Job, Result, Test
 from runner.report import Report, print_total
 
 PYTHON_SAMPLES = """
-import atexit, os, unittest
+import atexit, os, threading, unittest
 
 class Samples(unittest.TestCase):
     def test_passes(self): pass
@@ -28,6 +28,11 @@ class Samples(unittest.TestCase):
     def test_fails_in_a_subtest(self):
         with self.subTest(): self.fail()
     def test_fails_in_its_cleanup(self): self.addCleanup(self.fail)
+    def test_fails_in_a_thread(self):
+        thread = threading.Thread(target=self.fail)
+        thread.start()
+        thread.join()
+    async def test_is_never_awaited(self): pass
     def test_is_skipped(self): self.skipTest("the reason")
     def test_exits_with_success(self): os._exit(0)
     def test_leaves_a_process_that_fails(self): atexit.register(os._exit, 1)
@@ -83,7 +88,7 @@ class Runner(unittest.TestCase):
     def test_a_python_test_is_ok_only_if_it_ran_to_its_end(self) -> None:
         results = self.results(self.python_jobs("Samples"))
         others = {name: result.outcome for name, result in results.items() if result.outcome != "FAIL"}
-        self.assertEqual((others, len(results)), ({"Samples.passes": "ok", "Samples.is_skipped": "absent"}, 7))
+        self.assertEqual((others, len(results)), ({"Samples.passes": "ok", "Samples.is_skipped": "absent"}, 9))
         self.assertEqual(results["Samples.is_skipped"].detail, "the reason")
         self.assertIn("the message", results["Samples.fails"].detail)
 
@@ -97,7 +102,7 @@ class Runner(unittest.TestCase):
         source.write_text(RUST_SAMPLES)
         subprocess.run(["rustc", "--test", source, "-o", program], check=True)
         self.assertEqual(self.outcomes(rust_tests.tests_of(program, self.folder, interop=False)), {
-            "passes": "ok", "fails": "FAIL", "exits_with_success": "FAIL", "ignored": "absent", "ignored_without_a_reason": "absent",
+            "passes": "ok", "fails": "FAIL", "exits_with_success": "FAIL", "ignored": "FAIL", "ignored_without_a_reason": "FAIL",
         })
         with mock.patch.dict(os.environ, SAMPLE_SET="1"):
             interop = self.outcomes(rust_tests.tests_of(program, self.folder, interop=True))
@@ -129,10 +134,17 @@ class Runner(unittest.TestCase):
         jobs = [self.script(mode, f"open('pipe', '{mode}')") for mode in "rw"]
         self.assertEqual(self.outcomes(jobs), {"r": "ok", "w": "ok"})
 
+    def test_every_python_module_with_tests_is_in_a_tier(self) -> None:
+        tests = python_tests.TESTS
+        found = {*tests.glob(python_tests.TEST_MODULES), *tests.glob(python_tests.INTEROP_MODULES)}
+        others = {path.name for path in tests.rglob("*.py") if path not in found and "    def test_" in path.read_text()}
+        # Its tests are a mixin for two peers.
+        self.assertEqual(others, {"living_volume.py"})
+
     def test_a_tier_without_results_fails_the_total(self) -> None:
-        def total() -> tuple[bool, str]:
+        def total(*failed_steps: str) -> tuple[bool, str]:
             with contextlib.redirect_stdout(io.StringIO()) as printed:
-                return print_total(self.folder, ["test", "interop"]), printed.getvalue().splitlines()[-1]
+                return print_total(self.folder, ["test", "interop"], failed_steps), printed.getvalue().splitlines()[-1]
 
         def save(tier: str) -> None:
             report = Report(tier)
@@ -143,6 +155,7 @@ class Runner(unittest.TestCase):
         self.assertEqual(total(), (False, "total: 1 passed, 1 failed, 1 absent"))
         save("interop")
         self.assertEqual(total(), (True, "total: 2 passed, 0 failed, 2 absent"))
+        self.assertEqual(total("lint", "interop"), (False, "total: 2 passed, 2 failed, 2 absent"))
 
 
 class Ports(unittest.TestCase):

@@ -1,9 +1,10 @@
-"""The process of a job, with its own temporary folder and a time limit for each test. Nothing that it starts outlives it."""
+"""The process of a job, with its own temporary folder and a time limit for each test. Its process group ends with it."""
 
 import contextlib
 import dataclasses
 import os
 import pathlib
+import select
 import shutil
 import signal
 import subprocess
@@ -15,6 +16,8 @@ from runner.jobs import Job, Result
 OUTPUT_FILE = ".output"
 # How much of the end of its output is read.
 OUTPUT_BYTES = 64 << 10
+# How long a test that is ended early may take to stop its servers and unmount its volumes.
+CLEANUP_SECONDS = 20
 
 
 class Process:
@@ -41,8 +44,12 @@ class Process:
             self.finished_tests, self.test_began = finished, time.monotonic()
         return time.monotonic() - self.test_began > self.job.limit_seconds
 
+    def terminate(self) -> None:
+        os.kill(self.child.pid, signal.SIGTERM)
+
     def kill(self) -> int:
-        """Ends the process and all that it has started; its exit status."""
+        """Waits for a process that has ended or was told to, and kills its group; its exit status."""
+        select.select([self], [], [], CLEANUP_SECONDS)
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.child.pid, signal.SIGKILL)
         os.close(self.exit_event)
@@ -55,9 +62,11 @@ class Process:
 
     def finish(self, *, overdue: bool) -> list[Result]:
         """A result for every test of the job. The temporary folder is kept if one has failed."""
+        results = self.job.progress(self.scratch)[: len(self.job.tests) - 1]
+        if overdue:
+            self.terminate()
         status, output, now = self.kill(), self.output(), time.monotonic()
         if overdue:
-            results = self.job.progress(self.scratch)[: len(self.job.tests) - 1]
             cause = f"killed at its time limit of {self.job.limit_seconds:g} s"
         else:
             results = self.job.results(self.scratch, status, output, now - self.began)

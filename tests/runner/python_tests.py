@@ -21,6 +21,7 @@ from runner.jobs import DEFAULT_LIMIT_SECONDS, Job, Result, Test
 from runner.python_worker import RESULTS_FILE
 
 TESTS = ROOT / "tests"
+TEST_MODULES, INTEROP_MODULES = "test_*.py", "interop/*/against_*.py"
 
 
 class PythonTests(Job):
@@ -52,7 +53,7 @@ def jobs_of(case: type[unittest.TestCase], group: str, patterns: Iterable[str]) 
 
 def find(*, interop: bool, patterns: Iterable[str]) -> Iterator[Job]:
     """A module that cannot be imported ends the run: its tests must not vanish."""
-    for path in sorted(TESTS.glob("interop/*/against_*.py" if interop else "test_*.py")):
+    for path in sorted(TESTS.glob(INTEROP_MODULES if interop else TEST_MODULES)):
         module = importlib.import_module(".".join(path.relative_to(TESTS).with_suffix("").parts))
         for case in vars(module).values():
             if isinstance(case, type) and issubclass(case, unittest.TestCase) and case.__module__ == module.__name__:

@@ -48,18 +48,23 @@ class Report:
         (folder / f"{self.tier}.json").write_text(json.dumps([result.outcome for result in self.results]))
 
 
-def print_total(folder: pathlib.Path, tiers: Iterable[str]) -> bool:
-    """Prints the counts of all tiers; whether each has finished without a failure."""
+def print_total(folder: pathlib.Path, tiers: Iterable[str], failed_steps: Iterable[str] = ()) -> bool:
+    """Prints the counts of all tiers; whether all is well. A step that has failed without a failed test counts as one failure."""
     outcomes: list[str] = []
+    unexplained = set(failed_steps)
     for tier in tiers:
         path = folder / f"{tier}.json"
-        if path.exists():
-            of_tier = json.loads(path.read_text())
-            print(counts_line(tier, of_tier))
-        else:
-            of_tier = ["FAIL"]
-            print(f"{tier}: ended before its tests did, which counts as one failure")
+        if not path.exists():
+            unexplained.add(tier)
+            continue
+        of_tier = json.loads(path.read_text())
+        print(counts_line(tier, of_tier))
         outcomes += of_tier
+        if "FAIL" in of_tier:
+            unexplained.discard(tier)
+    for step in sorted(unexplained):
+        print(f"{step}: failed outside of its tests")
+        outcomes.append("FAIL")
     print(counts_line("total", outcomes))
     return "FAIL" not in outcomes
 

@@ -113,7 +113,7 @@ def tests_of(executable: str, folder: pathlib.Path, *, interop: bool) -> Iterato
             if reason is None:
                 yield job_of(test, executable, folder, name)
             else:
-                yield Result(test, "absent", detail=f"it is ignored: {reason or 'no reason is given'}")
+                yield Result(test, "FAIL", detail=f'it is ignored ("{reason}"), so no tier runs it: write #[ignore = "needs …"]')
 
 
 def find(*, interop: bool) -> Iterator[Job | Result]:

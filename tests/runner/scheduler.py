@@ -66,5 +66,7 @@ def run(jobs: Iterable[Job], report: Callable[[Result], None], fixed_slots: int 
                     report(result)
     finally:
         for process in running:
+            process.terminate()
+        for process in running:
             process.kill()
             process.discard()

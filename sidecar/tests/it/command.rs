@@ -103,6 +103,13 @@ pub fn tikv_pitr_into(stdout: impl Into<Stdio>, args: &[&str]) -> Ran {
     ran
 }
 
+/// The shell's `kill`, because the program of that name is not installed everywhere.
+pub fn kill() -> Command {
+    let mut command = Command::new("bash");
+    command.args(["-c", "kill \"$@\"", "kill"]);
+    command
+}
+
 /// Where the binary keeps what it may read again.
 pub fn cache_home() -> PathBuf {
     std::env::temp_dir().join("tikv-pitr-tests")

@@ -278,13 +278,7 @@ fn a_task_with_credentials_shows_them_nowhere_while_it_works_and_while_it_fails(
         let report = std::fs::read_to_string(report).unwrap();
         assert!(report.contains("tikv_pitr_tasks 1") && report.contains("\\\"state\\\""));
         shows_no_secret(&format!("the bug report {when}"), &report);
-        let running = std::process::Command::new("ps")
-            .args(["-eo", "args"])
-            .output();
-        let running = String::from_utf8_lossy(&running.unwrap().stdout).into_owned();
-        // A verb that was given them in a URL shows what its user typed.
-        let daemons = running.lines().filter(|line| line.contains(" serve "));
-        shows_no_secret("ps", &daemons.collect::<String>());
+        shows_no_secret("ps", &sidecar.command_line());
     };
     look("at work");
     bucket.fail("PUT", "", 403);

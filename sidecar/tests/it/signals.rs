@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::archives::GoldenArchive;
 use crate::bucket::Bucket;
-use crate::command::{Ran, fits};
+use crate::command::{Ran, fits, kill};
 use crate::recorder::Recorder;
 use crate::system::{Client, Cluster, Storage, wait_until};
 
@@ -34,7 +34,7 @@ fn spawn(args: &[&str]) -> Child {
 
 fn signal(child: &Child, name: &str) {
     let id = child.id().to_string();
-    let sent = Command::new("kill").args([name, &id]).status().unwrap();
+    let sent = kill().args([name, &id]).status().unwrap();
     assert!(sent.success(), "{id} has ended before {name}");
 }
 
@@ -307,10 +307,7 @@ fn a_restore_that_is_stopped_anywhere_tells_the_truth_about_its_target() {
         std::thread::sleep(took * step / 9);
         // It may be over already.
         let id = child.id().to_string();
-        let _ = Command::new("kill")
-            .args(["-TERM", &id])
-            .stderr(Stdio::null())
-            .status();
+        let _ = kill().args(["-TERM", &id]).stderr(Stdio::null()).status();
         let ran = end_of(child);
         let client = Client::of(&target);
         let keys = target.scan_digest(client.now()).1;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::command::tikv_pitr;
+use crate::command::{kill, tikv_pitr};
 use crate::system::wait_until;
 
 const QUICK: [&str; 3] = ["speed-test", "--time", "1ms"];
@@ -105,7 +105,7 @@ fn an_interrupted_run_removes_its_objects() {
         let dir = tempfile::tempdir().unwrap();
         let child = endless(dir.path());
         let id = child.id().to_string();
-        let sent = Command::new("kill").args([signal, &id]).status().unwrap();
+        let sent = kill().args([signal, &id]).status().unwrap();
         assert!(sent.success());
         let output = child.wait_with_output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::archives::GoldenArchive;
 use crate::bucket::{Bucket, SECRETS};
-use crate::command::Ran;
+use crate::command::{Ran, kill};
 use crate::system::{Cluster, Storage};
 
 fn names(dir: &Path) -> Vec<String> {
@@ -109,7 +109,7 @@ fn a_restore_that_is_stopped_removes_what_it_put_there() {
     let bucket = Bucket::of(dir.path());
     let mut stopped = held(&target, &archive.url(), &bucket);
     let id = stopped.id().to_string();
-    let sent = Command::new("kill").args(["-TERM", &id]).status();
+    let sent = kill().args(["-TERM", &id]).status();
     assert!(sent.unwrap().success());
     assert_eq!(stopped.wait().unwrap().code(), Some(130));
     bucket.release();

@@ -23,7 +23,7 @@ use pitr_proto::tikvpb::tikv_client::TikvClient;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-use crate::command::{Ran, tikv_pitr};
+use crate::command::{Ran, kill, tikv_pitr};
 use crate::ports::free_address;
 
 /// How long anything may take before a test gives up.
@@ -647,6 +647,11 @@ impl Sidecar {
         answer
     }
 
+    /// Its arguments, as every user of the machine sees them.
+    pub fn command_line(&self) -> String {
+        std::fs::read_to_string(format!("/proc/{}/cmdline", self.child.id())).unwrap()
+    }
+
     /// What it has logged so far.
     pub fn said(&self) -> String {
         std::fs::read_to_string(self.dir.path().join(LOG)).unwrap()
@@ -661,7 +666,7 @@ impl Sidecar {
     /// Sends a signal by name.
     pub fn signal(&self, name: &str) {
         let id = self.child.id().to_string();
-        let sent = Command::new("kill").args([name, &id]).status().unwrap();
+        let sent = kill().args([name, &id]).status().unwrap();
         assert!(sent.success());
     }
 

@@ -4,7 +4,6 @@ br makes, on a local storage and on S3; and stock's checkpoint coordinator in th
 import json
 import os
 import re
-import shutil
 import signal
 import tempfile
 import threading
@@ -30,14 +29,7 @@ class WithBr(unittest.TestCase):
     def setUp(self):
         program("br"), program("pd")
         self.place = Workplace(tempfile.mkdtemp(prefix="tikv-pitr-br-"))
-        self.addCleanup(self.tidy)
         self.addCleanup(self.place.stop_all)
-
-    def tidy(self):
-        if self._outcome.result.wasSuccessful():
-            shutil.rmtree(self.place.folder)
-        else:
-            print(f"  logs and data are in {self.place.folder}", flush=True)
 
     def start(self, lines="", flush="1s", security=Plain):
         self.fleet = Fleet(self.place, 3, flush=flush, lines=lines, security=security).start()

@@ -27,7 +27,8 @@ class Recording(WithBr):
         self.fleet.stop()
         files = len(list(archive.rglob("*.log")))
         self.br.run("log", "truncate", *storage, "--until", str(ends[0]), "--yes", pd=False)
-        self.assertEqual((files, len(list(archive.rglob("*.log")))), (2, 1))
+        # A region that PD splits meanwhile may log a record twice.
+        self.assertTrue(0 < len(list(archive.rglob("*.log"))) < files)
         printed = self.br.run("log", "metadata", *storage, pd=False)
         answers = {f"log_{bound}_ts": int(ts) for bound, ts in re.findall(r"log-(min|max)-ts=(\d+)", printed)}
         self.assertEqual(answers["log_min_ts"], ends[0])

@@ -5,7 +5,6 @@ round what the archive says can be restored is restored, and equals what the sto
 import json
 import os
 import random
-import shutil
 import signal
 import tempfile
 import threading
@@ -126,7 +125,6 @@ class WithFleet(unittest.TestCase):
     def setUp(self):
         program("pd")
         self.place = Workplace(tempfile.mkdtemp(prefix="tikv-pitr-fleet-"))
-        self.addCleanup(self.tidy)
         self.addCleanup(self.place.stop_all)
         self.fleet = Fleet(self.place, 3, flush=self.flush, fronts=False).start()
         self.addCleanup(self.fleet.stop)
@@ -135,12 +133,6 @@ class WithFleet(unittest.TestCase):
         self.fleet.wait_running("day")
         self.volume = Volume(self.place, self.fleet, "vol")
         self.volume.format()
-
-    def tidy(self):
-        if self._outcome.result.wasSuccessful():
-            shutil.rmtree(self.place.folder)
-        else:
-            print(f"  logs and data are in {self.place.folder}", flush=True)
 
     def lag_is_back(self):
         def small():

@@ -4,7 +4,6 @@ helps, a store and PD's leader. The same command resumes it, and the result is e
 import json
 import os
 import random
-import shutil
 import signal
 import tempfile
 import time
@@ -29,16 +28,9 @@ class KilledRestores(unittest.TestCase):
     def setUp(self):
         program("pd")
         self.place = Workplace(tempfile.mkdtemp(prefix="tikv-pitr-killed-"))
-        self.addCleanup(self.tidy)
         self.addCleanup(self.place.stop_all)
         self.archive = f"local://{self.place.path('archive')}"
         self.chance = random.Random(11)
-
-    def tidy(self):
-        if self._outcome.result.wasSuccessful():
-            shutil.rmtree(self.place.folder)
-        else:
-            print(f"  logs and data are in {self.place.folder}", flush=True)
 
     def write(self, key, value):
         txn = self.client.begin()

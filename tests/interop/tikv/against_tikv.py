@@ -10,7 +10,6 @@ import hashlib
 import json
 import os
 import random
-import shutil
 import signal
 import sys
 import tempfile
@@ -46,14 +45,7 @@ class WithTikv(unittest.TestCase):
     def setUp(self):
         server(), program("pd")
         self.place = Workplace(tempfile.mkdtemp(prefix="tikv-pitr-tikv-"))
-        self.addCleanup(self.tidy)
         self.addCleanup(self.place.stop_all)
-
-    def tidy(self):
-        if self._outcome.result.wasSuccessful():
-            shutil.rmtree(self.place.folder)
-        else:
-            print(f"  logs and data are in {self.place.folder}", flush=True)
 
     def start(self, stores=1, **options):
         self.fleet = TikvFleet(self.place, stores, flush=f"{FLUSH_SECONDS}s", **options).start()

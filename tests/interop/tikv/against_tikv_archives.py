@@ -110,8 +110,10 @@ class Throughput(WithTikv):
         for _ in range(self.ROUNDS):
             found["alone"].append(self.transactions_in_a_second())
             sorting = subprocess.Popen(["sh", "-c", again_and_again], stdout=subprocess.DEVNULL, start_new_session=True)
-            found["while sorting"].append(self.transactions_in_a_second())
-            os.killpg(sorting.pid, signal.SIGTERM)
-            sorting.wait()
+            try:
+                found["while sorting"].append(self.transactions_in_a_second())
+            finally:
+                os.killpg(sorting.pid, signal.SIGTERM)
+                sorting.wait()
         print(json.dumps({name: round(statistics.median(rates)) for name, rates in found.items()}), flush=True)
         self.assertGreater(min(map(min, found.values())), 0)

@@ -11,6 +11,7 @@ use pitr_format::Ts;
 use tempfile::TempDir;
 
 use super::stall;
+use crate::command::kill;
 use crate::ports::free_address;
 use crate::system::{Cluster, section};
 
@@ -142,13 +143,7 @@ impl Daemon {
     #[track_caller]
     pub fn stop(mut self) {
         let id = self.child.id().to_string();
-        assert!(
-            Command::new("kill")
-                .args(["-TERM", &id])
-                .status()
-                .unwrap()
-                .success()
-        );
+        assert!(kill().args(["-TERM", &id]).status().unwrap().success());
         let status = self.child.wait().unwrap();
         assert!(status.success(), "{status}\n{}", self.said());
     }

@@ -9,6 +9,7 @@ use tempfile::TempDir;
 
 use super::PATIENCE;
 use super::source::Source;
+use crate::command::kill;
 
 /// Flush interval of every round; the shortest there is.
 pub const INTERVAL: Duration = Duration::from_secs(1);
@@ -60,7 +61,7 @@ impl Sidecar {
     #[track_caller]
     pub fn stop(mut self) {
         let id = self.child.id().to_string();
-        let sent = Command::new("kill").args(["-TERM", &id]).status();
+        let sent = kill().args(["-TERM", &id]).status();
         assert!(sent.unwrap().success());
         let began = Instant::now();
         let status = loop {
