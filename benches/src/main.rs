@@ -137,10 +137,12 @@ fn main() -> ExitCode {
     }
 }
 
+type Run = Box<dyn Fn(&Args) -> Result<()>>;
+
 /// A bench that can be selected by name.
 struct Benchmark {
     name: String,
-    run: Box<dyn Fn(&Args) -> Result<()>>,
+    run: Run,
 }
 
 /// Every bench, in the order in which they run.
