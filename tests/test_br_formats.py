@@ -123,6 +123,8 @@ class Tasks(WithCluster):
         self.assertTrue(all((folder / "backup.lock").is_file() for folder in (self.archive, BR_LOG / "archive")))
         ours, theirs = (decode("BackupMeta", (folder / "backupmeta").read_bytes()) for folder in (self.archive, BR_LOG / "archive"))
         varying = "cluster_id", "cluster_version", "start_version"
+        # These describe snapshots only; br writes them into every `backupmeta`.
+        theirs = without(theirs, "ddls", "backup_size")
         self.assertEqual(without(ours, *varying), without(theirs, *varying))
         self.assertEqual(fields_set([ours]), fields_set([theirs]))
         task = decode("StreamBackupTaskInfo", self.pd_keys()["/tidb/br-stream/info/pitr"])
