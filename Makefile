@@ -76,7 +76,7 @@ bench-history: build
 	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.long_history --megabytes $${PITR_HISTORY_MB:-20}
 
 # What each path costs against what the machine allows; BENCH=capture-grpc runs what begins so.
-# About eight minutes; seconds per bench: BENCH_SECONDS.
+# Seconds per bench: BENCH_SECONDS.
 bench: setup
 	cargo build --locked --workspace --bin tikv-pitr-bench
 	@$(CARGO_TARGET_DIR)/debug/tikv-pitr-bench --filter "$(BENCH)" --seconds "$${BENCH_SECONDS:-6}"
