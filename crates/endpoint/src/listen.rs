@@ -1,25 +1,32 @@
 //! Connections of clients.
 
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
-use futures::Stream;
-use pitr_cluster::tls::{Security, ServerStream};
+use futures::future::BoxFuture;
+use pitr_cluster::tls::Security;
+use tonic::service::Routes;
+use tonic::transport::Server;
 
 /// Larger messages are refused, as TiKV does by its raft entry limit and PD's etcd at 150 MiB.
 pub const MAX_MESSAGE: usize = 256 << 20;
 
-/// The connections of a listener, for tonic.
-pub fn incoming(
+/// Serves gRPC until the future is dropped. It is boxed so that the HTTP/2 server is compiled once, and optimized, in this crate.
+pub fn serve_grpc(
+    routes: Routes,
     security: &Security,
     listener: TcpListener,
-) -> Result<impl Stream<Item = io::Result<ServerStream>> + use<>, String> {
-    let listener = tokio::net::TcpListener::from_std(listener).map_err(|e| e.to_string())?;
-    let listener = security.listen(listener);
-    Ok(futures::stream::unfold(listener, async |mut listener| {
-        let (stream, _) = listener.accept().await;
-        Some((Ok(stream), listener))
-    }))
+) -> BoxFuture<'static, Result<(), String>> {
+    let security = security.clone();
+    Box::pin(async move {
+        let listener = tokio::net::TcpListener::from_std(listener).map_err(|e| e.to_string())?;
+        let incoming = futures::stream::unfold(security.listen(listener), async |mut listener| {
+            let (stream, _) = listener.accept().await;
+            Some((Ok::<_, std::io::Error>(stream), listener))
+        });
+        let server = Server::builder().add_routes(routes);
+        let ended = server.serve_with_incoming(incoming).await;
+        ended.map_err(|e| e.to_string())
+    })
 }
 
 /// The address that clients are told: a listener on all interfaces is reached by loopback.

@@ -8,12 +8,11 @@ use bytes::Bytes;
 use pitr_cluster::tls::Security;
 use pitr_format::Ts;
 use pitr_proto::metapb;
-use tonic::transport::Server;
 
 use crate::etcd::error::EtcdError;
 use crate::etcd::service::EtcdService;
 use crate::etcd::store::EtcdStore;
-use crate::listen::{incoming, reachable};
+use crate::listen::{reachable, serve_grpc};
 use crate::pd::clock::{Clock, system_clock};
 use crate::pd::routes::routes;
 use crate::pd::service::PdService;
@@ -123,14 +122,11 @@ impl PastCluster {
         let tikv = TikvService::server(self.store.clone(), Arc::new(requests), time, Some(past));
         // Go clients call a store down after one failure unless it answers health checks.
         let (_reporter, health) = tonic_health::server::health_reporter();
-        let server = Server::builder()
-            .add_routes(routes(pd, &self.etcd))
-            .add_service(health)
-            .add_service(tikv)
-            .serve_with_incoming(incoming(security, listener)?);
+        let services = routes(pd, &self.etcd).add_service(health).add_service(tikv);
+        let server = serve_grpc(services, security, listener);
         let expiry = EtcdService::new(self.etcd.clone());
         tokio::select! {
-            ended = server => ended.map_err(|e| e.to_string()),
+            ended = server => ended,
             () = expiry.expire_leases() => Ok(()),
         }
     }

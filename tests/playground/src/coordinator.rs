@@ -5,11 +5,10 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use pitr_cluster::tls::Security;
-use pitr_endpoint::listen::{incoming, reachable};
+use pitr_endpoint::listen::{reachable, serve_grpc};
 use pitr_endpoint::pd::routes::routes;
 use pitr_format::Ts;
 use pitr_proto::metapb;
-use tonic::transport::Server;
 
 use crate::config::{PlaygroundConfig, StartError};
 use crate::etcd::error::EtcdError;
@@ -164,9 +163,7 @@ impl OwnPd {
             format!("{}://{}", self.security.scheme(), reachable(self.addr)),
             self.gc_states,
         );
-        Server::builder()
-            .add_routes(routes(pd, &self.etcd))
-            .serve_with_incoming(incoming(&self.security, listener)?)
+        serve_grpc(routes(pd, &self.etcd), &self.security, listener)
             .await
             .map_err(|e| format!("PD: {e}"))
     }

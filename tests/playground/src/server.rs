@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pitr_budget::MemoryBudget;
-use pitr_endpoint::listen::incoming;
+use pitr_endpoint::listen::serve_grpc;
 use pitr_format::Ts;
 use pitr_proto::cdcpb::change_data_server::ChangeDataServer;
 use pitr_proto::metapb;
@@ -19,8 +19,7 @@ use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::service::{ImportLimits, ImportService};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
-use tonic::service::InterceptorLayer;
-use tonic::transport::Server;
+use tonic::service::{InterceptorLayer, Routes};
 
 use crate::backup::BackupService;
 use crate::cdc::host::Host;
@@ -291,9 +290,7 @@ impl StoreServer {
         // Go clients call a store down after one failure unless it answers health checks.
         let (_reporter, health) = tonic_health::server::health_reporter();
         let upkeep = import.upkeep();
-        let server = Server::builder()
-            .layer(InterceptorLayer::new(self.parts.tls.name_check()))
-            .add_service(health)
+        let services = Routes::new(health)
             .add_service(TikvService::server(
                 store.clone(),
                 self.metrics.requests(),
@@ -308,8 +305,10 @@ impl StoreServer {
                 store.clone(),
                 self.parts.clock.clone(),
             ))
-            .add_service(import.into_server())
-            .serve_with_incoming(incoming(&self.parts.tls.security, listener)?);
+            .add_service(import.into_server());
+        let name_check = InterceptorLayer::new(self.parts.tls.name_check());
+        let guarded = services.into_axum_router().layer(name_check);
+        let server = serve_grpc(guarded.into(), &self.parts.tls.security, listener);
         tokio::select! {
             ended = server => ended.map_err(|e| format!("store: {e}")),
             () = upkeep => Ok(()),
