@@ -38,6 +38,8 @@ class Job:
     command: list[str]
     folder: pathlib.Path
     variables: dict[str, str] = dataclasses.field(default_factory=dict)
+    # Where its temporary folder is made; by default that of the system.
+    temp_folder: str | None = None
     # For each test, not for the process.
     limit_seconds: float = DEFAULT_LIMIT_SECONDS
     # The order of the first run, before there are measured times: longest first.

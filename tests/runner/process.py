@@ -18,13 +18,24 @@ OUTPUT_FILE = ".output"
 OUTPUT_BYTES = 64 << 10
 # How long a test that is ended early may take to stop its servers and unmount its volumes.
 CLEANUP_SECONDS = 20
+MEMORY_FOLDER, MEMORY_FOLDER_BYTES = "/dev/shm", 8 << 30
+
+
+def memory_folder() -> str | None:
+    """A folder in memory, if there is a suitable one and the user has chosen no other. On a disk, tests wait for every fsync."""
+    if "TMPDIR" in os.environ or not os.access(MEMORY_FOLDER, os.W_OK):
+        return None
+    status = os.statvfs(MEMORY_FOLDER)
+    has_room = status.f_bavail * status.f_frsize >= MEMORY_FOLDER_BYTES
+    # Some tests run scripts that they have written.
+    return MEMORY_FOLDER if has_room and not status.f_flag & os.ST_NOEXEC else None
 
 
 class Process:
     def __init__(self, job: Job) -> None:
         self.job = job
         # A short name, because the paths of Unix sockets below it are limited. Open to all, because some tests change their user.
-        self.scratch = pathlib.Path(tempfile.mkdtemp(prefix="pitr-"))
+        self.scratch = pathlib.Path(tempfile.mkdtemp(prefix="pitr-", dir=job.temp_folder))
         self.scratch.chmod(0o755)
         environment = os.environ | job.variables | {"TMPDIR": str(self.scratch)}
         with open(self.scratch / OUTPUT_FILE, "ab") as output:

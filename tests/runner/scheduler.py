@@ -16,7 +16,7 @@ from runner.process import Process
 SAMPLE_SECONDS = 0.25
 MIN_SLOTS_PER_PROCESSOR, MAX_SLOTS_PER_PROCESSOR = 2, 10
 # With more idle time than this share, another job fits.
-IDLE_SHARE = 0.15
+IDLE_SHARE = 0.05
 # Columns of /proc/stat.
 IDLE, IO_WAIT = 3, 4
 
