@@ -166,8 +166,13 @@ async fn two_that_sort_at_a_time_do_no_harm_and_one_of_their_parts_goes() {
     let mut archive = Synthetic::until(10, END).await;
     archive.flush(&[short(b"a", 20, 30, "a")]).await;
     let opened = archive.open().await;
-    let (one, two) = tokio::join!(sort(&opened), sort(&opened));
-    assert!(one.is_some() && two.is_some());
+    // Both look for work before either has stored its part.
+    let request = request(u64::MAX);
+    let find = || Unsorted::find(opened.storage(), &request);
+    for mut unsorted in [find().await.unwrap(), find().await.unwrap()] {
+        let part = sort_next(&opened, &request, &mut unsorted).await.unwrap();
+        assert!(part.is_some());
+    }
     assert_eq!(
         run(&archive, &log_only(10, END)).await.0,
         pairs([(b"a", "a")])

@@ -371,16 +371,19 @@ fn listing(root: &Path, query: &str, page: usize) -> Vec<u8> {
     let mut dirs: Vec<PathBuf> = vec![root.to_owned()];
     let mut found = BTreeMap::new();
     while let Some(dir) = dirs.pop() {
-        for entry in fs::read_dir(dir).unwrap() {
-            let entry = entry.unwrap();
+        // Objects may be deleted meanwhile, and at the end of a test the whole directory.
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let path = entry.path();
             if path.is_dir() {
                 dirs.push(path);
                 continue;
             }
             let key = path.strip_prefix(root).unwrap().to_str().unwrap();
-            if key.starts_with(&prefix) && *key > *after {
-                found.insert(key.to_owned(), entry.metadata().unwrap().len());
+            if key.starts_with(&prefix)
+                && *key > *after
+                && let Ok(metadata) = entry.metadata()
+            {
+                found.insert(key.to_owned(), metadata.len());
             }
         }
     }

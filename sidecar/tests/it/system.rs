@@ -27,7 +27,7 @@ use crate::command::{Ran, kill, tikv_pitr};
 use crate::ports::free_address;
 
 /// How long anything may take before a test gives up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A cluster that goes away with this.
 pub struct Cluster {

@@ -29,7 +29,7 @@ pub(super) struct Staged {
 pub(super) struct WithSidecar {
     pub(super) cluster: Cluster,
     pub(super) bucket: Bucket,
-    sidecar: Sidecar,
+    pub(super) sidecar: Sidecar,
     archive: Storage,
 }
 

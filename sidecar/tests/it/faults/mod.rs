@@ -143,6 +143,8 @@ static FAULTS: [Fault; 17] = [
             sidecar(|staged| {
                 let paused = staged.cluster.run(&["log", "pause", "--task-name", "t"]);
                 assert_eq!(paused.code, 0, "{}", paused.stderr);
+                // Until the sidecar has stopped, its last flush could pass the safepoint, and nothing would be lost.
+                staged.sidecar.wait_status("\"state\":\"paused\"");
                 run_gc(&staged.cluster, Client::of(&staged.cluster).now());
             })
         },
