@@ -88,6 +88,8 @@ mod recovery;
 mod recovery_window;
 #[path = "it/refusals.rs"]
 mod refusals;
+#[path = "it/restore_identity.rs"]
+mod restore_identity;
 #[path = "it/restored_volumes.rs"]
 mod restored_volumes;
 #[path = "it/restores.rs"]

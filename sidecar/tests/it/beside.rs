@@ -7,6 +7,7 @@ use pitr_format::{EncodedKey, Ts};
 use serde_json::Value;
 
 use crate::command::{Ran, tikv_pitr};
+use crate::recorder::Recorder;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
 const RANGE_OF_B: &str = "622D31FD:622D31FE";
@@ -184,8 +185,9 @@ fn a_volume_that_comes_back_names_its_next_files_as_no_other_does() {
     living.sidecar.stop();
 }
 
-/// Begins to bring the volume back, slowly, and kills that once something was written.
-fn killed(living: &Living, at: &str) {
+/// Begins to bring the volume back, in small parts, and kills that once something was written.
+fn killed(living: &Living, proxy: &Recorder, at: &str) {
+    proxy.hold_ingests_below(b"b-1\xFDb");
     let (pd, url) = (living.source.pd(), living.archive.url());
     let args = [
         "restore",
@@ -213,12 +215,14 @@ fn killed(living: &Living, at: &str) {
     });
     child.kill().unwrap();
     child.wait().unwrap();
+    proxy.mend();
 }
 
 #[test]
 fn a_volume_that_came_back_in_part_is_finished_by_the_same_command_or_taken_back() {
     let mut living = living();
-    // More than goes in a moment, and nothing that gets smaller.
+    let proxy = Recorder::before(&mut living.source);
+    // Several partitions, and nothing that gets smaller.
     let mut noise = 1u64;
     let mut bytes = || {
         noise = noise
@@ -226,13 +230,13 @@ fn a_volume_that_came_back_in_part_is_finished_by_the_same_command_or_taken_back
             .wrapping_add(1);
         (noise >> 56) as u8
     };
-    for n in 0..6 {
+    for n in 0..3 {
         let value: Vec<_> = (0..1 << 20).map(|_| bytes()).collect();
         living
             .client
             .put(&[b"a\xFDblob", &[n][..]].concat(), &value);
     }
-    // What comes first is in a region of its own, and there before the rest.
+    // What comes first is in a region of its own, so that it can be held alone.
     let store = living.source.playground.store();
     let (key, cut) = (
         EncodedKey::encode(b"b-1\xFD"),
@@ -248,9 +252,12 @@ fn a_volume_that_came_back_in_part_is_finished_by_the_same_command_or_taken_back
     let (source, archive) = (&living.source, &living.archive);
     let at = living.at.to_string();
     bring_back(source, archive, &["--abort"]).fails_with(10, &["PITR1513"]);
-    killed(&living, &at);
+    killed(&living, &proxy, &at);
     let other = living.at.prev().to_string();
-    bring_back(source, archive, &["--restored-ts", &other]).fails_with(11, &["PITR1514"]);
+    let refusal = ["PITR1514", &format!("--restored-ts {at}")];
+    bring_back(source, archive, &["--restored-ts", &other]).fails_with(11, &refusal);
+    source.wait_checkpoint(living.client.now());
+    bring_back(source, archive, &[]).fails_with(11, &refusal);
     let status = source.run(&["status"]);
     assert!(
         status.stdout.contains("`--abort --yes`"),
@@ -258,8 +265,8 @@ fn a_volume_that_came_back_in_part_is_finished_by_the_same_command_or_taken_back
         status.stdout
     );
     assert_eq!(
-        bring_back(source, archive, &["--keep-counters"]).json()["keys"],
-        67
+        bring_back(source, archive, &["--keep-counters", "--restored-ts", &at]).json()["keys"],
+        64
     );
 
     // A copy that is of no more use; but not another volume that stands there.
@@ -267,7 +274,7 @@ fn a_volume_that_came_back_in_part_is_finished_by_the_same_command_or_taken_back
     let setting = scan(source, "622D31FD73:622D31FD74");
     living.client.put(b"b-1\xFDsetting", foreign);
     bring_back(source, archive, &["--abort"]).fails_with(10, &["PITR1513", "formatted since"]);
-    assert_eq!(scan(source, RANGE_OF_B)["keys"], 67);
+    assert_eq!(scan(source, RANGE_OF_B)["keys"], 64);
     living.client.put(b"b-1\xFDsetting", &volume(2)[60].1);
     assert_eq!(
         scan(source, "622D31FD73:622D31FD74")["digest"],
@@ -280,7 +287,7 @@ fn a_volume_that_came_back_in_part_is_finished_by_the_same_command_or_taken_back
     assert_eq!(scan(source, RANGE_OF_B)["keys"], 0);
 
     // The same again, interrupted, and then a client writes where a part of the volume lies.
-    killed(&living, &at);
+    killed(&living, &proxy, &at);
     living.client.put(b"b-1\xFDCnextInode", b"2");
     bring_back(source, archive, &["--restored-ts", &at])
         .fails_with(11, &["PITR1505", "CnextInode", "othing was written"]);

@@ -1,5 +1,5 @@
 //! A proxy before PD and a store that notes what is called, and which keys of PD's etcd are written. It can also refuse
-//! single calls, or leave them without an answer.
+//! single calls, leave them without an answer, or hold the ingests of some keys.
 //!
 //! It relays every call by its path. Two answers of PD are rewritten, those that say where its members
 //! and the stores are: whoever goes on from there goes through the proxy again.
@@ -13,8 +13,10 @@ use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use parking_lot::Mutex;
+use pitr_format::EncodedRange;
 use pitr_proto::etcdserverpb as etcd;
 use pitr_proto::etcdserverpb::request_op;
+use pitr_proto::import_sstpb::MultiIngestRequest;
 use pitr_proto::pdpb::pd_client::PdClient;
 use pitr_proto::pdpb::{
     GetAllStoresRequest, GetAllStoresResponse, GetMembersRequest, GetMembersResponse,
@@ -22,6 +24,7 @@ use pitr_proto::pdpb::{
 use prost::Message;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
+use tokio::sync::watch;
 use tonic::Status;
 use tonic::server::Grpc;
 use tonic::transport::{Channel, Endpoint};
@@ -48,6 +51,7 @@ enum Fault {
 pub struct Recorder {
     calls: Calls,
     faults: Faults,
+    held_keys: watch::Sender<Vec<EncodedRange>>,
     _runtime: Runtime,
 }
 
@@ -59,6 +63,7 @@ struct Relay {
     store: SocketAddr,
     calls: Calls,
     faults: Faults,
+    held_keys: watch::Receiver<Vec<EncodedRange>>,
 }
 
 impl Recorder {
@@ -66,6 +71,7 @@ impl Recorder {
     pub fn before(cluster: &mut Cluster) -> Recorder {
         let runtime = Runtime::new().unwrap();
         let (calls, faults) = (Calls::default(), Faults::default());
+        let held_keys = watch::Sender::new(Vec::new());
         let playground = &cluster.playground;
         let upstreams = [playground.pd_addr(), playground.store_addr()];
         let [pd, store] = runtime.block_on(async {
@@ -80,6 +86,7 @@ impl Recorder {
                     store,
                     calls: calls.clone(),
                     faults: faults.clone(),
+                    held_keys: held_keys.subscribe(),
                 };
                 let router = Router::new().fallback(Relay::answer).with_state(relay);
                 tokio::spawn(async move { axum::serve(listener, router).await });
@@ -90,6 +97,7 @@ impl Recorder {
         Recorder {
             calls,
             faults,
+            held_keys,
             _runtime: runtime,
         }
     }
@@ -104,8 +112,16 @@ impl Recorder {
         self.faults.lock().insert(call, Fault::Unanswered);
     }
 
+    /// Holds the ingests of files that begin below this key. A restore writes these last, so it stops with a part of its data.
+    pub fn hold_ingests_below(&self, key: &[u8]) {
+        let keys = [(Default::default(), key.to_vec().into())];
+        self.held_keys
+            .send_replace(EncodedRange::of_user_keys(&keys));
+    }
+
     /// Lets every call through again.
     pub fn mend(&self) {
+        self.held_keys.send_replace(Vec::new());
         self.faults.lock().clear();
     }
 
@@ -142,6 +158,10 @@ impl Relay {
             "pdpb.PD/GetAllStores" => {
                 relay.note(call);
                 relay.stores(request).await
+            }
+            "import_sstpb.ImportSST/MultiIngest" => {
+                relay.note(call);
+                relay.ingest(request).await
             }
             "etcdserverpb.KV/Put" | "etcdserverpb.KV/DeleteRange" | "etcdserverpb.KV/Txn" => {
                 let (head, body) = request.into_parts();
@@ -201,6 +221,22 @@ impl Relay {
                 .into_http::<Body>()
                 .into_response(),
         }
+    }
+
+    async fn ingest(mut self, request: Request) -> Response {
+        let (head, body) = request.into_parts();
+        let body = to_bytes(body, usize::MAX).await.unwrap();
+        let files = MultiIngestRequest::decode(&body[5..]).unwrap().ssts;
+        let held = self.held_keys.borrow().clone();
+        let mut ranges = files.iter().filter_map(|file| file.range.as_ref());
+        if !ranges.any(|range| held.iter().any(|keys| keys.contains(&range.start))) {
+            return self.pass(Request::from_parts(head, Body::from(body))).await;
+        }
+        // It is not passed on afterwards, because its caller may have been killed. One that still runs tries again.
+        let _ = self.held_keys.wait_for(Vec::is_empty).await;
+        Status::unavailable("held by the test")
+            .into_http::<Body>()
+            .into_response()
     }
 
     async fn members(self, request: Request) -> Response {

@@ -8,7 +8,7 @@ use pitr_cluster::tasks::imports;
 use pitr_format::write_cf::WriteType;
 use pitr_format::{EncodedRange, Ts};
 
-use super::ledger::Subject;
+use super::identity::Subject;
 use super::registration;
 use crate::cluster::Cluster;
 use crate::codes::Code;

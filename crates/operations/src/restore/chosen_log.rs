@@ -11,6 +11,7 @@ use pitr_restore_worker::{Plan, Window};
 
 use super::begin::Begin;
 use super::failures::plan_failure;
+use super::identity::RequestedTime;
 use super::plan::{LogSource, LogState, RestorePlan};
 use super::volume_restore::VolumeRename;
 use crate::codes::Code;
@@ -29,6 +30,7 @@ pub struct ChosenLog {
     whole_base: Option<Base>,
     base: Option<Base>,
     window: Window,
+    requested: RequestedTime,
     volume: Option<VolumeRename>,
     rounded: Option<String>,
     completeness_cache: Option<PathBuf>,
@@ -85,6 +87,7 @@ impl ChosenLog {
             whole_base,
             base,
             window,
+            requested: RequestedTime::of(point.as_ref()),
             volume,
             rounded,
             completeness_cache,
@@ -153,6 +156,7 @@ impl ChosenLog {
             env: self.archive.env().clone(),
             base: self.base,
             restored: self.window.restored,
+            requested: self.requested,
             volume: self.volume,
             log: None,
         }

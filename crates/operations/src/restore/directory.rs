@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -16,13 +16,16 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::failures::restore_failure;
-use super::ledger::Subject;
+use super::identity::Identity;
 use super::plan::{LogSource, RestorePlan};
 use super::{Options, refuse_nothing};
 use crate::codes::Code;
 use crate::completeness::Verdict;
 use crate::failure::Failure;
 use crate::time;
+
+/// The [`Identity`] of a restore that is not complete, in its directory.
+const NOTE: &str = "unfinished-restore.json";
 
 /// What was restored.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -54,12 +57,14 @@ pub async fn restore(
     options: &Options,
     progress: Arc<Progress>,
 ) -> Result<RestoredDirectory, Failure> {
-    let plan = RestorePlan::of_log(source).await?;
+    let note = fs::read(directory.join(NOTE)).ok();
+    let begun = note.and_then(|note| serde_json::from_slice(&note).ok());
+    let plan = RestorePlan::of_log_after(source, begun.as_ref()).await?;
     if !options.accept_gaps {
         plan.refuse_gaps()?;
     }
     refuse_nothing(&plan, options).await?;
-    let note = begin(directory, &plan.subject(options.versions))?;
+    let note = begin(directory, &Identity::of(&plan, options.versions))?;
     let bad = |error: &dyn std::error::Error| {
         Failure::new(Code::BadTargetDirectory, error.to_string())
             .at(directory.display().to_string())
@@ -114,21 +119,29 @@ pub async fn restore(
 }
 
 /// Notes in the directory what it is going to be, so that nobody takes a part for everything. Fails if it holds something else.
-fn begin(directory: &Path, subject: &Subject) -> Result<std::path::PathBuf, Failure> {
+fn begin(directory: &Path, asked: &Identity) -> Result<PathBuf, Failure> {
     let failed = |what: String| {
         let failure = Failure::new(Code::BadTargetDirectory, what);
         failure.at(directory.display().to_string())
     };
     fs::create_dir_all(directory).map_err(|error| failed(error.to_string()))?;
-    // Numbers always have a JSON form.
-    let text = serde_json::to_vec(subject).unwrap_or_default();
-    let note = directory.join("unfinished-restore.json");
+    let note = directory.join(NOTE);
     match fs::read(&note) {
-        Ok(found) if found == text => return Ok(note),
-        Ok(_) => {
-            return Err(failed(
-                "another restore into this directory was interrupted".to_owned(),
-            ));
+        Ok(found) => {
+            // Older versions stored only the subject.
+            let begun = serde_json::from_slice(&found).or_else(|_| {
+                let subject = serde_json::from_slice(&found);
+                subject.map(|subject| Identity::without_scope(asked.archive.clone(), subject))
+            });
+            let difference = match begun {
+                Ok(begun) => begun.difference(asked),
+                Err(error) => Some(format!("{NOTE} cannot be read: {error}")),
+            };
+            return difference.map_or(Ok(note), |difference| {
+                Err(failed(format!(
+                    "another restore into this directory was interrupted: {difference}"
+                )))
+            });
         }
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(failed(error.to_string())),
@@ -137,6 +150,8 @@ fn begin(directory: &Path, subject: &Subject) -> Result<std::path::PathBuf, Fail
     if entries.next().is_some() {
         return Err(failed("the directory is not empty".to_owned()));
     }
+    // Numbers and texts always have a JSON form.
+    let text = serde_json::to_vec(asked).unwrap_or_default();
     fs::write(&note, text).map_err(|error| failed(error.to_string()))?;
     Ok(note)
 }

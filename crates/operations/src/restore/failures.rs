@@ -1,9 +1,11 @@
 //! How restores fail: the code, and what the target holds then.
 
+use pitr_format::Class;
+use pitr_restore_worker::target::TargetError;
 use pitr_restore_worker::{PlanError, RestoreError};
 
 use crate::codes::Code;
-use crate::failure::{Failure, code_of};
+use crate::failure::{Exit, Failure, code_of};
 use crate::storage::code_of_storage;
 use crate::time;
 
@@ -64,6 +66,15 @@ pub fn restore_failure(error: &RestoreError, touched: bool, written: u64) -> Fai
         return failure.action(then);
     }
     failure
+}
+
+/// How a failure of the cluster is passed to the restore-worker.
+pub(super) fn target_error(failure: &Failure) -> TargetError {
+    let class = match failure.exit() {
+        Exit::TryAgain => Class::Retry,
+        _ => Class::Permanent,
+    };
+    TargetError::new(class, &failure.what)
 }
 
 /// The failure of a restore that a signal ended.

@@ -11,11 +11,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use pitr_cluster::kv::KvClient;
-use pitr_format::Ts;
+use pitr_format::digest::ScanDigest;
+use pitr_format::{EncodedKey, EncodedRange, Ts};
 
 use crate::cluster::Cluster;
 use crate::failure::Failure;
-use crate::juicefs;
+use crate::{juicefs, scan};
 
 /// Log2 of the names for each millisecond between two restores.
 const NAMES_PER_MS_BITS: u32 = 20;
@@ -32,6 +33,27 @@ pub async fn set_next_chunk(
         client.put(&juicefs::next_chunk_key(volume), &value).await?;
     }
     Ok(())
+}
+
+/// The sum over the counters of these volumes that lie in the ranges, at a point in time.
+pub(super) async fn digest(
+    cluster: &Cluster,
+    volumes: &BTreeSet<String>,
+    ranges: &[EncodedRange],
+    at: Ts,
+) -> Result<ScanDigest, Failure> {
+    let is_inside = |key: &[u8]| {
+        let encoded = EncodedKey::encode(key);
+        ranges
+            .iter()
+            .any(|range| range.contains(encoded.as_bytes()))
+    };
+    let keys = volumes.iter().map(|volume| juicefs::next_chunk_key(volume));
+    let keys = keys.filter(|key| is_inside(key)).map(|key| {
+        let next = [&key[..], &[0]].concat();
+        (Bytes::copy_from_slice(&key), Bytes::from(next))
+    });
+    scan::digest(cluster, &keys.collect::<Vec<_>>(), at, |_| ()).await
 }
 
 /// Stays positive as a signed number until the year 2248.

@@ -6,6 +6,7 @@
 //! ```text
 //! run                        pipeline.rs
 //! ├─ RestorePlan::of_log     plan.rs              what is read, and whether the archive has everything
+//! ├─ Identity                identity.rs          only the same restore resumes an interrupted one
 //! ├─ checks::target          checks.rs            the target is empty, has no log, and is not the source
 //! ├─ Registration            registration.rs      keeps other restores and logs away
 //! ├─ write                   write.rs             restores partitions until none is left
@@ -25,6 +26,7 @@ pub mod estimate;
 mod even_leaders;
 mod even_replicas;
 pub mod failures;
+pub mod identity;
 pub mod import_mode;
 pub mod ingest_notes;
 pub mod juicefs_counters;

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::archived_volumes::refuse_missing_volume;
 use super::failures::{self, interrupted};
+use super::identity::Identity;
 use super::plan::{LogSource, LogState, RestorePlan};
 use super::proof::{self, Proof};
 use super::registration::{RegisteredRestore, Registration};
@@ -23,17 +24,16 @@ use super::report::{RestoreReport, SnapshotRestored};
 use super::staging::Staging;
 use super::store_access::StoreAccess;
 use super::store_space::{RestoredBytes, StoreSpace};
-use super::volume_restore::{VolumeRestore, interrupted_restore};
+use super::volume_restore::{VolumeOrigin, VolumeRestore};
 use super::write::{Written, write};
 use super::{checks, juicefs_counters, ledger};
-use crate::base;
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::juicefs::{self, MetadataUrls};
 use crate::last_proof::{self, Look};
 use crate::raw_keys::RawKeys;
-use crate::time::{self, Point};
+use crate::time;
 
 /// How long a restore still tries, after a stop signal, to keep restored volumes from overwriting files of living ones.
 const COUNTERS_GRACE: Duration = Duration::from_secs(5);
@@ -183,6 +183,7 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
         volume,
     } = prepared;
 
+    let identity = Identity::of(&plan, options.versions);
     let progress = Arc::new(Progress::default());
     events(Event::Writing {
         plan: &plan,
@@ -196,7 +197,7 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
             ranges: plan.target_ranges(),
             shared_name: match &volume {
                 Some(_) => None,
-                None => Some(plan.subject(options.versions).registered_name()),
+                None => Some(identity.subject.registered_name()),
             },
             volume,
         },
@@ -234,7 +235,7 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
         registration.complete(written.volume_id.clone()).await;
     }
     if plan.volume.is_none() {
-        ledger::complete(&cluster, &plan.subject(options.versions)).await;
+        ledger::complete(&cluster, &identity).await;
     }
     registration.leave().await;
     events(Event::Written(&written));
@@ -272,7 +273,7 @@ async fn prepare(
     options: &Options,
     events: &dyn Fn(Event<'_>),
 ) -> Result<Prepared, Failure> {
-    let (mut source, rename) = match source {
+    let source = match source {
         Source::Snapshot(base, env) => {
             let plan = RestorePlan::of_snapshot(base, env).await?;
             let cluster = target.connect().await?;
@@ -284,30 +285,32 @@ async fn prepare(
                 volume: None,
             });
         }
-        Source::Log(source) => {
-            let rename = source.volume.clone();
-            (source, rename)
-        }
+        Source::Log(source) => *source,
     };
-    let mut volume = None;
-    if let Some(rename) = rename {
-        let cluster = target.connect().await?;
-        let (uri, point) = (&source.archive.info.uri, source.point.as_ref());
-        let resumed = interrupted_restore(&cluster, &rename, uri, point).await?;
-        if let Some(restored) = resumed {
-            events(Event::Resuming(restored));
-            source.point = Some(Point::Tso(restored));
+    let (origin, begun) = match &source.volume {
+        Some(rename) => {
+            let origin =
+                VolumeOrigin::read_unfinished(&target.connect().await?, &rename.to).await?;
+            let begun = origin.as_ref().and_then(|origin| origin.identity.clone());
+            (origin, begun)
         }
-        volume = Some(VolumeRestore {
+        None => (None, target.begun_restore().await),
+    };
+    let plan = RestorePlan::of_log_after(source, begun.as_ref()).await?;
+    let volume = plan.volume.clone().map(|rename| {
+        let identity = Identity::of(&plan, options.versions);
+        if let Some(origin) = &origin {
+            origin.refuse_other(&rename, &identity)?;
+            events(Event::Resuming(plan.restored));
+        }
+        Ok::<_, Failure>(VolumeRestore {
             rename,
             clouds: target.clouds.clone(),
-            is_resumed: resumed.is_some(),
-        });
-    }
-    if volume.is_none() {
-        resume(&mut source, target).await;
-    }
-    let plan = RestorePlan::of_log(*source).await?;
+            is_resumed: origin.is_some(),
+            identity: begun.or(Some(identity)),
+        })
+    });
+    let volume = volume.transpose()?;
     if let Some(raw_keys) = plan.log.as_ref().and_then(|log| log.raw_keys.as_ref()) {
         events(Event::RawKeysMissing(raw_keys));
     }
@@ -327,30 +330,20 @@ async fn prepare(
     })
 }
 
-/// Takes the moment and the snapshot of a restore that was begun from the same archive, unless others were asked for. What is
-/// wrong with the target is reported when the archive is known to be in order.
-async fn resume(source: &mut LogSource, target: &TargetCluster) {
-    let Ok(cluster) = target.connect().await else {
-        return;
-    };
-    let Ok(Some(begun)) = ledger::Plan::read_unfinished(&cluster).await else {
-        return;
-    };
-    let head = source.archive.info.backup_meta.as_ref();
-    let is_same = head.is_some_and(|head| head.cluster_id == begun.subject.source_cluster);
-    if !is_same || !begun.may_be(source.point.as_ref()) {
-        return;
-    }
-    source.point = Some(Point::Tso(Ts::new(begun.subject.restored_ts)));
-    if source.base.is_none() && begun.subject.snapshot_ts > 0 {
-        let at = Ts::new(begun.subject.snapshot_ts);
-        source.base = base::open_at(source.archive.storage(), at).await.ok();
-    }
-}
-
 impl TargetCluster {
     async fn connect(&self) -> Result<Cluster, Failure> {
         Cluster::connect(&self.endpoints, &self.security).await
+    }
+
+    /// The restore that has begun here. Problems of the target are reported later, when the archive is known to be in order.
+    async fn begun_restore(&self) -> Option<Identity> {
+        let cluster = self.connect().await.ok()?;
+        Some(
+            ledger::Plan::read_unfinished(&cluster)
+                .await
+                .ok()??
+                .identity,
+        )
     }
 }
 
@@ -384,26 +377,32 @@ async fn check_target(
         checks::living_target(cluster, plan.restored, to_be_empty).await?;
         return volume.refuse_changed(cluster, plan.restored).await;
     }
-    let subject = plan.subject(options.versions);
+    let identity = Identity::of(plan, options.versions);
     let begun = ledger::Plan::read_unfinished(cluster).await?;
-    let is_resumed = begun.as_ref().is_some_and(|begun| begun.subject == subject);
-    let checked = checks::target(cluster, &subject, &ranges, is_resumed).await;
-    match (checked, begun) {
-        (Ok(()), _) if is_resumed => {
-            events(Event::Resuming(plan.restored));
-            Ok(())
+    let is_resumed = begun.as_ref().is_some_and(|begun| begun.is_of(&identity));
+    let other = match &begun {
+        Some(begun) => begun.refuse_other(cluster, &identity).await.err(),
+        None => None,
+    };
+    let may_hold_data = is_resumed || other.is_some();
+    let checked = checks::target(cluster, &identity.subject, &ranges, may_hold_data).await;
+    match (checked, other) {
+        (Err(running), Some(other)) if running.code == Code::ImportRunning => {
+            let what = format!("{}; {} ({})", running.what, other.what, other.place);
+            return Err(Failure { what, ..running });
         }
-        (Ok(()), _) => {
-            let room = StoreSpace::of(cluster).await?;
-            if let Some(warning) = room.judge(&RestoredBytes::of(plan, options.versions))? {
-                events(Event::Warning(&warning));
-            }
-            Ok(())
-        }
-        // What is there belongs to a restore that can be resumed.
-        (Err(failure), Some(begun)) if failure.code == Code::TargetNotEmpty => Err(begun.refuse()),
-        (checked, _) => checked,
+        (Err(failure), _) | (Ok(()), Some(failure)) => return Err(failure),
+        (Ok(()), None) => {}
     }
+    if is_resumed {
+        events(Event::Resuming(plan.restored));
+        return Ok(());
+    }
+    let room = StoreSpace::of(cluster).await?;
+    if let Some(warning) = room.judge(&RestoredBytes::of(plan, options.versions))? {
+        events(Event::Warning(&warning));
+    }
+    Ok(())
 }
 
 /// Keeps the restored volumes from overwriting files of the living ones. A stop does not end this at once.

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use pitr_format::{EncodedRange, Ts};
 use pitr_restore_worker::base::Base;
-use pitr_restore_worker::restore::{Versions, target_ranges};
+use pitr_restore_worker::restore::target_ranges;
 use pitr_restore_worker::target::Target;
 use pitr_restore_worker::{Archive, Env, Plan, Progress, RestoreOptions, restore_onto};
 use pitr_storage::SharedStorage;
 
 use super::chosen_log::{ChosenLog, narrow};
 use super::failures::restore_failure;
-use super::ledger::Subject;
+use super::identity::{Identity, RequestedTime};
 use super::report::PlanReport;
 use super::volume_restore::VolumeRename;
 use crate::backup::kept::Head;
@@ -74,6 +74,8 @@ pub struct RestorePlan {
     pub base: Option<Base>,
     /// Changes up to this, inclusive, are restored.
     pub restored: Ts,
+    /// How `restored` was given.
+    pub requested: RequestedTime,
     /// The one volume that is restored; everything if `None`.
     pub volume: Option<VolumeRename>,
     /// What is known of the log; `None` if a snapshot is restored alone.
@@ -109,6 +111,19 @@ impl RestorePlan {
         ChosenLog::of(source).await?.plan().await
     }
 
+    /// [`RestorePlan::of_log`] for a target in which the restore `begun` is not complete.
+    pub async fn of_log_after(
+        mut source: LogSource,
+        begun: Option<&Identity>,
+    ) -> Result<Self, Failure> {
+        let requested = RequestedTime::of(source.point.as_ref());
+        if let Some(begun) = begun {
+            begun.repeat_in(&mut source).await;
+        }
+        let plan = Self::of_log(source).await?;
+        Ok(RestorePlan { requested, ..plan })
+    }
+
     /// Plans the restore of a snapshot alone: all of its keys.
     pub async fn of_snapshot(mut base: Base, env: Env) -> Result<Self, Failure> {
         let head = Head::read(&base.storage, &base.folder).await?;
@@ -120,6 +135,7 @@ impl RestorePlan {
             storage: base.storage.clone(),
             env,
             restored: base.ts,
+            requested: RequestedTime::Absolute,
             base: Some(base),
             volume: None,
             log: None,
@@ -133,25 +149,6 @@ impl RestorePlan {
             narrow(base, keys);
         }
         self
-    }
-
-    /// What is restored, for others that resume it or help.
-    pub fn subject(&self, versions: Versions) -> Subject {
-        let head = self
-            .log
-            .as_ref()
-            .and_then(|log| log.archive.info.backup_meta.as_ref());
-        let source = head.map(|head| head.cluster_id);
-        let base = self.base.as_ref();
-        Subject {
-            source_cluster: source
-                .or(base.map(|base| base.cluster_id))
-                .unwrap_or_default(),
-            start_ts: self.slices.start.get(),
-            restored_ts: self.restored.get(),
-            snapshot_ts: base.map_or(0, |base| base.ts.get()),
-            newest_only: versions == Versions::Newest,
-        }
     }
 
     /// Whether the archive has nothing that could be restored.

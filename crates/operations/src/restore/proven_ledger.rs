@@ -1,9 +1,11 @@
-//! Reads each partition back as soon as it is written, before it counts as done.
+//! Reads each partition back as soon as it is written, before it counts as done. Partitions that were done before this process
+//! began are read back too: the target may have changed during the interruption.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use pitr_format::{EncodedRange, Ts};
 use pitr_restore_worker::restore::{Ledger, MemoryLedger, Partition, RestoredPartition};
@@ -11,6 +13,8 @@ use pitr_restore_worker::target::TargetError;
 use tokio::time::{Instant, sleep};
 
 use super::StopSignal;
+use super::failures::target_error;
+use super::juicefs_counters;
 use super::proof::{Proof, ProvenRanges, proof};
 use crate::cluster::Cluster;
 use crate::codes::Code;
@@ -20,9 +24,18 @@ use crate::failure::{Exit, Failure};
 const WAIT_FOR_TARGET: Duration = Duration::from_secs(15 * 60);
 /// Between two attempts.
 const RETRY_EVERY: Duration = Duration::from_secs(2);
+/// Finished partitions that are read back at a time.
+const READ_BACK_AT_A_TIME: usize = 8;
 
 /// A ledger that keeps what the proof of each partition found.
+#[async_trait]
 pub(super) trait KeepsProofs: Ledger {
+    /// The partitions that are done when this process begins, without their ranges.
+    async fn done_before(&self) -> Result<Vec<RestoredPartition>, TargetError>;
+
+    /// Has one of those restored again.
+    async fn reopen(&self, partition: usize) -> Result<(), TargetError>;
+
     /// Called before [`Ledger::written`] for a partition that readers do not see as they must, or that could not be read: it is
     /// restored again if the restore is resumed.
     fn is_unproven(&self, partition: usize);
@@ -32,7 +45,16 @@ pub(super) trait KeepsProofs: Ledger {
     fn set_volumes(&self, partition: usize, volumes: &BTreeSet<String>);
 }
 
+#[async_trait]
 impl KeepsProofs for MemoryLedger {
+    async fn done_before(&self) -> Result<Vec<RestoredPartition>, TargetError> {
+        Ok(Vec::new())
+    }
+
+    async fn reopen(&self, _: usize) -> Result<(), TargetError> {
+        Ok(())
+    }
+
     fn is_unproven(&self, _: usize) {}
 
     fn set_volumes(&self, _: usize, _: &BTreeSet<String>) {}
@@ -43,6 +65,10 @@ pub(super) struct ProvenLedger<'a> {
     pub ledger: &'a dyn KeepsProofs,
     pub cluster: &'a Cluster,
     pub restored: Ts,
+    /// The encoded keys of the target that the restore writes to.
+    pub ranges: Vec<EncodedRange>,
+    /// Whether the end of the restore sets the counters of JuiceFS volumes.
+    pub sets_counters: bool,
     /// Ends proofs, which are the last thing that a restore does.
     pub stop: StopSignal,
     pub state: Mutex<State>,
@@ -51,12 +77,11 @@ pub(super) struct ProvenLedger<'a> {
 /// What is known so far.
 #[derive(Default)]
 pub(super) struct State {
-    /// Of the partitions that were written here.
-    proof: Proof,
-    /// Why a partition could not be read.
-    unread: Option<Failure>,
+    /// What readers see of each partition, or why it could not be read. A partition that is written again replaces its entry.
+    proofs: BTreeMap<usize, Result<Proof, Failure>>,
     partitions: usize,
-    taken: usize,
+    /// Partitions that were taken here and are not written yet.
+    taken: BTreeSet<usize>,
     /// Partitions that were written here.
     written: BTreeSet<usize>,
     is_none_left: bool,
@@ -68,7 +93,7 @@ impl ProvenLedger<'_> {
     pub fn is_written(&self) -> bool {
         let state = self.state.lock();
         let is_all = state.is_none_left || state.written.len() == state.partitions;
-        state.partitions > 0 && is_all && state.written.len() == state.taken
+        state.partitions > 0 && is_all && state.taken.is_empty()
     }
 
     /// How long ago the last partition was written.
@@ -79,8 +104,62 @@ impl ProvenLedger<'_> {
 
     /// What readers of the target see, when the restore has ended.
     pub fn into_proof(self) -> Result<Proof, Failure> {
-        let state = self.state.into_inner();
-        state.unread.map_or(Ok(state.proof), Err)
+        let mut all = Proof::default();
+        for proof in self.state.into_inner().proofs.into_values() {
+            all.merge(proof?);
+        }
+        Ok(all)
+    }
+
+    /// Reopens every finished partition that the target no longer shows. It is then written and proven like any other.
+    async fn read_back(&self, partitions: &[Partition]) -> Result<(), TargetError> {
+        let done = self.ledger.done_before().await?;
+        if !done.is_empty() {
+            let partitions = done.len();
+            tracing::info!(partitions, "reading back what is already restored");
+        }
+        let start = |number: usize| {
+            let partition = partitions.get(number);
+            partition.map_or_else(Default::default, |partition| partition.start.clone())
+        };
+        let check = |mut done: RestoredPartition| async move {
+            let partition = done.partition;
+            let keys = EncodedRange::new(start(partition), start(partition + 1));
+            let ranges = self.ranges.iter();
+            done.ranges = ranges.filter_map(|range| range.intersect(&keys)).collect();
+            let is_intact = self.is_intact(&done).await;
+            if is_intact.map_err(|failure| target_error(&failure))? {
+                return Ok(());
+            }
+            tracing::warn!(
+                partition,
+                "the target no longer shows what was restored; the partition is restored again"
+            );
+            self.ledger.reopen(partition).await
+        };
+        let checks = stream::iter(done).map(check);
+        checks
+            .buffer_unordered(READ_BACK_AT_A_TIME)
+            .try_collect()
+            .await
+    }
+
+    /// Whether the target shows a finished partition, apart from the JuiceFS counters that the end of the restore sets.
+    async fn is_intact(&self, done: &RestoredPartition) -> Result<bool, Failure> {
+        let mut expected = done.report.expected_scan;
+        let mut proof = self.prove(done).await?;
+        if self.sets_counters && proof.now != expected {
+            let counters =
+                |at| juicefs_counters::digest(self.cluster, &proof.volumes, &done.ranges, at);
+            let (then, now) = (
+                counters(self.restored).await?,
+                counters(self.cluster.now().await?).await?,
+            );
+            // Sums cannot be subtracted, so each side gets the counters of the other.
+            proof.now.merge(&then);
+            expected.merge(&now);
+        }
+        Ok(proof.now == expected)
     }
 
     async fn prove(&self, partition: &RestoredPartition) -> Result<Proof, Failure> {
@@ -114,6 +193,7 @@ impl ProvenLedger<'_> {
 impl Ledger for ProvenLedger<'_> {
     async fn begin(&self, proposed: Vec<Partition>) -> Result<Vec<Partition>, TargetError> {
         let partitions = self.ledger.begin(proposed).await?;
+        self.read_back(&partitions).await?;
         self.state.lock().partitions = partitions.len();
         Ok(partitions)
     }
@@ -121,7 +201,7 @@ impl Ledger for ProvenLedger<'_> {
     async fn take(&self, most: usize) -> Result<Vec<usize>, TargetError> {
         let taken = self.ledger.take(most).await?;
         let mut state = self.state.lock();
-        state.taken += taken.len();
+        state.taken.extend(&taken);
         state.is_none_left |= taken.is_empty();
         Ok(taken)
     }
@@ -129,6 +209,7 @@ impl Ledger for ProvenLedger<'_> {
     async fn written(&self, partition: RestoredPartition) -> Result<(), TargetError> {
         {
             let mut state = self.state.lock();
+            state.taken.remove(&partition.partition);
             state.written.insert(partition.partition);
             state.last_write = Some(Instant::now());
         }
@@ -149,13 +230,7 @@ impl Ledger for ProvenLedger<'_> {
             );
             self.ledger.is_unproven(partition.partition);
         }
-        {
-            let mut state = self.state.lock();
-            match proven {
-                Ok(proof) => state.proof.merge(proof),
-                Err(failure) => state.unread = state.unread.take().or(Some(failure)),
-            }
-        }
+        self.state.lock().proofs.insert(partition.partition, proven);
         self.ledger.written(partition).await
     }
 
@@ -163,14 +238,15 @@ impl Ledger for ProvenLedger<'_> {
         let restored = self.ledger.restored().await?;
         let mut state = self.state.lock();
         for partition in &restored {
-            // Whoever restored the others has proven them.
+            // Each of the others was read back since this process began: here, or by the process that wrote it.
             if !state.written.contains(&partition.partition) {
                 let seen = partition.report.expected_scan;
-                state.proof.merge(Proof {
+                let proof = Proof {
                     then: seen,
                     now: seen,
                     ..Proof::default()
-                });
+                };
+                state.proofs.insert(partition.partition, Ok(proof));
             }
         }
         Ok(restored)

@@ -245,6 +245,7 @@ impl Registration {
             restore: self.name.clone(),
             process: ProcessName::own(),
             whole,
+            identity: volume.identity.clone(),
         };
         origin.entry(&volume.rename.to)
     }

@@ -28,6 +28,7 @@ use uuid::Uuid;
 
 use super::checks;
 use super::even_leaders::even_out;
+use super::failures::target_error;
 use super::registration::Registration;
 use super::scheduling::PausedScheduling;
 use super::snapshot_fetch::SnapshotFetch;
@@ -121,12 +122,8 @@ impl<'a> ClusterTarget<'a> {
     }
 
     fn stopped(&self, failure: Failure) -> TargetError {
-        let class = match failure.exit() {
-            Exit::TryAgain => Class::Retry,
-            _ => Class::Permanent,
-        };
-        let told = TargetError::new(class, &failure.what);
-        if class == Class::Permanent {
+        let told = target_error(&failure);
+        if failure.exit() != Exit::TryAgain {
             // Several ingests may be refused at once, all for the same reason.
             let _ = self.refusal.set(failure);
         }

@@ -93,6 +93,7 @@ pub async fn remove(
             rename,
             clouds: clouds.clone(),
             is_resumed: true,
+            identity: plan.origin.identity.clone(),
         }),
         shared_name: None,
     };

@@ -10,6 +10,7 @@ use pitr_restore_worker::rewrite::Rewrite;
 use pitr_storage::cloud::CloudAccess;
 use serde::{Deserialize, Serialize};
 
+use super::identity::{Identity, Subject};
 use super::volume_use::changed_counter;
 use crate::cluster::Cluster;
 use crate::codes::Code;
@@ -17,7 +18,7 @@ use crate::failure::Failure;
 use crate::juicefs;
 use crate::process::ProcessName;
 use crate::ranges::RawRange;
-use crate::time::{self, Point};
+use crate::time;
 
 /// Which volume is restored, and its name in the target. Names are paths in metadata URLs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +56,8 @@ pub struct VolumeRestore {
     pub clouds: CloudAccess,
     /// Whether the target may hold a part of it, from the same restore that was interrupted.
     pub is_resumed: bool,
+    /// See [`VolumeOrigin::identity`].
+    pub identity: Option<Identity>,
 }
 
 impl VolumeRestore {
@@ -99,6 +102,9 @@ pub struct VolumeOrigin {
     pub process: Option<ProcessName>,
     /// The id of the volume once all of it is there; another id means that a new volume was formatted there since.
     pub whole: Option<String>,
+    /// The restore; absent if an older version began it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
 }
 
 impl VolumeOrigin {
@@ -106,6 +112,46 @@ impl VolumeOrigin {
     pub async fn read(cluster: &Cluster, volume: &str) -> Result<Option<Self>, Failure> {
         let found = cluster.etcd.get(key_of(volume).as_bytes()).await?;
         Ok(found.and_then(|kv| serde_json::from_slice(&kv.value).ok()))
+    }
+
+    /// Reads the origin of a volume whose restore is not complete; `None` if there is no such restore.
+    pub(super) async fn read_unfinished(
+        cluster: &Cluster,
+        volume: &str,
+    ) -> Result<Option<Self>, Failure> {
+        let origin = Self::read(cluster, volume).await?;
+        let Some(origin) = origin.filter(|origin| origin.whole.is_none()) else {
+            return Ok(None);
+        };
+        origin.unregister_dead(cluster).await?;
+        Ok(Some(origin))
+    }
+
+    /// Refuses every restore but the one that began the volume.
+    pub(super) fn refuse_other(
+        &self,
+        rename: &VolumeRename,
+        asked: &Identity,
+    ) -> Result<(), Failure> {
+        let begun = self.identity.clone().unwrap_or_else(|| {
+            let subject = Subject {
+                restored_ts: self.restored_ts,
+                ..asked.subject.clone()
+            };
+            Identity::without_scope(self.archive.clone(), subject)
+        });
+        let other_volume = || format!("it restores another volume than {:?}", rename.from);
+        let difference = (self.from != rename.from).then(other_volume);
+        let Some(difference) = difference.or_else(|| begun.difference(asked)) else {
+            return Ok(());
+        };
+        let what = format!("a restore to {:?} was interrupted: {difference}", rename.to);
+        Err(Failure::new(Code::OtherRestoreBegun, what).at(format!(
+            "the volume {:?} from {}, at {}",
+            self.from,
+            self.archive,
+            time::line(begun.restored())
+        )))
     }
 
     /// Forgets that the volume was restored.
@@ -131,35 +177,4 @@ impl VolumeOrigin {
 
 fn key_of(volume: &str) -> String {
     format!("{ORIGIN_KEYS}{volume}")
-}
-
-/// The moment of a restore of this volume that was interrupted, which this one resumes; `None` if there was none. Fails if
-/// that one had another archive, volume or moment (`point`) than this one asks for.
-pub(super) async fn interrupted_restore(
-    cluster: &Cluster,
-    rename: &VolumeRename,
-    archive: &str,
-    point: Option<&Point>,
-) -> Result<Option<Ts>, Failure> {
-    let origin = VolumeOrigin::read(cluster, &rename.to).await?;
-    let Some(origin) = origin.filter(|origin| origin.whole.is_none()) else {
-        return Ok(None);
-    };
-    origin.unregister_dead(cluster).await?;
-    let restored = Ts::new(origin.restored_ts);
-    let is_other_moment = match point {
-        Some(Point::Tso(asked)) => *asked != restored,
-        Some(Point::Instant(ms)) => Ts::compose(*ms, 0).physical_ms() != restored.physical_ms(),
-        _ => false,
-    };
-    if origin.archive != archive || origin.from != rename.from || is_other_moment {
-        let what = format!("a restore to {:?} was interrupted", rename.to);
-        return Err(Failure::new(Code::OtherRestoreBegun, what).at(format!(
-            "the volume {:?} from {}, at {}",
-            origin.from,
-            origin.archive,
-            time::line(restored)
-        )));
-    }
-    Ok(Some(restored))
 }

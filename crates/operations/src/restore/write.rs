@@ -84,6 +84,8 @@ pub async fn write(
         },
         cluster,
         restored: plan.restored,
+        ranges: plan.target_ranges(),
+        sets_counters: !options.keep_counters,
         stop: stop.clone(),
         state: Mutex::default(),
     };

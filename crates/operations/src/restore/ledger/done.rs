@@ -35,6 +35,8 @@ pub(super) struct Done {
     recuts: u64,
     /// The paths of its JuiceFS volumes. Absent if the target could not be read, or if an older version restored it.
     pub volumes: Option<BTreeSet<String>>,
+    /// The records that the whole log had when the partition was read. Absent if an older version restored it.
+    pub planned_records: Option<u64>,
 }
 
 impl Done {
@@ -62,6 +64,15 @@ impl Done {
             written_bytes: report.written_bytes,
             recuts: report.recuts,
             volumes,
+            planned_records: None,
+        }
+    }
+
+    /// The same, read from a log of so many records.
+    pub fn read_from(self, planned_records: u64) -> Self {
+        Done {
+            planned_records: Some(planned_records),
+            ..self
         }
     }
 

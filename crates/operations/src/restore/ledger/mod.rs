@@ -4,7 +4,7 @@
 //! /tikv-pitr/v1/resumable/plan            what is restored, in how many partitions (`Plan`)
 //! /tikv-pitr/v1/resumable/bounds/ID/N     where the partitions begin (`Bound`, 4000 in each key)
 //! /tikv-pitr/v1/resumable/taken/N         who works on partition N; goes with the lease of the process
-//! /tikv-pitr/v1/resumable/done/N          what partition N has (`Done`); the target was read and has it
+//! /tikv-pitr/v1/resumable/done/N          what partition N has (`Done`); the target was read and had it
 //! /tikv-pitr/v1/resumable/unproven/N      the same of one that is written, and was not read, or shows something else
 //! /tikv-pitr/v1/resumable/finishing       who does what comes after the last partition
 //! ```
@@ -18,14 +18,14 @@ pub mod progress;
 
 use pitr_cluster::etcd::op;
 use pitr_cluster::tasks::imports;
-use pitr_format::Ts;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
+use super::checks;
+use super::identity::Identity;
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::time::{self, Point};
+use crate::time;
 pub(super) use pd_ledger::PdLedger;
 
 /// What all keys begin with.
@@ -35,38 +35,12 @@ const UNPROVEN: &str = "unproven/";
 /// The version of these forms. A newer one cannot be resumed.
 const VERSION: u32 = 1;
 
-/// What a restore brings back. Whoever restores the same works on the same ledger.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Subject {
-    /// The cluster that the archive was taken of.
-    pub source_cluster: u64,
-    /// Changes after this.
-    pub start_ts: u64,
-    /// Changes up to this, inclusive.
-    pub restored_ts: u64,
-    /// The snapshot that it begins with; 0 = none.
-    pub snapshot_ts: u64,
-    /// Whether older versions are left out.
-    pub newest_only: bool,
-}
-
-impl Subject {
-    /// How the names begin under which processes register that work on this restore.
-    pub fn registered_name(&self) -> String {
-        // Numbers always have a JSON form.
-        let text = serde_json::to_vec(self).unwrap_or_default();
-        let digest = Sha256::digest(text);
-        format!("{}{}-", imports::OWN_NAME, hex::encode(&digest[..8]))
-    }
-}
-
 /// The value of `plan`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plan {
     version: u32,
-    /// The archive, without credentials.
-    pub archive: String,
-    pub subject: Subject,
+    #[serde(flatten)]
+    pub identity: Identity,
     /// When it began, by PD.
     began_ts: u64,
     /// Under which id the bounds are.
@@ -99,31 +73,43 @@ impl Plan {
         Ok(plan.filter(|plan| !plan.is_complete))
     }
 
-    /// Whether a restore to `point` is this one: times before now, and the end of the archive, were other moments then.
-    pub fn may_be(&self, point: Option<&Point>) -> bool {
-        let restored = Ts::new(self.subject.restored_ts);
-        match point {
-            Some(Point::Tso(asked)) => *asked == restored,
-            Some(Point::Instant(ms)) => *ms == restored.physical_ms(),
-            _ => true,
-        }
+    /// Processes that are registered for the restore. One that died stays for up to three minutes.
+    async fn workers(&self, cluster: &Cluster) -> Result<usize, Failure> {
+        let name = self.identity.subject.registered_name();
+        let (running, _) = imports::running(&cluster.etcd).await?;
+        let workers = running.iter().filter(|key| imports::is_helper(key, &name));
+        Ok(workers.count())
     }
 
-    /// Refuses another restore.
-    pub fn refuse(&self) -> Failure {
-        let what = "another restore into this cluster was begun and is not complete";
-        Failure::new(Code::OtherRestoreBegun, what).at(format!(
-            "{} to {}",
-            self.archive,
-            time::line(Ts::new(self.subject.restored_ts))
-        ))
+    /// Whether this is the plan of the restore that is `asked` for.
+    pub fn is_of(&self, asked: &Identity) -> bool {
+        self.identity.difference(asked).is_none()
+    }
+
+    /// Refuses any other restore if this one has left a part of its data, or if that one took its point in time from this one.
+    pub async fn refuse_other(&self, cluster: &Cluster, asked: &Identity) -> Result<(), Failure> {
+        let begun = &self.identity;
+        let Some(difference) = begun.difference(asked) else {
+            return Ok(());
+        };
+        if !begun.has_lent_time_to(asked) {
+            match checks::empty(cluster, &begun.target_ranges()).await {
+                Err(failure) if failure.code == Code::TargetNotEmpty => {}
+                is_empty => return is_empty,
+            }
+        }
+        let what = format!(
+            "another restore into this cluster was begun and is not complete: {difference}"
+        );
+        let place = format!("{} to {}", begun.archive, time::line(begun.restored()));
+        Err(Failure::new(Code::OtherRestoreBegun, what).at(place))
     }
 }
 
 /// Marks a restore as complete, and forgets what was only needed to resume it. Others that work on it still read what each
 /// partition has; the last one removes that. If PD does not take it, the next restore into an empty cluster replaces it.
-pub(super) async fn complete(cluster: &Cluster, subject: &Subject) {
-    if let Err(failure) = forget(cluster, subject).await {
+pub(super) async fn complete(cluster: &Cluster, identity: &Identity) {
+    if let Err(failure) = forget(cluster, identity).await {
         tracing::warn!(
             reason = failure.one_line(),
             "PD does not know that the restore is complete"
@@ -131,18 +117,15 @@ pub(super) async fn complete(cluster: &Cluster, subject: &Subject) {
     }
 }
 
-async fn forget(cluster: &Cluster, subject: &Subject) -> Result<(), Failure> {
+async fn forget(cluster: &Cluster, identity: &Identity) -> Result<(), Failure> {
     let Some(plan) = Plan::read(cluster)
         .await?
-        .filter(|plan| plan.subject == *subject)
+        .filter(|plan| plan.is_of(identity))
     else {
         return Ok(());
     };
-    let name = subject.registered_name();
-    let (running, _) = imports::running(&cluster.etcd).await?;
-    let helpers = running.iter().filter(|key| imports::is_helper(key, &name));
     let mut folders = vec!["bounds/", "taken/", "finishing"];
-    if helpers.count() <= 1 {
+    if plan.workers(cluster).await? <= 1 {
         folders.extend(["done/", UNPROVEN]);
     }
     let plan = Plan {
@@ -157,4 +140,32 @@ async fn forget(cluster: &Cluster, subject: &Subject) -> Result<(), Failure> {
     operations.push(op::put(format!("{PREFIX}plan"), text));
     cluster.etcd.txn(Vec::new(), operations).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_plan_of_an_older_version_is_read_and_written_unchanged() {
+        let stored = serde_json::json!({
+            "version": 1,
+            "archive": "s3://bucket/log",
+            "subject": {
+                "source_cluster": 7_500_000_000_000_000_001_u64,
+                "start_ts": 470_000_000_000_000_001_u64,
+                "restored_ts": 470_000_000_000_000_003_u64,
+                "snapshot_ts": 0,
+                "newest_only": true,
+            },
+            "began_ts": 470_000_000_000_000_005_u64,
+            "bounds": "id",
+            "partitions": 2,
+            "bytes": 9,
+            "is_complete": false,
+        });
+        let plan: Plan = serde_json::from_str(&stored.to_string()).unwrap();
+        assert_eq!(plan.identity.restored().get(), 470_000_000_000_000_003);
+        assert_eq!(serde_json::to_value(plan).unwrap(), stored);
+    }
 }

@@ -16,12 +16,14 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::done::Done;
-use super::{PREFIX, Plan, Subject, UNPROVEN, VERSION};
+use super::{PREFIX, Plan, UNPROVEN, VERSION};
 use crate::cluster::Cluster;
 use crate::codes::Code;
-use crate::failure::{Exit, Failure};
+use crate::failure::Failure;
 use crate::process::ProcessName;
 use crate::restore::checks;
+use crate::restore::failures::target_error;
+use crate::restore::identity::Identity;
 use crate::restore::plan::RestorePlan;
 use crate::restore::proven_ledger::KeepsProofs;
 
@@ -41,9 +43,9 @@ struct Bound {
 /// See [`super`].
 pub struct PdLedger<'a> {
     cluster: &'a Cluster,
-    subject: Subject,
-    /// The archive, without credentials.
-    archive: String,
+    identity: Identity,
+    /// The records of the log that the restore reads. The partitions must add up to them.
+    planned_records: u64,
     /// What has to be empty when the restore begins.
     ranges: Vec<EncodedRange>,
     /// Ends with this process.
@@ -67,10 +69,11 @@ struct State {
 
 impl<'a> PdLedger<'a> {
     pub fn new(cluster: &'a Cluster, plan: &RestorePlan, versions: Versions, lease: i64) -> Self {
+        let (write, default) = (&plan.slices.write, &plan.slices.default);
         PdLedger {
             cluster,
-            subject: plan.subject(versions),
-            archive: plan.slices.uri.clone(),
+            identity: Identity::of(plan, versions),
+            planned_records: write.records.saturating_add(default.records),
             ranges: plan.target_ranges(),
             lease,
             state: Mutex::default(),
@@ -121,20 +124,20 @@ impl<'a> PdLedger<'a> {
             let unfinished = Plan::read_unfinished(self.cluster).await?;
             if let Some(plan) = unfinished
                 .as_ref()
-                .filter(|plan| plan.subject == self.subject)
+                .filter(|plan| plan.is_of(&self.identity))
             {
                 self.state.lock().is_shared = true;
                 return self.read_bounds(plan).await;
             }
             let is_empty = checks::empty(self.cluster, &self.ranges).await;
-            if let Err(failure) = is_empty {
-                // Others may have begun the same restore meanwhile, and written already.
-                let now = Plan::read_unfinished(self.cluster).await?;
-                if now.is_some_and(|plan| plan.subject == self.subject) {
+            // Others may have begun the same restore meanwhile, and written already.
+            if let Some(begun) = Plan::read_unfinished(self.cluster).await? {
+                if begun.is_of(&self.identity) {
                     continue;
                 }
-                return Err(unfinished.map_or(failure, |plan| plan.refuse()));
+                begun.refuse_other(self.cluster, &self.identity).await?;
             }
+            is_empty?;
             // Of another restore there is nothing: it ended before its first write.
             if self.write_plan(&proposed, revision).await? {
                 return Ok(proposed);
@@ -156,8 +159,7 @@ impl<'a> PdLedger<'a> {
         }
         let plan = Plan {
             version: VERSION,
-            archive: self.archive.clone(),
-            subject: self.subject.clone(),
+            identity: self.identity.clone(),
             began_ts: self.cluster.now().await?.get(),
             bounds: bounds.clone(),
             partitions: partitions.len(),
@@ -285,7 +287,7 @@ impl<'a> PdLedger<'a> {
     /// Fails if somebody has aborted the restore.
     async fn confirm(&self) -> Result<(), Failure> {
         match Plan::read(self.cluster).await? {
-            Some(plan) if plan.subject == self.subject => Ok(()),
+            Some(plan) if plan.is_of(&self.identity) => Ok(()),
             _ => Err(Failure::new(
                 Code::RestoreAborted,
                 "the restore was aborted",
@@ -303,10 +305,8 @@ impl<'a> PdLedger<'a> {
             done_key(number)
         };
         let volumes = self.state.lock().volumes.get(&number).cloned();
-        let operations = vec![
-            op::put(key, to_json(&Done::of(partition, volumes))),
-            op::delete(taken_key(number)),
-        ];
+        let done = Done::of(partition, volumes).read_from(self.planned_records);
+        let operations = vec![op::put(key, to_json(&done)), op::delete(taken_key(number))];
         let exists = vec![compare::exists(format!("{PREFIX}plan"))];
         self.cluster.etcd.txn(exists, operations).await?;
         self.confirm().await?;
@@ -317,22 +317,69 @@ impl<'a> PdLedger<'a> {
         Ok(())
     }
 
-    async fn all(&self) -> Result<Vec<RestoredPartition>, Failure> {
-        let mut all = BTreeMap::new();
-        for folder in [UNPROVEN, "done/"] {
-            let prefix = format!("{PREFIX}{folder}");
-            for kv in self.cluster.etcd.get_prefix(prefix.as_bytes()).await?.0 {
-                let name = std::str::from_utf8(&kv.key).ok();
-                let number = name.and_then(|name| name.strip_prefix(&prefix)?.parse().ok());
-                let done = serde_json::from_slice::<Done>(&kv.value).ok();
-                let partition = number
-                    .and_then(|number| done.as_ref()?.partition(number))
-                    .ok_or_else(|| damaged(&prefix))?;
-                if let Some(volumes) = done.and_then(|done| done.volumes) {
-                    self.set_volumes(partition.partition, &volumes);
-                }
-                all.insert(partition.partition, partition);
+    /// The partitions with a key below `folder`.
+    async fn read(&self, folder: &str) -> Result<Vec<(RestoredPartition, Done)>, Failure> {
+        let prefix = format!("{PREFIX}{folder}");
+        let (found, _) = self.cluster.etcd.get_prefix(prefix.as_bytes()).await?;
+        let parsed = found.iter().map(|kv| {
+            let name = std::str::from_utf8(&kv.key).ok()?;
+            let done = serde_json::from_slice::<Done>(&kv.value).ok()?;
+            Some((
+                done.partition(name.strip_prefix(&prefix)?.parse().ok()?)?,
+                done,
+            ))
+        });
+        let parsed: Option<_> = parsed.collect();
+        parsed.ok_or_else(|| damaged(&prefix))
+    }
+
+    /// The partitions that are done. Those that were read before the log was compacted or repaired are reopened: their records
+    /// would not add up with those of the others.
+    async fn reusable(&self) -> Result<Vec<RestoredPartition>, Failure> {
+        let mut reusable = Vec::new();
+        for (partition, done) in self.read("done/").await? {
+            if done.planned_records == Some(self.planned_records) {
+                reusable.push(partition);
+            } else {
+                let partition = partition.partition;
+                tracing::warn!(
+                    partition,
+                    "the log may have changed since the partition was read; it is restored again"
+                );
+                self.forget_done(partition).await?;
             }
+        }
+        Ok(reusable)
+    }
+
+    /// Fails if another process has completed the restore: its target may be in use, so nothing is written there any more.
+    async fn forget_done(&self, partition: usize) -> Result<(), Failure> {
+        let (etcd, key) = (&self.cluster.etcd, format!("{PREFIX}plan"));
+        let stored = etcd.get(key.as_bytes()).await?;
+        let same = compare::unchanged(key, stored.map_or(0, |kv| kv.mod_revision));
+        let forget = op::delete(done_key(partition));
+        if Plan::read_unfinished(self.cluster).await?.is_some()
+            && etcd.txn(vec![same], vec![forget]).await?.succeeded
+        {
+            return Ok(());
+        }
+        self.confirm().await?;
+        let what = "another process has completed the restore, and this one cannot confirm its result any more";
+        Err(Failure::new(Code::TargetNotEmpty, what).action("rely on the report of that process"))
+    }
+
+    async fn all(&self) -> Result<Vec<RestoredPartition>, Failure> {
+        let mut found = self.read(UNPROVEN).await?;
+        // What another process could not prove must not pass for proven.
+        let own = self.state.lock().unproven.clone();
+        found.retain(|(partition, _)| own.contains(&partition.partition));
+        found.extend(self.read("done/").await?);
+        let mut all = BTreeMap::new();
+        for (partition, done) in found {
+            if let Some(volumes) = &done.volumes {
+                self.set_volumes(partition.partition, volumes);
+            }
+            all.insert(partition.partition, partition);
         }
         if all.len() != self.state.lock().partitions {
             return Err(damaged(PREFIX));
@@ -341,7 +388,7 @@ impl<'a> PdLedger<'a> {
     }
 
     fn stopped(&self, failure: Failure) -> TargetError {
-        let error = TargetError::new(class_of(&failure), &failure.what);
+        let error = target_error(&failure);
         let _ = self.failure.set(failure);
         error
     }
@@ -372,20 +419,24 @@ impl Ledger for PdLedger<'_> {
     }
 }
 
+#[async_trait]
 impl KeepsProofs for PdLedger<'_> {
+    async fn done_before(&self) -> Result<Vec<RestoredPartition>, TargetError> {
+        let reusable = self.reusable().await;
+        reusable.map_err(|failure| self.stopped(failure))
+    }
+
+    async fn reopen(&self, partition: usize) -> Result<(), TargetError> {
+        let forgotten = self.forget_done(partition).await;
+        forgotten.map_err(|failure| self.stopped(failure))
+    }
+
     fn is_unproven(&self, partition: usize) {
         self.state.lock().unproven.insert(partition);
     }
 
     fn set_volumes(&self, partition: usize, volumes: &BTreeSet<String>) {
         self.state.lock().volumes.insert(partition, volumes.clone());
-    }
-}
-
-fn class_of(failure: &Failure) -> pitr_format::Class {
-    match failure.exit() {
-        Exit::TryAgain => pitr_format::Class::Retry,
-        _ => pitr_format::Class::Permanent,
     }
 }
 

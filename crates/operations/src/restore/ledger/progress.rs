@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use pitr_cluster::etcd::op;
-use pitr_cluster::tasks::imports;
 use pitr_format::Ts;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -60,10 +59,10 @@ impl RestoreProgress {
         let began = Ts::new(plan.began_ts);
         let elapsed = time::lag(cluster.now().await?, began).as_secs_f64();
         Ok(RestoreProgress {
-            archive: plan.archive.clone(),
-            restored: time::show(Ts::new(plan.subject.restored_ts)),
+            archive: plan.identity.archive.clone(),
+            restored: time::show(plan.identity.restored()),
             began: time::show(began),
-            processes: workers(cluster, &plan).await?,
+            processes: plan.workers(cluster).await?,
             partitions: plan.partitions,
             partitions_done: found.len(),
             bytes_written: written,
@@ -83,7 +82,7 @@ pub async fn abort(cluster: &Cluster) -> Result<RestoreProgress, Failure> {
         .etcd
         .delete(format!("{PREFIX}plan").as_bytes())
         .await?;
-    while workers(cluster, &plan).await? > 0 {
+    while plan.workers(cluster).await? > 0 {
         sleep(WORKERS_CHECKED_EVERY).await;
     }
     let rest = op::delete_prefix(PREFIX);
@@ -92,16 +91,6 @@ pub async fn abort(cluster: &Cluster) -> Result<RestoreProgress, Failure> {
         processes: 0,
         ..progress
     })
-}
-
-/// Processes that are registered for a restore. One that died stays for up to three minutes.
-async fn workers(cluster: &Cluster, plan: &Plan) -> Result<usize, Failure> {
-    let name = plan.subject.registered_name();
-    let (running, _) = imports::running(&cluster.etcd).await?;
-    Ok(running
-        .iter()
-        .filter(|key| imports::is_helper(key, &name))
-        .count())
 }
 
 fn none() -> Failure {
