@@ -19,6 +19,7 @@ use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 const LOGGED: &str = "30:3A";
 const OTHER_RESTORE: &str = "PITR1514";
 const LOG_CHANGED: &str = "the log may have changed";
+const DONE: &str = "/tikv-pitr/v1/resumable/done/";
 const PLAN: &str = "/tikv-pitr/v1/resumable/plan";
 
 /// A cluster with a running log.
@@ -292,7 +293,7 @@ fn a_partition_that_a_helper_reopened_counts_once_for_the_process_that_writes_it
     let restoring = start_restore(&cluster, &["point", "-s", &source.archive.url()]);
     wait_for_parts(&cluster, 2);
     let keys = Keys::of(&cluster);
-    keys.delete(&keys.list("/tikv-pitr/v1/resumable/done/")[0]);
+    keys.delete(&keys.list(DONE)[0]);
     proxy.mend();
     let report = end_of(restoring).json();
     assert_eq!(report["verified"], true);
@@ -307,6 +308,14 @@ fn a_restore_that_an_older_version_began_is_resumed_by_its_time() {
     let mut plan: Value = serde_json::from_slice(&keys.get(PLAN).unwrap()).unwrap();
     plan.as_object_mut().unwrap().remove("scope").unwrap();
     keys.put(PLAN.into(), plan.to_string().into_bytes());
+    for key in keys.list(DONE) {
+        let mut done: Value = serde_json::from_slice(&keys.get(&key).unwrap()).unwrap();
+        done.as_object_mut()
+            .unwrap()
+            .remove("planned_records")
+            .unwrap();
+        keys.put(key, done.to_string().into_bytes());
+    }
     source.flushed();
 
     let (time, advice) = (at.to_string(), format!("--restored-ts {at}"));

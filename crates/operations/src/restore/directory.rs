@@ -155,3 +155,36 @@ fn begin(directory: &Path, asked: &Identity) -> Result<PathBuf, Failure> {
     fs::write(&note, text).map_err(|error| failed(error.to_string()))?;
     Ok(note)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::restore::identity::Subject;
+
+    #[test]
+    fn both_forms_of_the_note_admit_only_the_same_restore() {
+        let identity = |restored_ts| {
+            let subject = Subject {
+                source_cluster: 7,
+                start_ts: 1,
+                restored_ts,
+                snapshot_ts: 0,
+                newest_only: true,
+            };
+            Identity::without_scope("s3://bucket/log".to_owned(), subject)
+        };
+        let directory = tempfile::tempdir().unwrap();
+        let note = begin(directory.path(), &identity(2)).unwrap();
+        let older = r#"{"source_cluster":7,"start_ts":1,"restored_ts":2,"snapshot_ts":0,"newest_only":true}"#;
+        for text in [fs::read(&note).unwrap(), older.into()] {
+            fs::write(&note, text).unwrap();
+            begin(directory.path(), &identity(2)).unwrap();
+            let refusal = begin(directory.path(), &identity(3)).unwrap_err();
+            assert!(
+                refusal.what.contains("another point in time"),
+                "{}",
+                refusal.what
+            );
+        }
+    }
+}
