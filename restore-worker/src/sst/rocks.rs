@@ -145,8 +145,11 @@ mod tests {
             let ours = dir.path().join(name);
             let factory = RocksSstFactory::default();
             let mut builder = factory.create_for(cf, &ours).unwrap();
+            // The reader links the file, and the checkout may be on another file system.
+            let copy = dir.path().join(format!("copy-{name}"));
+            std::fs::copy(&theirs, &copy).unwrap();
             let table = RocksSstReader
-                .open(&theirs, &dir.path().join("scratch"))
+                .open(&copy, &dir.path().join("scratch"))
                 .unwrap();
             table
                 .visit(&mut |key, value| builder.put(key, value).is_ok())

@@ -33,7 +33,10 @@ fn read_alone(path: &Path) -> Result<Pairs, TableError> {
 
 fn read_with_rocksdb(path: &Path) -> Pairs {
     let scratch = tempfile::tempdir().unwrap();
-    let table = RocksSstReader.open(path, &scratch.path().join("scratch"));
+    // The reader links the file, and the checkout may be on another file system.
+    let copy = scratch.path().join("copy.sst");
+    std::fs::copy(path, &copy).unwrap();
+    let table = RocksSstReader.open(&copy, &scratch.path().join("scratch"));
     let table = table.unwrap();
     let pairs = table.scan().map(Result::unwrap);
     pairs

@@ -48,8 +48,8 @@ pub(super) async fn digest(
             .iter()
             .any(|range| range.contains(encoded.as_bytes()))
     };
-    let keys = volumes.iter().map(|volume| juicefs::next_chunk_key(volume));
-    let keys = keys.filter(|key| is_inside(key)).map(|key| {
+    let counters = volumes.iter().map(|volume| juicefs::next_chunk_key(volume));
+    let keys = counters.filter(|key| is_inside(key)).map(|key| {
         let next = [&key[..], &[0]].concat();
         (Bytes::copy_from_slice(&key), Bytes::from(next))
     });
