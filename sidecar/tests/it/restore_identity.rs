@@ -290,7 +290,9 @@ fn a_counter_that_the_end_of_the_restore_has_set_is_no_change_of_the_target() {
 fn a_partition_that_a_helper_reopened_counts_once_for_the_process_that_writes_it_again() {
     let source = Source::new();
     let (cluster, proxy) = holding_target();
-    let restoring = start_restore(&cluster, &["point", "-s", &source.archive.url()]);
+    // With memory for one partition at a time, it looks for more work only after the one that is held.
+    let command = ["point", "--memory", "64MiB", "-s", &source.archive.url()];
+    let restoring = start_restore(&cluster, &command);
     wait_for_parts(&cluster, 2);
     let keys = Keys::of(&cluster);
     keys.delete(&keys.list(DONE)[0]);

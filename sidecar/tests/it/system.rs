@@ -171,7 +171,8 @@ impl Cluster {
 
     /// Waits until the archive can be restored to `ts`.
     pub fn wait_checkpoint(&self, ts: Ts) {
-        wait_until("the checkpoint passes", || {
+        // It takes a flush, so frequent polls would only use up the processors.
+        wait_polling_every(Duration::from_millis(500), "the checkpoint passes", || {
             self.log_status()["tasks"][0]["checkpoint"]
                 .as_u64()
                 .unwrap()
@@ -203,7 +204,12 @@ pub fn copy_dir(from: &Path, to: &Path) {
 
 /// Polls until the condition holds.
 #[track_caller]
-pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+pub fn wait_until(what: &str, holds: impl FnMut() -> bool) {
+    wait_polling_every(Duration::from_millis(100), what, holds);
+}
+
+#[track_caller]
+fn wait_polling_every(shortest_pause: Duration, what: &str, mut holds: impl FnMut() -> bool) {
     let end = Instant::now() + PATIENCE;
     loop {
         let asked = Instant::now();
@@ -211,14 +217,9 @@ pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
             return;
         }
         assert!(asked < end, "{what}: not within {PATIENCE:?}");
-        pause_after_poll(asked);
+        // Many conditions start the program. Polling them at a fixed rate would take most of the processor time of all tests.
+        std::thread::sleep((5 * asked.elapsed()).clamp(shortest_pause, Duration::from_secs(1)));
     }
-}
-
-/// Many conditions start the program. Polling them at a fixed rate would take most of the processor time of all tests.
-fn pause_after_poll(asked: Instant) {
-    let (shortest, longest) = (Duration::from_millis(100), Duration::from_secs(1));
-    std::thread::sleep((5 * asked.elapsed()).clamp(shortest, longest));
 }
 
 /// Writes transactions as a client of TiKV does: prewrite, then commit.

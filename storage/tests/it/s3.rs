@@ -78,9 +78,15 @@ async fn a_cancelled_upload_is_aborted() {
         server.fail(&[Method::PUT], Trouble::Status(503), 1000);
         let data = big.clone();
         let put = tokio::spawn(async move { storage.put("big.log", data.into()).await });
-        while server.unfinished_uploads() == 0 {
+        // Before it sends a part, the client may not know the id of the upload, and could not abort it.
+        while !server
+            .seen()
+            .iter()
+            .any(|asked| asked.method == Method::PUT)
+        {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
+        assert_eq!(server.unfinished_uploads(), 1);
         put.abort();
         let end = tokio::time::Instant::now() + Duration::from_secs(10);
         while server.unfinished_uploads() > 0 {
