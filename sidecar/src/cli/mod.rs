@@ -64,6 +64,7 @@ mod volumes_undelete;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -308,69 +309,82 @@ fn misused(error: &clap::Error) -> Failure {
 
 async fn dispatch(verb: Verb) -> Outcome {
     match verb {
-        Verb::Serve(args) => serve::run(args).await,
-        Verb::Log(LogVerb::Start(args)) => interruptible(log_start::run(args)).await,
-        Verb::Log(LogVerb::Status(args)) => interruptible(log_status::run(args)).await,
-        Verb::Log(LogVerb::Stop(args)) => interruptible(log_stop::run(args)).await,
-        Verb::Log(LogVerb::Metadata(args)) => interruptible(log_metadata::run(args)).await,
-        Verb::Log(LogVerb::Compact(args)) => interruptible(log_compact::run(args)).await,
-        Verb::Log(LogVerb::Truncate(args)) => interruptible(log_truncate::run(args)).await,
-        Verb::Backup(BackupVerb::Txn(args)) => interruptible(backup_txn::run(args)).await,
+        Verb::Serve(args) => boxed(|| serve::run(args)).await,
+        Verb::Log(LogVerb::Start(args)) => interruptible(|| log_start::run(args)).await,
+        Verb::Log(LogVerb::Status(args)) => interruptible(|| log_status::run(args)).await,
+        Verb::Log(LogVerb::Stop(args)) => interruptible(|| log_stop::run(args)).await,
+        Verb::Log(LogVerb::Metadata(args)) => interruptible(|| log_metadata::run(args)).await,
+        Verb::Log(LogVerb::Compact(args)) => interruptible(|| log_compact::run(args)).await,
+        Verb::Log(LogVerb::Truncate(args)) => interruptible(|| log_truncate::run(args)).await,
+        Verb::Backup(BackupVerb::Txn(args)) => interruptible(|| backup_txn::run(args)).await,
         Verb::Backup(BackupVerb::Ratelimit(args)) => {
-            interruptible(backup_ratelimit::run(args)).await
+            interruptible(|| backup_ratelimit::run(args)).await
         }
-        Verb::Base(BaseVerb::Make(args)) => interruptible(base_make::run(args)).await,
-        Verb::Base(BaseVerb::Export(args)) => interruptible(base_export::run(args)).await,
-        Verb::Restore(RestoreVerb::Txn(args)) => restore_txn::run(args).await,
-        Verb::Restore(RestoreVerb::Point(args)) => restore_point::run(*args).await,
-        Verb::Restore(RestoreVerb::Status(args)) => interruptible(restore_status::run(args)).await,
-        Verb::Restore(RestoreVerb::Abort(args)) => interruptible(restore_status::abort(args)).await,
+        Verb::Base(BaseVerb::Make(args)) => interruptible(|| base_make::run(args)).await,
+        Verb::Base(BaseVerb::Export(args)) => interruptible(|| base_export::run(args)).await,
+        Verb::Restore(RestoreVerb::Txn(args)) => boxed(|| restore_txn::run(args)).await,
+        Verb::Restore(RestoreVerb::Point(args)) => boxed(|| restore_point::run(*args)).await,
+        Verb::Restore(RestoreVerb::Status(args)) => {
+            interruptible(|| restore_status::run(args)).await
+        }
+        Verb::Restore(RestoreVerb::Abort(args)) => {
+            interruptible(|| restore_status::abort(args)).await
+        }
         Verb::Restore(RestoreVerb::Ratelimit(args)) => {
-            interruptible(restore_ratelimit::run(args)).await
+            interruptible(|| restore_ratelimit::run(args)).await
         }
-        Verb::Keep(args) => interruptible(keep::run(args)).await,
-        Verb::Release(args) => interruptible(keep::release(args)).await,
-        Verb::Check(args) => interruptible(check::run(args)).await,
-        Verb::Diagnose(args) => interruptible(diagnose::run(args)).await,
-        Verb::View(args) => view::run(*args).await,
-        Verb::Get(args) => interruptible(reading(args.past.url(), get::run(*args))).await,
-        Verb::Scan(args) => interruptible(reading(args.past.url(), scan::run(*args))).await,
-        Verb::History(args) => interruptible(reading(args.past.url(), history::run(*args))).await,
-        Verb::Diff(args) => interruptible(reading(args.past.url(), diff::run(*args))).await,
-        Verb::Estimate(args) => interruptible(estimate::run(args)).await,
+        Verb::Keep(args) => interruptible(|| keep::run(args)).await,
+        Verb::Release(args) => interruptible(|| keep::release(args)).await,
+        Verb::Check(args) => interruptible(|| check::run(args)).await,
+        Verb::Diagnose(args) => interruptible(|| diagnose::run(args)).await,
+        Verb::View(args) => boxed(|| view::run(*args)).await,
+        Verb::Get(args) => interruptible(|| reading(args.past.url(), get::run(*args))).await,
+        Verb::Scan(args) => interruptible(|| reading(args.past.url(), scan::run(*args))).await,
+        Verb::History(args) => {
+            interruptible(|| reading(args.past.url(), history::run(*args))).await
+        }
+        Verb::Diff(args) => interruptible(|| reading(args.past.url(), diff::run(*args))).await,
+        Verb::Estimate(args) => interruptible(|| estimate::run(args)).await,
         Verb::Gaps(args) => {
-            interruptible(reading(args.storage.storage.clone(), gaps::run(args))).await
+            interruptible(|| reading(args.storage.storage.clone(), gaps::run(args))).await
         }
-        Verb::Archive(verb) => interruptible(archive::run(verb)).await,
-        Verb::Volumes(args) => volumes::run(*args).await,
-        Verb::SpeedTest(args) => speed_test::run(args).await,
-        Verb::Status(args) => interruptible(status::run(args)).await,
-        Verb::Log(LogVerb::Pause(args)) => interruptible(log_pause::run(args)).await,
-        Verb::Log(LogVerb::Resume(args)) => interruptible(log_resume::run(args)).await,
-        Verb::Log(LogVerb::List(args)) => interruptible(log_list::run(args)).await,
+        Verb::Archive(verb) => interruptible(|| archive::run(verb)).await,
+        Verb::Volumes(args) => boxed(|| volumes::run(*args)).await,
+        Verb::SpeedTest(args) => boxed(|| speed_test::run(args)).await,
+        Verb::Status(args) => interruptible(|| status::run(args)).await,
+        Verb::Log(LogVerb::Pause(args)) => interruptible(|| log_pause::run(args)).await,
+        Verb::Log(LogVerb::Resume(args)) => interruptible(|| log_resume::run(args)).await,
+        Verb::Log(LogVerb::List(args)) => interruptible(|| log_list::run(args)).await,
         Verb::Config(ConfigVerb::Check(args)) => config::check(args),
         Verb::Config(ConfigVerb::Show(args)) => config::show(args),
         Verb::Config(ConfigVerb::Schema(args)) => config::schema(args),
-        Verb::Operator(verb) => operator::run(verb).await,
+        Verb::Operator(verb) => boxed(|| operator::run(verb)).await,
         Verb::Explain(args) => explain::run(args),
         Verb::Completions(args) => completions::run(args),
         Verb::Man(args) => man::run(args),
         Verb::Version(args) => version::run(args),
-        Verb::Verify(VerifyVerb::Data(args)) => interruptible(verify_data::run(args)).await,
-        Verb::Verify(VerifyVerb::Restore(args)) => interruptible(verify_restore::run(*args)).await,
-        Verb::Verify(VerifyVerb::Live(args)) => {
-            interruptible(verify_restore::run_live(*args)).await
+        Verb::Verify(VerifyVerb::Data(args)) => interruptible(|| verify_data::run(args)).await,
+        Verb::Verify(VerifyVerb::Restore(args)) => {
+            interruptible(|| verify_restore::run(*args)).await
         }
-        Verb::Verify(VerifyVerb::Scan(args)) => interruptible(verify_scan::run(args)).await,
+        Verb::Verify(VerifyVerb::Live(args)) => {
+            interruptible(|| verify_restore::run_live(*args)).await
+        }
+        Verb::Verify(VerifyVerb::Scan(args)) => interruptible(|| verify_scan::run(args)).await,
     }
 }
 
+/// Creates the future of a verb outside of [`dispatch`]. Without optimization, its stack frame would hold those of all verbs: 4 MiB.
+fn boxed<F: Future<Output = Outcome>>(verb: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::pin(verb())
+}
+
 /// Ends a verb at a signal. `serve`, `restore point` and `speed-test` have their own way.
-async fn interruptible(verb: impl Future<Output = Outcome>) -> Outcome {
+async fn interruptible<F: Future<Output = Outcome>>(verb: impl FnOnce() -> F) -> Outcome {
     let mut interrupt = Interrupt::listen()?;
     let watch = tokio::spawn(end_if_stuck(Interrupt::listen()?));
     let outcome = tokio::select! {
-        outcome = verb => outcome,
+        outcome = boxed(verb) => outcome,
         () = interrupt.received() => Err(Failure::new(Code::Interrupted, "interrupted")
             .effect("what was written so far stays; the verb can be run again")),
     };

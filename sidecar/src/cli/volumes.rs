@@ -62,12 +62,12 @@ pub async fn run(args: Args) -> Outcome {
     match args.verb {
         Some(Verb::Check(args)) => {
             let url = args.volume.past.url();
-            interruptible(reading(url, volumes_check::run(args))).await
+            interruptible(|| reading(url, volumes_check::run(args))).await
         }
         // A restore may be a part of it, which ends in order at a signal.
         Some(Verb::Undelete(args)) => volumes_undelete::run(args).await,
-        Some(Verb::Hide(args)) => interruptible(volumes_hide::run(args)).await,
-        None => interruptible(list(args)).await,
+        Some(Verb::Hide(args)) => interruptible(|| volumes_hide::run(args)).await,
+        None => interruptible(|| list(args)).await,
     }
 }
 

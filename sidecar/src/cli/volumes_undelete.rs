@@ -76,7 +76,7 @@ pub async fn run(args: Args) -> Outcome {
         at = log.moments()[0];
         log.data().while_read(show(&args, &log, &mut report)).await
     };
-    interruptible(reading(args.volume.past.url(), showing)).await?;
+    interruptible(|| reading(args.volume.past.url(), showing)).await?;
     if let Some(name) = &args.copy {
         restore_metadata(&args, name, at).await?;
         report.copy = Some(name.clone());
