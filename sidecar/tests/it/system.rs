@@ -56,7 +56,7 @@ impl Cluster {
     pub fn start_with(change: impl FnOnce(&mut PlaygroundConfig)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut config = PlaygroundConfig {
-            resolved_ts_interval: Duration::from_millis(100),
+            resolved_ts_interval: Duration::from_millis(200),
             // For a restart at the same address: nobody else may get it meanwhile.
             pd_addr: free_address(),
             ..PlaygroundConfig::new(dir.path().join("data"))
@@ -210,7 +210,8 @@ pub fn wait_until(what: &str, holds: impl FnMut() -> bool) {
 
 #[track_caller]
 fn wait_polling_every(shortest_pause: Duration, what: &str, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let began = Instant::now();
+    let end = began + PATIENCE;
     loop {
         let asked = Instant::now();
         if holds() {
@@ -218,7 +219,8 @@ fn wait_polling_every(shortest_pause: Duration, what: &str, mut holds: impl FnMu
         }
         assert!(asked < end, "{what}: not within {PATIENCE:?}");
         // Many conditions start the program. Polling them at a fixed rate would take most of the processor time of all tests.
-        std::thread::sleep((5 * asked.elapsed()).clamp(shortest_pause, Duration::from_secs(1)));
+        let pause = (5 * asked.elapsed()).max(began.elapsed() / 4);
+        std::thread::sleep(pause.clamp(shortest_pause, Duration::from_secs(1)));
     }
 }
 
