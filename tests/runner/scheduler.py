@@ -14,7 +14,7 @@ from runner.jobs import Job, Result
 from runner.process import Process
 
 SAMPLE_SECONDS = 0.25
-MIN_SLOTS_PER_PROCESSOR, MAX_SLOTS_PER_PROCESSOR = 2, 10
+MIN_SLOTS_PER_PROCESSOR, MAX_SLOTS_PER_PROCESSOR = 3, 10
 # With more idle time than this share, another job fits.
 IDLE_SHARE = 0.05
 # Columns of /proc/stat.

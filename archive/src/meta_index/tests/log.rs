@@ -1,7 +1,7 @@
 //! The log of three stores that flush every ten seconds. Its metas are made when they are read, so a month of it needs no memory.
 //! Everything else lies in a storage in memory. Counts requests as a cloud does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -26,6 +26,13 @@ pub const INTERVAL_MS: u64 = 10_000;
 const BEGIN_MS: u64 = 1_790_000_000_000;
 /// Names that a page of a cloud has.
 const PAGE: u64 = 1000;
+
+/// Metas that are generated only once: every listing needs the names and sizes of all.
+const CACHED_METAS: u64 = 50_000;
+
+/// The number of a meta, and the settings of its log.
+type MetaKey = (u64, bool, [&'static str; 4]);
+static METAS: Mutex<BTreeMap<MetaKey, (String, Bytes)>> = Mutex::new(BTreeMap::new());
 
 /// Requests and bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -167,6 +174,16 @@ impl TestLog {
 
     /// The name of a meta, and its bytes.
     pub fn meta(&self, number: u64) -> (String, Bytes) {
+        let key = (number, self.has_chain, self.bounds);
+        if number >= CACHED_METAS {
+            return self.generate(number);
+        }
+        let mut cache = METAS.lock().unwrap();
+        let meta = cache.entry(key).or_insert_with(|| self.generate(number));
+        meta.clone()
+    }
+
+    fn generate(&self, number: u64) -> (String, Bytes) {
         let (store, round) = (number % STORES + 1, number / STORES);
         let group = build_group(log_of(number), slices(number));
         let groups = if is_idle(number) {
