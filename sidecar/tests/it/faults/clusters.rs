@@ -78,7 +78,8 @@ pub(super) fn dead_sidecar() -> Staged {
     let archive = Storage::new();
     cluster.log_start(&archive.url()).json();
     let second = cluster.playground.addresses()[1].store;
-    let stays = Sidecar::start(&cluster);
+    // After three flush intervals it adopts the other store, which ends the fault.
+    let stays = Sidecar::start_flushing_every(&cluster, "2m");
     let goes = Sidecar::start_at(&cluster, second);
     wait_protected(&cluster.pd());
     drop(goes);

@@ -24,12 +24,15 @@ async fn soak_a_killed_sidecar_loses_nothing_that_was_reported() {
     let archive = Archive::start(&source);
     let load = Load::start(&source, seed).await;
     let watch = Watch::start(&source, &archive);
+    // An open transaction may hold the checkpoint before it, where there is nothing to restore.
+    let first_value = load.first_value().await;
     let mut unreferenced = 0;
     for round in 0..rounds() {
         let sidecar = Sidecar::start(&source);
         // The archive must move on after each kill, or the rounds prove nothing.
         let steps = watch.steps();
-        wait_until("the checkpoint moves", async || watch.steps() > steps).await;
+        let has_moved = async || watch.steps() > steps && watch.reported() >= first_value.get();
+        wait_until("the checkpoint moves", has_moved).await;
         // At any moment, before the meta, before the publication, inside of a write.
         let moment = [None, Some(".log"), Some(".meta"), Some(".tmp")][round as usize % 4];
         match moment {

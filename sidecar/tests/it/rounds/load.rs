@@ -93,6 +93,17 @@ impl Load {
         }
     }
 
+    /// Waits until the store has confirmed a value, and returns when that was committed.
+    pub async fn first_value(&self) -> Ts {
+        let committed = || {
+            let book = self.book.lock();
+            let mut values = book.writes.iter().filter(|write| write.value.is_some());
+            values.next().map(|write| write.commit)
+        };
+        wait_until("a value is written", async || committed().is_some()).await;
+        committed().unwrap()
+    }
+
     /// Ends it, waits until no transaction is open, and gives what was confirmed and a ts behind
     /// all of it.
     pub async fn stop(self) -> (Vec<Write>, Ts) {
