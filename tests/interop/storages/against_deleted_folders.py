@@ -155,7 +155,16 @@ class DeletedFolders(VolumeTest):
         self.assertEqual(json.loads(self.place.tikv_pitr(*hide))["objects"], 0)
         changed.end()
         remove = "--volume", "photos", "--as", "before", "--abort", "--yes", "--discard-changes", "--json"
-        removed = json.loads(self.place.tikv_pitr("restore", "point", "-u", self.source.pd, "-s", self.archive, *remove))
+        abort = "restore", "point", "-u", self.source.pd, "-s", self.archive, *remove
+        outputs = []
+
+        def is_removed():
+            outputs.append(self.place.tikv_pitr(*abort, ends=(0, 11)))
+            return outputs[-1]
+
+        # The client ends its session after it has been unmounted.
+        wait_until("the copy is removed", 120, is_removed)
+        removed = json.loads(outputs[-1])
         self.assertGreaterEqual(removed["hidden_objects"], self.files - 1)
         self.assertEqual(self.states(), {"hidden": self.files})
         self.assertEqual(digests(self.live / "kept"), kept)

@@ -186,8 +186,9 @@ impl Feed {
             "rows and a batch of resolved timestamps in one message: {message:?}"
         );
         if let Some(resolved) = message.resolved_ts {
-            for region in &resolved.regions {
-                self.rises(resolved.request_id, *region, resolved.ts);
+            // Several regions get the time of the slowest one, which may be a new subscription with an old lock.
+            if let [region] = resolved.regions[..] {
+                self.rises(resolved.request_id, region, resolved.ts);
             }
             self.queue.push_back(Item::Resolved {
                 request_id: resolved.request_id,
