@@ -24,6 +24,9 @@ impl RocksEngine {
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_max_background_jobs(2);
+        // Queries open a new database each time.
+        options.set_manifest_preallocation_size(0);
+        options.set_max_file_opening_threads(1);
         let mut cf_options = Options::default();
         cf_options.set_compression_type(DBCompressionType::Lz4);
         let cfs =

@@ -23,7 +23,7 @@ use crate::partition::keys_of;
 use crate::plan::Read;
 use crate::sst::{SstError, SstTable};
 
-/// Bytes of one request.
+/// Bytes of one request, at most.
 const PIECE: u64 = 8 << 20;
 /// Files that a check has on the disk at the same time.
 const CHECKED_AT_ONCE: usize = 4;
@@ -336,8 +336,10 @@ async fn download(
     };
     let mut out = std::fs::File::create(path).map_err(disk)?;
     let (mut digest, mut at) = (Sha256::new(), 0);
+    // The sorters hold their share of the budget meanwhile, so a larger request could wait forever.
+    let piece = PIECE.min(u64::from(options.inflight_bytes)).max(1);
     while at < file.size {
-        let end = file.size.min(at + PIECE);
+        let end = file.size.min(at + piece);
         let _memory = options.env.budget.reserve(end - at).await;
         let read = Read {
             object: object.to_owned(),

@@ -50,6 +50,9 @@ fn open_empty(path: &Path) -> Result<DB, rocksdb::Error> {
     options.set_disable_auto_compactions(true);
     options.set_max_background_jobs(1);
     options.set_write_buffer_size(64 << 10);
+    // By default each database reserves 4 MiB and starts 15 threads, which takes longer than reading a small file.
+    options.set_manifest_preallocation_size(0);
+    options.set_max_file_opening_threads(1);
     options.set_keep_log_file_num(1);
     options.set_log_level(LogLevel::Fatal);
     DB::open(&options, path)
