@@ -3,6 +3,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`open`] | what an archive says about itself, and its metas, one after the other |
+//! | [`catalog`] | the record of everything besides the log that decides what can be restored |
 //! | [`plan`] | metas and window → range requests; printable |
 //! | [`meta_index`] | copies of many metas in one object, so that all of them take few requests |
 //! | [`merge`], [`scratch`] | external sort within a memory bound, and the directory that it uses |
@@ -23,6 +24,7 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+pub mod catalog;
 pub mod compacted;
 pub mod coverage;
 pub mod damage;

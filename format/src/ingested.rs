@@ -48,7 +48,7 @@ pub struct Ingested {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Json {
+pub(crate) struct Json {
     begin: u64,
     end: Option<u64>,
     ranges: Vec<JsonRange>,
@@ -70,34 +70,43 @@ impl Ingested {
 
     /// The JSON text.
     pub fn encode(&self) -> Bytes {
-        let range = |(start, end): &(Bytes, Bytes)| JsonRange {
-            start: hex::encode(start),
-            end: hex::encode(end),
-        };
-        let json = Json {
-            begin: self.begin.get(),
-            end: self.end.map(Ts::get),
-            ranges: self.ranges.iter().map(range).collect(),
-            restore: self.restore.clone(),
-        };
         // Numbers and texts always have a JSON form.
-        serde_json::to_vec(&json).unwrap_or_default().into()
+        serde_json::to_vec(&Json::of(self)).unwrap_or_default().into()
     }
 
     /// Reads the JSON text; members of later versions are ignored.
     pub fn decode(bytes: &[u8]) -> Result<Self, IngestedError> {
         let json: Json = serde_json::from_slice(bytes).map_err(|e| IngestedError(e.to_string()))?;
+        json.into_note()
+    }
+}
+
+impl Json {
+    pub(crate) fn of(note: &Ingested) -> Self {
+        let range = |(start, end): &(Bytes, Bytes)| JsonRange {
+            start: hex::encode(start),
+            end: hex::encode(end),
+        };
+        Json {
+            begin: note.begin.get(),
+            end: note.end.map(Ts::get),
+            ranges: note.ranges.iter().map(range).collect(),
+            restore: note.restore.clone(),
+        }
+    }
+
+    pub(crate) fn into_note(self) -> Result<Ingested, IngestedError> {
         let key = |text: &str| {
             let key = hex::decode(text).map(Bytes::from);
             key.map_err(|e| IngestedError(format!("range bound {text:?}: {e}")))
         };
-        let ranges = json.ranges.iter();
-        let ranges = ranges.map(|range| Ok((key(&range.start)?, key(&range.end)?)));
+        let range = |range: &JsonRange| Ok((key(&range.start)?, key(&range.end)?));
+        let ranges = self.ranges.iter().map(range);
         Ok(Ingested {
-            begin: Ts::new(json.begin),
-            end: json.end.map(Ts::new),
+            begin: Ts::new(self.begin),
+            end: self.end.map(Ts::new),
             ranges: ranges.collect::<Result<_, IngestedError>>()?,
-            restore: json.restore,
+            restore: self.restore,
         })
     }
 }

@@ -5,6 +5,7 @@
 
 pub mod backup_meta;
 pub mod batch;
+pub mod catalog;
 pub mod chain;
 pub mod checkpoint_ts;
 pub mod claim;

@@ -40,7 +40,7 @@ pub struct StartProbe {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Json {
+pub(crate) struct Json {
     task: String,
     start_ts: u64,
     ranges: Vec<JsonRange>,
@@ -54,22 +54,43 @@ struct JsonRange {
     end: String,
 }
 
-/// The JSON text.
-pub fn encode(probe: &StartProbe) -> Result<Bytes, StartProbeError> {
-    let json = Json {
-        task: probe.task.clone(),
-        start_ts: probe.start_ts.get(),
-        ranges: probe
+impl Json {
+    pub(crate) fn of(probe: &StartProbe) -> Self {
+        let range = |(start, end): &(Bytes, Bytes)| JsonRange {
+            start: hex::encode(start),
+            end: hex::encode(end),
+        };
+        Json {
+            task: probe.task.clone(),
+            start_ts: probe.start_ts.get(),
+            ranges: probe.ranges.iter().map(range).collect(),
+            empty: probe.empty,
+        }
+    }
+
+    pub(crate) fn into_probe(self) -> Result<StartProbe, StartProbeError> {
+        let key = |text: &str| {
+            hex::decode(text)
+                .map(Bytes::from)
+                .map_err(|e| StartProbeError(format!("range bound {text:?}: {e}")))
+        };
+        let ranges = self
             .ranges
             .iter()
-            .map(|(start, end)| JsonRange {
-                start: hex::encode(start),
-                end: hex::encode(end),
-            })
-            .collect(),
-        empty: probe.empty,
-    };
-    serde_json::to_vec(&json)
+            .map(|range| Ok((key(&range.start)?, key(&range.end)?)))
+            .collect::<Result<_, StartProbeError>>()?;
+        Ok(StartProbe {
+            task: self.task,
+            start_ts: Ts::new(self.start_ts),
+            ranges,
+            empty: self.empty,
+        })
+    }
+}
+
+/// The JSON text.
+pub fn encode(probe: &StartProbe) -> Result<Bytes, StartProbeError> {
+    serde_json::to_vec(&Json::of(probe))
         .map(Bytes::from)
         .map_err(|e| StartProbeError(e.to_string()))
 }
@@ -77,22 +98,7 @@ pub fn encode(probe: &StartProbe) -> Result<Bytes, StartProbeError> {
 /// Reads the JSON text; members of later versions are ignored.
 pub fn decode(bytes: &[u8]) -> Result<StartProbe, StartProbeError> {
     let json: Json = serde_json::from_slice(bytes).map_err(|e| StartProbeError(e.to_string()))?;
-    let key = |text: &str| {
-        hex::decode(text)
-            .map(Bytes::from)
-            .map_err(|e| StartProbeError(format!("range bound {text:?}: {e}")))
-    };
-    let ranges = json
-        .ranges
-        .iter()
-        .map(|range| Ok((key(&range.start)?, key(&range.end)?)))
-        .collect::<Result<_, StartProbeError>>()?;
-    Ok(StartProbe {
-        task: json.task,
-        start_ts: Ts::new(json.start_ts),
-        ranges,
-        empty: json.empty,
-    })
+    json.into_probe()
 }
 
 #[cfg(test)]

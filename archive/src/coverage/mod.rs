@@ -34,6 +34,7 @@ pub(crate) use self::meta_proof::MetaProof;
 use self::outline::{KeptOutlines, Logs, MAX_KEPT, Outline};
 pub use self::past_log::PastLog;
 pub use self::scope::ProofScope;
+use crate::catalog;
 use crate::compacted::CompactedLog;
 use crate::damage::Damage;
 use crate::fetch::get;
@@ -265,9 +266,17 @@ async fn look(
         return Ok(None);
     }
     // After the metas: other tools say it before they change them.
-    let past_log = PastLog::read(storage, clock).await?;
+    let past_log = PastLog::of(archive).await?;
     if past_log.compactions != compacted.compactions {
         return Ok(None);
+    }
+    // Stores that write the log themselves raise the checkpoint before there is a change, and write no meta then.
+    if count == 0
+        && let Some(found) = StandingClaim::read(storage).await?
+        && found.claim.by_stores
+    {
+        let (range, to) = (EncodedRange::ALL, until);
+        map.cover(&Stretch { range, from, to }, false);
     }
     for stretch in past_log.stretches(from) {
         map.lose(&stretch);
@@ -284,24 +293,6 @@ async fn look(
     }
     let ingested = past_log.ingested;
     let (mut holes, unproven) = map.finish(until);
-    let mut stands = None;
-    if count == 0 {
-        stands = StandingClaim::read(storage).await?;
-    }
-    if stands.is_some_and(|stands| stands.claim.by_stores) {
-        // They raise the checkpoint before there is a change, and write no meta then.
-        return Ok(Some(Coverage {
-            start,
-            until,
-            metas: 0,
-            holes: Vec::new(),
-            unproven: [holes, unproven].concat(),
-            missing,
-            damage,
-            damage_times,
-            ingested,
-        }));
-    }
     // What a meta held that is known to be gone, no writer without a proof can stand for.
     let is_hit = |stretch: &Stretch| {
         let mut flushes = missing.iter().map(|metas| metas.flush_ts);
@@ -331,11 +322,27 @@ pub async fn ingested(
     storage: &dyn Storage,
     clock: &dyn Clock,
 ) -> Result<Vec<Ingested>, ArchiveError> {
-    let mut notes = Vec::new();
+    let recorded = catalog::read(storage, clock).await?.catalog;
+    ingested_with(storage, clock, &recorded.gaps).await
+}
+
+/// The notes of the catalog, and those that older versions have added or ended beside it.
+async fn ingested_with(
+    storage: &dyn Storage,
+    clock: &dyn Clock,
+    recorded: &[Ingested],
+) -> Result<Vec<Ingested>, ArchiveError> {
+    let mut notes = recorded.to_vec();
     for object in storage.list(INGESTED_DIR).await? {
+        let known = notes.iter_mut().find(|note| note.path() == object.path);
+        if known.as_ref().is_some_and(|note| note.end.is_some()) {
+            continue;
+        }
         let bytes = get(storage, clock, &object.path, ATTEMPTS).await?;
-        let note = Ingested::decode(&bytes);
-        notes.push(note.map_err(|error| Damage::new(&object.path, error))?);
+        match (known, Ingested::decode(&bytes)) {
+            (Some(known), stored) => known.end = stored.ok().and_then(|note| note.end),
+            (None, stored) => notes.push(stored.map_err(|error| Damage::new(&object.path, error))?),
+        }
     }
     notes.sort_by_key(|note| note.begin);
     Ok(notes)

@@ -9,9 +9,10 @@ use pitr_format::{EncodedRange, Ts};
 use pitr_storage::Storage;
 
 use super::map::Stretch;
+use crate::catalog;
 use crate::damage::Damage;
 use crate::migrations::{Migrations, uncovered_tables};
-use crate::open::ArchiveError;
+use crate::open::{Archive, ArchiveError};
 
 /// Losses of a log that is whole by its metas.
 #[derive(Clone, Debug, Default)]
@@ -29,9 +30,24 @@ pub struct PastLog {
 impl PastLog {
     /// Reads all notes of an archive.
     pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<PastLog, ArchiveError> {
+        let recorded = catalog::read(storage, clock).await?.catalog;
+        PastLog::read_with(storage, clock, &recorded.gaps).await
+    }
+
+    /// [`PastLog::read`] for an archive whose catalog is read already.
+    pub async fn of(archive: &Archive) -> Result<PastLog, ArchiveError> {
+        let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
+        PastLog::read_with(storage, clock, &archive.catalog().gaps).await
+    }
+
+    async fn read_with(
+        storage: &dyn Storage,
+        clock: &dyn Clock,
+        recorded: &[Ingested],
+    ) -> Result<PastLog, ArchiveError> {
         let (migrations, ours, lists) = tokio::join!(
             Migrations::read(storage, clock),
-            super::ingested(storage, clock),
+            super::ingested_with(storage, clock, recorded),
             uncovered_tables(storage, clock),
         );
         let (migrations, mut ingested, lists) = (migrations?, ours?, lists?);

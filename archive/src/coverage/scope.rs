@@ -75,12 +75,12 @@ impl ProofScope {
         let Planned::Proven { after, metas, logs } = &self.planned else {
             return Ok(None);
         };
-        let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
+        let storage = archive.storage().as_ref();
         let end = archive.info.log_max.unwrap_or_default().max(self.until);
         if !logs.is_empty() && !Logs::list_since(storage, *after, end).await?.has_all(logs) {
             return Ok(None);
         }
-        let past_log = PastLog::read(storage, clock).await?;
+        let past_log = PastLog::of(archive).await?;
         let is_bypassed = past_log
             .stretches(*after)
             .iter()

@@ -3,14 +3,23 @@
 use pitr_env::Clock;
 use pitr_format::Ts;
 use pitr_format::backup_meta::{self, BackupMetaError, LogBackupMeta, SCHEMA_VERSION};
+use pitr_format::catalog::Catalog;
+use pitr_format::claim::Claim;
 use pitr_format::start_probe::StartProbe;
 use pitr_format::{checkpoint_ts, migration, object_name, start_probe, truncate_safepoint};
 use pitr_storage::{Storage, StorageError};
 
 use super::{ATTEMPTS, ArchiveError, StandingClaim};
+use crate::catalog;
 use crate::damage::Damage;
 use crate::fetch::get;
 use crate::migrations::Migrations;
+
+/// The names of the truncate safepoint.
+const SPELLINGS: [&str; 2] = [
+    object_name::TRUNCATE_SAFEPOINT,
+    object_name::TRUNCATE_SAFEPOINT_AS_DOCUMENTED,
+];
 
 /// Facts about the archive as a whole.
 #[derive(Clone, Debug)]
@@ -49,27 +58,51 @@ impl ArchiveInfo {
         storage: &dyn Storage,
         clock: &dyn Clock,
     ) -> Result<ArchiveInfo, ArchiveError> {
+        Ok(ArchiveInfo::read_all(storage, clock).await?.0)
+    }
+
+    /// [`ArchiveInfo::read`], with the catalog and the claim that it was read with.
+    pub(super) async fn read_all(
+        storage: &dyn Storage,
+        clock: &dyn Clock,
+    ) -> Result<(ArchiveInfo, Catalog, Option<Claim>), ArchiveError> {
         let root = Root { storage, clock };
         let (mut log_max, bad_checkpoints) = root.checkpoints().await?;
-        let stands = StandingClaim::read(storage).await?;
-        let start_probe = root.start_probe().await?;
-        let backup_meta = match root.backup_meta().await? {
-            None => stands.as_ref().zip(start_probe.as_ref()).map(head_of),
-            there => there,
+        let claim = StandingClaim::read(storage).await?.map(|found| found.claim);
+        let stored_meta = root.backup_meta().await?;
+        // After the checkpoints, so that it has every gap that began before them.
+        let catalog = root.catalog(stored_meta.as_ref()).await?;
+        let start = catalog.start.as_ref();
+        let start_probe = match start.and_then(|start| start.probe.clone()) {
+            None => root.start_probe().await?,
+            recorded => recorded,
         };
-        if let Some(closed) = stands.filter(|stands| stands.claim.closed) {
+        let backup_meta = stored_meta.or_else(|| {
+            let recorded = start.map(|start| (start.cluster_id, start.start_ts));
+            let claimed = || Some((claim.as_ref()?.cluster_id, start_probe.as_ref()?.start_ts));
+            recorded.or_else(claimed).map(head_of)
+        });
+        if let Some(closed) = claim.as_ref().filter(|claim| claim.closed) {
             // What lies behind is not to be restored.
-            log_max = log_max.min(Some(closed.claim.checkpoint));
+            log_max = log_max.min(Some(closed.checkpoint));
         }
-        Ok(ArchiveInfo {
+        // No tool writes the other spelling, and the catalog has what was there when it was made.
+        let spellings = if start.is_some() {
+            &SPELLINGS[..1]
+        } else {
+            &SPELLINGS
+        };
+        let safepoint = root.safepoint_in(spellings).await?;
+        let info = ArchiveInfo {
             uri: storage.uri(),
             backup_meta,
-            truncate_safepoint: root.safepoint().await?,
+            truncate_safepoint: safepoint.max(catalog.truncated_to),
             log_max,
             start_probe,
             bad_checkpoints,
             migrations: Migrations::read(storage, clock).await?.harmful(),
-        })
+        };
+        Ok((info, catalog, claim))
     }
 
     /// Whether `backupmeta` is gone and known all the same.
@@ -135,12 +168,12 @@ impl ArchiveInfo {
     }
 }
 
-/// What `backupmeta` said: `log start` wrote the one object just before it, and the other names the same cluster.
-fn head_of((stands, probe): (&StandingClaim, &StartProbe)) -> LogBackupMeta {
+/// What a lost `backupmeta` said, as far as other objects have it.
+fn head_of((cluster_id, start_ts): (u64, Ts)) -> LogBackupMeta {
     LogBackupMeta {
-        cluster_id: stands.claim.cluster_id,
+        cluster_id,
         cluster_version: String::new(),
-        start_ts: probe.start_ts,
+        start_ts,
         backup_schema_version: SCHEMA_VERSION,
     }
 }
@@ -204,13 +237,35 @@ impl Root<'_> {
         }
     }
 
+    /// The catalog of the log that has this head. One that an earlier log has left in the storage counts as none.
+    async fn catalog(&self, meta: Option<&LogBackupMeta>) -> Result<Catalog, ArchiveError> {
+        let found = catalog::read(self.storage, self.clock).await?.catalog;
+        let Some((meta, start)) = meta.zip(found.start.as_ref()) else {
+            return Ok(found);
+        };
+        if (meta.cluster_id, meta.start_ts) == (start.cluster_id, start.start_ts) {
+            return Ok(found);
+        }
+        let probed = self.start_probe().await?.map(|probe| probe.start_ts);
+        let is_new_log = meta.start_ts != start.start_ts && probed == Some(meta.start_ts);
+        if is_new_log || start.probe.is_none() {
+            return Ok(Catalog::default());
+        }
+        let what = format!(
+            "it names the cluster {} and the start {}, the catalog names {} and {}. If the object is damaged, delete it; if another tool \
+             began a new log here, delete `tikv-pitr/`",
+            meta.cluster_id, meta.start_ts, start.cluster_id, start.start_ts
+        );
+        Err(Damage::new(object_name::BACKUP_META, what).into())
+    }
+
     pub(super) async fn safepoint(&self) -> Result<Ts, ArchiveError> {
+        self.safepoint_in(&SPELLINGS).await
+    }
+
+    async fn safepoint_in(&self, spellings: &[&str]) -> Result<Ts, ArchiveError> {
         let mut max = Ts::ZERO;
-        let spellings = [
-            object_name::TRUNCATE_SAFEPOINT,
-            object_name::TRUNCATE_SAFEPOINT_AS_DOCUMENTED,
-        ];
-        for path in spellings {
+        for &path in spellings {
             let Some(bytes) = self.optional(path).await? else {
                 continue;
             };

@@ -14,6 +14,8 @@ use std::sync::Arc;
 
 use pitr_env::Clock;
 use pitr_format::backup_meta::BackupMetaError;
+use pitr_format::catalog::Catalog;
+use pitr_format::claim::Claim;
 use pitr_format::{Class, Ts};
 use pitr_storage::{SharedStorage, Storage, StorageError};
 
@@ -68,15 +70,34 @@ pub async fn truncated_to(storage: &dyn Storage, clock: &dyn Clock) -> Result<Ts
 pub struct Archive {
     storage: SharedStorage,
     env: Env,
+    catalog: Arc<Catalog>,
+    claim: Option<Arc<Claim>>,
     /// What it says about itself.
     pub info: ArchiveInfo,
 }
 
 impl Archive {
-    /// Reads `backupmeta`, checkpoints, safepoint and start probe, no `.meta`.
+    /// Reads `backupmeta`, the catalog, the checkpoints and the safepoint, no `.meta`.
     pub async fn open(storage: SharedStorage, env: Env) -> Result<Archive, ArchiveError> {
-        let info = ArchiveInfo::read(storage.as_ref(), env.clock.as_ref()).await?;
-        Ok(Archive { storage, env, info })
+        let (info, catalog, claim) =
+            ArchiveInfo::read_all(storage.as_ref(), env.clock.as_ref()).await?;
+        Ok(Archive {
+            storage,
+            env,
+            catalog: Arc::new(catalog),
+            claim: claim.map(Arc::new),
+            info,
+        })
+    }
+
+    /// Its catalog as it was when the archive was opened; empty if it has none yet.
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// Its claim as it was when the archive was opened.
+    pub fn claim(&self) -> Option<&Claim> {
+        self.claim.as_deref()
     }
 
     /// Where it lies.

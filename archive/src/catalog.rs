@@ -1,0 +1,148 @@
+//! Reads and changes the [catalog](pitr_format::catalog) of an archive.
+//!
+//! Each generation is stored twice, and readers take the newer of both. So the loss of either object, an older version in its place, or a
+//! listing that lags loses no change. A change is committed by the conditional write of its generation.
+
+use pitr_env::{Clock, back_off};
+use pitr_format::catalog::{
+    self, CATALOG_DIR, CURRENT, Catalog, CatalogError, GENERATIONS_DIR, generation_of,
+};
+use pitr_storage::{Storage, StorageError, StorageErrorKind};
+
+use crate::damage::Damage;
+use crate::fetch::get;
+use crate::open::ArchiveError;
+
+/// Attempts to read one object.
+const READ_ATTEMPTS: u32 = 5;
+/// Attempts of a read or a change that other writers get in the way of.
+const CONTENDED_ATTEMPTS: u32 = 16;
+/// Generations that stay. A slow writer could otherwise create one again that was removed, and take that for a commit.
+const RETAINED_GENERATIONS: u64 = 4;
+
+/// The catalog as it was found.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredCatalog {
+    /// Its content: empty, with the generation 0, if the archive has none yet.
+    pub catalog: Catalog,
+    /// One of its two copies, if that is missing, damaged or outdated.
+    pub bad_copy: Option<Damage>,
+}
+
+/// Reads the catalog in two requests. Fails if its newest generation is known to exist, and neither copy can be read.
+pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<StoredCatalog, ArchiveError> {
+    for _ in 0..CONTENDED_ATTEMPTS {
+        // In this order, because writers use the other one.
+        let current = read_copy(storage, clock, CURRENT).await?;
+        let listed = generations(storage).await?;
+        let newest = listed.last().copied();
+        let failed = match (current, newest) {
+            (None, None) => return Ok(StoredCatalog::default()),
+            (Some(Ok(catalog)), _) if Some(catalog.generation) >= newest => {
+                let path = catalog::path(catalog.generation);
+                let is_missing = Some(catalog.generation) > newest;
+                let bad_copy = is_missing.then(|| Damage::new(path, "the object is missing"));
+                return Ok(StoredCatalog { catalog, bad_copy });
+            }
+            (Some(Err(damage)), None) => damage,
+            (_, newest) => {
+                let path = catalog::path(newest.unwrap_or_default());
+                match read_copy(storage, clock, &path).await? {
+                    Some(Ok(catalog)) => {
+                        let what = "the object is missing, damaged or outdated";
+                        let bad_copy = Some(Damage::new(CURRENT, what));
+                        return Ok(StoredCatalog { catalog, bad_copy });
+                    }
+                    Some(Err(damage)) => damage,
+                    // Several changes have followed since the listing.
+                    None => continue,
+                }
+            }
+        };
+        let what = format!(
+            "{}, and so is its copy. Bring one back from a copy of the archive, or delete `{CATALOG_DIR}`: it is then made again of \
+             the other objects",
+            failed.what
+        );
+        return Err(Damage::new(failed.object, what).into());
+    }
+    Err(contended(storage, "read").into())
+}
+
+/// Applies `change` to the newest catalog, and stores the result unless it is the same and both copies are intact. `change` may be
+/// called several times, also on its own result.
+pub async fn update(
+    storage: &dyn Storage,
+    clock: &dyn Clock,
+    change: impl Fn(&mut Catalog),
+) -> Result<Catalog, ArchiveError> {
+    for attempt in 0..CONTENDED_ATTEMPTS {
+        let stored = read(storage, clock).await?;
+        let mut next = stored.catalog.clone();
+        change(&mut next);
+        next.generation = stored.catalog.generation;
+        if next == stored.catalog && stored.bad_copy.is_none() {
+            return Ok(next);
+        }
+        next.generation += 1;
+        let (path, bytes) = (catalog::path(next.generation), next.encode());
+        match storage.put_new(&path, bytes.clone().into()).await {
+            Err(error) if error.kind == StorageErrorKind::AlreadyExists => {
+                back_off(clock, attempt.min(3)).await;
+                continue;
+            }
+            written => written?,
+        }
+        let listed = generations(storage).await?;
+        if listed.last() > Some(&next.generation) {
+            continue;
+        }
+        storage.put(CURRENT, bytes.into()).await?;
+        let is_old = |generation: &u64| generation + RETAINED_GENERATIONS <= next.generation;
+        for old in listed.into_iter().filter(is_old) {
+            if let Err(error) = storage.delete(&catalog::path(old)).await {
+                tracing::debug!(%error, "an old generation of the catalog stays");
+                break;
+            }
+        }
+        return Ok(next);
+    }
+    Err(contended(storage, "write").into())
+}
+
+/// `None` if the object does not exist.
+async fn read_copy(
+    storage: &dyn Storage,
+    clock: &dyn Clock,
+    path: &str,
+) -> Result<Option<Result<Catalog, Damage>>, ArchiveError> {
+    let bytes = match get(storage, clock, path, READ_ATTEMPTS).await {
+        Err(error) if error.is_not_found() => return Ok(None),
+        read => read?,
+    };
+    match Catalog::decode(&bytes) {
+        // An older generation in a known form must not stand in for it.
+        Err(error @ CatalogError::Newer) => Err(Damage::new(path, error).into()),
+        decoded => Ok(Some(decoded.map_err(|error| Damage::new(path, error)))),
+    }
+}
+
+/// The generations that are listed, ascending.
+async fn generations(storage: &dyn Storage) -> Result<Vec<u64>, StorageError> {
+    let listed = match storage.list(GENERATIONS_DIR).await {
+        Err(error) if error.is_not_found() => Vec::new(),
+        listed => listed?,
+    };
+    let paths = listed.iter().map(|object| object.path.as_str());
+    Ok(paths.filter_map(generation_of).collect())
+}
+
+fn contended(storage: &dyn Storage, action: &'static str) -> StorageError {
+    StorageError {
+        kind: StorageErrorKind::Transient,
+        action,
+        path: CATALOG_DIR.to_owned(),
+        uri: storage.uri(),
+        detail: "other processes keep changing the catalog".to_owned(),
+    }
+}

@@ -1,0 +1,259 @@
+//! The catalog of an archive: one record of everything besides the log that decides what can be restored.
+//!
+//! The objects that it describes (`tikv-pitr/start.json`, holds, notes of restores, the truncate safepoint, the lists of snapshots) are
+//! still written, for stock tools and older versions. By themselves, each of them means "nothing to worry about" when it is lost.
+//!
+//! ```text
+//! tikv-pitr catalog 1\n  {"generation":3,"start":{…},"truncated_to":0,"snapshots":[…],"holds":[…],"gaps":[…],"damage":[…]}  SHA-256
+//! ```
+//!
+//! A writer drops fields that it does not know, so a new field needs a new number in the first line.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::ingested::Ingested;
+use crate::start_probe::StartProbe;
+use crate::{Ts, sealed};
+
+/// Folder of the generations. Each is written once, on the condition that it does not exist.
+pub const GENERATIONS_DIR: &str = "tikv-pitr/catalog/generations/";
+/// A copy of the newest generation, which is found without a listing.
+pub const CURRENT: &str = "tikv-pitr/catalog/current";
+/// Folder of both.
+pub const CATALOG_DIR: &str = "tikv-pitr/catalog/";
+/// Damaged objects that are recorded at most.
+pub const MAX_DAMAGED_OBJECTS: usize = 1_000;
+
+const HEADER: &[u8] = b"tikv-pitr catalog 1\n";
+
+/// Why a catalog cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CatalogError {
+    /// It was changed or truncated.
+    #[error("the catalog is damaged: {0}")]
+    Damaged(String),
+    /// It is intact, and has another form.
+    #[error("a newer version of tikv-pitr wrote the catalog; use that version")]
+    Newer,
+}
+
+/// See the module.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalog {
+    /// Rises by one with each change.
+    pub generation: u64,
+    /// How the log began.
+    pub start: Option<LogStart>,
+    /// The log before this was removed.
+    #[serde(with = "TsNumber")]
+    pub truncated_to: Ts,
+    /// The snapshots in the archive, oldest first.
+    pub snapshots: Vec<SnapshotEntry>,
+    /// The points in time that users hold.
+    pub holds: Vec<HoldEntry>,
+    /// Keys that were written or removed past the log.
+    #[serde(with = "notes")]
+    pub gaps: Vec<Ingested>,
+    /// Objects whose content was found to be wrong.
+    pub damage: Vec<DamagedObject>,
+}
+
+/// How a log began.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogStart {
+    /// Its cluster.
+    pub cluster_id: u64,
+    /// Its start.
+    #[serde(with = "TsNumber")]
+    pub start_ts: Ts,
+    /// Its key ranges, and whether they were empty; `None` if BR began the log.
+    #[serde(with = "probe")]
+    pub probe: Option<StartProbe>,
+}
+
+/// A snapshot in the archive.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotEntry {
+    /// Its point in time.
+    #[serde(with = "TsNumber")]
+    pub at: Ts,
+    /// Its folder.
+    pub folder: String,
+    /// When the stores had read the last key. Writes that bypass transactions until then show in the snapshot, although they are later
+    /// than `at`.
+    #[serde(with = "TsNumber")]
+    pub read_until: Ts,
+    /// [`digest`] of the list of its files, which has no checksum in BR's layout; `None` until the list is known to be written.
+    pub list_digest: Option<String>,
+    /// Other folders in which some of its files lie.
+    pub uses: Vec<String>,
+}
+
+/// A point in time that is held against retention.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HoldEntry {
+    /// The name that its user chose.
+    pub name: String,
+    /// Everything from here on stays restorable.
+    #[serde(with = "TsNumber")]
+    pub at: Ts,
+    /// When it was made.
+    #[serde(with = "TsNumber")]
+    pub made: Ts,
+}
+
+/// An object whose content was found to be wrong.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DamagedObject {
+    /// Its path.
+    pub object: String,
+    /// What is wrong with it.
+    pub what: String,
+    /// For an object of the log: the checkpoint when it was found. Its records are not later.
+    #[serde(with = "TsNumber")]
+    pub log_until: Ts,
+}
+
+impl Catalog {
+    /// The stored form.
+    pub fn encode(&self) -> Bytes {
+        // Numbers and strings always have a JSON form.
+        sealed::seal(HEADER, &serde_json::to_vec(self).unwrap_or_default())
+    }
+
+    /// Reads the stored form.
+    pub fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
+        let text = sealed::open(HEADER, bytes).map_err(|error| match error {
+            sealed::SealError::Damaged => CatalogError::Damaged(error.to_string()),
+            sealed::SealError::Unknown => CatalogError::Newer,
+        })?;
+        serde_json::from_slice(text).map_err(|error| CatalogError::Damaged(error.to_string()))
+    }
+
+    /// The entry of the snapshot in a folder.
+    pub fn snapshot(&self, folder: &str) -> Option<&SnapshotEntry> {
+        self.snapshots.iter().find(|entry| entry.folder == folder)
+    }
+
+    /// Adds a snapshot, or replaces the one in the same folder.
+    pub fn put_snapshot(&mut self, entry: SnapshotEntry) {
+        self.snapshots.retain(|other| other.folder != entry.folder);
+        let position = self.snapshots.partition_point(|other| other.at <= entry.at);
+        self.snapshots.insert(position, entry);
+    }
+
+    /// Adds a gap. One that is known already keeps its keys, and its end if it has one.
+    pub fn put_gap(&mut self, note: &Ingested) {
+        match self.gaps.iter_mut().find(|gap| gap.begin == note.begin) {
+            Some(gap) => gap.end = gap.end.or(note.end),
+            None => self.gaps.push(note.clone()),
+        }
+    }
+
+    /// Adds a damaged object, unless it is known or [`MAX_DAMAGED_OBJECTS`] are.
+    pub fn put_damage(&mut self, found: &DamagedObject) {
+        if !self.is_damaged(&found.object) && self.damage.len() < MAX_DAMAGED_OBJECTS {
+            self.damage.push(found.clone());
+        }
+    }
+
+    /// Whether an object is known to be damaged.
+    pub fn is_damaged(&self, object: &str) -> bool {
+        self.damage.iter().any(|known| known.object == object)
+    }
+}
+
+/// The SHA-256 of an object, in hex.
+pub fn digest(bytes: &[u8]) -> String {
+    hex::encode(Sha256::digest(bytes))
+}
+
+/// The path of a generation.
+pub fn path(generation: u64) -> String {
+    format!("{GENERATIONS_DIR}{generation:016}")
+}
+
+/// The generation at a path.
+pub fn generation_of(path: &str) -> Option<u64> {
+    path.strip_prefix(GENERATIONS_DIR)?.parse().ok()
+}
+
+/// Stores a [`Ts`] as a number.
+struct TsNumber;
+
+impl TsNumber {
+    fn serialize<S: serde::Serializer>(ts: &Ts, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_u64(ts.get())
+    }
+
+    fn deserialize<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Ts, D::Error> {
+        u64::deserialize(deserializer).map(Ts::new)
+    }
+}
+
+/// Stores a probe in the form of its own object.
+mod probe {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+    use crate::start_probe::{Json, StartProbe};
+
+    pub fn serialize<S: Serializer>(probe: &Option<StartProbe>, to: S) -> Result<S::Ok, S::Error> {
+        probe.as_ref().map(Json::of).serialize(to)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<StartProbe>, D::Error> {
+        let probe = Option::<Json>::deserialize(from)?.map(Json::into_probe);
+        probe.transpose().map_err(de::Error::custom)
+    }
+}
+
+/// Stores notes in the form of their own objects.
+mod notes {
+    use serde::{Deserialize, Deserializer, Serializer, de};
+
+    use crate::ingested::{Ingested, Json};
+
+    pub fn serialize<S: Serializer>(notes: &[Ingested], to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(notes.iter().map(Json::of))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Ingested>, D::Error> {
+        let notes = Vec::<Json>::deserialize(from)?.into_iter();
+        notes
+            .map(|note| note.into_note().map_err(de::Error::custom))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = r#"{"generation":3,"start":{"cluster_id":7,"start_ts":10,"probe":{"task":"t","start_ts":10,"ranges":[{"start":"61","end":"ff"}],"empty":true}},"truncated_to":20,"snapshots":[{"at":20,"folder":"bases/20/","read_until":21,"list_digest":"ab","uses":[]}],"holds":[{"name":"audit","at":25,"made":26}],"gaps":[{"begin":30,"end":null,"ranges":[{"start":"62","end":"63"}],"restore":"r"}],"damage":[{"object":"bases/20/1.sst","what":"wrong","log_until":0}]}"#;
+
+    #[test]
+    fn the_stored_form_is_read_and_written_unchanged() {
+        let stored = sealed::seal(b"tikv-pitr catalog 1\n", TEXT.as_bytes());
+        let catalog = Catalog::decode(&stored).unwrap();
+        assert_eq!(catalog.holds[0].at, Ts::new(25));
+        assert_eq!(catalog.gaps[0].ranges, [("b".into(), "c".into())]);
+        assert_eq!(catalog.encode(), stored);
+    }
+
+    #[test]
+    fn a_changed_or_truncated_catalog_differs_from_one_of_a_newer_version() {
+        let stored = sealed::seal(HEADER, TEXT.as_bytes());
+        for at in 0..stored.len() {
+            let mut changed = stored.to_vec();
+            changed[at] ^= 1;
+            for bytes in [&changed[..], &stored[..at]] {
+                let read = Catalog::decode(bytes);
+                assert!(matches!(read, Err(CatalogError::Damaged(_))), "{at}");
+            }
+        }
+        let newer = sealed::seal(b"tikv-pitr catalog 2\n", TEXT.as_bytes());
+        assert_eq!(Catalog::decode(&newer), Err(CatalogError::Newer));
+    }
+}
