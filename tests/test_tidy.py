@@ -16,11 +16,11 @@ VAGUE = {"utils.rs", "util.rs", "common.rs", "helpers.rs", "misc.rs"}
 # it, and whoever improves a file records the new number.
 HABITS = {
     "`match` on one boolean; use `if`": (r"\bmatch\b[^{;]*\{\s*(?:true|false) =>", 119),
-    "a statement split in two (`let x = f(); let x = x.g();`)": (r"\blet (?:mut )?(\w+) = [^;]*;\s*\n\s*let (?:mut )?\1 = \1\b", 103),
+    "a statement split in two (`let x = f(); let x = x.g();`)": (r"\blet (?:mut )?(\w+) = [^;]*;\s*\n\s*let (?:mut )?\1 = \1\b", 102),
     "a constant that does not name its subject": (r"\bconst (?:LOOK|PATIENCE|AT_A_TIME|LONG|GONE|SOON|SILENCE|CALL|EVERY|BEAT|LEAVE):", 34),
     "a name from the list of words to avoid": (
         r"\b(?:fn|struct|enum|let|type) (?:mut )?(?:how_far|goes_on|told|tells|stands|beside|patience|Told|Taking|What|Looked|Standing|Heard)\b",
-        59,
+        57,
     ),
 }
 
@@ -40,7 +40,7 @@ class Source:
     def first_test_line(self):
         for number, line in enumerate(self.lines):
             following = self.lines[number + 1] if number + 1 < len(self.lines) else ""
-            if line == "#[cfg(test)]" and re.match(r"mod \w+ \{", following):
+            if line == "#[cfg(test)]" and re.match(r"(?:pub\(super\) )?mod \w+ \{", following):
                 return number
         return len(self.lines)
 
@@ -78,6 +78,20 @@ class Tidy(unittest.TestCase):
             for number, line in enumerate(s.code, 1)
             if PANICS.search(line) and not line.lstrip().startswith("//")
         ]
+        self.assertEqual(found, [])
+
+    def test_each_module_of_operations_imports_only_the_layers_above_it(self):
+        crate = pathlib.Path("crates/operations/src")
+        root = (ROOT / crate / "lib.rs").read_text()
+        layers = re.findall(r"^//! \| \[`(\w+)`\]", root, re.MULTILINE)
+        self.assertEqual(sorted(layers), re.findall(r"^pub mod (\w+);", root, re.MULTILINE))
+        found = []
+        for source in sources():
+            if source.path.is_relative_to(crate) and source.path != crate / "lib.rs":
+                layer = source.path.relative_to(crate).parts[0].removesuffix(".rs")
+                code = "\n".join(line for line in source.code if not line.lstrip().startswith("//"))
+                named = re.findall(r"\w+", " ".join(re.findall(r"\bcrate::(\w+|\{[^}]*\})", code)))
+                found += [f"{source.path}: {name}" for name in named if name in layers[layers.index(layer) + 1 :]]
         self.assertEqual(found, [])
 
     def test_habits_that_make_code_hard_to_read_only_decrease(self):

@@ -9,12 +9,12 @@ use std::time::Duration;
 use futures::FutureExt;
 use pitr_cluster::stores::StoreChannels;
 use pitr_format::Ts;
-use pitr_operations::backup::{self, Progress};
 use pitr_operations::cluster::Cluster;
 use pitr_operations::restore::Options;
-use pitr_operations::restore::plan::RestorePlan;
 use pitr_operations::restore::registration::{RegisteredRestore, Registration};
 use pitr_operations::restore::write::write;
+use pitr_operations::snapshot::backup::{self, Progress};
+use pitr_operations::timeline::CheckedState;
 use pitr_playground::{Playground, PlaygroundConfig};
 use pitr_proto::backup::backup_client::BackupClient;
 use pitr_proto::backup::storage_backend::Backend;
@@ -59,7 +59,7 @@ async fn fill(playground: Playground, dir: TempDir, corpus: &Arc<Corpus>) -> Res
     let pd = [playground.pd_addr().to_string()];
     let cluster = Cluster::connect(&pd, &Default::default()).await?;
     let written = base::write(corpus, open_url("memory://")?).await?;
-    let plan = RestorePlan::of_snapshot(written, Env::default()).await?;
+    let plan = CheckedState::of_snapshot(written, Env::default()).await?;
     let options = Options {
         temp_dir: dir.path().to_owned(),
         ..Options::default()

@@ -17,11 +17,10 @@ use pitr_format::record::append_record;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{EncodedKey, Ts};
 use pitr_operations::past::{Options, PastData};
-use pitr_operations::restore::plan::LogSource;
-use pitr_operations::time::Point;
+use pitr_operations::timeline::{LogSource, Timeline, When};
 use pitr_proto::backup::{CompressionType, DataFileInfo, FileType};
+use pitr_restore_worker::Env;
 use pitr_restore_worker::restore::Versions;
-use pitr_restore_worker::{Archive, Env};
 use pitr_storage::{SharedStorage, open_url};
 use sha2::{Digest as _, Sha256};
 
@@ -30,7 +29,7 @@ use crate::capture::runtime;
 use crate::changed_storage::{Change, ChangedStorage};
 use crate::check::expect_count;
 use crate::gaps::write_head;
-use crate::planning::{SLICES, STEP, with_generated_metas};
+use crate::planning::{SLICES, STEP, with_generated_metas, with_listed_logs};
 
 /// Flushes in which the value was written, if there are that many.
 const WRITES: u64 = 100;
@@ -48,26 +47,22 @@ pub fn run(metas: u64) -> Result<()> {
             write_value(&heads, write * metas / writes + 1, write).await?;
         }
         let counted = Arc::new(ChangedStorage {
-            storage: with_generated_metas(heads, metas),
+            storage: with_listed_logs(with_generated_metas(heads, metas), metas),
             change: Counted::default(),
         });
         let dir = tempfile::tempdir()?;
         let options = || Options {
             temp_dir: dir.path().to_owned(),
             cache_bytes: 1 << 30,
-            accept_gaps: true,
             index_dir: Some(dir.path().join("indexes")),
         };
         for (run, metas_to_read) in [("first", metas + writes), ("second", 0)] {
             let began = Instant::now();
             let storage: SharedStorage = counted.clone();
-            let archive = Archive::open(storage, Env::default()).await?;
-            let source = LogSource {
-                point: Some(Point::Tso(end)),
-                temp_dir: Some(dir.path().to_owned()),
-                completeness_cache: Some(dir.path().join("completeness")),
-                ..LogSource::whole(archive)
-            };
+            let mut timeline = Timeline::open(storage, Env::default()).await?;
+            timeline.temp_dir = Some(dir.path().to_owned());
+            timeline.completeness_cache = Some(dir.path().join("completeness"));
+            let source = LogSource::at(timeline, When::at(end));
             let data = PastData::open(source, Versions::Newest, options()).await?;
             let found = data.while_read(data.get(&key(KEYS / 2), end)).await?;
             let seconds = began.elapsed().as_secs_f64();

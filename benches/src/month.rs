@@ -9,9 +9,10 @@ use pitr_archive::{Archive, Env, meta_index};
 use pitr_format::object_name::{META_DIR, META_INDEX_DIR, SNAPSHOTS_DIR};
 use pitr_format::sorted_part::SORTED_DIR;
 use pitr_format::{RecordBatch, Ts};
-use pitr_operations::derived_snapshot;
 use pitr_operations::log::compact::{self, LEAST_BYTES, PART_BYTES};
-use pitr_operations::restore::plan::LogSource;
+use pitr_operations::snapshot::derived_snapshot;
+use pitr_operations::timeline::LogSource;
+use pitr_operations::timeline::Timeline;
 use pitr_storage::{SharedStorage, open_url};
 
 use crate::Result;
@@ -68,7 +69,7 @@ pub fn run(flushes: u64) -> Result<()> {
         );
         let archive = Archive::open(storage.clone(), Env::default()).await?;
         let dir = tempfile::tempdir()?;
-        let source = LogSource::whole(archive);
+        let source = LogSource::whole(Timeline::of(archive).await?);
         let made = derived_snapshot::make(source, dir.path().to_owned(), Default::default());
         let keys = written.keys.len() as u64;
         expect_count("keys in the snapshot", made.await?.keys, keys)?;

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use async_trait::async_trait;
-use pitr_archive::{Archive, Env};
-use pitr_operations::completeness::Verdict;
-use pitr_operations::derived_snapshot;
-use pitr_operations::restore::plan::{LogSource, RestorePlan};
+use pitr_archive::Env;
+use pitr_operations::snapshot::derived_snapshot;
+use pitr_operations::timeline::LogSource;
+use pitr_operations::timeline::Timeline;
+use pitr_operations::timeline::completeness::Verdict;
 use pitr_storage::{SharedStorage, open_url};
 
 use crate::Result;
@@ -44,7 +45,7 @@ pub fn run(days: u64) -> Result<()> {
         let history = History::new(1);
         history.write(&storage, 0, 0).await?;
         for day in 1..=days {
-            let source = LogSource::whole(Archive::open(storage.clone(), Env::default()).await?);
+            let source = LogSource::whole(Timeline::open(storage.clone(), Env::default()).await?);
             let snapshot =
                 derived_snapshot::make(source, dir.path().to_owned(), Default::default()).await?;
             expect_count(
@@ -65,14 +66,15 @@ pub fn run(days: u64) -> Result<()> {
 async fn measure(day: u64, rows: u64, storage: SharedStorage) -> Result<()> {
     let change = Requests::default();
     let counted = Arc::new(ChangedStorage { storage, change });
-    let archive = Archive::open(counted.clone(), Env::default()).await?;
-    let plan = RestorePlan::of_log(LogSource::whole(archive)).await?;
+    let timeline = Timeline::open(counted.clone(), Env::default()).await?;
+    let plan = LogSource::whole(timeline).open().await?;
     if plan.base.is_none() {
         return Err(format!("the plan of {day} days uses no snapshot").into());
     }
     expect_count("write records in the plan", plan.slices.write.records, rows)?;
     if plan
         .log
+        .as_ref()
         .is_none_or(|log| log.completeness.completeness != Verdict::Proven)
     {
         return Err(format!("the log of {day} days is not proven").into());

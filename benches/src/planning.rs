@@ -74,7 +74,7 @@ fn meta(flush: u64) -> Metadata {
         (info.min_ts, info.max_ts) = ((flush + 1) * STEP, (flush + 2) * STEP);
         info.min_begin_ts_in_default_cf = info.min_ts;
     }
-    let group = build_group(format!("v1/20261221/10/1/{flush:08}.log"), infos);
+    let group = build_group(log_path(flush), infos);
     build_metadata(1, Ts::ZERO, vec![group])
 }
 
@@ -89,4 +89,20 @@ pub fn with_generated_metas(storage: SharedStorage, metas: u64) -> SharedStorage
     });
     let content = |flush| encode_metadata(&meta(flush));
     Arc::new(GeneratedStorage::new(storage, objects, content))
+}
+
+/// Adds the log files of [`with_generated_metas`] to listings. They have no content.
+pub fn with_listed_logs(storage: SharedStorage, metas: u64) -> SharedStorage {
+    let size = meta(0).file_groups[0].length;
+    let objects = (0..metas).map(|flush| ObjectInfo {
+        path: log_path(flush),
+        size,
+    });
+    Arc::new(GeneratedStorage::new(storage, objects, |_| {
+        Default::default()
+    }))
+}
+
+fn log_path(flush: u64) -> String {
+    format!("v1/20261221/10/1/{flush:08}.log")
 }

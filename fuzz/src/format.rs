@@ -1,6 +1,7 @@
 //! Targets for `pitr-format`: everything that lies in an archive.
 
 use bytes::Bytes;
+use pitr_format::catalog::Catalog;
 use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::ingested_ssts::Run;
 use pitr_format::meta_index::{Entries, PartReader, PartWriter};
@@ -14,6 +15,7 @@ use pitr_format::{
 };
 use pitr_proto::backup::DataFileInfo;
 use prost::Message;
+use sha2::{Digest as _, Sha256};
 
 /// Largest plaintext that a target lets a decoder make.
 const PLAIN_LIMIT: u64 = 1 << 20;
@@ -175,6 +177,11 @@ pub fn small_objects(data: &[u8]) {
     let _ = migration::read(migration::BASE, data);
     let _ = Run::decode("v1/ext_backups/backup-1/extbackupmeta", data);
     let _ = table_blocklist::read("v1/log_restore_tables_blocklists/x", data);
+    // With a valid checksum, which mutations would never get past.
+    let text = [b"tikv-pitr catalog 1\n", data].concat();
+    if let Ok(catalog) = Catalog::decode(&[&text[..], &Sha256::digest(&text)].concat()) {
+        assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
+    }
     match kind % 5 {
         0 => {
             if let Ok(ts) = checkpoint_ts::decode(data) {

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use pitr_archive::Env;
 use pitr_operations::failure::Failure;
+use pitr_operations::timeline::Timeline;
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
 use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{Location, SharedStorage, StorageError};
@@ -74,7 +76,7 @@ pub fn environment_of(config: &StorageConfig) -> CloudAccess {
 }
 
 /// Where it is kept what was read of an archive; `None` for users without a home.
-pub fn cache_file(uri: &str) -> Option<PathBuf> {
+fn cache_file(uri: &str) -> Option<PathBuf> {
     cache_path("archives", uri)
 }
 
@@ -96,4 +98,16 @@ fn cache_path(kind: &str, uri: &str) -> Option<PathBuf> {
 pub fn environment() -> CloudAccess {
     let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
     CloudAccess::from_variables(&variable)
+}
+
+/// Opens the timeline of an archive, with the cache of this machine for its proofs.
+pub async fn timeline(
+    storage: SharedStorage,
+    env: Env,
+    temp_dir: PathBuf,
+) -> Result<Timeline, Failure> {
+    let mut timeline = Timeline::open(storage, env).await?;
+    timeline.completeness_cache = cache_file(&timeline.info().uri);
+    timeline.temp_dir = Some(temp_dir);
+    Ok(timeline)
 }

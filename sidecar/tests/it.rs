@@ -54,6 +54,8 @@ mod locks;
 mod memory;
 #[path = "it/misuse.rs"]
 mod misuse;
+#[path = "it/modelled.rs"]
+mod modelled;
 #[path = "it/moving_regions.rs"]
 mod moving_regions;
 #[path = "it/new_credentials.rs"]
@@ -78,6 +80,8 @@ mod phantoms;
 mod ports;
 #[path = "it/raw_keys.rs"]
 mod raw_keys;
+#[path = "it/reader_hazards.rs"]
+mod reader_hazards;
 #[path = "it/real_pd/mod.rs"]
 mod real_pd;
 #[path = "it/recorder.rs"]
@@ -136,6 +140,8 @@ mod system;
 mod tasks;
 #[path = "it/tikv_versions.rs"]
 mod tikv_versions;
+#[path = "it/timeline.rs"]
+mod timeline;
 #[path = "it/times.rs"]
 mod times;
 #[path = "it/tls.rs"]

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pitr_operations::pause_key::Pause;
-use pitr_operations::sidecar_status::{SidecarStatus, TaskStatus};
-use pitr_operations::task_state::TaskState;
+use pitr_operations::cluster::pause_key::Pause;
+use pitr_operations::cluster::task_state::TaskState;
+use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 use pitr_operations::time;
 use tokio::time::Instant;
 
@@ -149,8 +149,8 @@ impl Board {
 
 #[cfg(test)]
 mod tests {
-    use pitr_operations::sidecar_status::RegionStatus;
-    use pitr_operations::task_state::HeldBy;
+    use pitr_operations::cluster::task_state::HeldBy;
+    use pitr_operations::status::sidecar_status::RegionStatus;
 
     use super::*;
 

@@ -16,8 +16,9 @@ use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use futures::stream::{StreamExt, iter};
 use pitr_cluster::tls::Security;
-use pitr_operations::sidecar_status::{CertificateStatus, SidecarStatus};
-use pitr_operations::{pages, time};
+use pitr_operations::cluster::pages;
+use pitr_operations::status::sidecar_status::{CertificateStatus, SidecarStatus};
+use pitr_operations::time;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
@@ -244,7 +245,7 @@ mod tests {
 
     use super::*;
     use crate::config::{Config, effective};
-    use pitr_operations::task_state::TaskState;
+    use pitr_operations::cluster::task_state::TaskState;
 
     async fn fetch(addr: SocketAddr, path: &str) -> String {
         let mut stream = TcpStream::connect(addr).await.unwrap();

@@ -16,10 +16,10 @@ use prometheus::{
 
 use pitr_archive::sorted::SortedReport;
 use pitr_authority::history::FORK_CODE;
+use pitr_operations::cluster::members::StoreStatus;
 use pitr_operations::log::status::GAP_CODE;
-use pitr_operations::members::StoreStatus;
-use pitr_operations::recovery_window::ArchiveFacts;
-use pitr_operations::verification::last_runs::LastRun;
+use pitr_operations::timeline::last_runs::LastRun;
+use pitr_operations::timeline::recovery_window::ArchiveFacts;
 
 use crate::stderr;
 

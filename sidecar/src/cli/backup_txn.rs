@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use indicatif::ProgressBar;
-use pitr_operations::backup::estimate::Estimate;
-use pitr_operations::backup::{self, Progress, Request, SnapshotReport, folders};
 use pitr_operations::cluster::Cluster;
 use pitr_operations::failure::Exit;
+use pitr_operations::snapshot::backup::estimate::Estimate;
+use pitr_operations::snapshot::backup::{self, Progress, Request, SnapshotReport, folders};
+use pitr_operations::timeline::snapshot_head::wanted;
 
 use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs};
 use super::{Outcome, output, progress};
@@ -59,7 +60,7 @@ pub async fn run(args: Args) -> Outcome {
 
 /// Says how much there is to do, and how long that takes at the rate that was asked for.
 pub(super) async fn announce(cluster: &Cluster, request: &Request) {
-    let ranges = backup::wanted(&request.ranges);
+    let ranges = wanted(&request.ranges);
     let Some(estimate) = Estimate::of(cluster, &ranges).await else {
         return;
     };

@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use indicatif::ProgressBar;
 use pitr_archive::Archive;
 use pitr_operations::failure::Exit;
-use pitr_operations::snapshot_export::{Copied, Export, ExportedSnapshot};
-use pitr_operations::{restore, time};
+use pitr_operations::snapshot::snapshot_export::{Copied, Export, ExportedSnapshot};
+use pitr_operations::time;
+use pitr_operations::timeline::checkpoint_or;
 
 use super::args::{OutputArgs, StorageArgs, optional_point};
 use super::verify_restore::RoomArgs;
@@ -47,15 +48,11 @@ pub async fn run(args: Args) -> Outcome {
     )
     .await?;
     let at = match &point {
-        Some(point) => Some(restore::checkpoint_or(
-            &archive,
-            Some(point),
-            time::local_now(),
-        )?),
+        Some(point) => Some(checkpoint_or(&archive, Some(point), time::local_now())?),
         None => None,
     };
     let export = Export {
-        archive: archive.storage().clone(),
+        archive: archive.clone(),
         at,
         to: storage::open(&args.to)?,
         temp_dir: args.room.temp_dir(),

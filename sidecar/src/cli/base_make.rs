@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use pitr_operations::derived_snapshot::{self, MadeSnapshot};
 use pitr_operations::failure::Exit;
-use pitr_operations::restore::plan::LogSource;
-use pitr_operations::time;
-use pitr_restore_worker::{Archive, Progress};
+use pitr_operations::snapshot::derived_snapshot::{self, MadeSnapshot};
+use pitr_operations::timeline::LogSource;
+use pitr_operations::timeline::When;
+use pitr_restore_worker::Progress;
 
 use super::args::{OutputArgs, StorageArgs, optional_point};
 use super::verify_restore::RoomArgs;
@@ -39,23 +39,24 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let point = optional_point(args.at.as_deref())?;
     let storage = storage::open_existing(&args.storage.storage)?;
-    let archive = Archive::open(storage, args.room.env()).await?;
     let temp_dir = args.room.temp_dir();
-    let source = LogSource {
-        point,
-        now: time::local_now(),
-        completeness_cache: storage::cache_file(&archive.info.uri),
-        temp_dir: Some(temp_dir.clone()),
-        ..LogSource::whole(archive)
-    };
+    let timeline = storage::timeline(storage, args.room.env(), temp_dir.clone()).await?;
+    let source = LogSource::at(timeline, When::given(point));
     let shown = Arc::new(Progress::default());
     let making = derived_snapshot::make(source, temp_dir, shown.clone());
     let made = progress::restoring(making, &shown).await?;
+    output::warn_of(&made.warnings);
     args.output.show(&made, || text(&made))?;
     Ok(Exit::Ok)
 }
 
 fn text(made: &MadeSnapshot) -> String {
+    if made.existed {
+        return format!(
+            "snapshot: {} in {}\nof:       {}; it was there already, and nothing was written\nkeys:     {}",
+            made.folder, made.archive, made.at, made.keys
+        );
+    }
     let began_with = match &made.began_with {
         Some(snapshot) => format!("the snapshot of {}", snapshot.local),
         None => "the begin of the log".to_owned(),

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use pitr_cluster::tls::Security;
 use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::preflight::check::{self, Request};
 use pitr_operations::preflight::report::{Report, Verdict};
+use pitr_operations::status::check::{self, Request};
 use pitr_storage::Location;
 
 use super::Outcome;

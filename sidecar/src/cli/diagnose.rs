@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use pitr_operations::codes::Code;
-use pitr_operations::diagnose::collect;
 use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::preflight::check::Request;
+use pitr_operations::status::check::Request;
+use pitr_operations::status::diagnose::collect;
 use pitr_operations::time;
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::juicefs_keys::{Attributes, Kind, Part};
+use pitr_operations::foundation::juicefs_keys::{Attributes, Kind, Part};
 use pitr_operations::past::diff::{Change, Difference, Differences};
 use pitr_operations::time;
+use pitr_operations::timeline::KeySelection;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -176,8 +177,9 @@ pub async fn run(args: Args) -> Outcome {
         .past
         .source(optional_point(args.to.as_deref())?)
         .await?;
-    source.keys = args.ranges.sorted()?;
+    source.keys = KeySelection::of(args.ranges.sorted()?);
     let differences = Differences::open(source, &from, args.past.options()).await?;
+    output::warn_of(differences.warnings());
     let mut out = Lines::new(args.output.json);
     match &args.deleted {
         Some(path) => out.print(&find_deleted(&args, &differences, path).await?)?,

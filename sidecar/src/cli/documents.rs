@@ -5,16 +5,16 @@
 //! To add a verb with `--json`: derive `JsonSchema` for its report, add a line to [`schemas`], and run
 //! `PITR_UPDATE_DOCS=1 cargo test -p pitr-sidecar documents`.
 
-use pitr_operations::archive_cost::ArchiveCost;
-use pitr_operations::backup::SnapshotReport;
-use pitr_operations::completeness::CompletenessReport;
-use pitr_operations::diagnose::Bundle;
 use pitr_operations::failure::FailureDocument;
 use pitr_operations::log::compact::CompactReport;
 use pitr_operations::preflight::report::Report as CheckReport;
 use pitr_operations::restore::ledger::progress::RestoreProgress;
 use pitr_operations::restore::report::SnapshotRestored;
 use pitr_operations::retention::RetentionReport;
+use pitr_operations::snapshot::backup::SnapshotReport;
+use pitr_operations::status::diagnose::Bundle;
+use pitr_operations::timeline::archive_cost::ArchiveCost;
+use pitr_operations::timeline::completeness::CompletenessReport;
 use pitr_operations::verification::Verified;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
@@ -28,9 +28,9 @@ use super::{log_start, log_status, log_stop, logs, man, restore_point, speed_tes
 use super::{restore_ratelimit, restore_status, verify_data, verify_scan, version, view, volumes};
 use super::{volumes_check, volumes_hide, volumes_undelete};
 use crate::json::schema::AddStrings;
-use pitr_operations::derived_snapshot::MadeSnapshot;
-use pitr_operations::sidecar_status::SidecarStatus;
-use pitr_operations::snapshot_export::ExportedSnapshot;
+use pitr_operations::snapshot::derived_snapshot::MadeSnapshot;
+use pitr_operations::snapshot::snapshot_export::ExportedSnapshot;
+use pitr_operations::status::sidecar_status::SidecarStatus;
 
 /// Name and schema of every document.
 pub fn schemas() -> Vec<(&'static str, Schema)> {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use pitr_operations::archive_cost::ArchiveCost;
 use pitr_operations::failure::Exit;
+use pitr_operations::timeline::archive_cost::ArchiveCost;
 
 use super::args::{OutputArgs, StorageArgs};
 use super::{Outcome, output, progress};

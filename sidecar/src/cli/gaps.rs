@@ -1,10 +1,9 @@
 //! `gaps`: whether an archive holds every change, by its metadata alone. Needs the storage alone.
 
-use pitr_archive::{Archive, Env};
-use pitr_operations::completeness::{self, Content};
+use pitr_archive::Env;
 use pitr_operations::failure::Exit;
-use pitr_operations::last_proof::{self, ContentCheck, Look};
-use pitr_operations::restore;
+use pitr_operations::timeline::When;
+use pitr_operations::timeline::completeness;
 
 use super::args::{OutputArgs, StorageArgs, optional_point};
 use super::{Outcome, output, progress};
@@ -26,35 +25,19 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let point = optional_point(args.restored_ts.as_deref())?;
     let url = &args.storage.storage;
-    let archive = Archive::open(storage::open_existing(url)?, Env::default()).await?;
-    let now = pitr_operations::time::local_now();
-    let until = restore::checkpoint_or(&archive, point.as_ref(), now)?;
-    let kept = storage::cache_file(&archive.info.uri);
+    let timeline = storage::timeline(
+        storage::open_existing(url)?,
+        Env::default(),
+        std::env::temp_dir(),
+    )
+    .await?;
     let bar = progress::spinner("reading metadata");
-    let content = Content::AsLastRead;
-    let assessed = completeness::assess(&archive, until, content, kept.as_deref()).await;
+    let found = completeness::find_gaps(&timeline, &When::given(point)).await;
     bar.finish_and_clear();
-    let assessed = assessed?;
-    let report = &assessed.report;
-    let look = Look {
-        verb: "gaps",
-        until,
-        outcome: assessed.log.as_str(),
-        holes: report.holes(),
-        is_whole: point.is_none(),
-    };
-    if look.is_whole {
-        let content = ContentCheck::NotDone {
-            log_begin: archive.info.log_min(),
-            newest_snapshot: assessed.newest_snapshot,
-        };
-        last_proof::keep_whole(archive.storage(), look, content).await;
-    } else {
-        last_proof::keep(archive.storage(), look).await;
-    }
+    let report = &found?;
     args.output.show(report, || report.text())?;
     if !args.output.json {
-        for warning in archive.info.warnings() {
+        for warning in timeline.info().warnings() {
             output::say(&format!("warning: {warning}"));
         }
     }

@@ -6,6 +6,7 @@ use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::past::PastData;
 use pitr_operations::time;
+use pitr_operations::timeline::KeySelection;
 use pitr_restore_worker::restore::Versions;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -57,12 +58,13 @@ pub async fn run(args: Args) -> Outcome {
         .past
         .source(optional_point(args.at.as_deref())?)
         .await?;
-    source.keys = vec![(key.clone().into(), [&key[..], &[0]].concat().into())];
+    source.keys = KeySelection::key(&key);
     let bar = progress::spinner("reading the archive");
     let data = PastData::open(source, Versions::Newest, args.past.options()).await?;
     let at = data.plan().restored;
     let found = data.while_read(data.get(&key, at)).await?;
     bar.finish_and_clear();
+    output::warn_of(data.plan().warnings());
     let version = match found {
         Some(found) if found.value.is_some() => Version::from(found),
         _ => {

@@ -57,8 +57,9 @@ pub async fn run(args: Args) -> Outcome {
         .past
         .source(optional_point(args.at.as_deref())?)
         .await?;
-    let uri = source.archive.info.uri.clone();
-    let mut history = past::history::History::open(source, &key, || args.past.options()).await?;
+    let uri = source.timeline.info().uri.clone();
+    let mut history = past::history::History::open(source, &key, args.past.options()).await?;
+    output::warn_of(&history.warnings());
     let (limit, mut shown) = (args.limit.unwrap_or(u64::MAX), 0);
     let mut out = Lines::new(args.output.json);
     while shown < limit

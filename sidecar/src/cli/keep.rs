@@ -2,9 +2,9 @@
 
 use pitr_archive::{Archive, Env};
 use pitr_operations::failure::Exit;
-use pitr_operations::holds::{self, Hold};
-use pitr_operations::restore;
 use pitr_operations::time::local_now;
+use pitr_operations::timeline::checkpoint_or;
+use pitr_operations::timeline::holds::{self, Hold};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -55,7 +55,7 @@ pub async fn run(args: Args) -> Outcome {
     let archive = Archive::open(storage, Env::default()).await?;
     if let Some(name) = &args.name {
         let at = optional_point(args.at.as_deref())?;
-        let at = restore::checkpoint_or(&archive, at.as_ref(), local_now())?;
+        let at = checkpoint_or(&archive, at.as_ref(), local_now())?;
         holds::keep(&archive, name, at).await?;
     }
     show(archive.storage(), args.output).await
@@ -63,14 +63,20 @@ pub async fn run(args: Args) -> Outcome {
 
 /// Runs `release`.
 pub async fn release(args: ReleaseArgs) -> Outcome {
-    let archive = storage::open_existing(&args.storage.storage)?;
+    let archive = Archive::open(
+        storage::open_existing(&args.storage.storage)?,
+        Env::default(),
+    )
+    .await?;
     holds::release(&archive, &args.name).await?;
-    show(&archive, args.output).await
+    show(archive.storage(), args.output).await
 }
 
-async fn show(archive: &pitr_storage::SharedStorage, output: OutputArgs) -> Outcome {
+async fn show(storage: &pitr_storage::SharedStorage, output: OutputArgs) -> Outcome {
+    // With the catalog as it is now.
+    let archive = Archive::open(storage.clone(), Env::default()).await?;
     let report = Report {
-        held: holds::list(archive).await?,
+        held: holds::list(&archive).await?,
     };
     output.show(&report, || match &report.held[..] {
         [] => "nothing is held".to_owned(),

@@ -3,8 +3,9 @@
 use pitr_format::Ts;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::recovery_window::{ArchiveFacts, Stretch};
-use pitr_operations::{archive, time};
+use pitr_operations::time;
+use pitr_operations::timeline::Timeline;
+use pitr_operations::timeline::recovery_window::{ArchiveFacts, Stretch};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -48,7 +49,8 @@ pub(super) struct Report {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let storage = storage::open_existing(&args.storage.storage)?;
-    let info = archive::info(storage.as_ref()).await?;
+    let timeline = Timeline::open(storage.clone(), Default::default()).await?;
+    let info = timeline.info();
     let Some(meta) = &info.backup_meta else {
         return Err(
             Failure::new(Code::NoBackupMeta, "the storage has no `backupmeta`")
@@ -56,7 +58,7 @@ pub async fn run(args: Args) -> Outcome {
                 .action("`tikv-pitr verify data` can still check what is there"),
         );
     };
-    let facts = ArchiveFacts::read(&storage, &info).await?;
+    let facts = ArchiveFacts::read(&timeline).await?;
     let window = facts.window();
     // A log that began with data in the cluster can be restored from its first snapshot on.
     let first = window.stretches().first().map(|(first, _)| *first);

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use pitr_operations::cluster::pause_key::Pause;
 use pitr_operations::failure::Exit;
-use pitr_operations::pause_key::Pause;
 use pitr_operations::{log, time};
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -1,8 +1,8 @@
 //! `log resume`: the sidecars read on from the checkpoint, as `br log resume` does. Refused when
 //! GC has removed what they would have to read.
 
+use pitr_operations::cluster::pause_key::Pause;
 use pitr_operations::failure::Exit;
-use pitr_operations::pause_key::Pause;
 use pitr_operations::{log, time};
 use schemars::JsonSchema;
 use serde::Serialize;

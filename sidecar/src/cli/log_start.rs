@@ -4,17 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use pitr_operations::Source;
-use pitr_operations::backup::{self, Progress, SnapshotReport};
 use pitr_operations::cluster::Cluster;
+use pitr_operations::cluster::raw_keys::RawKeys;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::log::already_running;
 use pitr_operations::log::notes::Note;
 use pitr_operations::log::start::{self, Request, Started};
-use pitr_operations::preflight::{Exception, check, prefix_overlap};
+use pitr_operations::preflight::{Exception, prefix_overlap};
 use pitr_operations::ranges;
-use pitr_operations::raw_keys::RawKeys;
-use pitr_operations::{base, time};
+use pitr_operations::snapshot::backup::{self, Progress, SnapshotReport};
+use pitr_operations::snapshot::due;
+use pitr_operations::status::check;
+use pitr_operations::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -191,13 +193,13 @@ async fn snapshot(
         rate_limit: Arc::new(AtomicU64::new(args.ratelimit << 20)),
         written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
     };
-    let Some(due) = base::find_due(cluster, &request, None).await? else {
+    let Some(due) = due::find_due(cluster, &request, None).await? else {
         output::say("the log runs, and the archive has a snapshot already");
         return Ok(None);
     };
     output::say("the log runs; the stores write a snapshot now");
     backup_txn::announce(cluster, &request).await;
-    let taking = base::take(cluster, request, due, &how_far);
+    let taking = due::take(cluster, request, due, &how_far);
     let taken = backup_txn::shown(taking, &how_far).await?;
     Ok(Some(taken))
 }

@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use pitr_format::Ts;
+use pitr_operations::cluster::raw_keys::RawKeys;
+use pitr_operations::cluster::{advancer, gc_holds, members, task_state};
 use pitr_operations::failure::Exit;
+use pitr_operations::log::lost_history;
 use pitr_operations::log::status::{self, TaskReport};
 use pitr_operations::preflight::tikv_version;
-use pitr_operations::protection::Protection;
-use pitr_operations::raw_keys::RawKeys;
 use pitr_operations::restore::last;
-use pitr_operations::{advancer, gc_holds, lost_history, members, task_state, time};
+use pitr_operations::status::protection::Protection;
+use pitr_operations::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 

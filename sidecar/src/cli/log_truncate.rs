@@ -1,12 +1,13 @@
 //! `log truncate`: removes what of an archive no kept moment needs. Needs the storage alone.
 
-use pitr_archive::{Archive, Env};
 use pitr_operations::failure::Exit;
 use pitr_operations::retention::{Keep, Retention, RetentionReport};
+use pitr_operations::time;
 use pitr_operations::time::local_now;
-use pitr_operations::{restore, time};
+use pitr_operations::timeline::checkpoint_or;
 
 use super::args::{OutputArgs, StorageArgs, point};
+use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
 use crate::storage;
 
@@ -19,12 +20,15 @@ pub struct Args {
     /// Keep every moment from this one on: a TSO, `2026-11-22 20:48`, or `-7d`, which counts back from the end of the log.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     until: Option<String>,
-    /// Keep the newest snapshot of each of the last N days that have one, and every moment since the oldest of them.
+    /// Keep the newest snapshot of each of the last N days that have one, and every moment since the oldest of them. With N above 1, a
+    /// history of less than N days is not shortened.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     keep_daily: Option<u16>,
-    /// Do it. Without this flag the plan is printed, and nothing is removed.
+    /// Do it, after reading the snapshots that take the place of what goes. Without this flag the plan is printed, and nothing is removed.
     #[arg(short, long)]
     yes: bool,
+    #[command(flatten)]
+    room: RoomArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -33,15 +37,15 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let until = args.until.as_deref().map(point).transpose()?;
     let archive = storage::open_existing(&args.storage.storage)?;
-    let archive = Archive::open(archive, Env::default()).await?;
+    let timeline = storage::timeline(archive, args.room.env(), args.room.temp_dir()).await?;
     // Not from now: a log that was stopped would lose one more day each night.
-    let end = archive.info.log_max.unwrap_or_else(local_now);
+    let end = timeline.info().log_max.unwrap_or_else(local_now);
     let keep = match args.keep_daily {
         Some(days) => Keep::Daily(days.into()),
-        None => Keep::Since(restore::checkpoint_or(&archive, until.as_ref(), end)?),
+        None => Keep::Since(checkpoint_or(timeline.archive(), until.as_ref(), end)?),
     };
     let bar = progress::spinner("reading metadata");
-    let planned = Retention::plan(archive, keep).await;
+    let planned = Retention::plan(timeline, keep).await;
     bar.finish_and_clear();
     let planned = planned?;
     let report = match args.yes {

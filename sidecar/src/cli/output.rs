@@ -149,6 +149,13 @@ pub fn bytes(n: u64) -> String {
     format!("{value:.1} {}", UNITS[unit])
 }
 
+/// Prints warnings about what is read, whatever the form of the result.
+pub fn warn_of(warnings: &[impl std::fmt::Display]) {
+    for warning in warnings {
+        say(&format!("WARNING: {warning}"));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use pitr_budget::MemoryBudget;
-use pitr_operations::base;
 use pitr_operations::failure::Failure;
 use pitr_operations::past::Options;
-use pitr_operations::restore::plan::LogSource;
-use pitr_operations::time::{self, Point};
-use pitr_restore_worker::{Archive, Env};
+use pitr_operations::time::Point;
+use pitr_operations::timeline::LogSource;
+use pitr_operations::timeline::base;
+use pitr_operations::timeline::{Begin, Policy, When};
+use pitr_restore_worker::Env;
 
 use super::args::{KeyArgs, SnapshotKeyArgs, StorageArgs};
 use crate::config::ByteSize;
@@ -28,6 +29,9 @@ pub(super) struct PastArgs {
     /// Show what is there although changes are missing from the archive.
     #[arg(long)]
     accept_gaps: bool,
+    /// Show what is there although a JuiceFS volume was destroyed and formatted anew in that time: files of both appear.
+    #[arg(long)]
+    accept_destroyed: bool,
     #[command(flatten)]
     keys: KeyArgs,
     #[command(flatten)]
@@ -56,7 +60,7 @@ impl PastArgs {
             .keys
             .read()?
             .open(storage::open_existing(&self.storage.storage)?);
-        let archive = Archive::open(storage, env).await?;
+        let timeline = storage::timeline(storage, env, self.options().temp_dir).await?;
         let base = match &self.base {
             Some(url) => {
                 let storage = storage::open_existing(url)?;
@@ -65,13 +69,12 @@ impl PastArgs {
             None => None,
         };
         Ok(LogSource {
-            point: at,
-            now: time::local_now(),
-            base,
-            log_only: self.log_only,
-            completeness_cache: storage::cache_file(&archive.info.uri),
-            temp_dir: Some(self.options().temp_dir),
-            ..LogSource::whole(archive)
+            policy: Policy {
+                begin: Begin::of(base, self.log_only),
+                accept_gaps: self.accept_gaps,
+                accept_destroyed: self.accept_destroyed,
+            },
+            ..LogSource::at(timeline, When::given(at))
         })
     }
 
@@ -80,7 +83,6 @@ impl PastArgs {
         Options {
             temp_dir: self.temp_dir.clone().unwrap_or_else(std::env::temp_dir),
             cache_bytes: self.cache_size.get(),
-            accept_gaps: self.accept_gaps,
             index_dir: storage::index_dir(&self.storage.storage),
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use pitr_operations::codes::Code;
 use pitr_operations::restore::StopSignal;
-use pitr_operations::retention::Watch;
+use pitr_operations::timeline::meanwhile::Watch;
 use tokio::time::timeout;
 
 use super::Outcome;

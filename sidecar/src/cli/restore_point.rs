@@ -5,28 +5,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_budget::MemoryBudget;
-use pitr_operations::base;
 use pitr_operations::cluster::now_or_local;
+use pitr_operations::cluster::raw_keys::RawKeys;
 use pitr_operations::codes::Code;
-use pitr_operations::completeness::Verdict;
 use pitr_operations::encrypted::Keys;
 use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::raw_keys::RawKeys;
+use pitr_operations::foundation::failures::interrupted;
 use pitr_operations::restore::directory::{self, RestoredDirectory};
 use pitr_operations::restore::estimate::Estimate;
-use pitr_operations::restore::failures::interrupted;
-use pitr_operations::restore::plan::{LogSource, RestorePlan};
 use pitr_operations::restore::report::{PlanReport, RestoreReport};
 use pitr_operations::restore::staging::Staging;
 use pitr_operations::restore::store_access::StoreAccess;
 use pitr_operations::restore::volume_removal::RemovalPlan;
-use pitr_operations::restore::volume_restore::VolumeRename;
-use pitr_operations::restore::{
-    Job, Options, Restored, Source, StopSignal, TargetCluster, refuse_nothing,
-};
+use pitr_operations::restore::{Job, Options, Restored, Source, StopSignal, TargetCluster};
+use pitr_operations::restore::{Preview, preview};
 use pitr_operations::time::{self, Point};
+use pitr_operations::timeline::LogSource;
+use pitr_operations::timeline::VolumeRename;
+use pitr_operations::timeline::base;
+use pitr_operations::timeline::completeness::Verdict;
+use pitr_operations::timeline::plan::RestorePlan;
+use pitr_operations::timeline::{Begin, KeySelection, Policy, When};
 use pitr_restore_worker::restore::Versions;
-use pitr_restore_worker::{Archive, Env, Progress};
+use pitr_restore_worker::{Env, Progress};
 use pitr_storage::backend_of_url;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -273,14 +274,12 @@ impl Args {
         let point = optional_point(self.restored_ts.as_deref())?;
         let mut options = Options {
             staging: self.staging().await?,
-            accept_gaps: self.accept_gaps,
-            accept_destroyed: self.accept_destroyed,
             ..self.write.options(self.temp_dir.as_ref())
         };
         let env = Env::system(MemoryBudget::new(self.memory.get()));
         let archive = storage::open_existing(&self.storage.storage)?;
         let keys = self.keys.read()?;
-        let archive = Archive::open(keys.open(archive), env).await?;
+        let timeline = storage::timeline(keys.open(archive), env, options.temp_dir.clone()).await?;
         let now = match point {
             Some(Point::Ago(_)) => now_or_local(&self.pd.endpoints(), &self.pd.security()?).await,
             _ => time::local_now(),
@@ -300,15 +299,16 @@ impl Args {
             options.snapshot_access = self.write.snapshot_access(snapshot_url, &keys).await;
         }
         let source = LogSource {
-            point,
-            now,
-            log_only: self.log_only,
-            base,
-            volume: self.volume(),
-            keys: Vec::new(),
-            completeness_cache: storage::cache_file(&archive.info.uri),
-            temp_dir: Some(options.temp_dir.clone()),
-            archive,
+            timeline,
+            when: When { point, now },
+            keys: self
+                .volume()
+                .map_or(KeySelection::Logged, KeySelection::Volume),
+            policy: Policy {
+                begin: Begin::of(base, self.log_only),
+                accept_gaps: self.accept_gaps,
+                accept_destroyed: self.accept_destroyed,
+            },
         };
         Ok((source, options))
     }
@@ -351,16 +351,19 @@ fn abort_interrupted(args: &Args) -> Failure {
 
 async fn show_plan(args: &Args) -> Outcome {
     let (source, options) = args.source().await?;
-    let plan = RestorePlan::of_log(source).await?;
+    let Preview { plan, refusal } = preview(source, &options).await?;
     if let Some(log) = &plan.log
         && let Some(note) = log.raw_keys.as_ref().and_then(RawKeys::note)
     {
         output::say(&format!("note: when the log began, {note}"));
     }
-    if let Some(warning) = plan.log.as_ref().and_then(|log| log.rounded.as_ref()) {
-        output::say(&format!("WARNING: {warning}"));
-    }
-    if let Some(mut report) = plan.report() {
+    let warnings = plan
+        .warnings()
+        .iter()
+        .filter(|warning| !warning.is_accepted_risk());
+    output::warn_of(&warnings.collect::<Vec<_>>());
+    if let Some(log) = &plan.log {
+        let mut report = PlanReport::new(&plan, log);
         let changes_only = report.changes_only;
         let target = if args.pd.is_given() {
             let connected = args.pd.connect().await;
@@ -385,11 +388,7 @@ async fn show_plan(args: &Args) -> Outcome {
             output::say("WARNING: changes only: data from before the log's start would be missing");
         }
     }
-    if !args.accept_gaps {
-        plan.refuse_gaps()?;
-    }
-    refuse_nothing(&plan, &options).await?;
-    Ok(Exit::Ok)
+    refusal.map_or(Ok(Exit::Ok), Err)
 }
 
 fn plan_text(plan: &RestorePlan) -> String {
@@ -441,8 +440,9 @@ fn print_directory(args: &Args, restored: RestoredDirectory) -> Outcome {
             "no, changes are missing from the archive"
         },
     );
-    let is_whole = restored.verified;
+    let (is_whole, warnings) = (restored.verified, restored.warnings.clone());
     args.output.show(&Printed::Directory(restored), || text)?;
+    output::warn_of(&warnings);
     Ok(if is_whole { Exit::Ok } else { Exit::Unverified })
 }
 

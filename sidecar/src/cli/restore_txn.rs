@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pitr_budget::MemoryBudget;
-use pitr_operations::base;
 use pitr_operations::failure::Failure;
-use pitr_operations::restore::failures::interrupted;
+use pitr_operations::foundation::failures::interrupted;
 use pitr_operations::restore::report::SnapshotRestored;
 use pitr_operations::restore::store_access::StoreAccess;
 use pitr_operations::restore::{Job, Options, Source};
 use pitr_operations::time;
+use pitr_operations::timeline::base;
 use pitr_restore_worker::Env;
 use pitr_restore_worker::base::Base;
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::past::PastData;
+use pitr_operations::timeline::KeySelection;
 use pitr_restore_worker::restore::Versions;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -62,8 +63,9 @@ pub async fn run(args: Args) -> Outcome {
         .past
         .source(optional_point(args.at.as_deref())?)
         .await?;
-    source.keys.clone_from(&wanted);
+    source.keys = KeySelection::of(wanted.clone());
     let data = PastData::open(source, Versions::Newest, args.past.options()).await?;
+    output::warn_of(data.plan().warnings());
     let ranges = match wanted {
         none if none.is_empty() => vec![pitr_operations::ranges::everything()],
         ranges => ranges,

@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use pitr_operations::archive_cost::StoredBytes;
+use pitr_operations::cluster::members::StoreStatus;
+use pitr_operations::cluster::task_state::{self, StateOnStore};
 use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::last_proof::{LOSS, LastProof};
 use pitr_operations::log::status::{self as log_status, TaskReport};
-use pitr_operations::members::StoreStatus;
-use pitr_operations::sidecar_status::{SidecarStatus, TaskStatus};
 use pitr_operations::status;
+use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 use pitr_operations::status::{Report, Request, SidecarReport, WithoutPd};
 use pitr_operations::storage::quoted;
-use pitr_operations::task_state::{self, StateOnStore};
+use pitr_operations::timeline::archive_cost::StoredBytes;
+use pitr_operations::timeline::last_proof::{LOSS, LastProof};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -1,15 +1,11 @@
-//! `verify data`: every byte of an archive, its snapshots included, against what its metadata says. Needs the storage
+//! `verify data`: every byte of an archive, or of a single snapshot, against what its metadata says. Needs the storage
 //! alone. Damage ends with code 20; objects that nothing refers to are listed and are no fault.
 
-use pitr_format::Ts;
-use pitr_operations::base::{self, SnapshotCheck};
-use pitr_operations::codes::Code;
-use pitr_operations::completeness::{self, CompletenessReport, Content};
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::last_proof::{self, ContentCheck, Look};
-use pitr_operations::retention::Watch;
-use pitr_restore_worker::verify::{VerifyOptions, VerifyReport};
-use pitr_restore_worker::{Archive, Env, verify};
+use pitr_operations::failure::Exit;
+use pitr_operations::timeline::completeness::CompletenessReport;
+use pitr_operations::verification::data::{self, DataCheck};
+use pitr_operations::verification::snapshots::SnapshotCheck;
+use pitr_restore_worker::Env;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -44,7 +40,7 @@ pub(super) struct Report<'a> {
     /// Bytes read of log objects.
     bytes: u64,
     /// Snapshots in the archive. Damage in them is among the problems too.
-    snapshots: Vec<SnapshotCheck>,
+    snapshots: &'a [SnapshotCheck],
     /// Damage; the exit code is 20 if there is any.
     problems: Vec<Problem<'a>>,
     /// Log objects that no meta names; no fault.
@@ -52,7 +48,7 @@ pub(super) struct Report<'a> {
     /// What a reader should know about the archive.
     warnings: &'a [String],
     /// Whether every change is there; null if the archive has no checkpoint, which says up to when.
-    completeness: Option<CompletenessReport>,
+    completeness: Option<&'a CompletenessReport>,
 }
 
 /// One damaged object.
@@ -68,84 +64,34 @@ pub(super) struct Problem<'a> {
 pub async fn run(args: Args) -> Outcome {
     let storage = storage::open_existing(&args.storage.storage)?;
     let storage = args.keys.read()?.open(storage);
-    let uri = storage.uri();
-    let watch = Watch::begin(&storage).await?;
-    let archive = Archive::open(storage, Env::default()).await?;
     let bar = progress::spinner("reading and checking every object");
-    let mut found = verify(&archive, &VerifyOptions::default()).await?;
-    bar.set_message("reading and checking every snapshot");
-    let (snapshots, damage) = base::check_all(&archive, std::env::temp_dir()).await?;
-    let is_log_sound = found.is_sound();
-    found.problems.extend(damage);
-    if let Err(damage) = judge(&uri, &found) {
-        // What a truncation removed meanwhile is neither reported nor kept as damage.
-        let failure = watch.explain(damage).await;
-        if failure.code == Code::TruncationRunning {
-            return Err(failure);
-        }
-    }
-    let is_damaged = |snapshot: &&SnapshotCheck| !snapshot.is_whole;
-    let damaged_snapshots = snapshots.iter().filter(is_damaged);
-    let damaged_snapshots: Vec<_> = damaged_snapshots
-        .map(|snapshot| Ts::new(snapshot.at.tso))
-        .collect();
-    bar.set_message("reading metadata");
-    let assessed = match archive.info.log_max {
-        // Everything is read anew here, also what an earlier run kept.
-        Some(until) => {
-            let content = Content::JustRead {
-                damaged_snapshots: damaged_snapshots.clone(),
-            };
-            Some(completeness::assess(&archive, until, content, None).await?)
-        }
-        None => None,
-    };
+    let temp_dir = std::env::temp_dir();
+    let checking = data::check(storage, Env::default(), &temp_dir, |stage| {
+        bar.set_message(stage)
+    });
+    let checked = checking.await?;
     bar.finish_and_clear();
-    if let (Some(until), Some(assessed)) = (archive.info.log_max, &assessed) {
-        // Where records are damaged, the holes are not all that is lost.
-        let (outcome, holes) = if is_log_sound {
-            (assessed.log.as_str(), assessed.report.holes())
-        } else {
-            ("damaged", Vec::new())
-        };
-        let look = Look {
-            verb: "verify data",
-            until,
-            outcome,
-            holes,
-            is_whole: true,
-        };
-        let content = ContentCheck::Done { damaged_snapshots };
-        last_proof::keep_whole(archive.storage(), look, content).await;
-    }
-    let completeness = assessed.map(|assessed| assessed.report);
-    let report = report(&uri, &found, snapshots, completeness);
+    let report = report(&checked);
     args.output.show(&report, || text(&report))?;
     if !args.output.json {
-        for warning in &found.warnings {
+        for warning in report.warnings {
             output::say(&format!("warning: {warning}"));
         }
     }
-    judge(&uri, &found)?;
-    let missing = report.completeness.as_ref().map(CompletenessReport::judge);
-    missing.transpose().map(|_| Exit::Ok)
+    checked.judge().map(|()| Exit::Ok)
 }
 
-fn report<'a>(
-    uri: &str,
-    found: &'a VerifyReport,
-    snapshots: Vec<SnapshotCheck>,
-    completeness: Option<CompletenessReport>,
-) -> Report<'a> {
+fn report(checked: &DataCheck) -> Report<'_> {
+    let found = &checked.found;
     let problems = found.problems.iter();
     Report {
-        storage: uri.to_owned(),
+        storage: checked.storage.clone(),
         metas: found.metas,
         objects: found.objects,
         slices: found.slices,
         records: found.records,
         bytes: found.bytes,
-        snapshots,
+        snapshots: &checked.snapshots,
         problems: problems
             .map(|damage| Problem {
                 object: &damage.object,
@@ -154,7 +100,7 @@ fn report<'a>(
             .collect(),
         unreferenced: &found.unreferenced,
         warnings: &found.warnings,
-        completeness,
+        completeness: checked.completeness.as_ref(),
     }
 }
 
@@ -177,47 +123,6 @@ fn text(report: &Report) -> String {
     lines.extend(problems.map(|problem| format!("damaged: {}: {}", problem.object, problem.what)));
     let unreferenced = report.unreferenced.iter();
     lines.extend(unreferenced.map(|object| format!("unreferenced: {object}")));
-    lines.extend(report.completeness.as_ref().map(CompletenessReport::text));
+    lines.extend(report.completeness.map(CompletenessReport::text));
     lines.join("\n")
-}
-
-fn judge(uri: &str, found: &VerifyReport) -> Outcome {
-    let Some(first) = found.problems.first() else {
-        return Ok(Exit::Ok);
-    };
-    let others = match found.problems.len() - 1 {
-        0 => String::new(),
-        n => format!(" (and {n} more)"),
-    };
-    Err(Failure::new(
-        Code::ArchiveDamaged,
-        format!("the archive is damaged: {}{others}", first.what),
-    )
-    .at(format!("{} in {uri}", first.object))
-    .effect("a restore that needs the object stops before it writes")
-    .action("bring the object back from a copy, or restore to a time before it was written"))
-}
-
-#[cfg(test)]
-mod tests {
-    use pitr_restore_worker::Damage;
-
-    use super::*;
-
-    #[test]
-    fn damage_names_the_object_and_unreferenced_objects_alone_are_no_fault() {
-        let mut found = VerifyReport {
-            unreferenced: vec!["v1/x.log".to_owned()],
-            ..VerifyReport::default()
-        };
-        assert_eq!(judge("local:///a", &found), Ok(Exit::Ok));
-        found.problems = vec![
-            Damage::new("v1/a.log", "sha256 differs"),
-            Damage::new("v1/b.log", "the object is missing"),
-        ];
-        let failure = judge("local:///a", &found).unwrap_err();
-        assert_eq!(failure.exit(), Exit::Damage);
-        assert!(failure.to_string().contains("v1/a.log"), "{failure}");
-        assert!(failure.what.contains("and 1 more"));
-    }
 }

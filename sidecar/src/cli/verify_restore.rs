@@ -7,10 +7,11 @@ use pitr_budget::MemoryBudget;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::ranges::RawRange;
-use pitr_operations::restore::plan::LogSource;
-use pitr_operations::time::{self, Point};
+use pitr_operations::time::Point;
+use pitr_operations::timeline::LogSource;
+use pitr_operations::timeline::{KeySelection, Timeline, When};
 use pitr_operations::verification::{self, Verified};
-use pitr_restore_worker::{Archive, Env, Progress};
+use pitr_restore_worker::{Env, Progress};
 
 use super::args::{KeyArgs, OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_point};
 use super::{Outcome, output, progress};
@@ -93,26 +94,25 @@ impl RoomArgs {
 }
 
 impl ArchiveArgs {
-    async fn open(&self) -> Result<Archive, Failure> {
-        let storage = storage::open_existing(&self.storage.storage)?;
-        Ok(Archive::open(self.keys.read()?.open(storage), self.room.env()).await?)
+    async fn open(&self) -> Result<Timeline, Failure> {
+        let storage = self
+            .keys
+            .read()?
+            .open(storage::open_existing(&self.storage.storage)?);
+        storage::timeline(storage, self.room.env(), self.room.temp_dir()).await
     }
 
     async fn verify(
         &self,
-        archive: Archive,
+        timeline: Timeline,
         point: Option<Point>,
         keys: Vec<RawRange>,
         live: Option<&Cluster>,
     ) -> Result<Verified, Failure> {
         let temp_dir = self.room.temp_dir();
         let source = LogSource {
-            point,
-            now: time::local_now(),
-            keys,
-            completeness_cache: storage::cache_file(&archive.info.uri),
-            temp_dir: Some(temp_dir.clone()),
-            ..LogSource::whole(archive)
+            keys: KeySelection::of(keys),
+            ..LogSource::at(timeline, When::given(point))
         };
         let shown = Arc::new(Progress::default());
         let verifying = verification::run(source, temp_dir, live, shown.clone());
@@ -142,6 +142,7 @@ pub async fn run_live(args: LiveArgs) -> Outcome {
 }
 
 fn show(output: OutputArgs, verified: &Verified, what: &str) -> Outcome {
+    output::warn_of(&verified.warnings);
     output.show(verified, || {
         format!(
             "{} {what}: {} keys, {} of records, in {:.1} s\nscan digest: {}",

@@ -1,9 +1,9 @@
 //! `verify scan`: the digest over what a running cluster shows at one ts. Two clusters that show
 //! the same have the same digest: that is how a restore is compared with its source.
 
+use pitr_operations::cluster::scan;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::scan;
 use pitr_operations::time::{self, Point};
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -11,10 +11,10 @@ use pitr_operations::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::Outcome;
 use super::args::{OutputArgs, optional_point};
 use super::interrupt::Interrupt;
 use super::past_args::PastArgs;
+use super::{Outcome, output};
 
 /// Arguments of `view`.
 #[derive(Debug, clap::Args)]
@@ -90,6 +90,7 @@ async fn serve(args: &Args) -> Outcome {
     let address = listener.local_addr().unwrap_or(args.listen);
     let view = View::open(args.past.source(at).await?, args.past.options()).await?;
     let plan = view.plan();
+    output::warn_of(plan.warnings());
     let advertised = args.advertise_addr.clone();
     let report = Report {
         archive: plan.slices.uri.clone(),

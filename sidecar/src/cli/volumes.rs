@@ -2,18 +2,21 @@
 
 use std::sync::Arc;
 
-use pitr_archive::{Archive, Env};
+use pitr_archive::Env;
 use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::recovery_window::ArchiveFacts;
-use pitr_operations::restore::plan::{LogSource, RestorePlan};
-use pitr_operations::volumes::{self, Volume};
+use pitr_operations::juicefs::volumes::{self, Volume};
+use pitr_operations::timeline::LogSource;
+use pitr_operations::timeline::recovery_window::ArchiveFacts;
+use pitr_operations::timeline::{Begin, Policy};
 use pitr_restore_worker::Progress;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, PdArgs};
 use super::reading::reading;
-use super::{Outcome, interruptible, progress, volumes_check, volumes_hide, volumes_undelete};
+use super::{
+    Outcome, interruptible, output, progress, volumes_check, volumes_hide, volumes_undelete,
+};
 use crate::storage;
 
 /// Arguments of `volumes`.
@@ -32,6 +35,12 @@ pub struct Args {
         conflicts_with = "pd"
     )]
     storage: Option<String>,
+    /// With `--storage`: list them although changes are missing from the archive.
+    #[arg(long, requires = "storage")]
+    accept_gaps: bool,
+    /// With `--storage`: list them although one was destroyed and formatted anew; the keys of both are counted.
+    #[arg(long, requires = "storage")]
+    accept_destroyed: bool,
     /// Count the keys of each volume, which reads all of its metadata.
     #[arg(long)]
     count: bool,
@@ -73,7 +82,7 @@ pub async fn run(args: Args) -> Outcome {
 
 async fn list(args: Args) -> Outcome {
     let volumes = match &args.storage {
-        Some(url) => of_archive(url).await?,
+        Some(url) => of_archive(url, &args).await?,
         None => {
             let cluster = args.pd.connect().await?;
             let bar = progress::counter("keys read");
@@ -90,20 +99,31 @@ async fn list(args: Args) -> Outcome {
     Ok(Exit::Ok)
 }
 
-async fn of_archive(url: &str) -> Result<Vec<Volume>, Failure> {
-    let archive = Archive::open(storage::open_existing(url)?, Env::default()).await?;
-    let facts = ArchiveFacts::read(archive.storage(), &archive.info).await?;
-    let log_min = archive.info.log_min();
+async fn of_archive(url: &str, args: &Args) -> Result<Vec<Volume>, Failure> {
+    let timeline = storage::timeline(
+        storage::open_existing(url)?,
+        Env::default(),
+        std::env::temp_dir(),
+    )
+    .await?;
+    let facts = ArchiveFacts::read(&timeline).await?;
+    let log_only = facts
+        .recoverable
+        .as_ref()
+        .is_some_and(|window| window.needs_full_copy);
+    let log_min = timeline.info().log_min();
     let source = LogSource {
-        log_only: facts
-            .state
-            .recoverable
-            .is_some_and(|window| window.needs_full_copy),
-        ..LogSource::whole(archive)
+        policy: Policy {
+            begin: Begin::of(None, log_only),
+            accept_gaps: args.accept_gaps,
+            accept_destroyed: args.accept_destroyed,
+        },
+        ..LogSource::whole(timeline)
     };
-    let plan = RestorePlan::of_log(source).await?;
+    let state = source.open().await?;
+    output::warn_of(state.warnings());
     let progress = Arc::new(Progress::default());
-    let reading = volumes::of_archive(&plan, log_min, std::env::temp_dir(), progress.clone());
+    let reading = volumes::of_archive(&state, log_min, std::env::temp_dir(), progress.clone());
     progress::restoring(reading, &progress).await
 }
 

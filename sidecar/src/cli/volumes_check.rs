@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use pitr_operations::codes::Code;
-use pitr_operations::contents::check::{CheckedFile, ContentCheck, State};
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::juicefs;
+use pitr_operations::juicefs::contents::check::{CheckedFile, ContentCheck, State};
 use pitr_operations::past::diff::Differences;
 use pitr_operations::time;
+use pitr_operations::timeline::KeySelection;
 use pitr_storage::cloud::Retention;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -60,8 +61,10 @@ impl VolumeArgs {
     pub async fn open(&self) -> Result<Differences, Failure> {
         let at = point(&self.at)?;
         let mut source = self.past.source(None).await?;
-        source.keys = vec![juicefs::range_of(&self.name)];
-        Differences::open(source, &at, self.past.options()).await
+        source.keys = KeySelection::of(vec![juicefs::range_of(&self.name)]);
+        let differences = Differences::open(source, &at, self.past.options()).await?;
+        output::warn_of(differences.warnings());
+        Ok(differences)
     }
 
     /// Compares the files below a path with the bucket.

@@ -2,15 +2,17 @@
 
 use pitr_format::Ts;
 use pitr_operations::codes::Code;
-use pitr_operations::contents::check::State;
-use pitr_operations::contents::trial::can_undelete;
-use pitr_operations::contents::undelete::{Undeleted, undelete};
 use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::juicefs::contents::check::State;
+use pitr_operations::juicefs::contents::trial::can_undelete;
+use pitr_operations::juicefs::contents::undelete::{Undeleted, undelete};
 use pitr_operations::past::diff::Differences;
-use pitr_operations::restore::plan::LogSource;
-use pitr_operations::restore::volume_restore::{VolumeOrigin, VolumeRename};
+use pitr_operations::restore::volume_restore::VolumeOrigin;
 use pitr_operations::restore::{Job, Options, Source};
 use pitr_operations::time::Point;
+use pitr_operations::timeline::KeySelection;
+use pitr_operations::timeline::LogSource;
+use pitr_operations::timeline::VolumeRename;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -155,7 +157,7 @@ async fn restore_metadata(args: &Args, name: &str, at: Ts) -> Result<(), Failure
     let past = args.volume.past.options();
     let job = Job {
         source: Source::Log(Box::new(LogSource {
-            volume: Some(VolumeRename {
+            keys: KeySelection::Volume(VolumeRename {
                 from: args.volume.name.clone(),
                 to: name.to_owned(),
             }),
@@ -163,7 +165,6 @@ async fn restore_metadata(args: &Args, name: &str, at: Ts) -> Result<(), Failure
         })),
         target: target_of(&args.pd)?,
         options: Options {
-            accept_gaps: past.accept_gaps,
             temp_dir: past.temp_dir,
             ..Options::default()
         },

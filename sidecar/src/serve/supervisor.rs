@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pitr_cluster::tasks::{Task, TaskEvent};
+use pitr_operations::cluster::task_state::TaskState;
+use pitr_operations::cluster::{gc_holds, pause_key};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::task_state::TaskState;
-use pitr_operations::{gc_holds, pause_key};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 

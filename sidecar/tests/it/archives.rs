@@ -53,7 +53,7 @@ impl GoldenArchive {
         }
     }
 
-    /// With `backup.lock`, `backupmeta` and `1.ts`.
+    /// With `backup.lock` and `backupmeta` as BR writes them, and `1.ts`.
     pub fn with_head(name: &str) -> Self {
         let archive = Self::bare(name);
         let meta = LogBackupMeta {
@@ -63,7 +63,9 @@ impl GoldenArchive {
             backup_schema_version: SCHEMA_VERSION,
         };
         archive.write(object_name::BACKUP_LOCK, lock::TEXT.as_bytes());
-        archive.write(object_name::BACKUP_META, &backup_meta::encode(&meta));
+        // The field `br_version`, which `log start` does not write.
+        let head = [&backup_meta::encode(&meta)[..], b"\x5A\x02BR"].concat();
+        archive.write(object_name::BACKUP_META, &head);
         let end = checkpoint_ts::encode(Ts::new(archive.end_ts));
         archive.write(&object_name::checkpoint_path(1), &end);
         archive

@@ -41,7 +41,7 @@ fn three_generations_equal_the_cluster_and_replace_the_log_before_them() {
         assert_eq!(made["began_with"]["tso"], before);
         before = made["at"]["tso"].clone();
     }
-    make(&url, last).fails_with(11, &["PITR1701"]);
+    assert_eq!(make(&url, last).json()["existed"], true);
 
     // A snapshot of the cluster, which has not changed since.
     let taken = ["backup", "txn", "-s", &real.url(), "--json"];

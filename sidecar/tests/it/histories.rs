@@ -251,3 +251,19 @@ fn a_log_that_another_tool_wrote_meanwhile_is_continued_when_the_operator_says_s
     let started = cluster.run(&[&start[..], &["--same-history"]].concat());
     assert_eq!(started.json()["start"]["tso"], reached.get());
 }
+
+#[test]
+fn a_query_that_was_answered_from_the_log_of_a_copy_is_answered_anew_after_a_take_over() {
+    let archive = Storage::new();
+    let (cluster, copy) = logged(&archive);
+    Client::of(&cluster).put(b"key", b"of the cluster");
+    let copied = Cluster::clone_from(&copy);
+    take_over(&copied, &archive);
+    Client::of(&copied).put(b"key", b"of the copy");
+    let at = log(&copied, 7).to_string();
+    drop(copied);
+    let get = || tikv_pitr(&["get", "key", "--raw", "--at", &at, "-s", &archive.url()]).stdout;
+    assert_eq!(get(), "of the copy");
+    assert_goes_on_without_the_other(&cluster, &archive);
+    assert_eq!(get(), "of the cluster");
+}

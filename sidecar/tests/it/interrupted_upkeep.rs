@@ -11,10 +11,11 @@ use pitr_format::lock::TRUNCATING;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::compact::compact;
-use pitr_operations::restore::plan::LogSource;
 use pitr_operations::retention::{Keep, Retention};
-use pitr_operations::time::Point;
-use pitr_operations::{derived_snapshot, verification};
+use pitr_operations::snapshot::derived_snapshot;
+use pitr_operations::timeline::LogSource;
+use pitr_operations::timeline::{self, Timeline};
+use pitr_operations::verification;
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 use pitr_storage::{SharedStorage, StorageErrorKind, open_url};
 use tempfile::TempDir;
@@ -39,10 +40,12 @@ impl Upkeep {
                 compact(&archive, temp_dir, Limits::default(), |_| ()).await?;
             }
             Upkeep::MakeSnapshot => {
-                derived_snapshot::make(moment(archive, at), temp_dir, Arc::default()).await?;
+                derived_snapshot::make(moment(archive, at).await?, temp_dir, Arc::default())
+                    .await?;
             }
             Upkeep::Truncate => {
-                let planned = Retention::plan(archive, Keep::Since(at)).await?;
+                let planned =
+                    Retention::plan(Timeline::of(archive).await?, Keep::Since(at)).await?;
                 planned.carry_out(|| ()).await?;
             }
         }
@@ -50,11 +53,11 @@ impl Upkeep {
     }
 }
 
-fn moment(archive: Archive, at: Ts) -> LogSource {
-    LogSource {
-        point: Some(Point::Tso(at)),
-        ..LogSource::whole(archive)
-    }
+async fn moment(archive: Archive, at: Ts) -> Result<LogSource, Failure> {
+    Ok(LogSource::at(
+        Timeline::of(archive).await?,
+        timeline::When::at(at),
+    ))
 }
 
 /// The storage of a process that ends at its `last` change, before or after that is done. Counts the changes.
@@ -125,7 +128,7 @@ impl Prepared {
         let archive = Archive::open(storage.clone(), Env::default())
             .await
             .unwrap();
-        let source = moment(archive, self.at);
+        let source = moment(archive, self.at).await.unwrap();
         let verified = verification::run(source, self.temp_dir(), None, Arc::default()).await;
         let verified = verified.unwrap_or_else(|failure| panic!("{what}: {failure:?}"));
         let restored = (verified.scan_digest, verified.keys);

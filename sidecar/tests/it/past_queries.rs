@@ -8,10 +8,10 @@ use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_operations::past::history::History;
 use pitr_operations::past::scan::Found;
 use pitr_operations::past::{Options, PastData};
-use pitr_operations::restore::plan::LogSource;
-use pitr_operations::time::Point;
+use pitr_operations::timeline::LogSource;
+use pitr_operations::timeline::{Timeline, When};
+use pitr_restore_worker::Env;
 use pitr_restore_worker::restore::Versions;
-use pitr_restore_worker::{Archive, Env};
 use serde_json::Value;
 
 use crate::archive_verbs::rows;
@@ -48,19 +48,16 @@ fn options() -> Options {
     Options {
         temp_dir: std::env::temp_dir(),
         cache_bytes: 1 << 30,
-        accept_gaps: false,
         index_dir: None,
     }
 }
 
 async fn log(url: &str, at: u64) -> LogSource {
     let env = Env::system(MemoryBudget::new(512 << 20));
-    let archive = Archive::open(pitr_storage::open_existing_url(url).unwrap(), env);
-    LogSource {
-        point: Some(Point::Tso(Ts::new(at))),
-        temp_dir: Some(std::env::temp_dir()),
-        ..LogSource::whole(archive.await.unwrap())
-    }
+    let storage = pitr_storage::open_existing_url(url).unwrap();
+    let mut timeline = Timeline::open(storage, env).await.unwrap();
+    timeline.temp_dir = Some(std::env::temp_dir());
+    LogSource::at(timeline, When::at(Ts::new(at)))
 }
 
 #[test]
@@ -130,7 +127,7 @@ async fn a_key_has_the_value_and_the_history_that_the_real_store_recorded() {
         for (key, expected) in versions.iter().step_by(41) {
             let raw = hex::decode(key).unwrap();
             let source = log(&url, archive.end_ts).await;
-            let mut history = History::open(source, &raw, options).await.unwrap();
+            let mut history = History::open(source, &raw, options()).await.unwrap();
             let mut found = Vec::new();
             while let Some(versions) = history.next().await.unwrap() {
                 found.extend(versions);

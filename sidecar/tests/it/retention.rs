@@ -167,7 +167,7 @@ fn stopped_at(end: Ts) -> Storage {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
         let storage = pitr_storage::open_url(&archive.url()).unwrap();
-        let created = pitr_operations::archive::create(&storage, 7, "8.5.4", &probe);
+        let created = pitr_operations::timeline::archive::create(&storage, 7, "8.5.4", &probe);
         created.await.unwrap();
         let checkpoint = end.get().to_le_bytes().to_vec();
         let object = checkpoint_path(1);

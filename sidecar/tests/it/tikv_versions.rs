@@ -1,6 +1,7 @@
 //! Versions of TiKV that can abort while their changes are tailed.
 
-use pitr_format::object_name::START_PROBE;
+use pitr_format::catalog::CATALOG_DIR;
+use pitr_format::object_name::{BACKUP_META, START_PROBE};
 
 use crate::stores::always_answering;
 use crate::system::{Client, Cluster, Sidecar, Storage, load};
@@ -41,7 +42,11 @@ fn a_sidecar_begins_no_task_of_another_tool_on_a_tikv_that_can_abort() {
     cluster
         .log_start_with(&archive.url(), &["--allow-unsafe-version"])
         .json();
-    // `br log start` leaves no probe.
+    // `br log start` leaves no probe and no catalog, and writes the field `br_version`.
+    let head = archive.dir().join(BACKUP_META);
+    let fields = [std::fs::read(&head).unwrap(), b"\x5A\x02BR".to_vec()];
+    std::fs::write(head, fields.concat()).unwrap();
+    std::fs::remove_dir_all(archive.dir().join(CATALOG_DIR)).unwrap();
     std::fs::remove_file(archive.dir().join(START_PROBE)).unwrap();
     let client = Client::of(&cluster);
     client.write(&load(1));

@@ -7,20 +7,24 @@ use bytes::Bytes;
 use pitr_cluster::pd::PdClient;
 use pitr_cluster::stores::StoreChannels;
 use pitr_format::{EncodedKey, Ts};
+use pitr_lifecycle::Step;
 use pitr_playground::certificates::Authority;
 use pitr_proto::kvrpcpb::{Context, Mutation, Op, PrewriteRequest};
 use pitr_proto::tikvpb::tikv_client::TikvClient;
 use serde_json::Value;
+use tempfile::NamedTempFile;
 
 use crate::archives::GoldenArchive;
 use crate::command::{Ran, cache_home, fits, tikv_pitr};
+use crate::modelled::Modelled;
 use crate::system::{Client, Cluster, Sidecar, Storage, load};
 use crate::tls::Site;
 
 /// A `view` that runs as long as this lives.
-struct View {
+pub struct View {
     child: Child,
     address: String,
+    stderr: NamedTempFile,
 }
 
 impl View {
@@ -29,11 +33,18 @@ impl View {
     }
 
     fn start_at(url: &str, more: &[&str]) -> Self {
+        View::try_start(url, more).unwrap_or_else(|ran| panic!("{}", ran.stderr))
+    }
+
+    /// The error is the run of a view that has ended instead.
+    fn try_start(url: &str, more: &[&str]) -> Result<Self, Ran> {
+        let stderr = NamedTempFile::new().unwrap();
         let mut child = Command::new(env!("CARGO_BIN_EXE_tikv-pitr"))
             .args(["view", "--json", "--listen", "127.0.0.1:0", "-s", url])
             .args(more)
             .env("XDG_CACHE_HOME", cache_home())
             .stdout(Stdio::piped())
+            .stderr(stderr.reopen().unwrap())
             .spawn()
             .unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -45,10 +56,31 @@ impl View {
                 break;
             }
         }
+        if document.is_empty() {
+            return Err(Ran {
+                code: child.wait().unwrap().code().unwrap(),
+                stdout: document,
+                stderr: std::fs::read_to_string(stderr).unwrap(),
+            });
+        }
         fits("view", &document);
         let report: Value = serde_json::from_str(&document).unwrap();
         let address = report["address"].as_str().unwrap().to_owned();
-        View { child, address }
+        Ok(View {
+            child,
+            address,
+            stderr,
+        })
+    }
+
+    /// Scans a new view of a time. The result has the messages of both programs.
+    pub fn scan_once(url: &str, at: &str) -> Ran {
+        let scan = |view: View| {
+            let mut ran = view.scan(&[]);
+            ran.stderr += &std::fs::read_to_string(&view.stderr).unwrap();
+            ran
+        };
+        View::try_start(url, &["--at", at]).map_or_else(|ended| ended, scan)
     }
 
     fn scan(&self, more: &[&str]) -> Ran {
@@ -146,7 +178,8 @@ async fn whoever_writes_gets_an_error_that_nobody_repeats() {
 #[test]
 fn an_object_that_disappears_is_named_to_the_client_and_others_still_read() {
     let (source, archive, [early, _]) = source();
-    let view = View::start(&archive, &[]);
+    // Otherwise it reads its only partition at once, to check the volumes.
+    let view = View::start(&archive, &["--accept-destroyed"]);
     let logs = walk(archive.dir(), "log");
     let (lost, kept) = (&logs[0], archive.dir().join("kept"));
     std::fs::rename(lost, &kept).unwrap();
@@ -166,9 +199,11 @@ fn a_second_view_of_a_moment_reads_no_metadata_of_the_log() {
     let expected = source.scan_digest(late);
     assert_eq!(first.digest(&[]), expected);
     drop(first);
-    let metas = archive.dir().join("v1/backupmeta");
-    std::fs::rename(&metas, archive.dir().join("moved")).unwrap();
-    std::fs::create_dir(&metas).unwrap();
+    // Their names and sizes identify the cached index.
+    for meta in walk(&archive.dir().join("v1/backupmeta"), "meta") {
+        let size = std::fs::read(&meta).unwrap().len();
+        std::fs::write(meta, vec![0xFF; size]).unwrap();
+    }
     let second = View::start(&archive, &["--at", &at]);
     assert_eq!(second.digest(&[]), expected);
     drop(second);
@@ -222,4 +257,23 @@ fn other_machines_need_certificates() {
     let shown = view.digest(&["--ca", &ca, "--cert", &cert, "--key", &key]);
     assert_eq!(shown, source.scan_digest(at));
     assert_ne!(view.scan(&[]).code, 0);
+}
+
+#[test]
+fn a_view_whose_time_was_truncated_names_the_truncation() {
+    let mut archive = Modelled::from_empty();
+    let early = archive.put(b"a1", b"1").to_string();
+    archive.steps(&[Step::Snapshot]);
+    archive.put(b"a1", b"2");
+    let view = View::start(&archive.storage, &["--at", &early]);
+    archive
+        .run(&["log", "truncate", "--keep-daily", "1", "--yes"])
+        .json();
+    let ran = view.scan(&[]);
+    // It may have read the log before.
+    assert!(
+        ran.code == 0 || ran.stderr.contains("truncat"),
+        "{}",
+        ran.stderr
+    );
 }

@@ -11,11 +11,11 @@ use pitr_storage::{Location, SharedStorage};
 
 use super::notes::Note;
 use super::start::{NO_END, Request, Started};
-use crate::archive;
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::source::Source;
+use crate::timeline::archive;
 use crate::{ranges, storage, time};
 
 /// Returns the task that is asked for if it is registered under this name with the same arguments; fails if they differ.

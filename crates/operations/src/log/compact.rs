@@ -12,9 +12,9 @@ use serde::Serialize;
 
 use crate::codes::Code;
 use crate::failure::{Failure, code_of};
-use crate::retention::Watch;
 use crate::storage::code_of_storage;
 use crate::time;
+use crate::timeline::meanwhile::Watch;
 
 /// Plaintext of a part. Its records and the part itself wait in the temporary directory.
 pub const PART_BYTES: u64 = 256 << 20;
@@ -78,7 +78,7 @@ pub async fn compact(
         temp_dir,
         limits,
     };
-    let watch = Watch::begin(archive.storage()).await?;
+    let watch = Watch::of(archive).await?;
     let mut report = CompactReport {
         archive: archive.info.uri.clone(),
         removed_parts: remove_useless(archive.storage()).await?,

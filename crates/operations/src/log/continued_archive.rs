@@ -12,9 +12,10 @@ use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::preflight::storage_rights;
-use crate::restore::ingest_notes;
 use crate::restore::last::LastRestore;
-use crate::{archive, ranges, time};
+use crate::timeline::archive;
+use crate::timeline::ingest_notes;
+use crate::{ranges, time};
 
 /// Makes sure that the archive can be continued, and moves the begin of the task to its end.
 pub(super) async fn resume(
@@ -27,11 +28,15 @@ pub(super) async fn resume(
 ) -> Result<(), Failure> {
     inspection.preflight.continue_log();
     begin_at_end(cluster, request, &info, started)?;
-    if let Some(last) = &inspection.last_restore
-        && last.concerns(&request.ranges)
-        && !ingest_notes::has_note(storage, Ts::new(last.began_ts)).await?
-    {
-        refuse_restored_since(&info, last)?;
+    for restore in LastRestore::read_all(cluster).await? {
+        let began = Ts::new(restore.began_ts);
+        // An earlier one leaves no gap in the log that is retained.
+        if restore.concerns(&request.ranges)
+            && began >= info.truncate_safepoint
+            && !ingest_notes::has_note(storage, began).await?
+        {
+            refuse_restored_since(&info, &restore)?;
+        }
     }
     // A storage that does not answer is no reason to stop: the log was written there before.
     if let Ok(rights) = storage_rights::rights(storage).await {

@@ -3,6 +3,8 @@
 pub mod already_running;
 pub mod compact;
 mod continued_archive;
+pub mod foreign_imports;
+pub mod lost_history;
 mod move_out;
 mod new_archive;
 mod new_credentials;
@@ -18,9 +20,9 @@ use pitr_format::Ts;
 use pitr_storage::SharedStorage;
 
 use crate::cluster::Cluster;
+use crate::cluster::pause_key::Pause;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::pause_key::Pause;
 use crate::preflight::storage_rights;
 
 /// Returns whether a log can be written into an archive now.

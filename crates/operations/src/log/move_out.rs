@@ -6,15 +6,17 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use pitr_archive::meta_index;
 use pitr_archive::open::meta_paths;
+use pitr_archive::{ArchiveError, catalog, meta_index};
+use pitr_env::SystemClock;
+use pitr_format::catalog::Catalog;
 use pitr_format::chain::ChainNote;
 use pitr_format::claim::Term;
 use pitr_format::object_name::{self, META_DIR, MOVED_OUT_DIR, MetaName, SNAPSHOT_HEAD};
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_storage::{SharedStorage, StorageError};
 
-use crate::snapshot_folders::{self, folder_of, list_path};
+use crate::timeline::snapshot_folders::{self, folder_of, list_path};
 
 /// Metas that are read at a time.
 const AT_A_TIME: usize = 16;
@@ -30,7 +32,12 @@ pub async fn move_out(
     lower_checkpoints(archive, proved).await?;
     let begin = claims.iter().map(|term| term.from).min();
     let names: BTreeSet<_> = claims.iter().map(|term| term.name).collect();
-    move_snapshots(archive, begin.unwrap_or(Ts::ZERO)).await?;
+    let forget = |catalog: &mut Catalog| catalog.snapshots.retain(|entry| Some(entry.at) < begin);
+    match catalog::update(archive.as_ref(), &SystemClock::new(), forget).await {
+        Err(ArchiveError::Storage(error)) => return Err(error),
+        // A catalog that cannot be read is made again of the lists that are left.
+        _ => move_snapshots(archive, begin.unwrap_or(Ts::ZERO)).await?,
+    }
     // A flush is later than everything that was durable before it.
     let is_later =
         |path: &String| MetaName::parse(path).map_or(true, |name| Some(name.flush_ts) >= begin);

@@ -7,9 +7,10 @@ use pitr_storage::SharedStorage;
 use super::notes::Note;
 use super::start::{Inspection, Request, Started, hold_gc};
 use crate::cluster::Cluster;
+use crate::cluster::scan;
 use crate::failure::Failure;
 use crate::preflight::storage_rights;
-use crate::{archive, scan};
+use crate::timeline::archive;
 
 /// Writes the head of a new archive. `is_locked`: an interrupted start has left its lock.
 pub(super) async fn begin(

@@ -6,8 +6,8 @@ use std::time::UNIX_EPOCH;
 use pitr_format::Ts;
 use pitr_storage::cloud::CloudLocation;
 
+use crate::cluster::raw_keys::RawKeys;
 use crate::preflight::Shortfall;
-use crate::raw_keys::RawKeys;
 use crate::source::Source;
 use crate::time;
 

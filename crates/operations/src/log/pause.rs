@@ -9,10 +9,10 @@ use pitr_format::Ts;
 
 use super::Standing;
 use crate::cluster::Cluster;
+use crate::cluster::gc_holds;
+use crate::cluster::pause_key::Pause;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::gc_holds;
-use crate::pause_key::Pause;
 
 /// A task that is paused.
 #[derive(Clone, Debug)]

@@ -11,10 +11,13 @@ use pitr_storage::cloud::CloudAccess;
 
 use super::Standing;
 use crate::cluster::Cluster;
+use crate::cluster::gc_holds;
+use crate::cluster::pause_key::Pause;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::pause_key::Pause;
-use crate::{gc_holds, lost_history, own_log_backup, storage, time};
+use crate::log::lost_history;
+use crate::preflight::own_log_backup;
+use crate::{storage, time};
 
 /// GC stays held for so long, until the sidecars hold it themselves.
 const RESUME_TTL: Duration = Duration::from_secs(1800);

@@ -23,24 +23,25 @@ use pitr_storage::{Location, SharedStorage};
 use super::notes::Note;
 use super::status::{holds_keys, note_of_no_keys};
 use super::{already_running, continued_archive, new_archive, new_credentials};
-use crate::archive::{self, Found};
 use crate::cluster::Cluster;
+use crate::cluster::raw_keys::{self, RawKeys};
+use crate::cluster::reachability;
+use crate::cluster::{advancer, gc_holds, scan};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::juicefs::{self, MetadataUrls};
+use crate::preflight::own_log_backup;
 use crate::preflight::{
     CAPTURED_KEYS, Command, Exception, HARMLESS_RAW_KEYS, KEPT_HISTORY, ONE_WRITER_PER_STORE,
     Preflight, STABLE_TIKV, SUPPORTED_TIKV, tikv_version,
 };
 use crate::ranges::{self, RawRange};
-use crate::raw_keys::{self, RawKeys};
-use crate::reachability;
 use crate::restore::last::LastRestore;
 use crate::restore::registration;
 use crate::source::Source;
 use crate::storage::refuse_archive_tiers;
 use crate::time::{self, Point};
-use crate::{advancer, gc_holds, own_log_backup, scan};
+use crate::timeline::archive::{self, Found};
 
 /// BR's "no end".
 pub(super) const NO_END: u64 = 999_999_999_999_999_999;
@@ -139,8 +140,6 @@ pub fn send_credentials(clouds: &CloudAccess, storage: &mut StorageBackend) -> R
 pub(super) struct Inspection {
     /// Smallest version of the stores, as BR writes it into the archive.
     pub cluster_version: String,
-    /// The last restore into this cluster.
-    pub last_restore: Option<LastRestore>,
     /// Asks for the requirements that the archive decides.
     pub preflight: Preflight,
     now: Ts,
@@ -194,7 +193,7 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
             empty: false,
             ..probe
         };
-        archive::keep_probe(storage, &probe).await?;
+        archive::replace_probe(storage, &probe).await?;
     }
     // The same command may have been given twice at once.
     if let Err(TaskError::Exists { .. }) = registered
@@ -249,8 +248,7 @@ async fn inspect(
     notes.extend(advancer::note(cluster).await?.map(Note::Advancer));
     let has_keys = holds_keys(cluster, &request.ranges, now).await;
     notes.extend(note_of_no_keys(&request.ranges, has_keys).map(Note::Ranges));
-    let last_restore = LastRestore::read(cluster).await?;
-    if let Some(last) = &last_restore {
+    if let Some(last) = LastRestore::read(cluster).await? {
         notes.extend(last.note_of_part(cluster).await.map(Note::PartOfRestore));
     }
     let started = Started {
@@ -265,7 +263,6 @@ async fn inspect(
     let versions = stores.iter().map(|store| store.version.clone());
     let inspection = Inspection {
         cluster_version: versions.min().unwrap_or_default(),
-        last_restore,
         preflight,
         now,
         imports_checked_at,

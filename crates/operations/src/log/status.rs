@@ -16,18 +16,20 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::cluster::Cluster;
+use crate::cluster::members::{self, StoreStatus};
+use crate::cluster::pause_key::Pause;
+use crate::cluster::raw_keys::{self, RawKeys};
+use crate::cluster::reachability;
+use crate::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::members::{self, StoreStatus};
-use crate::own_log_backup::OwnLogs;
-use crate::pause_key::Pause;
+use crate::preflight::own_log_backup::OwnLogs;
 use crate::ranges::{self, RawRange};
-use crate::raw_keys::{self, RawKeys};
-use crate::recovery_window::{
+use crate::timeline::Timeline;
+use crate::timeline::recovery_window::{
     ArchiveFacts, ArchiveState, DamagedSnapshot, RecoverableReport, RecoveryWindow, Stretch,
 };
-use crate::task_state::{StateOnStore, TaskOnStore, TaskState};
-use crate::{archive, reachability, storage, time};
+use crate::{storage, time};
 
 /// The error code under which a sidecar tells PD that GC removed history which the log needs.
 pub const GAP_CODE: &str = "PITR:Gap";
@@ -342,9 +344,11 @@ async fn describe(
     let opened = storage::open_task(&task.info, clouds);
     let look = async {
         let storage = opened.as_ref().ok()?;
-        let info = archive::info(storage.as_ref()).await.ok()?;
-        let facts = ArchiveFacts::read(storage, &info).await.ok()?;
-        Some((info, facts))
+        let timeline = Timeline::open(storage.clone(), Default::default())
+            .await
+            .ok()?;
+        let facts = ArchiveFacts::read(&timeline).await.ok()?;
+        Some((timeline.info().clone(), facts))
     };
     let (looked, raw_keys) = tokio::join!(
         timeout(ARCHIVE_TIMEOUT, look),

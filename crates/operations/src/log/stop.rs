@@ -5,8 +5,8 @@ use pitr_coordinator::coordinator::SERVICE as COORDINATOR_SERVICE;
 use pitr_format::Ts;
 
 use crate::cluster::Cluster;
+use crate::cluster::gc_holds;
 use crate::failure::Failure;
-use crate::gc_holds;
 
 /// Removes a task; the service safepoints that do not hold GC any more.
 pub async fn stop(cluster: &Cluster, name: &str) -> Result<Vec<String>, Failure> {

@@ -10,7 +10,7 @@ use super::diff::Differences;
 use super::folder_paths::FolderPaths;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::folder_deletions::{FolderDeletions, LONGEST_PAUSE_MS};
+use crate::past::folder_deletions::{FolderDeletions, LONGEST_PAUSE_MS};
 
 /// A folder that was deleted with what was in it, or emptied.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,13 +12,13 @@ use super::folder_paths::FolderPaths;
 use super::scan::{Entry, Found, Scan};
 use super::{Options, PastData};
 use crate::codes::Code;
-use crate::completeness;
 use crate::failure::Failure;
-use crate::juicefs_keys::{self, Attributes, Key, Kind, Part, TRASH_INODE};
-use crate::restore::begin::Begin;
-use crate::restore::failures::plan_failure;
-use crate::restore::plan::LogSource;
+use crate::foundation::failures::plan_failure;
+use crate::foundation::juicefs_keys::{self, Attributes, Key, Kind, Part, TRASH_INODE};
 use crate::time::Point;
+use crate::timeline::chosen_log::ChosenLog;
+use crate::timeline::completeness;
+use crate::timeline::{Begin, KeySelection, LogSource, Warning, When};
 
 /// Ranges with changes are joined if there are more.
 const MAX_RANGES: usize = 4_096;
@@ -87,6 +87,7 @@ pub struct Differences {
     /// What was written between the moments, in the order of the keys.
     changed: Vec<EncodedRange>,
     moments: [Ts; 2],
+    warnings: Vec<Warning>,
 }
 
 impl Differences {
@@ -96,24 +97,20 @@ impl Differences {
         from: &Point,
         options: Options,
     ) -> Result<Self, Failure> {
-        let (archive, now) = (source.archive.clone(), source.now);
-        let logged = crate::archive::ranges_of(&archive.info).unwrap_or_default();
-        let is_narrowed = !source.keys.is_empty();
-        let keys = if is_narrowed {
-            source.keys.clone()
-        } else {
-            logged
+        let timeline = source.timeline.clone();
+        let narrowed = match &source.keys {
+            KeySelection::Ranges(keys) => Some(keys.clone()),
+            _ => None,
         };
-        let begin = Begin {
-            base: source.base.take(),
-            log_only: source.log_only,
+        let when = When {
+            point: Some(from.clone()),
+            now: source.when.now,
         };
-        let (from, base) = begin.choose(&archive, &keys, Some(from), now).await?;
+        let first = ChosenLog::of(&timeline, &when, &source.keys, &source.policy).await?;
+        let from = first.window().restored;
         // Without a snapshot the log has everything, or only the changes were asked for.
-        source.log_only = base.is_none();
-        source.base = base;
-        let (temp_dir, accept_gaps) = (options.temp_dir.clone(), options.accept_gaps);
-        let cache = source.completeness_cache.clone();
+        source.policy.begin = Begin::of(first.base().cloned(), true);
+        let (temp_dir, accept_gaps) = (options.temp_dir.clone(), source.policy.accept_gaps);
         let data = PastData::open(source, Versions::All, options).await?;
         let to = data.plan().restored;
         if from > to {
@@ -126,23 +123,31 @@ impl Differences {
             ranges: data.plan().slices.ranges.clone(),
             log_only: true,
         };
-        let planning = plan_with_scope(&archive, &window, Some(&temp_dir));
+        let planning = plan_with_scope(timeline.archive(), &window, Some(&temp_dir));
         let (plan, scope) = planning.await.map_err(plan_failure)?;
-        // The data may come from an index that was kept when the archive still had everything.
+        // A listing may lag, so this plan needs a proof of its own.
         if !accept_gaps {
-            let report = completeness::look_within(&archive, &scope, cache.as_deref()).await?;
-            let report = if is_narrowed {
-                report.within(&keys)
-            } else {
-                report
-            };
+            let mut report = completeness::look_within(&timeline, &scope).await?;
+            if let Some(keys) = &narrowed {
+                report = report.within(keys);
+            }
             report.since(from).judge()?;
         }
+        let keys = narrowed.as_deref().unwrap_or(timeline.ranges());
+        let mut warnings = first.warnings().to_vec();
+        warnings.retain(|warning| !data.plan().warnings().contains(warning));
+        warnings.extend_from_slice(data.plan().warnings());
         Ok(Differences {
-            changed: changed_ranges(&plan, &EncodedRange::of_user_keys(&keys)),
+            warnings,
+            changed: changed_ranges(&plan, &EncodedRange::of_user_keys(keys)),
             data,
             moments: [from, to],
         })
+    }
+
+    /// What its user has to know, of either point in time.
+    pub fn warnings(&self) -> &[Warning] {
+        &self.warnings
     }
 
     /// The two moments.

@@ -6,7 +6,9 @@ use pitr_format::Ts;
 
 use super::PastData;
 use crate::failure::Failure;
-use crate::juicefs_keys::{self, Attributes, Key, Kind, ROOT_INODE, TRASH_INODE, raw_key};
+use crate::foundation::juicefs_keys::{
+    self, Attributes, Key, Kind, ROOT_INODE, TRASH_INODE, raw_key,
+};
 use crate::ranges::prefix_range;
 
 /// Names that are kept, at some 100 bytes each.

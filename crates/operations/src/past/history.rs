@@ -1,18 +1,15 @@
 //! Every version of a key that an archive knows, the newest first.
 
-use pitr_archive::Archive;
 use pitr_format::Ts;
-use pitr_restore_worker::base::Base;
 use pitr_restore_worker::browse::{BrowseError, value_of, versions_of};
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::restore::Versions;
 
 use super::scan::{Found, read_engine};
-use super::{Options, PastData, Selection};
-use crate::base;
+use super::{Options, PastData};
 use crate::failure::Failure;
-use crate::ranges::RawRange;
-use crate::restore::plan::{LogSource, RestorePlan};
+use crate::timeline::recovery_window::ArchiveFacts;
+use crate::timeline::{Begin, KeySelection, LogSource, Timeline, Warning, When};
 
 /// Versions that are read at a time,
 const VERSIONS: usize = 1_000;
@@ -32,32 +29,44 @@ pub struct History {
 impl History {
     /// Finds where the versions of a key are. `source` is the whole log, and may name a snapshot that lies elsewhere.
     pub async fn open(
-        source: LogSource,
+        mut source: LogSource,
         key: &[u8],
-        options: impl Fn() -> Options,
+        options: Options,
     ) -> Result<Self, Failure> {
-        let range = (key.to_vec().into(), [key, &[0]].concat().into());
-        let snapshot = match &source.base {
-            Some(base) => Some(base.clone()),
-            None => oldest_snapshot(&source.archive).await?,
+        source.keys = KeySelection::key(key);
+        // Each version is shown with its time, so those of two volumes are not mixed up.
+        source.policy.accept_destroyed = true;
+        let snapshot = match &source.policy.begin {
+            Begin::Given(base) => Some(base.ts),
+            _ => oldest_snapshot(&source.timeline).await?,
         };
-        let oldest = match snapshot {
-            Some(base) => read_snapshot(base, &source.archive, key, &range, options()).await?,
-            None => None,
-        };
-        let source = LogSource {
-            base: None,
-            log_only: true,
-            keys: vec![range],
-            ..source
-        };
-        let data = PastData::open(source, Versions::All, options()).await?;
+        let mut oldest = None;
+        if let Some(at) = snapshot {
+            let mut source = LogSource {
+                when: When::at(at),
+                ..source.clone()
+            };
+            if !matches!(source.policy.begin, Begin::Given(_)) {
+                source.policy.begin = Begin::Preferred(at);
+            }
+            let data = PastData::open(source, Versions::All, options.clone()).await?;
+            oldest = data.while_read(data.get(key, at)).await?;
+        }
+        source.policy.begin = Begin::LogOnly;
+        let data = PastData::open(source, Versions::All, options).await?;
         Ok(History {
             next: Some(data.plan().restored),
             data,
             key: key.to_vec(),
             oldest,
         })
+    }
+
+    /// What its user has to know. That the log holds changes only is the nature of a history.
+    pub fn warnings(&self) -> Vec<&Warning> {
+        let all = self.data.plan().warnings().iter();
+        all.filter(|warning| !matches!(warning, Warning::ChangesOnly(_)))
+            .collect()
     }
 
     /// The next versions; `None` at the end.
@@ -84,33 +93,19 @@ impl History {
     }
 }
 
+/// The time of the oldest usable snapshot, else of a damaged one, whose read then fails: leaving it out could hide the only version.
 /// `None` if the log has everything since the first write.
-async fn oldest_snapshot(archive: &Archive) -> Result<Option<Base>, Failure> {
-    if archive.info.proven_empty() {
+async fn oldest_snapshot(timeline: &Timeline) -> Result<Option<Ts>, Failure> {
+    if timeline.info().proven_empty() {
         return Ok(None);
     }
-    let snapshots = base::list(archive.storage()).await?;
-    match snapshots.first() {
-        Some((_, folder)) => Ok(Some(base::open(archive.storage(), folder).await?)),
-        None => Ok(None),
-    }
-}
-
-async fn read_snapshot(
-    base: Base,
-    archive: &Archive,
-    key: &[u8],
-    range: &RawRange,
-    options: Options,
-) -> Result<Option<Found>, Failure> {
-    let at = base.ts;
-    let plan = RestorePlan::of_snapshot(base, archive.env().clone())
-        .await?
-        .narrowed_to(std::slice::from_ref(range));
-    let data = Selection::of(plan, Versions::All, options)
-        .await?
-        .into_own_engine()?;
-    data.while_read(data.get(key, at)).await
+    let facts = ArchiveFacts::read(timeline).await?;
+    let damaged = facts.damaged_snapshots.first().map(|snapshot| &snapshot.at);
+    Ok(facts
+        .snapshots
+        .first()
+        .or(damaged)
+        .map(|at| Ts::new(at.tso)))
 }
 
 /// Some versions up to a moment, and the newest that is left.

@@ -10,9 +10,10 @@
 
 pub mod deleted_folder;
 pub mod diff;
+pub mod folder_deletions;
 pub mod folder_paths;
 pub mod history;
-mod kept_index;
+mod index_cache;
 mod partition_cache;
 mod partition_states;
 pub mod scan;
@@ -25,19 +26,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pitr_archive::scratch::Scratch;
+use pitr_format::EncodedKey;
+use pitr_format::key::decode_prefix;
+use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::engine::rocks::RocksEngine;
-use pitr_restore_worker::restore::{
-    KnownFiles, Ledger, MemoryLedger, PartitionIndex, SharedRestore, Versions,
-};
+use pitr_restore_worker::restore::{PartitionIndex, Versions};
 use pitr_restore_worker::target::EngineTarget;
-use pitr_restore_worker::{RestoreError, RestoreOptions};
 
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::restore::chosen_log::ChosenLog;
-use crate::restore::failures::restore_failure;
-use crate::restore::plan::{LogSource, RestorePlan};
-use kept_index::KeptIndex;
+use crate::foundation::volume_keys::{setting_key, volume_of};
+use crate::ranges;
+use crate::timeline::chosen_log::ChosenLog;
+use crate::timeline::{CheckedState, KeySelection, LogSource, Writing, base};
+use index_cache::IndexCache;
 use partition_cache::PartitionCache;
 pub(crate) use partition_cache::remove_keys;
 
@@ -47,22 +49,25 @@ const PARTITION_BYTES: u64 = 16 << 20;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Attempts of one read from the storage: somebody waits for it.
 const ATTEMPTS: u32 = 5;
+/// Volumes whose settings are fetched before anything else. Those of others are checked when they are read, as clients do first.
+const MAX_CHECKED_VOLUMES: usize = 8;
 
 /// How the past is read.
+#[derive(Clone)]
 pub struct Options {
     /// Where the data lie that were read.
     pub temp_dir: PathBuf,
     /// How many bytes of records are kept there.
     pub cache_bytes: u64,
-    /// Read what is there although changes are missing.
-    pub accept_gaps: bool,
     /// Where it is kept for later what has to be read of this archive. Without it, all metadata is read each time.
     pub index_dir: Option<PathBuf>,
 }
 
 /// What can be read, before anything is.
 struct Selection {
-    plan: RestorePlan,
+    plan: CheckedState,
+    /// Encoded keys that show whether a JuiceFS volume was replaced.
+    checked_keys: Vec<Bytes>,
     /// The archive has no data of the moment.
     is_empty: bool,
     versions: Versions,
@@ -75,38 +80,62 @@ struct Selection {
 impl Selection {
     /// Plans what of a log may be read.
     async fn of_log(
-        source: LogSource,
+        mut source: LogSource,
         versions: Versions,
         options: Options,
     ) -> Result<Self, Failure> {
-        let log = ChosenLog::of(source).await?;
-        let kept = options
-            .index_dir
-            .clone()
-            .map(|dir| KeptIndex::new(dir, &log, options.accept_gaps));
-        let known = kept.as_ref().and_then(|kept| kept.open(&log));
-        if let Some((slices, index)) = known {
-            let plan = log.with_slices(slices);
-            return Selection::with(plan, versions, options, Some(index)).await;
-        }
-        let plan = log.plan().await?;
-        if !options.accept_gaps {
-            plan.refuse_gaps()?;
-        }
-        let selection = Selection::of(plan, versions, options).await?;
-        if let Some(kept) = kept.filter(|_| !selection.is_empty) {
-            kept.keep(&selection.plan.slices, &selection.index);
+        let checks_volumes = !source.policy.accept_destroyed;
+        let mut volumes = if checks_volumes {
+            include_settings(&mut source)
+        } else {
+            Vec::new()
+        };
+        let log =
+            ChosenLog::of(&source.timeline, &source.when, &source.keys, &source.policy).await?;
+        let cache = match options.index_dir.clone() {
+            Some(dir) => Some(IndexCache::of(dir, &log).await?),
+            None => None,
+        };
+        let mut selection = match cache.as_ref().and_then(|cache| cache.open(&log)) {
+            Some((slices, index)) => {
+                Selection::with(
+                    log.with_cached_slices(slices),
+                    versions,
+                    options,
+                    Some(index),
+                )
+                .await?
+            }
+            None => {
+                let selection =
+                    Selection::with(log.check().await?, versions, options, None).await?;
+                // A snapshot in doubt may be another one than that after which the entry is named.
+                let is_reusable = !selection.is_empty && !selection.plan.is_snapshot_in_doubt();
+                if let Some(cache) = cache.filter(|_| is_reusable) {
+                    cache.store(&selection.plan, &selection.index);
+                }
+                selection
+            }
+        };
+        if checks_volumes && !selection.is_empty {
+            // A volume has its settings in the same partition as all of its keys, or a partition begins in it.
+            let starts = selection
+                .bounds()
+                .into_iter()
+                .filter_map(|start| decode_prefix(&start).ok());
+            volumes.extend(starts.filter_map(|(key, _)| volume_of(&key).map(str::to_owned)));
+            volumes.dedup();
+            let keys = volumes
+                .iter()
+                .map(|volume| EncodedKey::encode(&setting_key(volume)).into_bytes());
+            selection.checked_keys = keys.take(MAX_CHECKED_VOLUMES).collect();
         }
         Ok(selection)
     }
 
-    async fn of(plan: RestorePlan, versions: Versions, options: Options) -> Result<Self, Failure> {
-        Selection::with(plan, versions, options, None).await
-    }
-
     /// `index`: if it is known already.
     async fn with(
-        plan: RestorePlan,
+        plan: CheckedState,
         versions: Versions,
         options: Options,
         index: Option<PartitionIndex>,
@@ -121,14 +150,13 @@ impl Selection {
         let index = match index {
             Some(index) => index,
             None => {
-                let (ledger, known_files) = (MemoryLedger::default(), KnownFiles::default());
-                let restore = restore_of(&plan, versions, None, &ledger, &known_files);
-                let made = restore.index(&worker, scratch.path()).await;
-                made.map_err(|error| reading_failure(&error, &plan))?
+                let made = plan.index(writing(versions), &worker, scratch.path()).await;
+                made.map_err(|failure| reading_failure(failure, &plan))?
             }
         };
         Ok(Selection {
             plan,
+            checked_keys: Vec::new(),
             is_empty,
             versions,
             index,
@@ -149,12 +177,12 @@ impl Selection {
         later.map(|partition| partition.start.clone()).collect()
     }
 
-    /// Reads into this engine, which is empty.
-    fn into_data(self, engine: RocksEngine) -> PastData {
+    /// Reads into this engine, which is empty. Fails if a volume is found to have been replaced.
+    async fn into_data(self, engine: RocksEngine) -> Result<PastData, Failure> {
         let env = self.plan.env.clone();
         let partitions = self.index.partitions().to_vec();
         let cache = PartitionCache::new(partitions, engine.clone(), env, self.cache_bytes);
-        PastData {
+        let data = PastData {
             plan: self.plan,
             versions: self.versions,
             engine,
@@ -162,13 +190,23 @@ impl Selection {
             index: self.index,
             worker: self.worker,
             _scratch: self.scratch,
+        };
+        if !self.checked_keys.is_empty() {
+            let checking = async {
+                for key in &self.checked_keys {
+                    data.cache.read(key).await?;
+                }
+                Ok::<_, Failure>(())
+            };
+            data.while_read(checking).await?;
         }
+        Ok(data)
     }
 }
 
 /// Data of the past, of which only what was read is here.
 pub struct PastData {
-    plan: RestorePlan,
+    plan: CheckedState,
     versions: Versions,
     engine: RocksEngine,
     cache: Arc<PartitionCache>,
@@ -185,13 +223,14 @@ impl PastData {
         versions: Versions,
         options: Options,
     ) -> Result<Self, Failure> {
-        Selection::of_log(source, versions, options)
-            .await?
-            .into_own_engine()
+        let selection = Selection::of_log(source, versions, options).await?;
+        let dir = selection.dir().join("data");
+        let engine = RocksEngine::open(&dir).map_err(|error| unusable(&dir, &error))?;
+        selection.into_data(engine).await
     }
 
     /// Everything that is planned.
-    pub fn plan(&self) -> &RestorePlan {
+    pub fn plan(&self) -> &CheckedState {
         &self.plan
     }
 
@@ -209,20 +248,18 @@ impl PastData {
         let env = &self.plan.env;
         let target = EngineTarget::new(Arc::new(self.engine.clone()), env.spawner.clone());
         loop {
-            let known_files = KnownFiles::default();
-            let restore = restore_of(
-                &self.plan,
-                self.versions,
-                Some(&self.index),
-                self.cache.as_ref(),
-                &known_files,
-            );
-            let ended = restore
-                .run(&target, self.worker.clone(), Arc::default())
+            let writing = Writing {
+                ledger: Some(self.cache.as_ref()),
+                index: Some(&self.index),
+                ..writing(self.versions)
+            };
+            let ended = self
+                .plan
+                .write_to(&target, writing, self.worker.clone(), Arc::default())
                 .await;
             let reason = match ended {
                 Ok(_) => Failure::new(Code::Internal, "reading the archive ended early"),
-                Err(error) => reading_failure(&error, &self.plan),
+                Err(failure) => reading_failure(failure, &self.plan),
             };
             tracing::warn!(reason = reason.what, "a part of the archive cannot be read");
             self.cache.fail(&reason);
@@ -232,36 +269,39 @@ impl PastData {
     }
 }
 
-impl Selection {
-    fn into_own_engine(self) -> Result<PastData, Failure> {
-        let dir = self.dir().join("data");
-        let engine = RocksEngine::open(&dir).map_err(|error| unusable(&dir, &error))?;
-        Ok(self.into_data(engine))
+/// Adds the settings of the volumes in which the selected ranges begin to these ranges, and returns the volumes.
+fn include_settings(source: &mut LogSource) -> Vec<String> {
+    let logged = source.timeline.ranges();
+    let mut selected = match &source.keys {
+        KeySelection::Ranges(ranges) => ranges.clone(),
+        _ => logged.to_vec(),
+    };
+    let starts = selected.iter().filter_map(|(start, _)| volume_of(start));
+    let mut volumes: Vec<_> = starts.map(str::to_owned).collect();
+    volumes.dedup();
+    volumes.retain(|volume| base::has_all(logged, &[ranges::of_key(&setting_key(volume))]));
+    for volume in &volumes {
+        let setting = ranges::of_key(&setting_key(volume));
+        if !ranges::overlap(&selected, &setting) {
+            selected.push(setting);
+            selected.sort();
+            source.keys = KeySelection::Ranges(selected.clone());
+        }
     }
+    volumes
 }
 
-fn reading_failure(error: &RestoreError, plan: &RestorePlan) -> Failure {
-    restore_failure(error, false, 0)
+fn reading_failure(failure: Failure, plan: &CheckedState) -> Failure {
+    failure
         .at(&plan.slices.uri)
         .effect("what was asked for cannot be read")
 }
 
-fn restore_of<'a>(
-    plan: &'a RestorePlan,
-    versions: Versions,
-    index: Option<&'a PartitionIndex>,
-    ledger: &'a dyn Ledger,
-    known_files: &'a KnownFiles,
-) -> SharedRestore<'a> {
-    SharedRestore {
-        base: plan.base.as_ref(),
-        plan: &plan.slices,
-        storage: plan.storage.clone(),
-        region_bytes: PARTITION_BYTES,
+fn writing<'a>(versions: Versions) -> Writing<'a> {
+    Writing {
         versions,
-        ledger,
-        index,
-        known_files,
+        region_bytes: Some(PARTITION_BYTES),
+        ..Writing::default()
     }
 }
 

@@ -10,7 +10,7 @@ use pitr_restore_worker::engine::rocks::RocksEngine;
 use super::PastData;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::ranges::RawRange;
+use crate::ranges::{self, RawRange};
 
 /// Keys that are read at a time,
 const KEYS: usize = 1_000;
@@ -80,8 +80,7 @@ impl PastData {
 
     /// The value of a key at a moment.
     pub async fn get(&self, key: &[u8], at: Ts) -> Result<Option<Found>, Failure> {
-        let range = (key.to_vec().into(), [key, &[0]].concat().into());
-        let mut scan = self.scan(&[range], at);
+        let mut scan = self.scan(&[ranges::of_key(key)], at);
         while let Some(entries) = scan.next().await? {
             if let Some(Entry { found: [found], .. }) = entries.into_iter().next() {
                 return Ok(found);

@@ -15,7 +15,7 @@ use super::partition_cache::PartitionCache;
 use super::{Options, PastData, Selection, unusable};
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::restore::plan::{LogSource, RestorePlan};
+use crate::timeline::{CheckedState, LogSource};
 
 /// An archive that can be served.
 pub struct View {
@@ -26,7 +26,12 @@ pub struct View {
 impl View {
     /// Plans what clients may read.
     pub async fn open(source: LogSource, options: Options) -> Result<Self, Failure> {
-        let selection = Selection::of_log(source, Versions::Newest, options).await?;
+        let checks_volumes = !source.policy.accept_destroyed;
+        let mut selection = Selection::of_log(source, Versions::Newest, options).await?;
+        if checks_volumes && selection.bounds().is_empty() {
+            // The first client needs the only partition anyway, and it shows whether a volume was replaced.
+            selection.checked_keys = vec![Default::default()];
+        }
         let plan = &selection.plan;
         if selection.is_empty {
             let what = "the archive has no data of this moment";
@@ -37,13 +42,13 @@ impl View {
             .map_err(|error| unusable(dir, &error))?;
         let engine = cluster.store().engine().clone();
         Ok(View {
-            data: selection.into_data(engine),
+            data: selection.into_data(engine).await?,
             cluster,
         })
     }
 
     /// What is shown.
-    pub fn plan(&self) -> &RestorePlan {
+    pub fn plan(&self) -> &CheckedState {
         self.data.plan()
     }
 

@@ -8,7 +8,7 @@
 //! preflight.require(&STABLE_TIKV, tikv_version::refuse_unsafe(&stores))?;   // fails, or keeps a warning, or nothing
 //! ```
 
-pub mod check;
+pub mod own_log_backup;
 pub mod prefix_overlap;
 pub mod report;
 pub mod storage_rights;

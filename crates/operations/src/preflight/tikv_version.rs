@@ -3,9 +3,9 @@
 
 use pitr_proto::metapb::Store;
 
+use crate::cluster::members::StoreStatus;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::members::StoreStatus;
 
 /// Major, minor, patch.
 type Release = (u64, u64, u64);

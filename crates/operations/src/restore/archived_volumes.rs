@@ -22,15 +22,16 @@ use pitr_restore_worker::{
 };
 use pitr_storage::SharedStorage;
 
-use super::failures::{plan_failure, restore_failure};
-use super::no_target::NoTarget;
-use super::plan::{LogState, RestorePlan};
-use super::volumes_read::{VolumeRecord, watch_records};
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::failures::{plan_failure, restore_failure};
 use crate::juicefs::{self, Mark};
-use crate::recovery_window::ArchiveFacts;
-use crate::{base, time};
+use crate::time;
+use crate::timeline::base;
+use crate::timeline::no_target::NoTarget;
+use crate::timeline::plan::{LogState, RestorePlan};
+use crate::timeline::recovery_window::ArchiveFacts;
+use crate::timeline::volumes_read::{VolumeRecord, watch_records};
 
 /// Requests to the storage at a time.
 const MAX_CONCURRENT_READS: usize = 8;
@@ -71,7 +72,7 @@ pub(super) async fn refuse_missing_volume(
         return Ok(());
     }
     let all = all_volumes(plan, log, temp_dir).await?;
-    Err(missing(volume, &all, plan.restored).at(&log.archive.info.uri))
+    Err(missing(volume, &all, plan.restored).at(&log.timeline.info().uri))
 }
 
 /// The volumes of the whole archive, at any time.
@@ -80,7 +81,7 @@ async fn all_volumes(
     log: &LogState,
     temp_dir: &Path,
 ) -> Result<Histories, Failure> {
-    let archive = &log.archive;
+    let archive = log.timeline.archive();
     let window = Window {
         start: None,
         restored: archive.info.log_max.unwrap_or(plan.restored),
@@ -93,9 +94,12 @@ async fn all_volumes(
     let base = match &log.whole_base {
         Some(base) => Some(base.clone()),
         None => {
-            let facts = ArchiveFacts::read_of(archive.storage(), &archive.info, &[]).await?;
-            match facts.window().snapshot_for(window.restored) {
-                Some(at) => Some(base::open_at(archive.storage(), at).await?),
+            let facts = ArchiveFacts::read(&log.timeline).await?;
+            match facts
+                .usable()
+                .rfind(|snapshot| snapshot.at <= window.restored)
+            {
+                Some(snapshot) => Some(base::open_in(archive, &snapshot.folder).await?),
                 None => None,
             }
         }

@@ -10,19 +10,17 @@ use std::time::Instant;
 use pitr_restore_worker::Progress;
 use pitr_restore_worker::digest::scan_digest;
 use pitr_restore_worker::engine::rocks::RocksEngine;
-use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, SharedRestore};
 use pitr_restore_worker::target::EngineTarget;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::failures::restore_failure;
 use super::identity::Identity;
-use super::plan::{LogSource, RestorePlan};
-use super::{Options, refuse_nothing};
+use super::pipeline::{Options, refuse_nothing};
 use crate::codes::Code;
-use crate::completeness::Verdict;
 use crate::failure::Failure;
 use crate::time;
+use crate::timeline::completeness::Verdict;
+use crate::timeline::{CheckedState, LogSource, Writing};
 
 /// The [`Identity`] of a restore that is not complete, in its directory.
 const NOTE: &str = "unfinished-restore.json";
@@ -48,6 +46,8 @@ pub struct RestoredDirectory {
     pub keys: u64,
     /// Whether the directory shows what the archive holds. False where changes are missing from the archive.
     pub verified: bool,
+    /// What must be read before the directory is used.
+    pub warnings: Vec<String>,
 }
 
 /// Restores a log into a new directory, or again into one in which the same restore was interrupted.
@@ -59,12 +59,31 @@ pub async fn restore(
 ) -> Result<RestoredDirectory, Failure> {
     let note = fs::read(directory.join(NOTE)).ok();
     let begun = note.and_then(|note| serde_json::from_slice(&note).ok());
-    let plan = RestorePlan::of_log_after(source, begun.as_ref()).await?;
-    if !options.accept_gaps {
-        plan.refuse_gaps()?;
-    }
+    let mut plan = Identity::open_after(begun.as_ref(), &source).await?;
     refuse_nothing(&plan, options).await?;
-    let note = begin(directory, &Identity::of(&plan, options.versions))?;
+    loop {
+        match write(&plan, directory, options, progress.clone()).await {
+            Err(failure)
+                if begun.is_none()
+                    && !progress.target_touched()
+                    && plan.found_damaged_snapshot() =>
+            {
+                plan = source.reopen(plan, failure).await?;
+                // The engine has no data yet, so the directory can be that of this restore instead.
+                write_note(directory, &Identity::of(&plan, options.versions))?;
+            }
+            ended => return ended,
+        }
+    }
+}
+
+async fn write(
+    plan: &CheckedState,
+    directory: &Path,
+    options: &Options,
+    progress: Arc<Progress>,
+) -> Result<RestoredDirectory, Failure> {
+    let note = begin(directory, &Identity::of(plan, options.versions))?;
     let bad = |error: &dyn std::error::Error| {
         Failure::new(Code::BadTargetDirectory, error.to_string())
             .at(directory.display().to_string())
@@ -72,21 +91,15 @@ pub async fn restore(
     let engine = Arc::new(RocksEngine::open(directory).map_err(|error| bad(&error))?);
     let target = EngineTarget::new(engine.clone(), plan.env.spawner.clone());
     let worker = plan.worker_options(options.temp_dir.clone());
-    let restore = SharedRestore {
-        region_bytes: worker.batch_bytes,
-        base: plan.base.as_ref(),
-        plan: &plan.slices,
-        storage: plan.storage.clone(),
+    let writing = Writing {
         versions: options.versions,
-        ledger: &MemoryLedger::default(),
-        index: None,
-        known_files: &KnownFiles::default(),
+        is_durable: true,
+        ..Writing::default()
     };
     let began = Instant::now();
-    let outcome = restore.run(&target, worker, progress.clone()).await;
-    let (touched, (_, records)) = (progress.target_touched(), progress.ingested_amount());
-    let report = outcome
-        .map_err(|error| restore_failure(&error, touched, records))?
+    let report = plan
+        .write_to(&target, writing, worker, progress)
+        .await?
         .report;
     let seconds = began.elapsed().as_secs_f64();
     let at = plan.restored;
@@ -115,6 +128,7 @@ pub async fn restore(
         scan_digest: seen.to_string(),
         keys: seen.count(),
         verified: is_complete,
+        warnings: plan.warnings().iter().map(ToString::to_string).collect(),
     })
 }
 
@@ -150,10 +164,16 @@ fn begin(directory: &Path, asked: &Identity) -> Result<PathBuf, Failure> {
     if entries.next().is_some() {
         return Err(failed("the directory is not empty".to_owned()));
     }
-    // Numbers and texts always have a JSON form.
-    let text = serde_json::to_vec(asked).unwrap_or_default();
-    fs::write(&note, text).map_err(|error| failed(error.to_string()))?;
+    write_note(directory, asked)?;
     Ok(note)
+}
+
+fn write_note(directory: &Path, identity: &Identity) -> Result<(), Failure> {
+    // Numbers and texts always have a JSON form.
+    let text = serde_json::to_vec(identity).unwrap_or_default();
+    fs::write(directory.join(NOTE), text).map_err(|error| {
+        Failure::from_error(Code::BadTargetDirectory, &error).at(directory.display().to_string())
+    })
 }
 
 #[cfg(test)]

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pitr_restore_worker::Progress;
-use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, SharedRestore, Versions};
+use pitr_restore_worker::restore::Versions;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::no_target::NoTarget;
-use super::plan::RestorePlan;
 use super::spread_regions;
 use super::store_space::{RestoredBytes, StoreSpace};
 use crate::cluster::Cluster;
+use crate::timeline::no_target::NoTarget;
+use crate::timeline::{CheckedState, Writing};
 
 /// How long a restore is tried out.
 const TRIED_FOR: Duration = Duration::from_secs(5);
@@ -41,7 +41,7 @@ pub struct Estimate {
 impl Estimate {
     /// Tries the restore out for some seconds. `target`: the cluster, if there is one already.
     pub async fn of(
-        plan: &RestorePlan,
+        plan: &CheckedState,
         versions: Versions,
         temp_dir: &Path,
         target: Option<&Cluster>,
@@ -55,19 +55,18 @@ impl Estimate {
             Some(cluster) => spread_regions::region_bytes(cluster).await,
             None => None,
         };
-        let restore = SharedRestore {
-            region_bytes: region_bytes.unwrap_or(options.batch_bytes),
-            base: plan.base.as_ref(),
-            plan: &plan.slices,
-            storage: plan.storage.clone(),
+        let writing = Writing {
             versions,
-            ledger: &MemoryLedger::default(),
-            index: None,
-            known_files: &KnownFiles::default(),
+            region_bytes,
+            ..Writing::default()
         };
-        let regions = restore.partitions(&options).len() as u64;
+        let regions = plan.partitions(writing, &options) as u64;
         let (progress, began) = (Arc::new(Progress::default()), Instant::now());
-        let tried = timeout(TRIED_FOR, restore.run(&NoTarget, options, progress.clone())).await;
+        let tried = timeout(
+            TRIED_FOR,
+            plan.write_to(&NoTarget, writing, options, progress.clone()),
+        )
+        .await;
         let took = began.elapsed().as_secs_f64();
         let (read, all) = progress.plain_bytes();
         let is_known = read > 0 && !matches!(tried, Ok(Err(_)));

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::scheduling;
 use crate::cluster::Cluster;
-use crate::pages;
+use crate::cluster::pages;
 
 pub(super) const OPERATORS: &str = "/pd/api/v1/operators";
 

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{even_leaders, scheduling};
 use crate::cluster::Cluster;
-use crate::pages;
+use crate::cluster::pages;
 
 /// Asks PD to move replicas of the regions that begin at these encoded keys. Returns the regions whose replica moves.
 pub(super) async fn even_out(

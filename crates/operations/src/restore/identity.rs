@@ -8,33 +8,11 @@ use pitr_restore_worker::restore::Versions;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::plan::{LogSource, RestorePlan};
-use crate::base;
+use crate::failure::Failure;
 use crate::ranges::{self, RawRange};
 use crate::time::{self, Point};
-
-/// How the point in time was given. A relative one resolves to another time when the command is repeated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum RequestedTime {
-    /// A TSO, or a date and a time.
-    Absolute,
-    /// The end of the archive.
-    Latest,
-    /// That many milliseconds before the command.
-    AgoMs(u64),
-}
-
-impl RequestedTime {
-    /// The form of `--restored-ts`.
-    pub fn of(point: Option<&Point>) -> Self {
-        match point {
-            Some(Point::Tso(_) | Point::Instant(_)) => Self::Absolute,
-            Some(Point::Ago(span)) => Self::AgoMs(span.as_millis().try_into().unwrap_or(u64::MAX)),
-            Some(Point::Latest) | None => Self::Latest,
-        }
-    }
-}
+use crate::timeline::plan::RestorePlan;
+use crate::timeline::{Begin, CheckedState, LogSource, RequestedTime};
 
 /// The part of an [`Identity`] that all versions store. Processes register under its digest, so its JSON form must not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +64,7 @@ impl Identity {
     /// The identity of a planned restore.
     pub fn of(plan: &RestorePlan, versions: Versions) -> Self {
         let log = plan.log.as_ref();
-        let head = log.and_then(|log| log.archive.info.backup_meta.as_ref());
+        let head = log.and_then(|log| log.timeline.info().backup_meta.as_ref());
         let base = plan.base.as_ref();
         let source_cluster = head.map(|head| head.cluster_id);
         let to_hex = |(start, end): &RawRange| (hex::encode(start), hex::encode(end));
@@ -181,35 +159,49 @@ impl Identity {
         (own.newest_only != other.newest_only).then(|| format!("it has `--versions {versions}`"))
     }
 
+    /// Opens `source` for a target in which the restore `begun` is not complete.
+    pub async fn open_after(
+        begun: Option<&Identity>,
+        source: &LogSource,
+    ) -> Result<CheckedState, Failure> {
+        let mut repeated = source.clone();
+        if let Some(begun) = begun {
+            begun.repeat_in(&mut repeated);
+        }
+        let mut state = repeated.open().await?;
+        state.plan_mut().requested = RequestedTime::of(source.when.point.as_ref());
+        Ok(state)
+    }
+
     /// If `source` repeats the command of this restore, makes it choose the same point in time and snapshot, although time has passed
     /// and the archive has grown. Any other command stays as it is, so that [`Identity::difference`] refuses it.
-    pub async fn repeat_in(&self, source: &mut LogSource) {
-        let info = &source.archive.info;
+    fn repeat_in(&self, source: &mut LogSource) {
+        let info = source.timeline.info();
         let is_same_archive = info.backup_meta.as_ref().is_some_and(|head| {
             self.is_from(&info.uri, head.cluster_id, Some(head.start_ts.get()))
         });
-        if !is_same_archive || !self.is_time_of(source.point.as_ref()) {
+        if !is_same_archive || !self.is_time_of(source.when.point.as_ref()) {
             return;
         }
-        source.point = Some(Point::Tso(self.restored()));
-        if source.base.is_some() || source.log_only {
-            return;
-        }
-        match self.subject.snapshot_ts {
-            0 => source.log_only = info.proven_empty(),
+        match (&source.policy.begin, self.subject.snapshot_ts) {
+            (Begin::Given(base), own) if base.ts.get() != own => return,
+            (Begin::LogOnly, 1..) => return,
+            (Begin::Newest, 0) if info.proven_empty() => source.policy.begin = Begin::LogOnly,
             // If it is gone, another one is chosen, and the refusal names both.
-            ts => {
-                source.base = base::open_at(source.archive.storage(), Ts::new(ts))
-                    .await
-                    .ok()
-            }
+            (Begin::Newest, own @ 1..) => source.policy.begin = Begin::Preferred(Ts::new(own)),
+            _ => {}
         }
+        source.when.point = Some(Point::Tso(self.restored()));
     }
 
-    /// Whether [`Identity::repeat_in`] may have replaced the relative time of `asked` by the time of this restore.
+    /// Whether `asked` may have the time of this restore in place of its relative one, although it is another command.
     pub fn has_lent_time_to(&self, asked: &Identity) -> bool {
         let requested = asked.scope.as_ref().map(|scope| scope.requested);
-        requested != Some(RequestedTime::Absolute) && self.restored() == asked.restored()
+        let is_other_command =
+            self.keys() != asked.keys() || self.subject.newest_only != asked.subject.newest_only;
+        requested != Some(RequestedTime::Absolute)
+            && self.restored() == asked.restored()
+            && is_other_command
     }
 
     fn is_time_of(&self, point: Option<&Point>) -> bool {

@@ -15,8 +15,9 @@ use pitr_format::digest::ScanDigest;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 
 use crate::cluster::Cluster;
+use crate::cluster::scan;
 use crate::failure::Failure;
-use crate::{juicefs, scan};
+use crate::juicefs;
 
 /// Log2 of the names for each millisecond between two restores.
 const NAMES_PER_MS_BITS: u32 = 20;

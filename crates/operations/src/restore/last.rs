@@ -25,6 +25,9 @@ use crate::time;
 /// How long a look for what is left may take.
 const LOOK: Duration = Duration::from_secs(2);
 
+/// A copy of the value for each volume, and for the whole cluster, which a restore of other keys does not replace.
+const RESTORED_KEYS: &str = "/tikv-pitr/v1/restored/";
+
 /// The value of the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastRestore {
@@ -51,6 +54,27 @@ impl LastRestore {
                 .inspect_err(|error| tracing::warn!(%error, key, "not read"))
                 .ok()
         }))
+    }
+
+    /// The last restore of the whole cluster, and of each volume, and the very last one, which may be of an older version.
+    pub async fn read_all(cluster: &Cluster) -> Result<Vec<Self>, Failure> {
+        let (found, _) = cluster.etcd.get_prefix(RESTORED_KEYS.as_bytes()).await?;
+        let stored = found
+            .iter()
+            .filter_map(|kv| serde_json::from_slice(&kv.value).ok());
+        Ok(stored.chain(LastRestore::read(cluster).await?).collect())
+    }
+
+    /// The keys under which it is stored.
+    pub(super) fn keys(&self) -> [String; 2] {
+        let name = self
+            .volume
+            .as_ref()
+            .map_or("cluster".to_owned(), |volume| format!("volume/{volume}"));
+        [
+            imports::LAST_RESTORE.to_owned(),
+            format!("{RESTORED_KEYS}{name}"),
+        ]
     }
 
     /// Whether it wrote into any of these ranges.

@@ -15,9 +15,7 @@ use pitr_storage::cloud::CloudAccess;
 use tokio::time::sleep;
 
 use super::archived_volumes::refuse_missing_volume;
-use super::failures::{self, interrupted};
 use super::identity::Identity;
-use super::plan::{LogSource, LogState, RestorePlan};
 use super::proof::{self, Proof};
 use super::registration::{RegisteredRestore, Registration};
 use super::report::{RestoreReport, SnapshotRestored};
@@ -28,12 +26,15 @@ use super::volume_restore::{VolumeOrigin, VolumeRestore};
 use super::write::{Written, write};
 use super::{checks, juicefs_counters, ledger};
 use crate::cluster::Cluster;
+use crate::cluster::raw_keys::RawKeys;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::failures::{self, interrupted};
 use crate::juicefs::{self, MetadataUrls};
-use crate::last_proof::{self, Look};
-use crate::raw_keys::RawKeys;
 use crate::time;
+use crate::timeline::last_proof::{self, Look};
+use crate::timeline::plan::{LogState, RestorePlan};
+use crate::timeline::{CheckedState, KeySelection, LogSource, Warning};
 
 /// How long a restore still tries, after a stop signal, to keep restored volumes from overwriting files of living ones.
 const COUNTERS_GRACE: Duration = Duration::from_secs(5);
@@ -81,10 +82,6 @@ pub struct Options {
     pub staging: Option<Staging>,
     /// How the stores reach the snapshot, if they are to fetch its files themselves; `None` = these are sent to them.
     pub snapshot_access: Option<StoreAccess>,
-    /// Restore although changes are missing from the archive.
-    pub accept_gaps: bool,
-    /// Restore although the files of a destroyed JuiceFS volume come back among those of its successor.
-    pub accept_destroyed: bool,
     /// Let restored volumes name their next files as the living ones do.
     pub keep_counters: bool,
     /// Which versions of each key are restored.
@@ -98,8 +95,6 @@ impl Default for Options {
             rate_limit: 0,
             staging: None,
             snapshot_access: None,
-            accept_gaps: false,
-            accept_destroyed: false,
             keep_counters: false,
             versions: Versions::Newest,
         }
@@ -131,7 +126,7 @@ pub enum Event<'a> {
 /// A restore that wrote everything.
 pub struct Restored {
     /// What was restored.
-    pub plan: RestorePlan,
+    pub plan: CheckedState,
     /// The target.
     pub cluster_id: u64,
     /// What was written.
@@ -158,11 +153,30 @@ impl Restored {
     }
 }
 
-/// A restore whose target is ready for it.
-struct Prepared {
-    plan: RestorePlan,
+/// A restore that is planned, and the restore of a volume that it resumes.
+struct Planned {
+    plan: CheckedState,
     cluster: Cluster,
-    volume: Option<VolumeRestore>,
+    origin: Option<VolumeOrigin>,
+}
+
+/// What `--dry-run` shows.
+pub struct Preview {
+    /// What would be restored.
+    pub plan: CheckedState,
+    /// Why the restore would be refused.
+    pub refusal: Option<Failure>,
+}
+
+/// Plans a restore, also one that would be refused for gaps.
+pub async fn preview(mut source: LogSource, options: &Options) -> Result<Preview, Failure> {
+    let accepts_gaps = std::mem::replace(&mut source.policy.accept_gaps, true);
+    let plan = source.open().await?;
+    let refusal = match plan.refuse_gaps() {
+        Err(missing) if !accepts_gaps => Some(missing),
+        _ => refuse_nothing(&plan, options).await.err(),
+    };
+    Ok(Preview { plan, refusal })
 }
 
 /// Runs a restore. An error means that not everything was written, and its effect states what the target holds.
@@ -173,58 +187,20 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
         options,
         stop,
     } = job;
-    let prepared = tokio::select! {
-        prepared = prepare(source, &target, &options, events) => prepared?,
-        () = stop.clone() => return Err(interrupted(false, 0)),
-    };
-    let Prepared {
-        plan,
-        cluster,
-        volume,
-    } = prepared;
-
-    let identity = Identity::of(&plan, options.versions);
-    let progress = Arc::new(Progress::default());
-    events(Event::Writing {
-        plan: &plan,
-        progress: &progress,
-    });
-    let registration = Registration::enter(
-        &cluster,
-        RegisteredRestore {
-            archive: plan.slices.uri.clone(),
-            restored: plan.restored,
-            ranges: plan.target_ranges(),
-            shared_name: match &volume {
-                Some(_) => None,
-                None => Some(identity.subject.registered_name()),
-            },
-            volume,
-        },
-    )
-    .await?;
-    let stopped = stop.clone();
-    let writing = write(
-        &cluster,
-        &plan,
-        &options,
-        &registration,
-        progress.clone(),
-        stopped,
-    );
-    let written = match writing.await {
-        Ok(written) if written.report.written > 0 => written,
-        nothing => {
-            registration.leave().await;
-            let failure = nothing.err().unwrap_or_else(|| nothing_restored(&plan));
-            return Err(match &plan.volume {
-                Some(volume) if progress.target_touched() => {
-                    failures::of_volume(failure, &volume.to)
-                }
-                _ => failure,
-            });
+    let mut planned = unless_stopped(&stop, plan(&source, &target)).await?;
+    let (registration, written) = loop {
+        let volume = unless_stopped(&stop, prepare(&planned, &target, &options, events)).await?;
+        let progress = Arc::new(Progress::default());
+        let attempt = attempt(&planned, volume, &options, (&progress, &stop), events);
+        match (attempt.await, &source) {
+            (Ok(written), _) => break written,
+            (Err(failure), Source::Log(source)) if !progress.target_touched() => {
+                planned.plan = unless_stopped(&stop, source.reopen(planned.plan, failure)).await?;
+            }
+            (Err(failure), _) => return Err(failure),
         }
     };
+    let Planned { plan, cluster, .. } = planned;
 
     let renamed = if options.keep_counters || !written.finishes {
         Ok(())
@@ -235,7 +211,7 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
         registration.complete(written.volume_id.clone()).await;
     }
     if plan.volume.is_none() {
-        ledger::complete(&cluster, &identity).await;
+        ledger::complete(&cluster, &Identity::of(&plan, options.versions)).await;
     }
     registration.leave().await;
     events(Event::Written(&written));
@@ -266,67 +242,135 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
     Ok(restored)
 }
 
-/// Plans the restore and checks its target.
+/// Runs a step before which nothing was written.
+async fn unless_stopped<T>(
+    stop: &StopSignal,
+    step: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    tokio::select! {
+        biased;
+        done = step => done,
+        () = stop.clone() => Err(interrupted(false, 0)),
+    }
+}
+
+/// Plans the restore. One that is repeated gets the time and the snapshot of the one that has begun in the target.
+async fn plan(source: &Source, target: &TargetCluster) -> Result<Planned, Failure> {
+    let source = match source {
+        Source::Log(source) => source,
+        Source::Snapshot(base, env) => {
+            return Ok(Planned {
+                plan: CheckedState::of_snapshot(base.clone(), env.clone()).await?,
+                cluster: target.connect().await?,
+                origin: None,
+            });
+        }
+    };
+    let found = async {
+        let cluster = target.connect().await?;
+        let (origin, begun) = if let KeySelection::Volume(rename) = &source.keys {
+            let origin = VolumeOrigin::read_unfinished(&cluster, &rename.to).await?;
+            let begun = origin.as_ref().and_then(|origin| origin.identity.clone());
+            (origin, begun)
+        } else {
+            (
+                None,
+                ledger::Plan::read_unfinished(&cluster)
+                    .await?
+                    .map(|plan| plan.identity),
+            )
+        };
+        Ok::<_, Failure>((cluster, origin, begun))
+    }
+    .await;
+    let begun = found.as_ref().ok().and_then(|(_, _, begun)| begun.as_ref());
+    // Problems of the archive are reported before those of the target.
+    let plan = Identity::open_after(begun, source).await?;
+    let (cluster, origin, _) = found?;
+    Ok(Planned {
+        plan,
+        cluster,
+        origin,
+    })
+}
+
+/// Reports what is known of the plan, and checks the target.
 async fn prepare(
-    source: Source,
+    Planned {
+        plan,
+        cluster,
+        origin,
+    }: &Planned,
     target: &TargetCluster,
     options: &Options,
     events: &dyn Fn(Event<'_>),
-) -> Result<Prepared, Failure> {
-    let source = match source {
-        Source::Snapshot(base, env) => {
-            let plan = RestorePlan::of_snapshot(base, env).await?;
-            let cluster = target.connect().await?;
-            check_target(&plan, &cluster, None, options, events).await?;
-            refuse_nothing(&plan, options).await?;
-            return Ok(Prepared {
-                plan,
-                cluster,
-                volume: None,
-            });
-        }
-        Source::Log(source) => *source,
-    };
-    let (origin, begun) = match &source.volume {
-        Some(rename) => {
-            let origin =
-                VolumeOrigin::read_unfinished(&target.connect().await?, &rename.to).await?;
-            let begun = origin.as_ref().and_then(|origin| origin.identity.clone());
-            (origin, begun)
-        }
-        None => (None, target.begun_restore().await),
-    };
-    let plan = RestorePlan::of_log_after(source, begun.as_ref()).await?;
-    let volume = plan.volume.clone().map(|rename| {
-        let identity = Identity::of(&plan, options.versions);
-        if let Some(origin) = &origin {
+) -> Result<Option<VolumeRestore>, Failure> {
+    let identity = Identity::of(plan, options.versions);
+    let mut volume = None;
+    if let Some(rename) = plan.volume.clone() {
+        if let Some(origin) = origin {
             origin.refuse_other(&rename, &identity)?;
             events(Event::Resuming(plan.restored));
         }
-        Ok::<_, Failure>(VolumeRestore {
+        let begun = origin.as_ref().and_then(|origin| origin.identity.clone());
+        volume = Some(VolumeRestore {
             rename,
             clouds: target.clouds.clone(),
             is_resumed: origin.is_some(),
-            identity: begun.or(Some(identity)),
-        })
-    });
-    let volume = volume.transpose()?;
+            identity: begun.or(Some(identity.clone())),
+        });
+    }
     if let Some(raw_keys) = plan.log.as_ref().and_then(|log| log.raw_keys.as_ref()) {
         events(Event::RawKeysMissing(raw_keys));
     }
-    if let Some(warning) = plan.log.as_ref().and_then(|log| log.rounded.as_ref()) {
-        events(Event::Warning(warning));
+    for warning in plan
+        .warnings()
+        .iter()
+        .filter(|warning| !warning.is_accepted_risk())
+    {
+        events(Event::Warning(&warning.to_string()));
     }
-    if !options.accept_gaps {
-        plan.refuse_gaps()?;
-    }
-    let cluster = target.connect().await?;
-    check_target(&plan, &cluster, volume.as_ref(), options, events).await?;
-    refuse_nothing(&plan, options).await?;
-    Ok(Prepared {
-        plan,
-        cluster,
+    check_target(plan, &identity, cluster, volume.as_ref(), options, events).await?;
+    refuse_nothing(plan, options).await?;
+    Ok(volume)
+}
+
+/// Registers the restore and writes everything. After a failure it is no longer registered.
+async fn attempt(
+    Planned { plan, cluster, .. }: &Planned,
+    volume: Option<VolumeRestore>,
+    options: &Options,
+    (progress, stop): (&Arc<Progress>, &StopSignal),
+    events: &dyn Fn(Event<'_>),
+) -> Result<(Registration, Written), Failure> {
+    events(Event::Writing { plan, progress });
+    let subject = Identity::of(plan, options.versions).subject;
+    let restore = RegisteredRestore {
+        archive: plan.slices.uri.clone(),
+        restored: plan.restored,
+        ranges: plan.target_ranges(),
+        shared_name: volume.is_none().then(|| subject.registered_name()),
         volume,
+    };
+    let registration = Registration::enter(cluster, restore).await?;
+    let failure = match write(
+        cluster,
+        plan,
+        options,
+        &registration,
+        progress.clone(),
+        stop.clone(),
+    )
+    .await
+    {
+        Ok(written) if written.report.written > 0 => return Ok((registration, written)),
+        Ok(_) => plan.nothing_to_read(),
+        Err(failure) => failure,
+    };
+    registration.leave().await;
+    Err(match &plan.volume {
+        Some(volume) if progress.target_touched() => failures::of_volume(failure, &volume.to),
+        _ => failure,
     })
 }
 
@@ -334,38 +378,23 @@ impl TargetCluster {
     async fn connect(&self) -> Result<Cluster, Failure> {
         Cluster::connect(&self.endpoints, &self.security).await
     }
-
-    /// The restore that has begun here. Problems of the target are reported later, when the archive is known to be in order.
-    async fn begun_restore(&self) -> Option<Identity> {
-        let cluster = self.connect().await.ok()?;
-        Some(
-            ledger::Plan::read_unfinished(&cluster)
-                .await
-                .ok()??
-                .identity,
-        )
-    }
 }
 
 /// Refuses a restore that would bring nothing: it must not look like a success.
-pub async fn refuse_nothing(plan: &RestorePlan, options: &Options) -> Result<(), Failure> {
+pub(super) async fn refuse_nothing(plan: &RestorePlan, options: &Options) -> Result<(), Failure> {
     if let (Some(volume), Some(log)) = (&plan.volume, &plan.log) {
         refuse_missing_volume(plan, log, &volume.from, &options.temp_dir).await?;
     }
     if plan.is_empty() {
-        return Err(nothing_restored(plan));
+        return Err(plan.nothing_to_read());
     }
     Ok(())
-}
-
-fn nothing_restored(plan: &RestorePlan) -> Failure {
-    let what = format!("the archive holds no data at {}", time::line(plan.restored));
-    Failure::new(Code::NothingToRestore, what).at(&plan.slices.uri)
 }
 
 /// Refuses a target that cannot take the data.
 async fn check_target(
     plan: &RestorePlan,
+    identity: &Identity,
     cluster: &Cluster,
     volume: Option<&VolumeRestore>,
     options: &Options,
@@ -377,11 +406,10 @@ async fn check_target(
         checks::living_target(cluster, plan.restored, to_be_empty).await?;
         return volume.refuse_changed(cluster, plan.restored).await;
     }
-    let identity = Identity::of(plan, options.versions);
     let begun = ledger::Plan::read_unfinished(cluster).await?;
-    let is_resumed = begun.as_ref().is_some_and(|begun| begun.is_of(&identity));
+    let is_resumed = begun.as_ref().is_some_and(|begun| begun.is_of(identity));
     let other = match &begun {
-        Some(begun) => begun.refuse_other(cluster, &identity).await.err(),
+        Some(begun) => begun.refuse_other(cluster, identity).await.err(),
         None => None,
     };
     let may_hold_data = is_resumed || other.is_some();
@@ -437,32 +465,22 @@ async fn rename_next_files(
 
 /// What must be known before somebody uses the target.
 fn warnings(
-    plan: &RestorePlan,
+    plan: &CheckedState,
     target: &TargetCluster,
     volumes: &BTreeSet<String>,
     keeps_counters: bool,
 ) -> Vec<String> {
-    let rounded = plan.log.as_ref().and_then(|log| log.rounded.clone());
-    let mut warnings: Vec<_> = rounded.into_iter().collect();
-    if plan.log.as_ref().is_some_and(|log| log.changes_only) {
-        let (from, to) = (
-            time::show(plan.slices.start).local,
-            time::show(plan.slices.restored).local,
-        );
-        let mut warning = format!(
-            "only the changes since {from} were restored. Data that was written before is missing, and applications \
-             may not start."
-        );
+    let describe = |warning: &Warning| match warning {
         // Next to live data, a full copy would overwrite it.
-        if plan.volume.is_none() {
-            let pd = target.endpoints.join(",");
-            warning.push_str(&format!(
-                " If `br backup txn` took a full copy of the source between then and {to}, restore it now into this same \
-                 target, which makes it whole:\n  br restore txn -u {pd} -s URL_OF_THE_FULL_COPY"
-            ));
-        }
-        warnings.push(warning);
-    }
+        Warning::ChangesOnly(_) if plan.volume.is_none() => format!(
+            "{warning} If `br backup txn` took a full copy of the source between then and {}, restore it now into this same target, which \
+             makes it whole:\n  br restore txn -u {} -s URL_OF_THE_FULL_COPY",
+            time::show(plan.restored).local,
+            target.endpoints.join(",")
+        ),
+        _ => warning.to_string(),
+    };
+    let mut warnings: Vec<_> = plan.warnings().iter().map(describe).collect();
     warnings.extend(juicefs::warning_of_restored(
         volumes,
         &target.metadata_urls,
@@ -492,7 +510,7 @@ impl Restored {
 
 /// Leaves the result in the archive of a log, where `status` finds it.
 async fn record(restored: &Restored) {
-    let Some(LogState { archive, .. }) = &restored.plan.log else {
+    let Some(LogState { timeline, .. }) = &restored.plan.log else {
         return;
     };
     let look = Look {
@@ -506,5 +524,5 @@ async fn record(restored: &Restored) {
         holes: Vec::new(),
         is_whole: false,
     };
-    last_proof::keep(archive.storage(), look).await;
+    last_proof::keep(timeline.storage(), look).await;
 }

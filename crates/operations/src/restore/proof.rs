@@ -13,10 +13,11 @@ use pitr_format::digest::ScanDigest;
 use pitr_restore_worker::restore::ExpectedPart;
 
 use crate::cluster::Cluster;
+use crate::cluster::scan;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::juicefs;
 use crate::ranges::{self, RawRange};
-use crate::{juicefs, scan};
 
 /// Parts of a partition that are read at a time.
 const AT_A_TIME: usize = 4;

@@ -13,12 +13,12 @@ use pitr_restore_worker::target::TargetError;
 use tokio::time::{Instant, sleep};
 
 use super::StopSignal;
-use super::failures::target_error;
 use super::juicefs_counters;
 use super::proof::{Proof, ProvenRanges, proof};
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::{Exit, Failure};
+use crate::foundation::failures::target_error;
 
 /// How long a target is waited for that cannot be read: a store may restart, or be away for a while.
 const WAIT_FOR_TARGET: Duration = Duration::from_secs(15 * 60);

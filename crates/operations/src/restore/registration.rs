@@ -18,13 +18,13 @@ use pitr_proto::etcdserverpb::RequestOp;
 use tokio::sync::OnceCell;
 use uuid::Uuid;
 
-use super::ingest_notes::{NotedLog, end_notes_of, inform_logs};
 use super::last::LastRestore;
 use super::volume_restore::{VolumeOrigin, VolumeRestore};
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::process::{ProcessName, host_name};
+use crate::timeline::ingest_notes::{NotedLog, end_notes_of, inform_logs};
 
 /// A restore that others see in the target's PD.
 pub struct Registration {
@@ -252,8 +252,8 @@ impl Registration {
 
     async fn publish(&self, last: &LastRestore) -> Result<(), Failure> {
         let text = serde_json::to_vec(last).map_err(|e| Failure::from_error(Code::Internal, &e))?;
-        self.write_if_alone(vec![op::put(imports::LAST_RESTORE, text)])
-            .await
+        let puts = last.keys().map(|key| op::put(key, text.clone()));
+        self.write_if_alone(puts.into()).await
     }
 
     async fn write_if_alone(&self, operations: Vec<RequestOp>) -> Result<(), Failure> {

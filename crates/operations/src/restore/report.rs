@@ -5,12 +5,13 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::estimate::Estimate;
-use super::plan::{LogState, RestorePlan};
 use super::{Restored, proof::Proof};
-use crate::base::BaseReport;
-use crate::completeness::Verdict;
-use crate::raw_keys::RawKeys;
+use crate::cluster::raw_keys::RawKeys;
 use crate::time;
+use crate::timeline::CheckedState;
+use crate::timeline::base::BaseReport;
+use crate::timeline::completeness::Verdict;
+use crate::timeline::plan::LogState;
 
 /// What would be restored.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -144,7 +145,7 @@ pub struct SnapshotRestored {
 
 impl PlanReport {
     /// Describes the plan of a log.
-    pub fn new(plan: &RestorePlan, log: &LogState) -> Self {
+    pub fn new(plan: &CheckedState, log: &LogState) -> Self {
         let slices = &plan.slices;
         PlanReport {
             archive: slices.uri.clone(),
@@ -161,7 +162,7 @@ impl PlanReport {
             base: plan.base.as_ref().map(BaseReport::of),
             raw_keys: log.raw_keys.clone(),
             estimate: None,
-            warnings: log.rounded.iter().cloned().collect(),
+            warnings: plan.warnings().iter().map(ToString::to_string).collect(),
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use crate::cluster::Cluster;
-use crate::pages;
+use crate::cluster::pages;
 
 const RULES: &str = "/pd/api/v1/config/region-label/rule";
 /// After this time PD forgets the label.

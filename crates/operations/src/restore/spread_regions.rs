@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{even_leaders, even_replicas};
 use crate::cluster::Cluster;
+use crate::cluster::pages;
 use crate::failure::Failure;
-use crate::pages;
 
 /// Regions in one request to PD.
 const SCATTERED_AT_ONCE: usize = 128;

@@ -6,11 +6,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::plan::RestorePlan;
 use crate::cluster::Cluster;
+use crate::cluster::pages;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::pages;
+use crate::timeline::plan::RestorePlan;
 
 /// How PD keeps data unless it is told otherwise.
 const USUAL_REPLICAS: u64 = 3;

@@ -28,15 +28,14 @@ use uuid::Uuid;
 
 use super::checks;
 use super::even_leaders::even_out;
-use super::failures::target_error;
 use super::registration::Registration;
 use super::scheduling::PausedScheduling;
 use super::snapshot_fetch::SnapshotFetch;
 use super::spread_regions;
 use super::staging::Staged;
-use super::volumes_read::VolumesRead;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, chain};
+use crate::foundation::failures::target_error;
 
 /// Files of a snapshot that are ingested together. Small regions have small ones.
 const FILES_OF_AN_INGEST: usize = 32;
@@ -59,8 +58,6 @@ pub struct ClusterTarget<'a> {
     pd: Arc<PdClient>,
     import: ImportClient,
     registration: &'a Registration,
-    /// Refuses the restore if one of these was destroyed and formatted anew.
-    volumes: Option<Arc<VolumesRead>>,
     sources: FileSources<'a>,
     looked_at: OnceCell<()>,
     scheduling: OnceCell<PausedScheduling>,
@@ -72,7 +69,6 @@ impl<'a> ClusterTarget<'a> {
     pub fn new(
         cluster: &'a Cluster,
         registration: &'a Registration,
-        volumes: Option<Arc<VolumesRead>>,
         import: ImportClient,
         sources: FileSources<'a>,
     ) -> Self {
@@ -81,7 +77,6 @@ impl<'a> ClusterTarget<'a> {
             pd: cluster.pd.clone(),
             import,
             registration,
-            volumes,
             sources,
             looked_at: OnceCell::new(),
             scheduling: OnceCell::new(),
@@ -108,11 +103,8 @@ impl<'a> ClusterTarget<'a> {
         }
     }
 
-    /// Looks at the target as it is now, once, and at the volumes that were read, each time.
+    /// Looks at the target as it is now, once.
     async fn look(&self) -> Result<(), Failure> {
-        if let Some(volumes) = &self.volumes {
-            volumes.refuse_replaced()?;
-        }
         let look = async || {
             self.registration.confirm().await?;
             self.registration.refuse_changed_volume().await?;

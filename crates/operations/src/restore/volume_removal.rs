@@ -11,13 +11,14 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::registration::{self, RegisteredRestore, Registration};
-use super::volume_restore::{VolumeOrigin, VolumeRename, VolumeRestore};
+use super::volume_restore::{VolumeOrigin, VolumeRestore};
 use super::volume_use::{changed_counter, refuse_sessions, written_since};
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::juicefs;
 use crate::time;
+use crate::timeline::VolumeRename;
 
 /// What `--abort` removes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]

@@ -6,7 +6,6 @@
 
 use pitr_cluster::tasks::imports;
 use pitr_format::Ts;
-use pitr_restore_worker::rewrite::Rewrite;
 use pitr_storage::cloud::CloudAccess;
 use serde::{Deserialize, Serialize};
 
@@ -15,37 +14,9 @@ use super::volume_use::changed_counter;
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::juicefs;
 use crate::process::ProcessName;
-use crate::ranges::RawRange;
 use crate::time;
-
-/// Which volume is restored, and its name in the target. Names are paths in metadata URLs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VolumeRename {
-    /// The volume in the archive.
-    pub from: String,
-    /// The volume in the target.
-    pub to: String,
-}
-
-impl VolumeRename {
-    /// Its keys in the archive.
-    pub fn source(&self) -> RawRange {
-        juicefs::range_of(&self.from)
-    }
-
-    /// Its keys in the target.
-    pub fn target(&self) -> RawRange {
-        juicefs::range_of(&self.to)
-    }
-
-    /// From one to the other.
-    pub fn rewrite(&self) -> Rewrite {
-        let prefix = |name: &str| [name.as_bytes(), &[juicefs::SEPARATOR]].concat();
-        Rewrite::prefix(prefix(&self.from), prefix(&self.to))
-    }
-}
+use crate::timeline::VolumeRename;
 
 /// A restore of one volume.
 #[derive(Clone)]

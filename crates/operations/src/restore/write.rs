@@ -8,14 +8,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::stores::StoreChannels;
-use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, Outcome, SharedRestore};
+use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, Outcome};
 use pitr_restore_worker::{Progress, Report, RestoreOptions};
 
-use super::failures::{interrupted, restore_failure, stopped};
 use super::import_mode::ImportMode;
-use super::kept_files;
 use super::ledger::PdLedger;
-use super::plan::RestorePlan;
 use super::proof::Proof;
 use super::proven_ledger::ProvenLedger;
 use super::registration::Registration;
@@ -23,13 +20,16 @@ use super::snapshot_fetch::SnapshotFetch;
 use super::spread_regions;
 use super::staging::Staged;
 use super::target::{ClusterTarget, FileSources};
-use super::volumes_read::VolumesRead;
 use super::{Options, StopSignal};
-use crate::backup::rate::{self, Limited};
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::failures::{interrupted, stopped};
 use crate::juicefs;
+use crate::snapshot::backup::rate::{self, Limited};
+use crate::timeline::kept_files;
+use crate::timeline::plan::RestorePlan;
+use crate::timeline::{CheckedState, Writing};
 
 /// Attempts of one request to the storage or the target, 2 s apart: about 20 minutes.
 const TARGET_ATTEMPTS: u32 = 600;
@@ -60,7 +60,7 @@ pub struct Written {
 /// what the target holds.
 pub async fn write(
     cluster: &Cluster,
-    plan: &RestorePlan,
+    plan: &CheckedState,
     options: &Options,
     registration: &Registration,
     progress: Arc<Progress>,
@@ -73,7 +73,7 @@ pub async fn write(
     } else {
         Some(ImportMode::enter(cluster).await)
     };
-    let volumes = VolumesRead::watch(&progress);
+    let volumes = plan.volumes();
     let shared = PdLedger::new(cluster, plan, options.versions, registration.lease());
     let alone = MemoryLedger::default();
     let ledger = ProvenLedger {
@@ -99,7 +99,6 @@ pub async fn write(
         plan,
         options,
         registration,
-        volumes: &volumes,
         ledger: &ledger,
         known_files: &known_files,
         progress: &progress,
@@ -172,10 +171,9 @@ async fn search_volumes(cluster: &Cluster, plan: &RestorePlan) -> Result<Vec<Str
 /// What a process needs to work on a restore.
 struct Work<'a> {
     cluster: &'a Cluster,
-    plan: &'a RestorePlan,
+    plan: &'a CheckedState,
     options: &'a Options,
     registration: &'a Registration,
-    volumes: &'a Arc<VolumesRead>,
     ledger: &'a ProvenLedger<'a>,
     known_files: &'a KnownFiles,
     progress: &'a Arc<Progress>,
@@ -198,11 +196,9 @@ impl Work<'_> {
                 cluster: self.cluster,
                 import: import.clone(),
             });
-        let judged = (!options.accept_destroyed).then(|| self.volumes.clone());
         let target = ClusterTarget::new(
             self.cluster,
             self.registration,
-            judged,
             import,
             FileSources {
                 staged: staged.as_ref(),
@@ -215,19 +211,18 @@ impl Work<'_> {
                     .begin(&plan.target_ranges(), &options.temp_dir)
                     .await?;
             }
-            let worker = self.worker_options();
-            let region_bytes = spread_regions::region_bytes(self.cluster).await;
-            let restore = SharedRestore {
-                region_bytes: region_bytes.unwrap_or(worker.batch_bytes),
-                base: plan.base.as_ref(),
-                plan: &plan.slices,
-                storage: plan.storage.clone(),
+            let writing = Writing {
                 versions: options.versions,
-                ledger: self.ledger,
+                ledger: Some(self.ledger),
+                region_bytes: spread_regions::region_bytes(self.cluster).await,
                 index: None,
-                known_files: self.known_files,
+                known_files: Some(self.known_files),
+                is_durable: true,
             };
-            Ok::<_, Failure>(restore.run(&target, worker, progress.clone()).await)
+            Ok::<_, Failure>(
+                plan.write_to(&target, writing, self.worker_options(), progress.clone())
+                    .await,
+            )
         };
         let mut restoring = Box::pin(restoring);
         let following = rate::follow(self.cluster, Limited::Restores, &rate);
@@ -255,9 +250,9 @@ impl Work<'_> {
             None => Err(interrupted(touched, records)),
             Some(Err(failure)) => Err(failure),
             Some(Ok(Ok(outcome))) => Ok(outcome),
-            Some(Ok(Err(error))) => Err(match refusal {
+            Some(Ok(Err(failure))) => Err(match refusal {
                 Some(refusal) => stopped(refusal, touched, records),
-                None => restore_failure(&error, touched, records),
+                None => failure,
             }),
         }
     }

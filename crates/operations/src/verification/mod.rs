@@ -3,15 +3,16 @@
 //!
 //! ```text
 //! run
-//! ├─ RestorePlan::of_log        what a restore to that moment would read
-//! ├─ SharedRestore::run         sorts and writes a partition into a scratch RocksDB
+//! ├─ Timeline::at               what a restore to that moment would read
+//! ├─ CheckedState::write_to     sorts and writes a partition into a scratch RocksDB
 //! │  └─ PartitionChecks         what a reader sees there is what the records say, and what the cluster shows; then it is removed
 //! └─ last_runs::keep            leaves the result in the archive, for `status`, the metrics and the admin page
 //! ```
 
-pub mod last_runs;
+pub mod data;
 mod live_cluster;
 mod partition_checks;
+pub mod snapshots;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -23,23 +24,21 @@ use pitr_archive::scratch::Scratch;
 use pitr_format::Ts;
 use pitr_restore_worker::Progress;
 use pitr_restore_worker::engine::rocks::RocksEngine;
-use pitr_restore_worker::restore::{KnownFiles, SharedRestore, Versions};
 use pitr_restore_worker::target::EngineTarget;
 use schemars::JsonSchema;
 use serde::Serialize;
 use uuid::Uuid;
 
 use crate::cluster::Cluster;
+use crate::cluster::gc_holds;
 use crate::codes::Code;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::ranges::{self, RawRange};
-use crate::recovery_window::ArchiveFacts;
-use crate::restore::failures::restore_failure;
-use crate::restore::plan::{LogSource, RestorePlan};
-use crate::restore_time::ReadAmounts;
-use crate::retention::Watch;
-use crate::{gc_holds, time};
-use last_runs::{Kind, LastRun};
+use crate::time;
+use crate::timeline::last_runs::{Kind, LastRun};
+use crate::timeline::recovery_window::ArchiveFacts;
+use crate::timeline::restore_time::ReadAmounts;
+use crate::timeline::{CheckedState, KeySelection, LogSource, Timeline, Writing, last_runs};
 use live_cluster::LiveCluster;
 use partition_checks::PartitionChecks;
 
@@ -63,27 +62,39 @@ pub struct Verified {
     pub seconds: f64,
     /// Digest over all keys and values, as that of `verify scan`.
     pub scan_digest: String,
+    /// What the user of a restore to that moment would have to know.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Reads a moment of a log as a restore does. `live`: a running cluster that has to show the same.
 pub async fn run(
-    source: LogSource,
+    mut source: LogSource,
     temp_dir: PathBuf,
     live: Option<&Cluster>,
     progress: Arc<Progress>,
 ) -> Result<Verified, Failure> {
     let began = Instant::now();
-    let archive = source.archive.storage().clone();
     if let Some(cluster) = live {
-        refuse_other_cluster(&source.archive, cluster.pd.cluster_id())?;
+        refuse_other_cluster(source.timeline.archive(), cluster.pd.cluster_id())?;
     }
-    let is_whole = source.keys.is_empty();
-    let watch = Watch::begin(&archive).await?;
-    let plan = RestorePlan::of_log(source).await?;
-    let checked = match check(&plan, temp_dir, live, progress).await {
-        // What a truncation removed meanwhile is no damage.
-        Err(failure) => Err(watch.explain(failure).await),
-        checked => checked,
+    let mut plan = match source.open().await {
+        // A gap is a result, which is recorded with its time.
+        Err(refusal) if matches!(refusal.exit(), Exit::Gap | Exit::Damage) => {
+            source.policy.accept_gaps = true;
+            source.open().await?
+        }
+        opened => opened?,
+    };
+    let (restored, mut read) = (plan.restored, ReadAmounts::of(&plan));
+    let checked = loop {
+        match check(&plan, temp_dir.clone(), live, progress.clone()).await {
+            Ok(verified) => break Ok(verified),
+            Err(failure) => match source.reopen(plan, failure).await {
+                Ok(other) => (read, plan) = (ReadAmounts::of(&other), other),
+                Err(failure) => break Err(failure),
+            },
+        }
     };
     let took = began.elapsed();
     let kind = if live.is_some() {
@@ -91,10 +102,10 @@ pub async fn run(
     } else {
         Kind::Restore
     };
-    let read = ReadAmounts::of(&plan);
-    let run = LastRun::of(kind, plan.restored, read, took, &checked);
-    if let Some(run) = run.filter(|_| is_whole) {
-        last_runs::keep(&archive, &run).await;
+    let keys = checked.as_ref().map(|verified| verified.keys);
+    let run = LastRun::of(kind, restored, read, took, keys);
+    if let Some(run) = run.filter(|_| matches!(source.keys, KeySelection::Logged)) {
+        last_runs::keep(source.timeline.storage(), &run).await;
     }
     Ok(Verified {
         seconds: took.as_secs_f64(),
@@ -116,12 +127,14 @@ fn refuse_other_cluster(archive: &Archive, cluster_id: u64) -> Result<(), Failur
 }
 
 async fn check(
-    plan: &RestorePlan,
+    plan: &CheckedState,
     temp_dir: PathBuf,
     live: Option<&Cluster>,
     progress: Arc<Progress>,
 ) -> Result<Verified, Failure> {
-    plan.refuse_gaps()?;
+    if let Err(missing) = plan.refuse_gaps() {
+        return Err(plan.explain(missing).await);
+    }
     let uri = &plan.slices.uri;
     let bad_dir = |error: &dyn std::error::Error| {
         Failure::new(Code::BadTempDir, error.to_string()).at(temp_dir.display().to_string())
@@ -134,30 +147,30 @@ async fn check(
     let worker = plan.worker_options(temp_dir.clone());
     let live_cluster = live.map(|cluster| LiveCluster::new(cluster, plan.restored));
     let checks = PartitionChecks::new(engine, plan.restored, plan.env.clone(), live_cluster);
-    let restore = SharedRestore {
-        region_bytes: worker.batch_bytes,
-        base: plan.base.as_ref(),
-        plan: &plan.slices,
-        storage: plan.storage.clone(),
-        versions: Versions::Newest,
-        ledger: &checks,
-        index: None,
-        known_files: &KnownFiles::default(),
+    let writing = Writing {
+        ledger: Some(&checks),
+        ..Writing::default()
     };
-    let running = restore.run(&target, worker, progress);
+    let running = plan.write_to(&target, writing, worker, progress);
     let outcome = match live {
         Some(cluster) => while_gc_is_held(cluster, plan.restored, running).await?,
         None => running.await,
     };
     let report = match outcome {
         Ok(outcome) => outcome.report,
-        Err(error) => {
+        Err(failure) => {
             let found = checks.failure();
-            let other = || restore_failure(&error, false, 0).effect("nothing was proven");
+            let other = || failure.effect("nothing was proven");
             return Err(found.unwrap_or_else(other).at(uri));
         }
     };
     checks.judge(uri)?;
+    // `verify restore` may have drawn a time before the first write, which is no failure.
+    if live.is_some() && report.expected_scan.count() == 0 {
+        return Err(plan.nothing_to_read().effect("nothing was verified").action(
+            "check the time, and the spelling of the volume or the keys; `tikv-pitr volumes -s URL` lists the volumes",
+        ));
+    }
     Ok(Verified {
         archive: uri.clone(),
         moment: time::show(plan.restored),
@@ -165,6 +178,7 @@ async fn check(
         bytes: report.written_bytes,
         seconds: 0.0,
         scan_digest: report.expected_scan.to_string(),
+        warnings: plan.warnings().iter().map(ToString::to_string).collect(),
     })
 }
 
@@ -205,17 +219,22 @@ async fn renew_hold(cluster: &Cluster, id: &str, at: Ts) -> Infallible {
 }
 
 /// A random moment among all that can be restored from the archive alone.
-pub async fn random_moment(archive: &Archive) -> Result<Ts, Failure> {
-    let facts = ArchiveFacts::read(archive.storage(), &archive.info).await?;
+pub async fn random_moment(timeline: &Timeline) -> Result<Ts, Failure> {
+    let facts = ArchiveFacts::read(timeline).await?;
     let stretches: Vec<_> = facts.window().restorable();
     let times = stretches
         .iter()
         .map(|stretch| (Ts::new(stretch.from.tso), Ts::new(stretch.to.tso)));
     let number = Uuid::new_v4().as_u128();
-    choose(&times.collect::<Vec<_>>(), number).ok_or_else(|| {
-        let what = "no moment of the archive can be restored without a loss";
-        Failure::new(Code::NothingToRestore, what).at(&archive.info.uri)
-    })
+    if let Some(at) = choose(&times.collect::<Vec<_>>(), number) {
+        return Ok(at);
+    }
+    let what = "no moment of the archive can be restored without a loss";
+    let failure = match facts.damaged_snapshots.last() {
+        Some(damaged) => Failure::new(Code::ArchiveDamaged, format!("{what}: {}", damaged.what)),
+        None => Failure::new(Code::NothingToRestore, what),
+    };
+    Err(failure.at(&timeline.info().uri))
 }
 
 /// The moment with this number, which may be any.

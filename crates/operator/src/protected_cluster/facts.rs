@@ -1,11 +1,12 @@
 //! What a ProtectedCluster depends on, as it was read. [`super::decide`] makes a plan of it.
 
 use pitr_operations::cluster::Cluster;
+use pitr_operations::cluster::members;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::status::{self, TaskReport};
-use pitr_operations::protection::Protection;
-use pitr_operations::{members, own_log_backup};
+use pitr_operations::preflight::own_log_backup;
+use pitr_operations::status::protection::Protection;
 use pitr_storage::cloud::CloudAccess;
 
 use crate::job_state::JobState;

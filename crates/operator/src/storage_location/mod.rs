@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kube::runtime::controller::Action;
-use pitr_operations::archive::{self, Found};
 use pitr_operations::failure::Failure;
-use pitr_operations::recovery_window::ArchiveFacts;
+use pitr_operations::timeline::Timeline;
+use pitr_operations::timeline::archive::{self, Found};
+use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_storage::{Location as Place, SharedStorage};
 use tokio::time::timeout;
 
@@ -69,7 +70,8 @@ async fn look(storage: &Location) -> Result<(SharedStorage, Contents), Failure> 
     let Found::Archive(info) = archive::look(&opened).await? else {
         return Ok((opened, Contents::Nothing));
     };
-    let facts = ArchiveFacts::read(&opened, &info).await?;
+    let facts =
+        ArchiveFacts::read(&Timeline::open(opened.clone(), Default::default()).await?).await?;
     let window = facts.window();
     let contents = Contents::Archive {
         cluster_id: info.backup_meta.as_ref().map(|meta| meta.cluster_id),

@@ -2,7 +2,7 @@
 //! stretched to the page; their words stand beside them, because stretched text cannot be read.
 
 use pitr_format::Ts;
-use pitr_operations::sidecar_status::TaskStatus;
+use pitr_operations::status::sidecar_status::TaskStatus;
 use pitr_operations::time::{self, Shown};
 
 use super::html::Html;

@@ -9,8 +9,8 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pitr_operations::members::StoreStatus;
-use pitr_operations::sidecar_status::{SidecarStatus, TaskStatus};
+use pitr_operations::cluster::members::StoreStatus;
+use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 
 use self::html::Html;
 use self::verdict::{Urgency, Verdict};

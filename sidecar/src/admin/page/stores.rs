@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use pitr_operations::members::StoreStatus;
-use pitr_operations::sidecar_status::{SidecarStatus, TaskStatus};
-use pitr_operations::task_state::{StateOnStore, TaskState};
+use pitr_operations::cluster::members::StoreStatus;
+use pitr_operations::cluster::task_state::{StateOnStore, TaskState};
+use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 
 use super::html::Html;
 use super::verdict::Urgency;

@@ -1,9 +1,9 @@
 use pitr_format::Ts;
-use pitr_operations::last_proof::{Hole, LastProof};
-use pitr_operations::members::{Member, StoreStatus};
-use pitr_operations::recovery_window::{ArchiveState, RecoverableReport};
-use pitr_operations::task_state::{HeldBy, MemberTask, TaskState};
+use pitr_operations::cluster::members::{Member, StoreStatus};
+use pitr_operations::cluster::task_state::{HeldBy, MemberTask, TaskState};
 use pitr_operations::time;
+use pitr_operations::timeline::last_proof::{Hole, LastProof};
+use pitr_operations::timeline::recovery_window::{ArchiveState, RecoverableReport};
 
 use super::*;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use pitr_operations::last_proof::LOSS;
-use pitr_operations::sidecar_status::{SidecarStatus, TaskStatus};
+use pitr_operations::cluster::task_state::TaskState;
+use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 use pitr_operations::storage::quoted;
-use pitr_operations::task_state::TaskState;
-use pitr_operations::verification::last_runs::Outcome;
+use pitr_operations::timeline::last_proof::LOSS;
+use pitr_operations::timeline::last_runs::Outcome;
 
 /// How urgent it is; the page has a colour for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,8 +8,9 @@ use pitr_archive::inspect::{self, Keys, Wanted};
 use pitr_format::Ts;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::folder_deletions::FolderDeletions;
-use pitr_operations::{archive, time};
+use pitr_operations::past::folder_deletions::FolderDeletions;
+use pitr_operations::time;
+use pitr_operations::timeline::archive;
 
 use super::super::args::{KeyArgs, OutputArgs, StorageArgs};
 use super::super::{Outcome, output, progress};

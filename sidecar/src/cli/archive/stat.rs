@@ -6,8 +6,11 @@ use pitr_archive::Env;
 use pitr_archive::inspect::{self, Amount, Objects, Totals};
 use pitr_archive::open::ArchiveInfo;
 use pitr_format::Ts;
-use pitr_operations::recovery_window::ArchiveFacts;
-use pitr_operations::{archive, time};
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
+use pitr_operations::time;
+use pitr_operations::timeline::Timeline;
+use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -95,12 +98,17 @@ struct Problem {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let storage = storage::open_existing(&args.storage.storage)?;
-    let info = archive::info(storage.as_ref()).await?;
+    let timeline = Timeline::open(storage.clone(), Env::default()).await?;
     let bar = progress::counter("metas read");
     let totals = inspect::totals(&storage, &Env::default(), || bar.inc(1)).await?;
     drop(bar);
-    let facts = ArchiveFacts::read(&storage, &info).await?;
-    let report = report(&info, &facts, &totals);
+    if timeline.info().backup_meta.is_none() && totals.metas.count + totals.logs.count == 0 {
+        return Err(Failure::new(Code::NoBackupMeta, "the storage holds no log")
+            .at(storage.uri())
+            .action("check the URL; `tikv-pitr log list -u PD` shows the storage of each task"));
+    }
+    let facts = ArchiveFacts::read(&timeline).await?;
+    let report = report(timeline.info(), &facts, &totals);
     args.output.show(&report, || text(&report))?;
     if !args.output.json {
         for warning in &report.warnings {

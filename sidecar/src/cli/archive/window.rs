@@ -2,10 +2,10 @@
 
 use pitr_archive::inspect::Span;
 use pitr_format::Ts;
-use pitr_operations::archive;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::time::{self, Point};
+use pitr_operations::timeline::archive;
 use pitr_storage::SharedStorage;
 
 use super::super::args::optional_point;

@@ -1,5 +1,5 @@
 //! Tells the cluster about this process: a leased key in PD's etcd, with the state of the log on every store
-//! ([`pitr_operations::members::coordinators`]). It ends with the process, so that `status` notices within seconds that nobody
+//! ([`pitr_operations::cluster::members::coordinators`]). It ends with the process, so that `status` notices within seconds that nobody
 //! coordinates TiKV's log.
 
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use pitr_cluster::etcd::{EtcdError, op};
 use pitr_operations::cluster::Cluster;
-use pitr_operations::members::{self, Member, coordinator_key};
+use pitr_operations::cluster::members::{self, Member, coordinator_key};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::serve::reporting::Reports;

@@ -12,10 +12,11 @@ use pitr_cluster::tasks::Task;
 use pitr_coordinator::own_log::{FlushCounts, OwnLog, read_metrics};
 use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
+use pitr_operations::cluster::pages;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
+use pitr_operations::preflight::own_log_backup;
 use pitr_operations::preflight::storage_rights;
-use pitr_operations::{own_log_backup, pages};
 use pitr_proto::metapb::Store;
 use tokio::time::{Instant, timeout};
 

@@ -7,11 +7,12 @@ use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::{Task, TaskError, TaskEvent};
 use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
+use pitr_operations::cluster::pause_key;
+use pitr_operations::cluster::task_state::{TaskState, TikvLog};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::status::GAP_CODE;
-use pitr_operations::task_state::{TaskState, TikvLog};
-use pitr_operations::{pause_key, storage, time};
+use pitr_operations::{storage, time};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -14,9 +14,9 @@ use pitr_cluster::etcd::EtcdClient;
 use pitr_cluster::tasks::import_events::{self, Import, ImportEvent};
 use pitr_cluster::tasks::{Task, imports};
 use pitr_format::{EncodedRange, Ts};
+use pitr_operations::cluster::pause_key::Pause;
 use pitr_operations::failure::Failure;
-use pitr_operations::foreign_imports;
-use pitr_operations::pause_key::Pause;
+use pitr_operations::log::foreign_imports;
 use tokio::sync::watch;
 
 use super::Capture;

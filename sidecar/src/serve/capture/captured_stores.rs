@@ -9,7 +9,7 @@ use pitr_cluster::cdc::CdcOptions;
 use pitr_cluster::regions::{Hint, RegionTracker, TrackerOptions};
 use pitr_format::EncodedRange;
 use pitr_observer::{ObserverHandle, SharedFrontier, SourceEvent};
-use pitr_operations::members::StoreStatus;
+use pitr_operations::cluster::members::StoreStatus;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};

@@ -6,7 +6,8 @@ use std::time::Duration;
 use pitr_cluster::pd::{PdError, is_history_lost};
 use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
-use pitr_operations::{gc_holds, time};
+use pitr_operations::cluster::gc_holds;
+use pitr_operations::time;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -5,11 +5,12 @@ use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
+use pitr_operations::juicefs;
 use pitr_operations::preflight::{
     Command, FREQUENT_FLUSHES, KEPT_HISTORY, ONE_WRITER_PER_STORE, Preflight, STABLE_TIKV,
     tikv_version,
 };
-use pitr_operations::{archive, juicefs};
+use pitr_operations::timeline::archive;
 use pitr_proto::backup::stream_backup_task_security_config::Encryption;
 use pitr_proto::metapb;
 use pitr_storage::SharedStorage;

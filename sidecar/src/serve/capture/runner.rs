@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use pitr_cluster::backoff::Backoff;
 use pitr_cluster::tasks::Task;
+use pitr_operations::cluster::task_state::TaskState;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::status::GAP_CODE;
-use pitr_operations::task_state::TaskState;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 

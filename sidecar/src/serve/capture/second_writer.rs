@@ -3,7 +3,7 @@
 use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::own_log_backup;
+use pitr_operations::preflight::own_log_backup;
 
 /// Fails if the TiKV of the store writes the same log. `status_address`: where its configuration can be read if what PD says is a front. A
 /// store that does not answer is captured: its status port may be closed to us.

@@ -15,12 +15,13 @@ use pitr_observer::{
     FlushSchedule, Flusher, FlusherConfig, LogWriter, Observer, ObserverConfig, Published,
     Publisher, PublisherConfig,
 };
+use pitr_operations::cluster::members;
+use pitr_operations::cluster::task_state::{self, HeldBy};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::status::GAP_CODE;
 use pitr_operations::preflight::tikv_version;
-use pitr_operations::task_state::{self, HeldBy};
-use pitr_operations::{members, storage, time};
+use pitr_operations::{storage, time};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

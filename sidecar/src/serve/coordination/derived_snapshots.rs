@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_archive::{Archive, Env};
+use pitr_archive::Env;
 use pitr_budget::MemoryBudget;
 use pitr_cluster::tasks::Task;
 use pitr_coordinator::leadership::Beside;
 use pitr_operations::codes::Code;
-use pitr_operations::derived_snapshot::growth::Growth;
-use pitr_operations::derived_snapshot::{self, MadeSnapshot};
 use pitr_operations::failure::Failure;
-use pitr_operations::restore::plan::LogSource;
-use pitr_operations::time;
+use pitr_operations::snapshot::derived_snapshot::growth::Growth;
+use pitr_operations::snapshot::derived_snapshot::{self, MadeSnapshot};
+use pitr_operations::timeline::LogSource;
+use pitr_operations::timeline::Timeline;
 use pitr_storage::SharedStorage;
 use tokio::time::sleep;
 
@@ -122,11 +122,8 @@ impl DerivedSnapshots {
 }
 
 async fn make(storage: SharedStorage, temp_dir: PathBuf) -> Result<MadeSnapshot, Failure> {
-    let archive = Archive::open(storage, Env::system(MemoryBudget::new(MEMORY))).await?;
-    let source = LogSource {
-        now: time::local_now(),
-        temp_dir: Some(temp_dir.clone()),
-        ..LogSource::whole(archive)
-    };
+    let mut timeline = Timeline::open(storage, Env::system(MemoryBudget::new(MEMORY))).await?;
+    timeline.temp_dir = Some(temp_dir.clone());
+    let source = LogSource::whole(timeline);
     derived_snapshot::make(source, temp_dir, Arc::default()).await
 }

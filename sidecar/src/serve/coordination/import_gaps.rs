@@ -11,7 +11,7 @@ use pitr_cluster::tasks::{Task, TaskError};
 use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::failure::Failure;
-use pitr_operations::foreign_imports;
+use pitr_operations::log::foreign_imports;
 use tokio::time::sleep;
 
 use crate::serve::OpenStorage;

@@ -18,7 +18,7 @@ use pitr_coordinator::own_log::MetricsPage;
 use pitr_coordinator::{Coordinator, GcDriver, Options, Policy};
 use pitr_operations::Source;
 use pitr_operations::cluster::Cluster;
-use pitr_operations::pages;
+use pitr_operations::cluster::pages;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

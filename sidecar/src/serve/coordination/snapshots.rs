@@ -11,14 +11,19 @@ use pitr_cluster::tasks::Task;
 use pitr_coordinator::leadership::Beside;
 use pitr_format::Ts;
 use pitr_operations::Source;
-use pitr_operations::backup::{Progress, Request};
 use pitr_operations::cluster::Cluster;
 use pitr_operations::failure::Failure;
-use pitr_operations::recovery_window::ArchiveFacts;
-use pitr_operations::restore::ingest_notes;
+use pitr_operations::log::lost_history;
+use pitr_operations::snapshot::backup::{Progress, Request};
+use pitr_operations::snapshot::due;
 use pitr_operations::storage::uri_of_task;
+use pitr_operations::time;
 use pitr_operations::time::Schedule;
-use pitr_operations::{archive, base, lost_history, past_log, time};
+use pitr_operations::timeline::Timeline;
+use pitr_operations::timeline::base;
+use pitr_operations::timeline::ingest_notes;
+use pitr_operations::timeline::past_log;
+use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_storage::Location;
 use tokio::time::{Instant, sleep};
 
@@ -142,7 +147,7 @@ async fn keep(
         let Some(age) = wanted.or(regular) else {
             continue;
         };
-        match base::protect(&cluster, request, Some(age), &Progress::default()).await {
+        match due::protect(&cluster, request, Some(age), &Progress::default()).await {
             Ok(None) => {
                 failures = 0;
                 reports.show_snapshots(&task.name, failures, None);
@@ -197,12 +202,12 @@ async fn wanted(cluster: &Cluster, request: &Request, uri: &str, is_due: bool) -
             return Ok(None);
         }
         past_log::end_cut_off(cluster, &archive).await?;
-        // An archive without any snapshot has its full copy elsewhere.
-        if base::list(&archive).await?.is_empty() {
+        let timeline = Timeline::open(archive, Default::default()).await?;
+        let facts = ArchiveFacts::read(&timeline).await?;
+        // An archive that never had a snapshot has its full copy elsewhere.
+        if facts.examined.is_empty() && base::list(timeline.storage()).await?.is_empty() {
             return Ok(None);
         }
-        let info = archive::info(archive.as_ref()).await?;
-        let facts = ArchiveFacts::read(&archive, &info).await?;
         // Another one of the same keys would be useless too.
         let is_wanted = facts.window().needs_snapshot() && !facts.newest_is_unsuited;
         Ok::<_, Failure>(is_wanted.then_some(Duration::MAX))

@@ -4,11 +4,12 @@ use futures::future::BoxFuture;
 use pitr_cluster::tasks::Task;
 use pitr_coordinator::leadership::{LostHistory, PauseCause, TaskRecovery};
 use pitr_format::Ts;
+use pitr_operations::Source;
 use pitr_operations::cluster::Cluster;
+use pitr_operations::cluster::pause_key::Pause;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::status::GAP_CODE;
-use pitr_operations::pause_key::Pause;
-use pitr_operations::{Source, log, lost_history};
+use pitr_operations::log::{self, lost_history};
 
 use crate::serve::OpenStorage;
 

@@ -1,5 +1,5 @@
-//! Keeps the archives quick to read: copies new metas into [their index](pitr_archive::meta_index), and measures once a day what an
-//! archive costs. Only in the process that coordinates the task, but two at a time do no harm.
+//! Keeps the archives quick to read: copies new metas into [their index](pitr_archive::meta_index), adopts into the catalog what other
+//! versions and tools have added, and measures once a day what an archive costs. Only in the process that coordinates the task, but two at a time do no harm.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 use pitr_archive::{Env, meta_index};
 use pitr_cluster::tasks::Task;
 use pitr_coordinator::leadership::Beside;
-use pitr_operations::archive_cost::measure_daily;
+use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
+use pitr_operations::timeline::archive_cost::measure_daily;
+use pitr_operations::timeline::{archive, catalog};
 use pitr_storage::SharedStorage;
 use tokio::time::sleep;
 
@@ -68,7 +70,7 @@ impl Upkeep {
                 tracing::warn!(
                     task = task.name,
                     reason,
-                    "the index of the archive's metas is not up to date, so restores take longer to begin"
+                    "the index of the archive's metas or its catalog is not up to date, so restores may take longer to begin"
                 );
             } else if asks_for_cost {
                 measured = Some(Instant::now());
@@ -81,7 +83,12 @@ impl Upkeep {
         let indexed = storage.clone();
         on_own_thread(move || index_metas(indexed)).await?;
         if asks_for_cost {
-            on_own_thread(move || async move { measure_daily(&storage).await }).await?;
+            let task = task.clone();
+            on_own_thread(async move || {
+                update_catalog(&storage, &task).await?;
+                measure_daily(&storage).await
+            })
+            .await?;
         }
         Ok(())
     }
@@ -95,4 +102,15 @@ async fn index_metas(storage: SharedStorage) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+async fn update_catalog(storage: &SharedStorage, task: &Task) -> Result<(), Failure> {
+    let archive = catalog::open(storage).await?;
+    catalog::reconcile(&archive).await?;
+    match archive::refuse_lost_ranges(&archive).await {
+        Err(lost) if lost.code == Code::ArchiveDamaged => {
+            catalog::adopt_ranges(&archive, &task.name, &task.ranges).await
+        }
+        checked => checked,
+    }
 }

@@ -5,16 +5,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_archive::{Archive, Env};
+use pitr_archive::Env;
 use pitr_budget::MemoryBudget;
 use pitr_cluster::tasks::Task;
 use pitr_coordinator::leadership::Beside;
 use pitr_format::Ts;
 use pitr_operations::failure::Failure;
-use pitr_operations::restore::plan::LogSource;
-use pitr_operations::time::{self, Point};
+use pitr_operations::time;
+use pitr_operations::timeline::LogSource;
+use pitr_operations::timeline::last_runs::{self, Kind};
+use pitr_operations::timeline::{Timeline, When};
 use pitr_operations::verification;
-use pitr_operations::verification::last_runs::{self, Kind};
 use pitr_storage::SharedStorage;
 use tokio::time::sleep;
 
@@ -83,7 +84,7 @@ impl Verifications {
             return Ok(());
         }
         let (task_storage, temp_dir) = (storage.clone(), self.temp_dir.clone());
-        let verified = on_own_thread(move || verify(task_storage, temp_dir, now)).await;
+        let verified = on_own_thread(move || verify(task_storage, temp_dir)).await;
         let runs = last_runs::read(&storage).await?;
         self.reports.metrics.show_verifications(&task.name, &runs);
         self.reports
@@ -93,15 +94,11 @@ impl Verifications {
     }
 }
 
-async fn verify(storage: SharedStorage, temp_dir: PathBuf, now: Ts) -> Result<(), Failure> {
-    let archive = Archive::open(storage, Env::system(MemoryBudget::new(MEMORY))).await?;
-    let moment = verification::random_moment(&archive).await?;
-    let source = LogSource {
-        point: Some(Point::Tso(moment)),
-        now,
-        temp_dir: Some(temp_dir.clone()),
-        ..LogSource::whole(archive)
-    };
+async fn verify(storage: SharedStorage, temp_dir: PathBuf) -> Result<(), Failure> {
+    let mut timeline = Timeline::open(storage, Env::system(MemoryBudget::new(MEMORY))).await?;
+    timeline.temp_dir = Some(temp_dir.clone());
+    let moment = verification::random_moment(&timeline).await?;
+    let source = LogSource::at(timeline, When::at(moment));
     verification::run(source, temp_dir, None, Arc::default()).await?;
     Ok(())
 }

@@ -10,8 +10,8 @@ use pitr_cluster::regions::Holder;
 use pitr_format::{EncodedRange, Ts};
 use tokio::time::Instant;
 
+use pitr_operations::cluster::task_state::{HeldBy, HoldingLock};
 use pitr_operations::ranges;
-use pitr_operations::task_state::{HeldBy, HoldingLock};
 use pitr_operations::time;
 
 /// Ended subscriptions that are remembered.

@@ -13,11 +13,11 @@ use std::time::Duration;
 use pitr_cluster::tls::Security;
 use pitr_observer::TaskStatus as MetricStatus;
 use pitr_operations::cluster::Cluster;
+use pitr_operations::cluster::members::StoreStatus;
+use pitr_operations::cluster::pause_key::Pause;
+use pitr_operations::cluster::task_state::TaskState;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::members::StoreStatus;
-use pitr_operations::pause_key::Pause;
-use pitr_operations::task_state::TaskState;
 use pitr_operations::time;
 use tokio::task::JoinHandle;
 

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pitr_operations::archive;
 use pitr_operations::cluster::Cluster;
-use pitr_operations::recovery_window::ArchiveFacts;
+use pitr_operations::timeline::Timeline;
+use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_proto::backup::StreamBackupTaskInfo;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -84,10 +84,10 @@ impl RecoveryWindows {
         let Ok(storage) = (self.open_storage)(info) else {
             return false;
         };
-        let Ok(info) = archive::info(storage.as_ref()).await else {
+        let Ok(timeline) = Timeline::open(storage, Default::default()).await else {
             return false;
         };
-        let Ok(facts) = ArchiveFacts::read(&storage, &info).await else {
+        let Ok(facts) = ArchiveFacts::read(&timeline).await else {
             return false;
         };
         if facts.recoverable.is_none() {

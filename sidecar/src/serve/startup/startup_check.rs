@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pitr_cluster::tls::Security;
 use pitr_operations::cluster::Cluster;
-use pitr_operations::preflight::check;
+use pitr_operations::status::check;
 use tokio::time::timeout;
 
 use crate::config::{Config, findings};

@@ -6,7 +6,7 @@ use std::thread::{JoinHandle, sleep, spawn};
 use std::time::Duration;
 
 use pitr_cluster::tasks::keys;
-use pitr_operations::pause_key::Pause;
+use pitr_operations::cluster::pause_key::Pause;
 
 use crate::bucket::Bucket;
 use crate::builtin::{StockTikv, World, start_into};

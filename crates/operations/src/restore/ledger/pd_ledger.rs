@@ -20,12 +20,12 @@ use super::{PREFIX, Plan, UNPROVEN, VERSION};
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::failures::target_error;
 use crate::process::ProcessName;
 use crate::restore::checks;
-use crate::restore::failures::target_error;
 use crate::restore::identity::Identity;
-use crate::restore::plan::RestorePlan;
 use crate::restore::proven_ledger::KeepsProofs;
+use crate::timeline::plan::RestorePlan;
 
 /// Bounds in one key; a key may have 1.5 MiB.
 const BOUNDS_PER_KEY: usize = 4000;

@@ -1,0 +1,187 @@
+//! Reads pages over HTTP: the status of a running sidecar, for the verb `status`, and a store's
+//! configuration.
+//!
+//! Whatever answers at the address may be anything: time and size are bounded, and what is not the
+//! page that was asked for is a failure.
+
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, to_bytes};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::uri::InvalidUri;
+use axum::http::{Request, StatusCode};
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use pitr_cluster::net::normalize;
+use pitr_cluster::tls::Security;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use crate::codes::Code;
+use crate::failure::{self, Failure};
+
+/// Longest time for the whole exchange.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// Largest answer that is read; a page has some hundred bytes a task.
+const LARGEST: usize = 1 << 20;
+/// Largest metrics of a store that are read: a TiKV has thousands of series.
+const LARGEST_METRICS: usize = 64 << 20;
+
+/// Asks the sidecar at `address` (`host:port`) for its page.
+pub async fn status<T: DeserializeOwned>(security: &Security, address: &str) -> Result<T, Failure> {
+    let silent = |why: String| {
+        Failure::new(
+            Code::SidecarSilent,
+            format!("the sidecar does not answer: {why}"),
+        )
+        .at(address)
+    };
+    let page = get(security, address, "/status.json").await;
+    parse(&page.map_err(silent)?).map_err(silent)
+}
+
+/// The body of the page at `path`; else why there is none.
+pub async fn get(security: &Security, address: &str, path: &str) -> Result<Bytes, String> {
+    get_up_to(LARGEST, security, address, path).await
+}
+
+/// The metrics of the store with this status address; else why there are none.
+pub async fn store_metrics(security: &Security, address: &str) -> Result<Bytes, String> {
+    get_up_to(LARGEST_METRICS, security, address, "/metrics").await
+}
+
+/// Sends a JSON document to the page at `path`.
+pub async fn post(
+    security: &Security,
+    address: &str,
+    path: &str,
+    document: String,
+) -> Result<Bytes, String> {
+    let request = Request::post(path)
+        .header(CONTENT_TYPE, "application/json")
+        .body(Body::from(document));
+    limited(exchange(LARGEST, security, address, request)).await
+}
+
+/// Deletes what is at `path`.
+pub async fn delete(security: &Security, address: &str, path: &str) -> Result<Bytes, String> {
+    let request = Request::delete(path).body(Body::empty());
+    limited(exchange(LARGEST, security, address, request)).await
+}
+
+async fn get_up_to(
+    largest: usize,
+    security: &Security,
+    address: &str,
+    path: &str,
+) -> Result<Bytes, String> {
+    if address.is_empty() {
+        return Err("it tells no status address, or one for its own machine only".to_owned());
+    }
+    let request = Request::get(path).body(Body::empty());
+    limited(exchange(largest, security, address, request)).await
+}
+
+async fn limited(answer: impl Future<Output = Result<Bytes, String>>) -> Result<Bytes, String> {
+    match timeout(PATIENCE, answer).await {
+        Ok(answer) => answer,
+        Err(_) => Err(format!("nothing within {} s", PATIENCE.as_secs())),
+    }
+}
+
+async fn exchange(
+    largest: usize,
+    security: &Security,
+    address: &str,
+    request: Result<Request<Body>, axum::http::Error>,
+) -> Result<Bytes, String> {
+    let host = normalize(security, address).map_err(|error| error.to_string())?;
+    let mut request = request.map_err(|error| error.to_string())?;
+    let url = format!("{host}{}", request.uri());
+    *request.uri_mut() = url.parse().map_err(|error: InvalidUri| error.to_string())?;
+    let client = Client::builder(TokioExecutor::new()).build(security.http(PATIENCE));
+    let answer = client.request(request).await;
+    let answer = answer.map_err(|error| failure::chain(&error))?;
+    if answer.status() != StatusCode::OK {
+        return Err(format!("status {}", answer.status()));
+    }
+    let body = to_bytes(Body::new(answer.into_body()), largest).await;
+    body.map_err(|error| failure::chain(&error))
+}
+
+fn parse<T: DeserializeOwned>(page: &[u8]) -> Result<T, String> {
+    serde_json::from_slice(page)
+        .map_err(|error| format!("what answers is no sidecar, its page cannot be read: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+    use crate::status::sidecar_status::SidecarStatus;
+
+    /// What is made of an answer that arrives as these bytes.
+    async fn told(answer: Vec<u8>) -> Result<SidecarStatus, Failure> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let server = tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut asked = [0; 1024];
+            let _ = stream.read(&mut asked).await;
+            // Whoever has read enough may hang up.
+            let _ = stream.write_all(&answer).await;
+            let _ = stream.shutdown().await;
+        });
+        let told = status::<SidecarStatus>(&Security::default(), &address).await;
+        server.abort();
+        told
+    }
+
+    #[tokio::test]
+    async fn only_a_whole_page_of_a_sidecar_is_taken() {
+        let page = serde_json::to_string(&SidecarStatus::default()).unwrap();
+        let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", page.len());
+        let good = format!("{head}{page}");
+        assert_eq!(
+            told(good.clone().into()).await.unwrap(),
+            SidecarStatus::default()
+        );
+        for wrong in [
+            "",
+            "HTTP/1.1 200 OK\r\n",
+            "HTTP/1.1 404 Not Found\r\ncontent-length: 2\r\n\r\n{}",
+            "SSH-2.0-OpenSSH_9\r\n\r\n",
+            "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}",
+            "HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\n[1]",
+            &good[..good.len() - 1],
+        ] {
+            let failure = told(wrong.into()).await.unwrap_err();
+            assert_eq!(failure.code, Code::SidecarSilent, "{wrong:?}");
+        }
+        let endless = [b"HTTP/1.1 200 OK\r\n\r\n".to_vec(), vec![b' '; LARGEST + 1]].concat();
+        assert!(told(endless).await.is_err());
+        assert!(parse::<SidecarStatus>(b"\xFF\xFE").is_err());
+    }
+
+    #[tokio::test]
+    async fn nobody_there_and_one_that_hangs_are_both_told() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        // Accepted by the system, never answered.
+        let hangs = status::<SidecarStatus>(&Security::default(), &address)
+            .await
+            .unwrap_err();
+        assert_eq!(hangs.code, Code::SidecarSilent);
+        assert!(hangs.what.contains("within 3 s"), "{hangs}");
+        // Bound, so that nobody else gets the address, but not listening.
+        let nobody = TcpSocket::new_v4().unwrap();
+        nobody.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = nobody.local_addr().unwrap().to_string();
+        let gone = status::<SidecarStatus>(&Security::default(), &address)
+            .await
+            .unwrap_err();
+        assert_eq!((gone.code, gone.place), (Code::SidecarSilent, address));
+    }
+}

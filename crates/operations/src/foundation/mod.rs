@@ -1,0 +1,13 @@
+//! What all operations share, and what needs neither a cluster nor an archive. The most used modules are exported at the root.
+
+mod authority;
+pub mod codes;
+pub mod encrypted;
+pub mod failure;
+pub mod failures;
+pub mod juicefs_keys;
+pub mod ranges;
+pub mod source;
+pub mod storage;
+pub mod time;
+pub mod volume_keys;

@@ -1,0 +1,321 @@
+//! Chooses what a truncation leaves, and proves by the [`RecoveryWindow`] that would remain that no promised time is lost.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use jiff::civil::Date;
+use pitr_archive::open::Recoverable;
+use pitr_format::Ts;
+
+use super::Keep;
+use crate::time;
+use crate::timeline::holds::Hold;
+use crate::timeline::recovery_window::RecoveryWindow;
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// What an archive has before the truncation.
+pub(super) struct History {
+    /// The log.
+    pub log: Recoverable,
+    /// What can be restored.
+    pub window: RecoveryWindow,
+    /// Snapshots within the log with which a restore can begin, ascending.
+    pub usable: Vec<Ts>,
+    /// Damaged snapshots, ascending. Their objects may come back from a copy, and then they need the log since.
+    pub damaged: Vec<Ts>,
+    /// Snapshots that were taken while a restore wrote past the log, ascending. They serve other keys, but cannot replace anything.
+    pub distorted: Vec<Ts>,
+    /// Earliest first.
+    pub holds: Vec<Hold>,
+}
+
+/// What a truncation leaves.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Choice {
+    /// Nothing before is needed; `None` if all of it is.
+    pub log_begins: Option<Ts>,
+    /// Usable snapshots that stay, ascending.
+    pub kept: Vec<Ts>,
+    /// Why not more can go, or what a restore needs afterwards.
+    pub note: Option<String>,
+}
+
+impl History {
+    /// Leaves every time that `keep` retains or that is held, if it can be restored now.
+    pub fn choose(&self, keep: Keep) -> Choice {
+        let (mut choice, retained_from) = match keep {
+            Keep::Since(ts) => (self.since(ts), ts),
+            Keep::Daily(days) => {
+                let choice = self.daily(days);
+                let from = choice.log_begins.unwrap_or_default();
+                (choice, from)
+            }
+        };
+        let mut promised_from = retained_from;
+        if let Some(hold) = self.holds.first() {
+            let held_from = Ts::new(hold.at.tso);
+            promised_from = promised_from.min(held_from);
+            // Without a snapshot before it, the time of the full copy that it needs is not known.
+            let needed = self.snapshot_for(held_from);
+            if needed < choice.log_begins {
+                let note = format!(
+                    "`{}` holds every moment from {} on; `tikv-pitr release` lets go of it",
+                    hold.name, hold.at
+                );
+                choice = self.starting_at(needed, Some(note));
+            }
+        }
+        self.prove(choice, promised_from)
+    }
+
+    /// Takes back each removal after which a time from `from` on could not be restored any more.
+    fn prove(&self, choice: Choice, from: Ts) -> Choice {
+        let log_alone =
+            !self.log.needs_base && choice.log_begins.is_none_or(|begin| begin <= self.log.from);
+        // Snapshots that are newer than the log stay in any case.
+        let before = self.window.truncated(&self.usable, !self.log.needs_base);
+        let is_enough = |kept: &[Ts]| before.truncated(kept, log_alone).includes(&before, from);
+        let mut kept = self.starting_at(choice.log_begins, None).kept;
+        if !is_enough(&kept) {
+            let note = "a time that is to stay could not be restored afterwards, so nothing goes"
+                .to_owned();
+            return self.starting_at(None, Some(note));
+        }
+        for unwanted in kept
+            .clone()
+            .into_iter()
+            .filter(|at| !choice.kept.contains(at))
+        {
+            let others: Vec<_> = kept.iter().copied().filter(|at| *at != unwanted).collect();
+            if is_enough(&others) {
+                kept = others;
+            }
+        }
+        Choice { kept, ..choice }
+    }
+
+    fn since(&self, ts: Ts) -> Choice {
+        if let Some(base) = self.snapshot_for(ts) {
+            return self.starting_at(Some(base), None);
+        }
+        let (log_begins, note) = if ts < self.log.from {
+            (
+                None,
+                format!(
+                    "nothing is older: the log begins at {}",
+                    time::line(self.log.from)
+                ),
+            )
+        } else if !self.log.needs_base {
+            let note = format!(
+                "a restore to {} reads the log from its begin, because there is no snapshot before. `snapshot-interval` takes some on a \
+                 schedule",
+                time::line(ts)
+            );
+            (None, note)
+        } else if let Some(damaged) = self.damaged.iter().rfind(|at| **at <= ts) {
+            let note = format!(
+                "the snapshot of {} is damaged, and no other one can take its place yet: it stays, with the log",
+                time::line(*damaged)
+            );
+            (None, note)
+        } else if let Some(distorted) = self.distorted.iter().rfind(|at| **at <= ts) {
+            let note = format!(
+                "the snapshot of {} was taken while a restore wrote past the log: it stays, with the log, until there is a newer one",
+                time::line(*distorted)
+            );
+            (None, note)
+        } else {
+            let note = format!(
+                "there is no snapshot before {}: a restore to a time before the next one needs a full copy from elsewhere (`--base URL`) \
+                 that is not older than that",
+                time::line(ts)
+            );
+            (Some(ts), note)
+        };
+        self.starting_at(log_begins, Some(note))
+    }
+
+    fn daily(&self, days: usize) -> Choice {
+        let newest: BTreeMap<Date, Ts> = self.usable.iter().map(|at| (day(*at), *at)).collect();
+        let count = newest.len();
+        let kept: Vec<_> = newest
+            .into_values()
+            .skip(count.saturating_sub(days))
+            .collect();
+        let first = self
+            .window
+            .stretches()
+            .first()
+            .map_or(self.log.from, |(first, _)| *first);
+        // One day means the newest snapshot alone, however young the log is.
+        let is_short =
+            days > 1 && time::lag(self.log.to, first).as_secs() / DAY.as_secs() < days as u64;
+        let note = if count < days {
+            Some(format!(
+                "{count} days have a snapshot, fewer than {days}: nothing of the log goes"
+            ))
+        } else {
+            is_short.then(|| {
+                format!("the history is shorter than {days} days: nothing of the log goes")
+            })
+        };
+        Choice {
+            log_begins: kept.first().copied().filter(|_| note.is_none()),
+            kept,
+            note,
+        }
+    }
+
+    /// All snapshots from `log_begins` on.
+    fn starting_at(&self, log_begins: Option<Ts>, note: Option<String>) -> Choice {
+        let kept = self.usable.iter().copied();
+        Choice {
+            log_begins,
+            kept: kept.filter(|at| Some(*at) >= log_begins).collect(),
+            note,
+        }
+    }
+
+    fn snapshot_for(&self, ts: Ts) -> Option<Ts> {
+        self.usable.iter().copied().rfind(|at| *at <= ts)
+    }
+}
+
+impl Choice {
+    /// Whether a snapshot goes that was taken at `ts`. Those that are not whole are of no use, but a newer one may be under way.
+    pub fn removes(&self, ts: Ts, usable: &[Ts]) -> bool {
+        let is_old = self.log_begins.is_some_and(|begin| ts < begin);
+        is_old || usable.contains(&ts) && !self.kept.contains(&ts)
+    }
+}
+
+/// The day on this machine.
+fn day(ts: Ts) -> Date {
+    let ms = i64::try_from(ts.physical_ms()).unwrap_or(i64::MAX);
+    let at = Timestamp::from_millisecond(ms).unwrap_or(Timestamp::MAX);
+    at.to_zoned(time::shown_zone()).date()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::timeline::recovery_window::{ArchiveState, RecoverableReport};
+
+    /// Noon, so that no zone moves it to another day than its neighbours.
+    pub fn at(day: u64, minute: u64) -> Ts {
+        const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+        Ts::compose((20_000 + day) * DAY_MS + DAY_MS / 2 + minute * 60_000, 0)
+    }
+
+    /// A log from `at(0, 0)` to `at(9, 0)`. `is_whole`: there was nothing before it.
+    fn history(usable: &[Ts], is_whole: bool) -> History {
+        let log = Recoverable {
+            from: at(0, 0),
+            to: at(9, 0),
+            needs_base: !is_whole,
+        };
+        let first = usable.first().filter(|_| !is_whole);
+        let state = ArchiveState {
+            recoverable: Some(RecoverableReport {
+                from: time::show(*first.unwrap_or(&log.from)),
+                to: time::show(log.to),
+                needs_full_copy: !is_whole && usable.is_empty(),
+            }),
+            snapshots: usable.iter().copied().map(time::show).collect(),
+            ..ArchiveState::default()
+        };
+        History {
+            log,
+            window: state.window(),
+            usable: usable.to_vec(),
+            damaged: Vec::new(),
+            distorted: Vec::new(),
+            holds: Vec::new(),
+        }
+    }
+
+    fn held(history: History, moment: Ts) -> History {
+        let hold = Hold {
+            name: "audit".to_owned(),
+            at: time::show(moment),
+            made: time::show(moment),
+        };
+        History {
+            holds: vec![hold],
+            ..history
+        }
+    }
+
+    #[test]
+    fn each_kept_moment_keeps_the_snapshot_before_it_and_the_log_since() {
+        let usable = [at(1, 0), at(2, 0), at(3, 0)];
+        let choice = history(&usable, true).choose(Keep::Since(at(2, 5)));
+        assert_eq!(choice.log_begins, Some(at(2, 0)));
+        assert_eq!(choice.kept, [at(2, 0), at(3, 0)]);
+        assert!(choice.removes(at(1, 0), &usable) && !choice.removes(at(2, 0), &usable));
+        // Without one before it, the log is needed from its begin on.
+        let choice = history(&usable, true).choose(Keep::Since(at(0, 5)));
+        assert_eq!((choice.log_begins, &choice.kept[..]), (None, &usable[..]));
+        // And where that has not everything, whoever asks has a copy elsewhere.
+        let choice = history(&usable, false).choose(Keep::Since(at(0, 5)));
+        assert_eq!(choice.log_begins, Some(at(0, 5)));
+    }
+
+    #[test]
+    fn of_each_day_the_newest_snapshot_stays_and_every_moment_since_the_oldest_of_them() {
+        let usable = [at(1, 0), at(1, 9), at(2, 0), at(4, 0), at(4, 3)];
+        let choice = history(&usable, false).choose(Keep::Daily(2));
+        assert_eq!(choice.log_begins, Some(at(2, 0)));
+        assert_eq!(choice.kept, [at(2, 0), at(4, 3)]);
+        assert!(!choice.removes(at(5, 0), &usable), "one that is under way");
+        let few = history(&usable, true).choose(Keep::Daily(7));
+        assert_eq!(few.log_begins, None);
+        assert_eq!(few.kept, [at(1, 9), at(2, 0), at(4, 3)]);
+    }
+
+    #[test]
+    fn a_history_of_fewer_days_than_are_kept_is_not_shortened() {
+        let usable = [at(7, 0), at(7, 9), at(8, 0), at(9, 0)];
+        for days in [3, 7] {
+            let choice = history(&usable, false).choose(Keep::Daily(days));
+            assert_eq!((choice.log_begins, &choice.kept[..]), (None, &usable[..]));
+        }
+    }
+
+    #[test]
+    fn a_snapshot_that_ends_a_gap_stays_although_a_newer_one_has_the_same_day() {
+        let usable = [at(1, 0), at(2, 0), at(2, 5), at(2, 9)];
+        let mut history = history(&usable, false);
+        history.window = history.window.with_gaps(at(9, 0), [(at(2, 1), at(2, 2))]);
+        assert_eq!(
+            history.choose(Keep::Daily(2)).kept,
+            [at(1, 0), at(2, 5), at(2, 9)]
+        );
+    }
+
+    #[test]
+    fn a_moment_that_is_held_keeps_the_snapshot_before_it_and_all_since() {
+        let usable = [at(1, 0), at(2, 0), at(3, 0)];
+        let choose = |moment| held(history(&usable, true), moment).choose(Keep::Since(at(3, 5)));
+        let choice = choose(at(2, 5));
+        assert_eq!(choice.log_begins, Some(at(2, 0)));
+        assert_eq!(choice.kept, [at(2, 0), at(3, 0)]);
+        assert!(choice.note.unwrap().contains("`audit`"));
+        assert_eq!(
+            choose(at(3, 9)),
+            history(&usable, true).choose(Keep::Since(at(3, 5)))
+        );
+        assert_eq!(choose(at(0, 0)).log_begins, None);
+    }
+
+    #[test]
+    fn a_moment_that_is_held_and_needs_a_snapshot_from_elsewhere_keeps_the_whole_log() {
+        for until in [at(1, 0), at(5, 0)] {
+            let choice = held(history(&[], false), at(2, 0)).choose(Keep::Since(until));
+            assert_eq!(choice.log_begins, None);
+        }
+    }
+}

@@ -1,0 +1,673 @@
+//! What of an archive may go: `log truncate`.
+//!
+//! Every moment that is retained or held can still be restored afterwards. It needs the newest snapshot before it, and the log since that
+//! snapshot; so that is where the log begins then. Older snapshots go with the older log, but for files to which newer snapshots refer
+//! ([`references`]). `choice` proves this by the metadata, and `rehearsal` by the bytes, before anything is removed.
+
+mod choice;
+mod rehearsal;
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt, TryStreamExt};
+use jiff::Timestamp;
+use pitr_archive::Archive;
+use pitr_archive::migrations::Migrations;
+use pitr_archive::open::truncated_to;
+use pitr_archive::sorted::remove_useless;
+use pitr_archive::truncation::{Truncation, delete};
+use pitr_format::Ts;
+use pitr_format::catalog::Catalog;
+use pitr_format::object_name::SNAPSHOT_HEAD;
+use pitr_storage::{ObjectVersion, SharedStorage};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use self::choice::{Choice, History};
+use crate::codes::Code;
+use crate::failure::Failure;
+use crate::time;
+use crate::timeline::base::{self, SnapshotState};
+use crate::timeline::completeness::{self, Content};
+use crate::timeline::references::{self, References};
+use crate::timeline::running::Lock;
+use crate::timeline::snapshot_folders::{self, finished, folder_of, list_path};
+use crate::timeline::{Timeline, catalog, holds};
+
+/// Objects of a snapshot that are removed at a time.
+const AT_A_TIME: usize = 16;
+/// Metas, or objects of a snapshot, that are removed before the lock is checked again.
+const BATCH: usize = 128;
+
+/// What stays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Keep {
+    /// Every moment from here on.
+    Since(Ts),
+    /// The newest snapshot of each of the last so many days that have one, and every moment since the oldest of them.
+    Daily(usize),
+}
+
+/// What goes, or went.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct RetentionReport {
+    /// The archive, without credentials.
+    pub archive: String,
+    /// Whether it was done; else this is the plan.
+    pub done: bool,
+    /// The log begins here afterwards; null if nothing of it can go.
+    pub log_begins: Option<time::Shown>,
+    /// The first moment that can be restored afterwards without a full copy from elsewhere; null if there is none.
+    pub restorable_from: Option<time::Shown>,
+    /// Snapshots that stay.
+    pub snapshots_kept: Vec<time::Shown>,
+    /// Snapshots that go.
+    pub snapshots_removed: Vec<time::Shown>,
+    /// Files of the snapshots that go which stay, because newer snapshots refer to them.
+    pub files_kept: u64,
+    /// Their size.
+    pub bytes_kept: u64,
+    /// Flushes whose metadata goes, with their log files.
+    pub flushes: u64,
+    /// Log files that go.
+    pub log_files: u64,
+    /// Their size.
+    pub log_bytes: u64,
+    /// Why not more can go, or what a restore needs afterwards.
+    pub note: Option<String>,
+}
+
+/// A decision that can be carried out.
+pub struct Retention {
+    timeline: Timeline,
+    history: History,
+    choice: Choice,
+    /// The folder of the snapshot with which the archive begins afterwards, if the log is cut at one.
+    first_snapshot: Option<String>,
+    truncation: Truncation,
+    /// Folders of the snapshots that go.
+    snapshots: Vec<String>,
+    /// The snapshots with which a restore can begin, and their folders.
+    usable: Vec<(Ts, String)>,
+    /// Older snapshots that are not finished go too.
+    unfinished_until: Ts,
+    report: RetentionReport,
+}
+
+impl Retention {
+    /// Decides by the metadata, and changes nothing.
+    pub async fn plan(timeline: Timeline, keep: Keep) -> Result<Self, Failure> {
+        if let (Keep::Daily(_), Err(reason)) = (keep, time::local_zone()) {
+            let what = format!("this machine does not say when a day begins: {reason}");
+            return Err(Failure::new(Code::BadTime, what).effect("nothing was removed"));
+        }
+        let (archive, info) = (timeline.archive(), timeline.info());
+        refuse_unread(archive).await?;
+        let log = info.recoverable().ok_or_else(|| {
+            Failure::new(Code::NoCheckpoint, "the archive has no checkpoint").at(&info.uri)
+        })?;
+        if let Keep::Since(ts) = keep
+            && ts > log.to
+        {
+            let what = format!("{} is later than the log", time::line(ts));
+            return Err(Failure::new(Code::OutsideWindow, what)
+                .at(format!(
+                    "{}, which reaches to {}",
+                    info.uri,
+                    time::line(log.to)
+                ))
+                .effect("nothing was removed"));
+        }
+        let assessed = completeness::assess(&timeline, log.to, Content::AsLastRead).await?;
+        let (mut usable, mut damaged) = (Vec::new(), Vec::new());
+        for snapshot in assessed
+            .snapshots
+            .iter()
+            .filter(|snapshot| snapshot.at <= log.to)
+        {
+            match snapshot.state {
+                SnapshotState::Usable if assessed.distorted.contains(&snapshot.at) => {}
+                SnapshotState::Usable => usable.push(snapshot),
+                SnapshotState::InDoubt(_) | SnapshotState::Damaged(_) => damaged.push(snapshot.at),
+                SnapshotState::Unsuited(_) | SnapshotState::Vanished => {}
+            }
+        }
+        // The safepoint has no checksum, and may hide these.
+        let finished = base::list(archive.storage()).await?.into_iter();
+        damaged.extend(finished.map(|(at, _)| at).filter(|at| *at < log.from));
+        damaged.sort();
+        let history = History {
+            log,
+            usable: usable.iter().map(|snapshot| snapshot.at).collect(),
+            damaged,
+            distorted: assessed.distorted.clone(),
+            holds: holds::list(archive).await?,
+            window: assessed.window.clone(),
+        };
+        let choice = history.choose(keep);
+        let folders = usable
+            .iter()
+            .map(|snapshot| (snapshot.at, snapshot.folder.clone()));
+        Retention::of(timeline, history, choice, folders.collect()).await
+    }
+
+    /// Finds the objects that go. `usable`: the snapshots with which a restore can begin, with their folders.
+    async fn of(
+        timeline: Timeline,
+        history: History,
+        choice: Choice,
+        usable: Vec<(Ts, String)>,
+    ) -> Result<Self, Failure> {
+        let (archive, info, log) = (timeline.archive(), timeline.info(), history.log);
+        let start = info.backup_meta.as_ref().map(|meta| meta.start_ts);
+        let begin = choice.log_begins.filter(|begin| Some(*begin) > start);
+        let until = match begin {
+            Some(begin) => begin,
+            None => interrupted_until(archive, &history).await?,
+        };
+        let truncation = if until.is_zero() {
+            Truncation::default()
+        } else {
+            Truncation::plan(archive, until).await?
+        };
+        let removes_log = until > log.from || !truncation.metas.is_empty();
+        let listed = snapshot_folders::objects(archive.storage()).await?;
+        let (go, mut stay): (Vec<_>, Vec<_>) = base::expected(archive, &listed)
+            .into_iter()
+            .partition(|(at, _)| *at < until || choice.removes(*at, &history.usable));
+        let there = finished(&listed);
+        stay.retain(|snapshot| there.contains(snapshot));
+        let mut snapshots: Vec<_> = go.iter().map(|(_, folder)| folder.clone()).collect();
+        let first_snapshot = usable
+            .iter()
+            .find(|(at, _)| Some(*at) == choice.log_begins)
+            .cloned();
+        let unfinished_until = first_snapshot.as_ref().map_or(Ts::ZERO, |(at, _)| *at);
+        snapshots.extend(unfinished_before(&listed, unfinished_until));
+        snapshots.sort();
+        snapshots.dedup();
+        let references = References::read(
+            archive.storage(),
+            archive.catalog(),
+            &listed,
+            &going(&snapshots),
+        )
+        .await?;
+        let (files_kept, bytes_kept) = references.below(&snapshots);
+        let show = |found: &[(Ts, String)]| {
+            let moments: BTreeSet<_> = found.iter().map(|(ts, _)| *ts).collect();
+            moments.into_iter().map(time::show).collect()
+        };
+        let whole_from = if until <= log.from && !log.needs_base {
+            Some(log.from)
+        } else {
+            choice.kept.first().copied()
+        };
+        let report = RetentionReport {
+            archive: info.uri.clone(),
+            done: false,
+            log_begins: removes_log.then(|| time::show(until)),
+            restorable_from: whole_from.map(time::show),
+            snapshots_kept: show(&stay),
+            snapshots_removed: show(&go),
+            files_kept,
+            bytes_kept,
+            flushes: truncation.metas.len() as u64,
+            log_files: truncation.logs,
+            log_bytes: truncation.bytes,
+            note: choice.note.clone(),
+        };
+        Ok(Retention {
+            first_snapshot: first_snapshot.map(|(_, folder)| folder),
+            usable,
+            timeline,
+            history,
+            choice,
+            truncation,
+            snapshots,
+            unfinished_until,
+            report,
+        })
+    }
+
+    /// What would go.
+    pub fn report(&self) -> &RetentionReport {
+        &self.report
+    }
+
+    /// Reads the snapshots that take the place of what goes, and then removes that. `gone` hears of each flush. After an interruption the
+    /// same command continues.
+    pub async fn carry_out(self, gone: impl Fn()) -> Result<RetentionReport, Failure> {
+        let uri = self.report.archive.clone();
+        let rehearsed = match self.rehearse().await {
+            Err(gone) if gone.code == Code::NoBackupMeta => return Err(truncated_meanwhile(&uri)),
+            rehearsed => rehearsed?,
+        };
+        let storage = rehearsed.timeline.storage();
+        let mut lock = Lock::take(storage, Timestamp::now()).await?;
+        let removed = rehearsed.remove(&mut lock, gone).await;
+        lock.release(storage).await;
+        removed?;
+        Ok(RetentionReport {
+            done: true,
+            ..rehearsed.report
+        })
+    }
+
+    /// Before the lock is taken, which keeps `keep` and `base make` waiting.
+    async fn rehearse(self) -> Result<Self, Failure> {
+        let temp_dir = self
+            .timeline
+            .temp_dir
+            .clone()
+            .unwrap_or_else(std::env::temp_dir);
+        let removes_older = self.report.log_begins.is_some()
+            || self
+                .report
+                .snapshots_removed
+                .iter()
+                .any(|at| at.tso < self.unfinished_until.get());
+        if let Some(folder) = self.first_snapshot.as_ref().filter(|_| removes_older) {
+            rehearsal::check_first_snapshot(&self.timeline, folder, &temp_dir).await?;
+        }
+        let choice = rehearsal::keep_irreplaceable(
+            &self.timeline,
+            &self.history.usable,
+            self.choice.clone(),
+            &temp_dir,
+        )
+        .await?;
+        if choice == self.choice {
+            return Ok(self);
+        }
+        Retention::of(self.timeline, self.history, choice, self.usable).await
+    }
+
+    async fn remove(&self, lock: &mut Lock, gone: impl Fn()) -> Result<(), Failure> {
+        let storage = self.timeline.storage();
+        let archive = Archive::open(storage.clone(), self.timeline.archive().env().clone()).await?;
+        let listed = snapshot_folders::objects(storage).await?;
+        self.refuse_changed_archive(&archive, &listed).await?;
+        let catalog = catalog::reconcile(&archive).await?;
+        // Read again: a snapshot may have been finished since the plan was made.
+        let references =
+            References::read(storage, &catalog, &listed, &going(&self.snapshots)).await?;
+        // First, so that a reader that misses an object finds the reason.
+        let until = self.truncation.until;
+        let forget = |catalog: &mut Catalog| {
+            catalog
+                .snapshots
+                .retain(|entry| !self.snapshots.contains(&entry.folder));
+            catalog::truncate(catalog, until);
+        };
+        if !until.is_zero() {
+            self.truncation.begin(&archive).await?;
+        }
+        catalog::record(&archive, forget).await?;
+        for folder in &self.snapshots {
+            remove_snapshot(storage, folder, &references, lock).await?;
+        }
+        self.remove_guards(&finished(&listed)).await?;
+        for metas in self.truncation.metas.chunks(BATCH) {
+            lock.hold(storage, Timestamp::now()).await?;
+            Truncation::remove(&archive, metas, &gone).await?;
+        }
+        remove_useless(storage).await?;
+        // Another process may have adopted a snapshot again while its list was still there.
+        catalog::record(&archive, forget).await.map(drop)
+    }
+
+    /// Fails if a hold was added or another truncation ran between the plan and the lock: what that removed may be what this plan counts on.
+    async fn refuse_changed_archive(
+        &self,
+        now: &Archive,
+        listed: &[ObjectVersion],
+    ) -> Result<(), Failure> {
+        let held = holds::list(now).await?;
+        if let Some(new) = held.iter().find(|hold| !self.history.holds.contains(hold)) {
+            return Err(outdated_plan(
+                Code::ObjectExists,
+                &format!(
+                    "`{}` holds a moment since it was decided what goes",
+                    new.name
+                ),
+                &now.info.uri,
+            ));
+        }
+        let there: BTreeSet<_> = finished(listed).into_iter().collect();
+        let mut kept = self
+            .usable
+            .iter()
+            .filter(|(at, _)| self.choice.kept.contains(at));
+        if now.info.truncate_safepoint != self.timeline.info().truncate_safepoint
+            || !kept.all(|kept| there.contains(kept))
+        {
+            return Err(truncated_meanwhile(&now.info.uri));
+        }
+        Ok(())
+    }
+
+    /// Removes the guards of the snapshots that went, and of those that were given up before they were `finished`.
+    async fn remove_guards(&self, finished: &[(Ts, String)]) -> Result<(), Failure> {
+        let storage = self.timeline.storage();
+        for at in references::guarded(storage).await? {
+            let folder = snapshot_folders::of_referring(at);
+            let is_finished = finished.iter().any(|(_, finished)| *finished == folder);
+            let is_given_up = at < self.unfinished_until && !is_finished;
+            if is_given_up || self.snapshots.contains(&folder) {
+                delete(storage, &references::path_of_guard(at)).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Up to where an earlier truncation may have left objects behind; zero if what is older may be needed after all.
+async fn interrupted_until(archive: &Archive, history: &History) -> Result<Ts, Failure> {
+    let until = archive.catalog().truncated_to;
+    // A truncation writes the safepoint first, so an earlier one was brought back from a copy.
+    let safepoint = truncated_to(archive.storage().as_ref(), archive.env().clock.as_ref()).await?;
+    let is_held = history.holds.iter().any(|hold| hold.at.tso < until.get());
+    let is_replaced =
+        history.usable.contains(&until) || history.damaged.iter().all(|at| *at >= until);
+    Ok(if safepoint >= until && !is_held && is_replaced {
+        until
+    } else {
+        Ts::ZERO
+    })
+}
+
+fn truncated_meanwhile(uri: &str) -> Failure {
+    let what = "the archive was truncated by somebody else since it was decided what goes";
+    outdated_plan(Code::TruncationRunning, what, uri)
+}
+
+fn outdated_plan(code: Code, what: &str, uri: &str) -> Failure {
+    Failure::new(code, what)
+        .at(uri)
+        .effect("nothing was removed")
+        .action("give the same command again")
+}
+
+fn going(folders: &[String]) -> BTreeSet<&str> {
+    folders.iter().map(String::as_str).collect()
+}
+
+/// Folders of older snapshots without the list of their files: they were never finished, their removal was interrupted, or newer ones
+/// referred to some of their files.
+fn unfinished_before(listed: &[ObjectVersion], begin: Ts) -> BTreeSet<String> {
+    let objects = listed.iter();
+    let folders = objects.filter_map(|listed| folder_of(&listed.object.path));
+    let older = folders.filter(|(ts, _)| *ts < begin);
+    let mut folders: BTreeSet<_> = older.map(|(_, folder)| folder).collect();
+    for (_, folder) in finished(listed) {
+        folders.remove(&folder);
+    }
+    folders
+}
+
+/// Another tool may have taken records out of the log in a way that only it knows.
+async fn refuse_unread(archive: &Archive) -> Result<(), Failure> {
+    let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
+    let migrations = Migrations::read(storage, clock).await?;
+    match migrations.unread.first() {
+        None => Ok(()),
+        Some(unread) => Err(Failure::new(Code::UnsupportedArchive, &unread.what)
+            .at(format!("{} in {}", unread.object, archive.info.uri))
+            .effect("nothing was removed")
+            .action("use a newer version, or `br log truncate` of the version that wrote it")),
+    }
+}
+
+/// Its head and the list of its files first: nobody takes the rest for a snapshot then, nor for a damaged one. Files to which others refer stay.
+async fn remove_snapshot(
+    storage: &SharedStorage,
+    folder: &str,
+    references: &References,
+    lock: &mut Lock,
+) -> Result<(), Failure> {
+    let list = list_path(folder);
+    let mut others = storage.list(folder).await?;
+    others.retain(|object| object.path != list && !references.contains(&object.path));
+    lock.hold(storage, Timestamp::now()).await?;
+    delete(storage, &format!("{folder}{SNAPSHOT_HEAD}")).await?;
+    delete(storage, &list).await?;
+    for others in others.chunks(BATCH) {
+        lock.hold(storage, Timestamp::now()).await?;
+        futures::stream::iter(others)
+            .map(|object| delete(storage, &object.path))
+            .buffer_unordered(AT_A_TIME)
+            .try_for_each(|()| std::future::ready(Ok(())))
+            .await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use pitr_archive::Env;
+    use pitr_format::object_name::{BACKUP_META, MetaName, SNAPSHOTS_DIR, checkpoint_path};
+    use pitr_format::snapshot_meta::{self, SnapshotMeta};
+    use pitr_format::start_probe::StartProbe;
+    use pitr_proto::backup::{File, Metadata};
+
+    use super::choice::tests::at;
+    use super::*;
+    use crate::timeline::archive;
+
+    /// A log from `at(1, 0)` to `at(3, 0)`. `empty`: there was nothing before it.
+    async fn log(empty: bool) -> SharedStorage {
+        let storage = pitr_storage::open_url("memory://").unwrap();
+        let probe = StartProbe {
+            task: "t".to_owned(),
+            start_ts: at(1, 0),
+            empty,
+            ranges: vec![Default::default()],
+        };
+        archive::create(&storage, 7, "8.5.4", &probe).await.unwrap();
+        let checkpoint = at(3, 0).get().to_le_bytes().to_vec();
+        let object = checkpoint_path(1);
+        storage.put(&object, checkpoint.into()).await.unwrap();
+        storage
+    }
+
+    async fn put_snapshot(storage: &SharedStorage, moment: Ts, files: Vec<File>) {
+        let meta = SnapshotMeta {
+            cluster_id: 7,
+            cluster_version: "8.5.4".to_owned(),
+            ts: moment,
+            files,
+        };
+        let path = format!("{SNAPSHOTS_DIR}{moment}/{BACKUP_META}");
+        let bytes = snapshot_meta::encode(&meta, "test");
+        storage.put(&path, bytes.into()).await.unwrap();
+    }
+
+    async fn open(storage: &SharedStorage) -> Timeline {
+        let opened = Timeline::open(storage.clone(), Env::default()).await;
+        opened.unwrap()
+    }
+
+    async fn plan(storage: &SharedStorage, since: Ts) -> Retention {
+        let planned = Retention::plan(open(storage).await, Keep::Since(since)).await;
+        planned.unwrap()
+    }
+
+    #[tokio::test]
+    async fn what_is_held_after_the_plan_was_made_keeps_all_of_it() {
+        let storage = log(true).await;
+        let before = plan(&storage, at(2, 0)).await;
+        let opened = open(&storage).await;
+        holds::keep(opened.archive(), "audit", at(1, 5))
+            .await
+            .unwrap();
+        let refused = before.carry_out(|| ()).await.unwrap_err();
+        assert_eq!(refused.code, Code::ObjectExists);
+        assert!(refused.what.contains("`audit`"), "{refused}");
+        let again = plan(&storage, at(2, 0)).await;
+        assert!(again.carry_out(|| ()).await.unwrap().done);
+    }
+
+    #[tokio::test]
+    async fn a_moment_that_was_truncated_since_the_archive_was_opened_is_not_held() {
+        let storage = log(false).await;
+        let opened = open(&storage).await;
+        let truncation = plan(&storage, at(2, 0)).await;
+        truncation.carry_out(|| ()).await.unwrap();
+        let refused = holds::keep(opened.archive(), "audit", at(1, 5))
+            .await
+            .unwrap_err();
+        assert_eq!(refused.code, Code::OutsideWindow);
+        assert_eq!(
+            holds::list(open(&storage).await.archive()).await,
+            Ok(Vec::new())
+        );
+    }
+
+    #[tokio::test]
+    async fn a_plan_is_not_carried_out_once_another_truncation_has_removed_something() {
+        let storage = log(false).await;
+        let (earlier, later) = (
+            plan(&storage, at(1, 5)).await,
+            plan(&storage, at(2, 0)).await,
+        );
+        later.carry_out(|| ()).await.unwrap();
+        let refused = earlier.carry_out(|| ()).await.unwrap_err();
+        assert_eq!(refused.code, Code::TruncationRunning);
+        assert_eq!(open(&storage).await.info().truncate_safepoint, at(2, 0));
+
+        put_snapshot(&storage, at(2, 1), Vec::new()).await;
+        let counts_on_it = plan(&storage, at(2, 5)).await;
+        let head = format!("{SNAPSHOTS_DIR}{}/{BACKUP_META}", at(2, 1));
+        storage.delete(&head).await.unwrap();
+        let refused = counts_on_it.carry_out(|| ()).await.unwrap_err();
+        assert_eq!(refused.code, Code::TruncationRunning);
+    }
+
+    #[tokio::test]
+    async fn the_same_command_finishes_a_truncation_that_was_interrupted() {
+        let storage = log(false).await;
+        for moment in [at(1, 1), at(1, 9)] {
+            put_snapshot(&storage, moment, Vec::new()).await;
+        }
+        let flush = MetaName::of_flush(at(1, 5), &Metadata::default()).write();
+        let file = format!("{SNAPSHOTS_DIR}{}/1.sst", at(1, 1));
+        for object in [&flush, &file] {
+            storage.put(object, Bytes::new().into()).await.unwrap();
+        }
+        let interrupted = plan(&storage, at(2, 0)).await;
+        assert_eq!(interrupted.report().flushes, 1);
+        let Retention {
+            timeline,
+            truncation,
+            ..
+        } = interrupted;
+        truncation.begin(timeline.archive()).await.unwrap();
+        let head = format!("{SNAPSHOTS_DIR}{}/{BACKUP_META}", at(1, 1));
+        storage.delete(&head).await.unwrap();
+
+        let again = plan(&storage, at(2, 0)).await;
+        let done = again.carry_out(|| ()).await.unwrap();
+        assert_eq!(done.flushes, 1);
+        assert_eq!(done.log_begins.unwrap().tso, at(1, 9).get());
+        for object in [&flush, &file] {
+            assert_eq!(storage.head(object).await.unwrap(), None);
+        }
+        let last = plan(&storage, at(2, 0)).await;
+        assert_eq!(
+            (last.report().flushes, &last.report().log_begins),
+            (0, &None)
+        );
+    }
+
+    /// A snapshot whose only file lies in the folder of another one.
+    async fn put_referring(storage: &SharedStorage, moment: Ts, of: Ts) -> String {
+        let path = format!("{SNAPSHOTS_DIR}{of}/1.sst");
+        let file = File {
+            name: format!("/{path}"),
+            size: 1,
+            ..File::default()
+        };
+        let meta = SnapshotMeta {
+            cluster_id: 7,
+            cluster_version: "8.5.4".to_owned(),
+            ts: moment,
+            files: vec![file],
+        };
+        let folder = snapshot_folders::of_referring(moment);
+        let published = snapshot_folders::publish(storage, &folder, &meta, "test").await;
+        assert_eq!(published, Ok(true));
+        references::guard(storage, moment).await.unwrap();
+        path
+    }
+
+    #[tokio::test]
+    async fn a_file_stays_as_long_as_a_snapshot_refers_to_it() {
+        let storage = log(false).await;
+        put_snapshot(&storage, at(1, 1), Vec::new()).await;
+        let other = format!("{SNAPSHOTS_DIR}{}/2.sst", at(1, 1));
+        let shared = put_referring(&storage, at(1, 9), at(1, 1)).await;
+        for path in [&shared, &other] {
+            storage.put(path, "x".into()).await.unwrap();
+        }
+        // Without the rehearsal, which refuses this file.
+        let planned = plan(&storage, at(2, 0)).await;
+        let mut lock = Lock::take(&storage, Timestamp::now()).await.unwrap();
+        planned.remove(&mut lock, || ()).await.unwrap();
+        lock.release(&storage).await;
+        let done = planned.report();
+        assert_eq!((done.files_kept, done.bytes_kept), (1, 1));
+        assert_eq!(done.snapshots_removed.len(), 1);
+        assert!(storage.head(&shared).await.unwrap().is_some());
+        assert_eq!(storage.head(&other).await.unwrap(), None);
+        assert_eq!(references::guarded(&storage).await, Ok(vec![at(1, 9)]));
+
+        put_snapshot(&storage, at(2, 1), Vec::new()).await;
+        let done = plan(&storage, at(2, 5)).await.carry_out(|| ()).await;
+        assert_eq!(done.unwrap().files_kept, 0);
+        assert_eq!(storage.head(&shared).await.unwrap(), None);
+        assert_eq!(references::guarded(&storage).await, Ok(Vec::new()));
+    }
+
+    #[tokio::test]
+    async fn nothing_goes_while_it_is_not_known_to_what_a_snapshot_refers() {
+        let storage = log(false).await;
+        for moment in [at(1, 1), at(1, 5)] {
+            put_snapshot(&storage, moment, Vec::new()).await;
+        }
+        put_referring(&storage, at(1, 9), at(1, 1)).await;
+        let list = list_path(&snapshot_folders::of_referring(at(1, 9)));
+        storage.put(&list, "x".into()).await.unwrap();
+        let planned = Retention::plan(open(&storage).await, Keep::Since(at(2, 0))).await;
+        let refused = planned.err().unwrap();
+        assert_eq!(refused.code, Code::NotASnapshot);
+        assert!(refused.action.contains(&list), "{refused}");
+    }
+
+    #[tokio::test]
+    async fn a_damaged_snapshot_stays_with_the_log_until_another_one_can_take_its_place() {
+        let storage = log(false).await;
+        let lost = File {
+            name: "1.sst".to_owned(),
+            size: 1,
+            ..File::default()
+        };
+        put_snapshot(&storage, at(1, 5), vec![lost]).await;
+        let planned = plan(&storage, at(2, 0)).await;
+        let report = planned.report();
+        assert_eq!(report.log_begins, None);
+        assert_eq!(
+            (report.snapshots_removed.len(), &report.restorable_from),
+            (0, &None)
+        );
+        assert!(report.note.as_ref().unwrap().contains("is damaged"));
+
+        put_snapshot(&storage, at(1, 9), Vec::new()).await;
+        let planned = plan(&storage, at(2, 0)).await;
+        let report = planned.report();
+        let log_begins = report.log_begins.as_ref().map(|begin| begin.tso);
+        assert_eq!(log_begins, Some(at(1, 9).get()));
+        assert_eq!(report.snapshots_removed.len(), 1);
+    }
+}

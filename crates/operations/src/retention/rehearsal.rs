@@ -1,0 +1,102 @@
+//! Reads what a truncation is going to rely on. The metadata does not show a changed bit, nor a change that bypassed the log unnoticed.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use pitr_format::Ts;
+use pitr_format::digest::ScanDigest;
+
+use super::choice::Choice;
+use crate::codes::Code;
+use crate::failure::{Exit, Failure};
+use crate::time;
+use crate::timeline::no_target::NoTarget;
+use crate::timeline::{Begin, KeySelection, Policy, Timeline, When, Writing};
+use crate::verification::snapshots;
+
+/// Fails unless every file of the snapshot in `folder` is intact: it is about to be the only copy of what is older.
+pub(super) async fn check_first_snapshot(
+    timeline: &Timeline,
+    folder: &str,
+    temp_dir: &Path,
+) -> Result<(), Failure> {
+    let Some(damage) = snapshots::check_one(timeline, folder, temp_dir).await? else {
+        return Ok(());
+    };
+    let what = format!(
+        "the snapshot with which the archive would begin is damaged: {}",
+        damage.what
+    );
+    Err(Failure::new(Code::ArchiveDamaged, what)
+        .at(format!("{} in {}", damage.object, timeline.info().uri))
+        .effect("nothing was removed")
+        .action("give the same command again, which keeps what can replace this snapshot. `tikv-pitr base make` makes a new one of that"))
+}
+
+/// Keeps the snapshots between two that stay, unless the earlier of these and the log give the same data as the last one between them.
+pub(super) async fn keep_irreplaceable(
+    timeline: &Timeline,
+    usable: &[Ts],
+    mut choice: Choice,
+    temp_dir: &Path,
+) -> Result<Choice, Failure> {
+    let later: Vec<_> = usable
+        .iter()
+        .copied()
+        .filter(|at| Some(*at) >= choice.log_begins)
+        .collect();
+    let planned = choice.kept.clone();
+    for group in later.chunk_by(|a, b| planned.contains(a) == planned.contains(b)) {
+        let Some(last) = group.last().filter(|last| !planned.contains(last)) else {
+            continue;
+        };
+        let earlier = planned.iter().rfind(|at| *at < last);
+        let replacement = earlier.map_or(Begin::LogOnly, |at| Begin::Preferred(*at));
+        let compared = async {
+            let replaced = read(timeline, *last, replacement, temp_dir).await?;
+            let own = read(timeline, *last, Begin::Preferred(*last), temp_dir).await?;
+            Ok::<_, Failure>(
+                replaced.1 == own.1 && replaced.0 == earlier.copied() && own.0 == Some(*last),
+            )
+        };
+        let reason = match compared.await {
+            Ok(true) => continue,
+            Ok(false) => "the log does not lead to the same data".to_owned(),
+            Err(failure) if failure.exit() == Exit::TryAgain => {
+                return Err(failure.effect("nothing was removed"));
+            }
+            Err(failure) => failure.what,
+        };
+        choice.kept.extend(group);
+        choice.note = Some(format!(
+            "the snapshot of {} stays, because nothing is proven to replace it: {reason}",
+            time::line(*last)
+        ));
+    }
+    choice.kept.sort();
+    Ok(choice)
+}
+
+/// Restores into nothing. Returns the snapshot with which that began, and what a reader would see.
+async fn read(
+    timeline: &Timeline,
+    at: Ts,
+    begin: Begin,
+    temp_dir: &Path,
+) -> Result<(Option<Ts>, ScanDigest), Failure> {
+    let policy = Policy {
+        begin,
+        ..Policy::default()
+    };
+    let state = timeline
+        .at(&When::at(at), &KeySelection::Logged, &policy)
+        .await?;
+    let options = state.worker_options(temp_dir.to_owned());
+    let outcome = state
+        .write_to(&NoTarget, Writing::default(), options, Arc::default())
+        .await?;
+    Ok((
+        state.base.as_ref().map(|base| base.ts),
+        outcome.report.expected_scan,
+    ))
+}

@@ -1,0 +1,665 @@
+//! A snapshot of transactional data: the newest version of every key at one moment, written by the stores themselves
+//! as SST files into a storage. The objects are those of `br backup txn`, and `br restore txn` reads them.
+//!
+//! 1. A moment (one TSO), for which GC is held; `backup.lock`, and what it is going to be ([`object_name::SNAPSHOT_HEAD`]).
+//! 2. Each store is asked for the regions that it leads, some of them with each request, a few requests at a time. What no store
+//!    has answered is asked for again, wherever it is led by then: so splits, moves and locks cost time only, and no key is
+//!    answered twice.
+//! 3. When everything is answered, every file is there, and GC has still not come to the moment, `backupmeta` is written.
+//!    Nothing before it looks like a finished snapshot, and the same command goes on after any end.
+
+mod answered;
+pub mod estimate;
+pub mod folders;
+mod kept;
+pub mod rate;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use pitr_authority::claim::terms;
+use pitr_cluster::backoff::Backoff;
+use pitr_cluster::kv::{LockMode, resolve_locks};
+use pitr_cluster::net::describe;
+use pitr_cluster::pd::{Region, is_history_lost};
+use pitr_cluster::stores::StoreChannels;
+use pitr_format::object_name::snapshot_file;
+use pitr_format::snapshot_meta::SnapshotMeta;
+use pitr_format::{EncodedKey, EncodedRange, Ts, lock, object_name};
+use pitr_proto::backup::backup_client::BackupClient;
+use pitr_proto::backup::error::Detail;
+use pitr_proto::backup::storage_backend::Backend;
+use pitr_proto::backup::{BackupRequest, BackupResponse, CompressionType, File, StorageBackend};
+use pitr_storage::cloud::CloudAccess;
+use pitr_storage::{Location, ObjectInfo, SharedStorage, StorageErrorKind};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::Channel;
+
+use self::answered::Answered;
+use self::kept::Keeper;
+use crate::cluster::Cluster;
+use crate::cluster::{gc_holds, scan};
+use crate::codes::Code;
+use crate::failure::Failure;
+use crate::ranges::{self, RawRange};
+use crate::time;
+use crate::timeline::catalog;
+use crate::timeline::snapshot_folders;
+use crate::timeline::snapshot_head::Head;
+use crate::timeline::snapshot_head::wanted;
+use rate::Limited;
+
+/// GC is held for so long, and that is renewed in a third of it.
+const HOLD: Duration = Duration::from_secs(3600);
+/// A store that says nothing for so long is asked again.
+const SILENCE: Duration = Duration::from_secs(600);
+/// So long without a new answer is a failure: a transaction that lives on, or a store that does not come back.
+const PATIENCE: Duration = Duration::from_secs(1800);
+/// How often the answers are kept.
+const KEEP: Duration = Duration::from_secs(5);
+/// Regions of one request. A store writes one after the other, and looks up its credentials once for all.
+const REGIONS_PER_REQUEST: u64 = 32;
+/// Requests that a store works on at a time: with one, it would mostly wait for the storage.
+const REQUESTS_PER_STORE: usize = 4;
+/// So often a store may fail for a reason that does not go away by asking elsewhere.
+const FAILURES: u32 = 8;
+
+/// What to take.
+pub struct Request {
+    /// Where the stores write, with the credentials that they use.
+    pub storage: StorageBackend,
+    /// How this process reaches it.
+    pub clouds: CloudAccess,
+    /// Keys that belong to it; none = all.
+    pub ranges: Vec<RawRange>,
+    /// Its moment; now if `None`.
+    pub at: Option<Ts>,
+    /// The archive with the log to which it belongs, if it does.
+    pub archive: Option<SharedStorage>,
+    /// Bytes a second that each store may write; 0 = as fast as it can. Read before each request.
+    pub rate_limit: Arc<AtomicU64>,
+    /// Name and version of the program, for `backupmeta`.
+    pub written_by: String,
+}
+
+/// PD keeps which snapshot was begun last in a storage: one that it does not know was begun by another cluster, or before
+/// the disks of this one were set back.
+pub const BEGUN: &str = "/tikv-pitr/v1/snapshot/";
+
+/// The moment of the snapshot that this cluster began last in the storage or archive at `uri`.
+pub async fn begun(cluster: &Cluster, uri: &str) -> Result<Option<Ts>, Failure> {
+    let found = cluster.etcd.get(format!("{BEGUN}{uri}").as_bytes()).await?;
+    let ts = found.and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok());
+    Ok(ts.map(Ts::new))
+}
+
+/// How far it is. All values only grow, but for `regions`, which follows splits.
+#[derive(Debug, Default)]
+pub struct Progress {
+    /// Regions that are answered.
+    pub done: AtomicU64,
+    /// Regions that there are.
+    pub regions: AtomicU64,
+    /// Bytes that the stores wrote.
+    pub bytes: AtomicU64,
+}
+
+/// A finished snapshot.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct SnapshotReport {
+    /// Where it lies, without credentials.
+    pub archive: String,
+    /// The moment.
+    pub at: time::Shown,
+    /// Keys in it.
+    pub keys: u64,
+    /// Bytes of keys and values.
+    pub bytes: u64,
+    /// Files.
+    pub files: u64,
+    /// Their size.
+    pub stored_bytes: u64,
+    /// Size of files that belong to nothing: what stores wrote before they lost a region, or died.
+    pub unused_bytes: u64,
+    /// It goes on from what an earlier process had done.
+    pub resumed: bool,
+    /// Time that this process took.
+    pub seconds: f64,
+}
+
+/// Takes a snapshot, or goes on with one of the same keys that was not finished.
+pub async fn take(
+    cluster: &Cluster,
+    request: Request,
+    progress: &Progress,
+) -> Result<SnapshotReport, Failure> {
+    let began = Instant::now();
+    let asked_for = match &request.ranges[..] {
+        [] => &[ranges::everything()],
+        ranges => ranges,
+    };
+    scan::refuse_other_api(cluster, asked_for).await?;
+    let storage = request
+        .clouds
+        .open(&Location::from_backend(&request.storage)?)?;
+    let (head, resumed) = begin(cluster, &storage, &request).await?;
+    let hold = hold_gc(cluster, &head).await?;
+    let taking = Taking {
+        cluster,
+        stores: StoreChannels::new(cluster.pd.clone()),
+        storage: storage.clone(),
+        ts: Ts::new(head.ts),
+        wanted: wanted(&head.ranges()),
+        request: &request,
+        progress,
+        trouble: Mutex::default(),
+    };
+    let files = tokio::select! {
+        answered = taking.run() => answered?.into_files(),
+        failure = keep_holding(cluster, &head, &hold) => return Err(failure),
+        never = rate::follow(cluster, Limited::Snapshots, &request.rate_limit) => match never {},
+    };
+    let listed = storage.list("").await?;
+    if let Some(file) = missing_file(&files, "", &listed) {
+        let what =
+            "a store says that it wrote a file, and the storage does not have it in that size";
+        return Err(Failure::new(Code::SnapshotNotTaken, what).at(&file.name).action(
+            "make sure that every store writes into the same storage; a directory has to be shared by all machines",
+        ));
+    }
+    let used: BTreeSet<_> = files.iter().map(|file| file.name.as_str()).collect();
+    let is_unused = |path: &str| path.ends_with(".sst") && !used.contains(path);
+    let unused = listed.iter().filter(|object| is_unused(&object.path));
+    let report = SnapshotReport {
+        archive: storage.uri(),
+        at: time::show(taking.ts),
+        keys: files.iter().map(|file| file.total_kvs).sum(),
+        bytes: files.iter().map(|file| file.total_bytes).sum(),
+        files: files.len() as u64,
+        stored_bytes: files.iter().map(|file| file.size).sum(),
+        unused_bytes: unused.map(|object| object.size).sum(),
+        resumed,
+        seconds: began.elapsed().as_secs_f64(),
+    };
+    // GC drops versions without a word; asked after the last read.
+    check_gc(cluster, &head).await?;
+    let versions = cluster
+        .tikv_stores()
+        .await?
+        .into_iter()
+        .map(|store| store.version);
+    let meta = SnapshotMeta {
+        cluster_id: head.cluster_id,
+        cluster_version: format!("{:?}", versions.min().unwrap_or_default()),
+        ts: taking.ts,
+        files,
+    };
+    if let Some(archive) = &request.archive {
+        terms::refuse_others(&*cluster.pd, &cluster.etcd, archive).await?;
+        let (archive, folder) = (
+            catalog::open(archive).await?,
+            snapshot_folders::of_whole(meta.ts),
+        );
+        let read_until = cluster.now().await?;
+        catalog::publish_snapshot(&archive, &folder, &meta, read_until, &request.written_by)
+            .await?;
+    } else {
+        snapshot_folders::publish(&storage, "", &meta, &request.written_by).await?;
+    }
+    Keeper::remove(&storage).await;
+    if let Err(error) = cluster.pd.release_gc(&hold).await {
+        tracing::info!(%error, "GC is held until the hold ends by itself");
+    }
+    Ok(report)
+}
+
+/// The first file of the snapshot in `folder` that the storage does not have in its size.
+pub(crate) fn missing_file<'a>(
+    files: &'a [File],
+    folder: &str,
+    listed: &[ObjectInfo],
+) -> Option<&'a File> {
+    let sizes: BTreeMap<_, _> = listed.iter().map(|o| (o.path.as_str(), o.size)).collect();
+    files.iter().find(|file| {
+        let path = snapshot_file(folder, &file.name);
+        sizes.get(path.as_str()) != Some(&file.size)
+    })
+}
+
+/// Takes the storage for a new snapshot, or finds the one that was begun there.
+async fn begin(
+    cluster: &Cluster,
+    storage: &SharedStorage,
+    request: &Request,
+) -> Result<(Head, bool), Failure> {
+    let wanted = &request.ranges;
+    let uri = request
+        .archive
+        .as_ref()
+        .map_or_else(|| storage.uri(), |archive| archive.uri());
+    let exists = |what: &str| Failure::new(Code::SnapshotInTheWay, what).at(storage.uri());
+    let finished = match storage.head(object_name::BACKUP_META).await {
+        Err(error) if error.is_not_found() => None,
+        found => found?,
+    };
+    if finished.is_some() {
+        return Err(exists("the storage holds a finished backup or a log"));
+    }
+    let own = cluster.pd.cluster_id();
+    if let Some(head) = Head::read(storage, "").await? {
+        if head.cluster_id != own || head.ranges() != *wanted {
+            return Err(exists(
+                "the storage holds an unfinished snapshot of other keys or of another cluster",
+            ));
+        }
+        if begun(cluster, &uri).await? != Some(Ts::new(head.ts)) {
+            return Err(exists(
+                "the storage holds an unfinished snapshot that this cluster does not know: it may be that of a copy",
+            ));
+        }
+        return Ok((head, true));
+    }
+    let at = match request.at {
+        Some(at) => at,
+        None => cluster.now().await?,
+    };
+    let text = Bytes::from_static(lock::SNAPSHOT_TEXT.as_bytes());
+    match storage.put_new(object_name::BACKUP_LOCK, text.into()).await {
+        Ok(()) => {}
+        Err(error) if error.kind == StorageErrorKind::AlreadyExists => {
+            // A start that came no further; of several at once one writes the head.
+            let listed = storage.list("").await?;
+            if listed
+                .iter()
+                .any(|object| object.path != object_name::BACKUP_LOCK)
+            {
+                return Err(exists("the storage is used by another backup"));
+            }
+        }
+        Err(error) => return Err(error.into()),
+    }
+    let head = Head::new(own, at, wanted);
+    let key = format!("{BEGUN}{uri}");
+    cluster.etcd.put(key, at.to_string()).await?;
+    head.write(storage).await?;
+    Ok((head, false))
+}
+
+/// Holds GC at the moment, and returns the name of the hold. PD ignores one that comes too late without an error; then GC
+/// would pass the moment long before the snapshot is finished.
+async fn hold_gc(cluster: &Cluster, head: &Head) -> Result<String, Failure> {
+    let ts = Ts::new(head.ts);
+    let id = hold_name(ts);
+    let reached = gc_holds::hold_after(&cluster.pd, &id, HOLD, ts).await?;
+    if is_history_lost(ts, reached) {
+        let what = format!(
+            "GC can no longer be held at {}, the moment of the snapshot",
+            time::line(ts)
+        );
+        return Err(passed(what, reached));
+    }
+    check_gc(cluster, head).await?;
+    Ok(id)
+}
+
+/// Returns whether PD still holds GC for a snapshot of this moment, so that it can be finished.
+pub async fn can_hold_gc(cluster: &Cluster, ts: Ts) -> Result<bool, Failure> {
+    let reached = gc_holds::hold_after(&cluster.pd, &hold_name(ts), HOLD, ts).await?;
+    Ok(!is_history_lost(ts, reached))
+}
+
+fn hold_name(ts: Ts) -> String {
+    format!("tikv-pitr-snapshot-{ts}")
+}
+
+/// Ends with a failure once GC has come to the moment all the same.
+async fn keep_holding(cluster: &Cluster, head: &Head, id: &str) -> Failure {
+    let mut renewed = Instant::now();
+    loop {
+        sleep(Duration::from_secs(30)).await;
+        if renewed.elapsed() > HOLD / 3 {
+            let ts = Ts::new(head.ts);
+            match gc_holds::hold_after(&cluster.pd, id, HOLD, ts).await {
+                Ok(reached) if !is_history_lost(ts, reached) => renewed = Instant::now(),
+                Ok(reached) => {
+                    tracing::warn!(id, %reached, "PD did not renew the snapshot's safepoint")
+                }
+                Err(error) => {
+                    tracing::info!(id, %error, "the snapshot's safepoint is not renewed yet")
+                }
+            }
+        }
+        match check_gc(cluster, head).await {
+            // Who cannot be asked now is asked before the end.
+            Err(failure) if failure.code == Code::HistoryGone => return failure,
+            _ => {}
+        }
+    }
+}
+
+async fn check_gc(cluster: &Cluster, head: &Head) -> Result<(), Failure> {
+    let (gc, ts) = (cluster.pd.gc_safe_point().await?, Ts::new(head.ts));
+    if !is_history_lost(ts, gc) {
+        return Ok(());
+    }
+    let what = format!(
+        "GC has passed {}, the moment of the snapshot",
+        time::line(ts)
+    );
+    Err(passed(what, gc))
+}
+
+fn passed(what: String, gc: Ts) -> Failure {
+    Failure::new(Code::HistoryGone, what)
+        .at(format!("GC safepoint {}", time::line(gc)))
+        .effect("the snapshot is not finished, and would lack keys")
+        .action("take a new one into another storage, after whoever moves GC leaves more time (JuiceFS: `gc-interval`)")
+}
+
+/// A snapshot that is being taken.
+struct Taking<'a> {
+    cluster: &'a Cluster,
+    stores: Arc<StoreChannels>,
+    storage: SharedStorage,
+    ts: Ts,
+    wanted: Vec<EncodedRange>,
+    request: &'a Request,
+    progress: &'a Progress,
+    /// Why the last region that was not answered was not.
+    trouble: Mutex<Trouble>,
+}
+
+#[derive(Default)]
+struct Trouble {
+    what: String,
+    /// Rounds in a row in which a store failed in a way that asking elsewhere does not mend.
+    failures: u32,
+    has_failed: bool,
+    locked: Vec<EncodedRange>,
+}
+
+/// Keys that a store is asked for at once. Between regions that it leads there may be others, for which it does not answer.
+struct Piece {
+    range: EncodedRange,
+    /// How many of its regions the store leads.
+    regions: u64,
+}
+
+/// What the stores have answered, and where that is kept.
+struct Answers {
+    answered: Answered,
+    keeper: Keeper,
+    kept_at: Instant,
+}
+
+impl Taking<'_> {
+    async fn run(&self) -> Result<Answered, Failure> {
+        let mut answered = Answered::default();
+        let keeper = Keeper::load(&self.storage, self.ts, &mut answered).await?;
+        let answers = tokio::sync::Mutex::new(Answers {
+            answered,
+            keeper,
+            kept_at: Instant::now(),
+        });
+        let mut backoff = Backoff::for_regions(self.ts.get());
+        let (mut left, mut moved) = (u64::MAX, Instant::now());
+        loop {
+            let gaps = answers.lock().await.answered.gaps(&self.wanted);
+            if gaps.is_empty() {
+                return Ok(answers.into_inner().answered);
+            }
+            let pieces = self.pieces(&gaps).await?;
+            let count: u64 = pieces.values().flatten().map(|piece| piece.regions).sum();
+            let done = self.progress.done.load(Relaxed);
+            self.progress.regions.store(done + count, Relaxed);
+            if done != left {
+                (left, moved) = (done, Instant::now());
+                backoff.reset();
+            } else {
+                self.give_up(moved)?;
+                sleep(backoff.next_delay()).await;
+            }
+            let asked = pieces
+                .into_iter()
+                .map(|(store, pieces)| self.ask(store, pieces, &answers));
+            for ended in join_all(asked).await {
+                ended?;
+            }
+            {
+                let mut trouble = self.trouble.lock();
+                trouble.failures += u32::from(std::mem::take(&mut trouble.has_failed));
+            }
+            self.resolve().await;
+            let mut answers = answers.lock().await;
+            let Answers { keeper, .. } = &mut *answers;
+            keeper.flush(&self.storage).await?;
+        }
+    }
+
+    /// Fails if nothing has moved for too long.
+    fn give_up(&self, moved: Instant) -> Result<(), Failure> {
+        let trouble = self.trouble.lock();
+        if trouble.failures < FAILURES && moved.elapsed() < PATIENCE {
+            return Ok(());
+        }
+        let is_local = matches!(&self.request.storage.backend, Some(Backend::Local(_)));
+        // In the words of the system, which TiKV passes on.
+        let action = if is_local && trouble.what.contains("Permission denied") {
+            folders::ACTION
+        } else {
+            "mend the reason, and give the same command again: it goes on from here"
+        };
+        // A retry does not help there.
+        let code = if is_refusal(&trouble.what) {
+            Code::StorageDenied
+        } else {
+            Code::SnapshotNotTaken
+        };
+        Err(Failure::new(code, &trouble.what)
+            .at(self.storage.uri())
+            .effect("the snapshot is not finished; what the stores wrote stays")
+            .action(action))
+    }
+
+    /// What is left, cut at the regions, by the stores that lead them.
+    async fn pieces(&self, gaps: &[EncodedRange]) -> Result<BTreeMap<u64, Vec<Piece>>, Failure> {
+        // A new limit counts from the next request on, so that these are short while there is one.
+        let at_a_time = match self.request.rate_limit.load(Relaxed) {
+            0 => REGIONS_PER_REQUEST,
+            _ => 1,
+        };
+        let mut pieces = BTreeMap::<u64, Vec<Piece>>::new();
+        for gap in gaps {
+            // What PD does not know at the moment is left for the next round.
+            let (regions, _) = self.cluster.pd.regions_in(gap).await?;
+            let mut unfinished = BTreeMap::<u64, Piece>::new();
+            for region in &regions {
+                refuse_raw_bounds(region)?;
+                let (Some(range), Some(leader)) = (region.range().intersect(gap), &region.leader)
+                else {
+                    continue;
+                };
+                let store = leader.store_id;
+                let end = range.end.clone();
+                let piece = unfinished
+                    .entry(store)
+                    .or_insert(Piece { range, regions: 0 });
+                piece.range.end = end;
+                piece.regions += 1;
+                if piece.regions == at_a_time {
+                    let full = unfinished.remove(&store);
+                    pieces.entry(store).or_default().extend(full);
+                }
+            }
+            for (store, piece) in unfinished {
+                pieces.entry(store).or_default().push(piece);
+            }
+        }
+        Ok(pieces)
+    }
+
+    /// Asks one store for its pieces, until it fails.
+    async fn ask(
+        &self,
+        store: u64,
+        pieces: Vec<Piece>,
+        answers: &tokio::sync::Mutex<Answers>,
+    ) -> Result<(), Failure> {
+        let channel = match self.stores.of(store).await {
+            Ok(channel) => channel,
+            Err(error) => {
+                self.trouble.lock().what = error.to_string();
+                return Ok(());
+            }
+        };
+        let asked = pieces.into_iter().map(|piece| {
+            let client = BackupClient::new(channel.clone());
+            self.ask_for(store, client, piece.range, answers)
+        });
+        let mut asked = futures::stream::iter(asked).buffer_unordered(REQUESTS_PER_STORE);
+        while let Some(ended) = asked.next().await {
+            if let Err(trouble) = ended? {
+                self.stores.forget(store);
+                self.trouble.lock().what = format!("store {store}: {trouble}");
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks a store for one piece. The inner error is why the store cannot be asked any more.
+    async fn ask_for(
+        &self,
+        store: u64,
+        mut client: BackupClient<Channel>,
+        piece: EncodedRange,
+        answers: &tokio::sync::Mutex<Answers>,
+    ) -> Result<Result<(), String>, Failure> {
+        let Some((start_key, end_key)) = piece.user_keys() else {
+            return Ok(Ok(()));
+        };
+        let request = BackupRequest {
+            cluster_id: self.cluster.pd.cluster_id(),
+            start_key,
+            end_key,
+            end_version: self.ts.get(),
+            // A store limits each request by itself.
+            rate_limit: self
+                .request
+                .rate_limit
+                .load(Relaxed)
+                .div_ceil(REQUESTS_PER_STORE as u64),
+            concurrency: 1,
+            storage_backend: Some(self.request.storage.clone()),
+            compression_type: CompressionType::Zstd as i32,
+            ..BackupRequest::default()
+        };
+        let late = || Ok(Err(format!("no answer for {} s", SILENCE.as_secs())));
+        let mut stream = match timeout(SILENCE, client.backup(request)).await {
+            Ok(Ok(answer)) => answer.into_inner(),
+            Ok(Err(status)) => return Ok(Err(describe(&status))),
+            Err(_) => return late(),
+        };
+        loop {
+            match timeout(SILENCE, stream.message()).await {
+                Ok(Ok(Some(answer))) => self.take(store, &piece, answer, answers).await?,
+                Ok(Ok(None)) => return Ok(Ok(())),
+                Ok(Err(status)) => return Ok(Err(describe(&status))),
+                Err(_) => return late(),
+            }
+        }
+    }
+
+    async fn take(
+        &self,
+        store: u64,
+        piece: &EncodedRange,
+        answer: BackupResponse,
+        answers: &tokio::sync::Mutex<Answers>,
+    ) -> Result<(), Failure> {
+        if let Some(error) = answer.error {
+            let mut trouble = self.trouble.lock();
+            match error.detail {
+                Some(Detail::KvError(error)) if error.locked.is_some() => {
+                    trouble.what = format!("a transaction holds a lock: {:?}", error.locked);
+                    trouble.locked.push(piece.clone());
+                }
+                Some(Detail::RegionError(error)) => {
+                    trouble.what = format!("store {store}: {}", error.message)
+                }
+                _ => {
+                    trouble.what = format!("store {store}: {}", error.msg);
+                    trouble.has_failed = true;
+                }
+            }
+            return Ok(());
+        }
+        let bytes: u64 = answer.files.iter().map(|file| file.size).sum();
+        let range = EncodedRange::of_user_keys(&[(answer.start_key, answer.end_key)]);
+        let Some(range) = range.first().and_then(|range| range.intersect(piece)) else {
+            return Ok(());
+        };
+        let mut answers = answers.lock().await;
+        if answers.answered.add(range.clone(), answer.files.clone()) {
+            answers.keeper.add(&range, &answer.files);
+            self.trouble.lock().failures = 0;
+            self.progress.done.fetch_add(1, Relaxed);
+            self.progress.bytes.fetch_add(bytes, Relaxed);
+        }
+        if answers.kept_at.elapsed() > KEEP {
+            answers.keeper.flush(&self.storage).await?;
+            answers.kept_at = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Gets the locks of dead clients out of the way; those of living ones end by themselves.
+    async fn resolve(&self) {
+        let locked = std::mem::take(&mut self.trouble.lock().locked);
+        for range in locked {
+            let resolved = resolve_locks(&self.stores, range, self.ts, LockMode::LeaveAlive).await;
+            if let Err(error) = resolved {
+                tracing::info!(%error, "locks are not resolved yet");
+            }
+        }
+    }
+}
+
+/// Whether a store was refused by the storage, in the words of the operating system or of an object store.
+fn is_refusal(text: &str) -> bool {
+    let refusals = [
+        "Permission denied",
+        "AccessDenied",
+        "403 Forbidden",
+        "status code: 403",
+    ];
+    refusals.iter().any(|refusal| text.contains(refusal))
+}
+
+/// TiKV decodes the bounds of a region for a snapshot, and ends if they are those of RawKV keys.
+fn refuse_raw_bounds(region: &Region) -> Result<(), Failure> {
+    let is_raw = |bound: &Bytes| {
+        !bound.is_empty() && EncodedKey::from_encoded(bound.clone()).decode().is_err()
+    };
+    if !is_raw(&region.meta.start_key) && !is_raw(&region.meta.end_key) {
+        return Ok(());
+    }
+    let what = "a region begins or ends at a RawKV key: a snapshot of it would end the TiKV";
+    let place = format!(
+        "region {}, {}",
+        region.meta.id,
+        ranges::show_encoded(&region.range())
+    );
+    Err(Failure::new(Code::SnapshotNotTaken, what)
+        .at(place)
+        .effect("nothing was asked of the stores; they are as they were")
+        .action("give ranges that leave the RawKV data out"))
+}

@@ -1,0 +1,334 @@
+//! `base make`: a new snapshot, made of an archive alone. Restores that begin with it need no older log, and the cluster is not read.
+//!
+//! ```text
+//! make
+//! ├─ Timeline::at             the newest usable snapshot before the moment, and the log since then, complete or refused
+//! ├─ Unchanged::take          files of that snapshot in which the log has changed nothing: the new one refers to them
+//! ├─ CheckedState::write_to   sorts the rest, partition by partition
+//! │  └─ SnapshotFolder        writes the files of each partition into the archive, and reads them first as a restore would
+//! └─ WrittenSnapshot::publish the list of all files, once they have what the archive shows at the moment
+//! ```
+//!
+//! The files are those of `br backup txn`. Without one to which it refers, the whole snapshot is in that layout, and all versions and BR read it.
+//! Another one has a layout of its own ([`snapshot_folders`]), and `base export` makes a whole one of it.
+//!
+//! A reference names the folder that has the file, and never another reference: a reader needs one list, and the snapshots between can go.
+
+pub mod growth;
+mod new_files;
+mod publish;
+mod unchanged;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use pitr_format::file_digests::FileDigests;
+use pitr_format::snapshot_meta::SnapshotMeta;
+use pitr_proto::backup::File;
+use pitr_restore_worker::Progress;
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::restore::{KnownFiles, RestoreOptions};
+use pitr_restore_worker::sst::rocks::RocksSstFactory;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use self::new_files::SnapshotFolder;
+use self::publish::WrittenSnapshot;
+use self::unchanged::{Unchanged, read_digests, shown_by};
+use crate::codes::Code;
+use crate::failure::Failure;
+use crate::ranges::{self, RawRange};
+use crate::time;
+use crate::timeline::completeness::Verdict;
+use crate::timeline::plan::{LogState, RestorePlan};
+use crate::timeline::snapshot_head::Head;
+use crate::timeline::{
+    CheckedState, LogSource, Timeline, Warning, Writing, kept_files, snapshot_folders,
+};
+
+/// A snapshot that was made of an archive.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct MadeSnapshot {
+    /// The archive, without credentials.
+    pub archive: String,
+    /// The folder of the snapshot in it.
+    pub folder: String,
+    /// Its moment.
+    pub at: time::Shown,
+    /// The snapshot with which it began; absent if the log has everything.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub began_with: Option<time::Shown>,
+    /// Keys that have a value.
+    pub keys: u64,
+    /// Its files, wherever they lie.
+    pub files: u64,
+    /// Size of the new ones.
+    pub stored_bytes: u64,
+    /// Files of older snapshots to which it refers, because nothing has changed in them.
+    pub referenced_files: u64,
+    /// Their size.
+    pub referenced_bytes: u64,
+    /// Digest over what a reader sees, as that of `verify scan`.
+    pub scan_digest: String,
+    /// How long it took.
+    pub seconds: f64,
+    /// The archive had a snapshot of this moment already, so nothing was written.
+    pub existed: bool,
+    /// What its user has to know.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// Makes a snapshot of the moment that `source` names, unless there is a usable one. A damaged one is replaced.
+pub async fn make(
+    source: LogSource,
+    temp_dir: PathBuf,
+    progress: Arc<Progress>,
+) -> Result<MadeSnapshot, Failure> {
+    let began = Instant::now();
+    let mut state = source.open().await?;
+    loop {
+        match make_of(
+            &source.timeline,
+            &mut state,
+            temp_dir.clone(),
+            progress.clone(),
+        )
+        .await
+        {
+            Ok(made) => {
+                return Ok(MadeSnapshot {
+                    seconds: began.elapsed().as_secs_f64(),
+                    warnings: state.warnings().iter().map(ToString::to_string).collect(),
+                    ..made
+                });
+            }
+            Err(failure) => {
+                let explained = state.explain(failure).await;
+                state = source.reopen(state, explained).await?;
+            }
+        }
+    }
+}
+
+async fn make_of(
+    timeline: &Timeline,
+    plan: &mut CheckedState,
+    temp_dir: PathBuf,
+    progress: Arc<Progress>,
+) -> Result<MadeSnapshot, Failure> {
+    let existing = plan.base.clone().filter(|base| base.ts == plan.restored);
+    if existing.is_none() {
+        refuse_unproven(plan)?;
+        if plan.is_empty() {
+            return Err(plan.nothing_to_read());
+        }
+    }
+    let (info, storage, at) = (timeline.info(), plan.storage.clone(), plan.restored);
+    let options = RestoreOptions {
+        sst: Arc::new(RocksSstFactory::for_storage()),
+        // One file for each column family: BR finds the two by their names.
+        sst_bytes: u64::MAX,
+        ..plan.worker_options(temp_dir)
+    };
+    if let Some(existing) = existing {
+        let digests = read_digests(timeline, plan, &existing, &options).await?;
+        return describe_existing(plan, &existing, &digests);
+    }
+    let unchanged = Unchanged::take(timeline, plan, &options).await?;
+    let referenced = unchanged.files.files.clone();
+    let mut held = shown_by(&referenced, &unchanged.digests)?;
+    let folder = if referenced.is_empty() {
+        snapshot_folders::of_whole(at)
+    } else {
+        snapshot_folders::of_referring(at)
+    };
+    let target = SnapshotFolder {
+        storage: storage.clone(),
+        folder: folder.clone(),
+        run: plan.env.random.uuid(),
+        at,
+        env: plan.env.clone(),
+        unchanged: unchanged.files,
+        written: Mutex::default(),
+        known: match &plan.base {
+            Some(base) => kept_files::read(base).await,
+            None => KnownFiles::default(),
+        },
+    };
+    let outcome = plan
+        .write_to(&target, Writing::default(), options, progress)
+        .await;
+    let unfinished = |failure: Failure| {
+        failure.effect(format!(
+            "no snapshot was made; `log truncate` removes what lies in {folder}"
+        ))
+    };
+    let report = outcome.map_err(unfinished)?.report;
+    let written = std::mem::take(&mut *target.written.lock());
+    let (mut files, mut digests) = (written.files, unchanged.digests);
+    let stored_bytes = files.iter().map(|file| file.size).sum();
+    files.extend(referenced.iter().cloned());
+    digests.merge(written.digests);
+    // By the list that readers get: a file that is missing there, or is there twice, is noticed.
+    let shown = shown_by(&files, &digests).map_err(unfinished)?;
+    held.merge(&report.expected_scan);
+    if shown != held {
+        let what = "the files of the snapshot do not show what the archive holds";
+        return Err(unfinished(Failure::new(Code::TargetDiffers, what)));
+    }
+    let Some(logged) = info.backup_meta.as_ref() else {
+        let what = "the archive does not say of which cluster it is";
+        return Err(unfinished(Failure::new(Code::UnknownLog, what)));
+    };
+    let ranges = timeline.ranges();
+    let whole = (Bytes::new(), Bytes::new());
+    let bounds = ranges.iter().map(|range| {
+        if ranges::is_everything(range) {
+            whole.clone()
+        } else {
+            range.clone()
+        }
+    });
+    close_holes(&mut files, &bounds.collect::<Vec<_>>());
+    let made = MadeSnapshot {
+        archive: plan.slices.uri.clone(),
+        at: time::show(at),
+        began_with: plan.base.as_ref().map(|base| time::show(base.ts)),
+        keys: shown.count(),
+        files: files.len() as u64,
+        stored_bytes,
+        referenced_files: referenced.len() as u64,
+        referenced_bytes: referenced.iter().map(|file| file.size).sum(),
+        scan_digest: shown.to_string(),
+        seconds: 0.0,
+        existed: false,
+        warnings: Vec::new(),
+        folder: folder.clone(),
+    };
+    target.known.retain(&files);
+    let mut head = Head::new(logged.cluster_id, at, ranges);
+    head.made_from = Some(plan.base.as_ref().map_or(0, |base| base.ts.get()));
+    let is_of_same_time = |warning: &Warning| match warning {
+        Warning::AvoidedSnapshot(damaged) => damaged.at.tso == at.get(),
+        _ => false,
+    };
+    let snapshot = WrittenSnapshot {
+        archive: timeline.archive().clone(),
+        replaces_damaged: plan.warnings().iter().any(is_of_same_time),
+        folder: folder.clone(),
+        head,
+        meta: SnapshotMeta {
+            cluster_id: logged.cluster_id,
+            cluster_version: logged.cluster_version.clone(),
+            ts: at,
+            files,
+        },
+        digests,
+    };
+    snapshot.publish().await.map_err(unfinished)?;
+    // The first restore need not read the files.
+    kept_files::write_into(&storage, &folder, &target.known).await;
+    Ok(made)
+}
+
+/// The report of a snapshot that is there already.
+fn describe_existing(
+    plan: &RestorePlan,
+    existing: &Base,
+    digests: &FileDigests,
+) -> Result<MadeSnapshot, Failure> {
+    let shown = shown_by(&existing.files, digests)?;
+    Ok(MadeSnapshot {
+        archive: plan.slices.uri.clone(),
+        folder: existing.folder.clone(),
+        at: time::show(existing.ts),
+        began_with: Some(time::show(existing.ts)),
+        keys: shown.count(),
+        files: existing.files.len() as u64,
+        stored_bytes: 0,
+        referenced_files: existing.files.len() as u64,
+        referenced_bytes: existing.bytes(),
+        scan_digest: shown.to_string(),
+        seconds: 0.0,
+        existed: true,
+        warnings: Vec::new(),
+    })
+}
+
+/// Later restores take the snapshot for a full copy of the cluster, so whatever the log lacks would never be missed again.
+fn refuse_unproven(plan: &RestorePlan) -> Result<(), Failure> {
+    let is_proven =
+        |log: &LogState| log.completeness.completeness == Verdict::Proven && !log.changes_only;
+    if plan.log.as_ref().is_some_and(is_proven) {
+        return Ok(());
+    }
+    let what = "the log does not prove that it has every change since the last snapshot";
+    Err(Failure::new(Code::LogNotProven, what).at(&plan.slices.uri))
+}
+
+/// Lets files meet where there are no keys between them, as those of regions do: BR divides its target at their bounds, and needs not do
+/// that more often than for a snapshot of the cluster. Bounds only move outwards: all keys of a file lie between them.
+fn close_holes(files: &mut [File], ranges: &[RawRange]) {
+    files.sort_by(|a, b| (&a.start_key, &a.cf).cmp(&(&b.start_key, &b.cf)));
+    let mut next: Option<Bytes> = None;
+    for (begin, end) in ranges.iter().rev() {
+        let is_inside =
+            |file: &File| file.start_key >= begin && (end.is_empty() || file.start_key < *end);
+        let last = files.iter().rposition(is_inside);
+        let first = files.iter().position(is_inside);
+        let (Some(first), Some(last)) = (first, last) else {
+            continue;
+        };
+        let (mut behind, lowest) = (end.clone(), files[first].start_key.clone());
+        for file in files[first..=last].iter_mut().rev() {
+            // Both files of a partition begin at the same key.
+            if let Some(start) = next.take_if(|start| *start != file.start_key) {
+                behind = start;
+            }
+            next = Some(file.start_key.clone());
+            if behind.is_empty() || (!file.end_key.is_empty() && behind > file.end_key) {
+                file.end_key = behind.clone();
+            }
+            if file.start_key == lowest {
+                file.start_key = begin.clone();
+            }
+        }
+        next = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_format::Cf;
+
+    use super::*;
+
+    #[test]
+    fn files_meet_inside_of_each_range_and_not_between_two() {
+        let file = |start: &'static str, end: &'static str, cf: Cf| File {
+            start_key: start.into(),
+            end_key: end.into(),
+            cf: cf.as_str().to_owned(),
+            ..File::default()
+        };
+        let mut files = vec![
+            file("x5", "x7", Cf::Write),
+            file("b3", "b4", Cf::Write),
+            file("b1", "b2", Cf::Write),
+            file("b1", "b2", Cf::Default),
+        ];
+        let range = |start: &'static str, end: &'static str| (start.into(), end.into());
+        close_holes(&mut files, &[range("b", "c"), range("x", "")]);
+        let found: Vec<_> = files
+            .iter()
+            .map(|file| (&file.start_key[..], &file.end_key[..]))
+            .collect();
+        let expected: [(&[u8], &[u8]); 4] =
+            [(b"b", b"b3"), (b"b", b"b3"), (b"b3", b"c"), (b"x", b"")];
+        assert_eq!(found, expected);
+    }
+}

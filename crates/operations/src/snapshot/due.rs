@@ -1,0 +1,155 @@
+//! Decides whether an archive needs a new snapshot of its cluster, and takes it.
+
+use std::time::Duration;
+
+use pitr_archive::Env;
+use pitr_authority::archive_identity;
+use pitr_authority::claim::terms;
+use pitr_cluster::pd::is_history_lost;
+use pitr_format::Ts;
+use pitr_format::object_name::{SNAPSHOT_HEAD, SNAPSHOTS_DIR};
+use pitr_proto::backup::storage_backend::Backend;
+use pitr_proto::backup::{AzureBlobStorage, Gcs, Local, S3, StorageBackend};
+use pitr_storage::{Location, SharedStorage};
+
+use super::backup::{self, Progress, Request, SnapshotReport, folders};
+use crate::cluster::Cluster;
+use crate::failure::Failure;
+use crate::time;
+use crate::timeline::recovery_window::ArchiveFacts;
+use crate::timeline::{Timeline, base};
+
+/// A snapshot that could not be finished for so long is given up: it would hold GC for ever.
+const GIVE_UP: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A snapshot that an archive needs.
+pub struct DueSnapshot {
+    archive: SharedStorage,
+    at: Ts,
+}
+
+/// Takes a snapshot into an archive whose log runs, if one is [due](find_due).
+pub async fn protect(
+    cluster: &Cluster,
+    request: Request,
+    age: Option<Duration>,
+    progress: &Progress,
+) -> Result<Option<SnapshotReport>, Failure> {
+    match find_due(cluster, &request, age).await? {
+        Some(due) => take(cluster, request, due, progress).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// Decides whether an archive needs a snapshot, and of which moment: one that was begun is finished. None is needed if the
+/// newest state can be restored from what is there, beginning with a snapshot that is not older than `age`.
+pub async fn find_due(
+    cluster: &Cluster,
+    request: &Request,
+    age: Option<Duration>,
+) -> Result<Option<DueSnapshot>, Failure> {
+    let archive = request
+        .clouds
+        .open_archive(&Location::from_backend(&request.storage)?)?;
+    archive_identity::check_presence(&archive).await?;
+    terms::refuse_others(&*cluster.pd, &cluster.etcd, &archive).await?;
+    let timeline = Timeline::open(archive.clone(), Env::default()).await?;
+    let (gc, now) = (cluster.pd.gc_safe_point().await?, cluster.now().await?);
+    let known = backup::begun(cluster, &archive.uri()).await?;
+    // One whose moment GC has passed can never be finished, and one that PD does not know was begun by others.
+    let can_go_on =
+        |ts: &Ts| !is_history_lost(*ts, gc) && time::lag(now, *ts) < GIVE_UP && known == Some(*ts);
+    let mut begun = begun(&archive).await?.filter(can_go_on);
+    if let Some(ts) = begun
+        && !backup::can_hold_gc(cluster, ts).await?
+    {
+        begun = None;
+    }
+    let is_young = |ts: Ts| age.is_none_or(|age| time::lag(now, ts) < age);
+    let window = ArchiveFacts::read(&timeline).await?.window();
+    let is_there = window.newest_snapshot().is_some_and(is_young) && !window.needs_snapshot();
+    if begun.is_none() && is_there {
+        return Ok(None);
+    }
+    let at = begun.unwrap_or(now);
+    Ok(Some(DueSnapshot { archive, at }))
+}
+
+/// Takes a snapshot that is due.
+pub async fn take(
+    cluster: &Cluster,
+    mut request: Request,
+    due: DueSnapshot,
+    progress: &Progress,
+) -> Result<SnapshotReport, Failure> {
+    let DueSnapshot { archive, at } = due;
+    request.at = Some(at);
+    request.archive = Some(archive);
+    request.storage = below(request.storage, &format!("{SNAPSHOTS_DIR}{at}"));
+    folders::create(cluster, &request.storage).await?;
+    backup::take(cluster, request, progress).await
+}
+
+/// The moment of the newest snapshot that was begun and not finished.
+async fn begun(archive: &SharedStorage) -> Result<Option<Ts>, Failure> {
+    let listed = match archive.list(SNAPSHOTS_DIR).await {
+        Err(error) if error.is_not_found() => Vec::new(),
+        listed => listed?,
+    };
+    let finished = base::list(archive).await?;
+    let moment = |path: &str| {
+        let folder = path
+            .strip_suffix(SNAPSHOT_HEAD)?
+            .strip_prefix(SNAPSHOTS_DIR)?;
+        folder.strip_suffix('/')?.parse().ok().map(Ts::new)
+    };
+    let begun = listed.iter().filter_map(|object| moment(&object.path));
+    Ok(begun
+        .filter(|ts| finished.iter().all(|(done, _)| done != ts))
+        .max())
+}
+
+/// A folder of a storage.
+fn below(storage: StorageBackend, folder: &str) -> StorageBackend {
+    let join = |place: &str| match place.trim_end_matches('/') {
+        "" if place.is_empty() => folder.to_owned(),
+        place => format!("{place}/{folder}"),
+    };
+    let backend = storage.backend.map(|backend| match backend {
+        Backend::Local(local) => Backend::Local(Local {
+            path: join(&local.path),
+        }),
+        Backend::S3(s3) => Backend::S3(S3 {
+            prefix: join(&s3.prefix),
+            ..s3
+        }),
+        Backend::Gcs(gcs) => Backend::Gcs(Gcs {
+            prefix: join(&gcs.prefix),
+            ..gcs
+        }),
+        Backend::AzureBlobStorage(azure) => Backend::AzureBlobStorage(AzureBlobStorage {
+            prefix: join(&azure.prefix),
+            ..azure
+        }),
+        other => other,
+    });
+    StorageBackend { backend }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_folder_of_a_storage_is_a_storage() {
+        for (url, folder) in [
+            ("local:///a", "local:///a/bases/9"),
+            ("s3://b", "s3://b/bases/9"),
+            ("s3://b/p/?region=x", "s3://b/p/bases/9"),
+            ("azure://b/p?account-name=a", "azure://b/p/bases/9"),
+        ] {
+            let storage = below(pitr_storage::backend_of_url(url).unwrap(), "bases/9");
+            assert_eq!(Location::from_backend(&storage).unwrap().uri(), folder);
+        }
+    }
+}

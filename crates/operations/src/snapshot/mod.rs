@@ -1,0 +1,6 @@
+//! Writes snapshots. [`crate::timeline::base`] finds and opens them.
+
+pub mod backup;
+pub mod derived_snapshot;
+pub mod due;
+pub mod snapshot_export;

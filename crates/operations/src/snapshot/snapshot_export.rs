@@ -1,0 +1,314 @@
+//! `base export`: a copy of a snapshot with all of its files in one place, as `br backup txn` writes it. Stock `br restore txn` restores it.
+//!
+//! The list of the files comes last, so nothing before looks like a finished snapshot. After an interruption, the same command skips the files
+//! that are there and whole.
+
+use std::collections::BTreeMap;
+use std::fs::File as TempFile;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use pitr_archive::Archive;
+use pitr_archive::fetch::fetch;
+use pitr_archive::plan::Read;
+use pitr_archive::scratch::Scratch;
+use pitr_format::object_name::{BACKUP_LOCK, snapshot_file};
+use pitr_format::{Ts, lock};
+use pitr_proto::backup::File;
+use pitr_restore_worker::Env;
+use pitr_storage::{Payload, Segment, SharedStorage, StorageErrorKind};
+use schemars::JsonSchema;
+use serde::Serialize;
+use sha2::{Digest as _, Sha256};
+
+use crate::codes::Code;
+use crate::failure::Failure;
+use crate::foundation::failures::restore_failure;
+use crate::snapshot::backup::missing_file;
+use crate::time;
+use crate::timeline::base;
+use crate::timeline::meanwhile::Watch;
+use crate::timeline::snapshot_folders::{self, folder_of, read_list};
+use crate::timeline::snapshot_head::Head;
+
+/// Bytes of one request.
+const PIECE: u64 = 8 << 20;
+/// Files that are copied at a time. Each waits on the disk in between.
+const COPIED_AT_ONCE: usize = 4;
+/// Copies that are prepared at a time. Each takes some KiB, and a large cluster has a million files.
+const PREPARED_AT_ONCE: usize = 1000;
+/// Attempts of one read.
+const ATTEMPTS: u32 = 30;
+
+/// What to export.
+pub struct Export {
+    /// The archive with the snapshot.
+    pub archive: Archive,
+    /// The newest snapshot up to this moment is taken; the newest one if `None`.
+    pub at: Option<Ts>,
+    /// The copy.
+    pub to: SharedStorage,
+    /// For files on their way.
+    pub temp_dir: PathBuf,
+    /// Clock, threads, randomness and memory.
+    pub env: Env,
+}
+
+/// A copy of a snapshot.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct ExportedSnapshot {
+    /// The archive, without credentials.
+    pub archive: String,
+    /// The copy, without credentials.
+    pub copy: String,
+    /// Its moment.
+    pub at: time::Shown,
+    /// Its files.
+    pub files: u64,
+    /// Their size.
+    pub stored_bytes: u64,
+    /// Files that an earlier run had copied.
+    pub files_there: u64,
+    /// How long it took.
+    pub seconds: f64,
+}
+
+/// How far it is.
+#[derive(Debug, Default)]
+pub struct Copied {
+    /// Bytes that are copied, or were there.
+    pub bytes: AtomicU64,
+    /// All bytes.
+    pub total: AtomicU64,
+}
+
+impl Export {
+    /// Copies it.
+    pub async fn run(self, copied: &Copied) -> Result<ExportedSnapshot, Failure> {
+        let watch = Watch::begin(self.archive.storage()).await?;
+        match self.run_unwatched(copied).await {
+            // What a truncation removed meanwhile is no damage.
+            Err(failure) => Err(watch.explain(failure).await),
+            exported => exported,
+        }
+    }
+
+    async fn run_unwatched(&self, copied: &Copied) -> Result<ExportedSnapshot, Failure> {
+        let began = Instant::now();
+        let folder = self.choose().await?;
+        // A list that was cut short would give a copy that looks complete.
+        base::open_in(&self.archive, &folder).await?;
+        let mut meta = read_list(self.archive.storage(), &folder).await?;
+        let known = Head::read(self.archive.storage(), &folder).await?;
+        let mut head = known.unwrap_or_else(|| Head::new(meta.cluster_id, meta.ts, &[]));
+        // The copy stands alone.
+        head.made_from = None;
+        self.begin(&head).await?;
+        copied
+            .total
+            .store(meta.files.iter().map(|file| file.size).sum(), Relaxed);
+        let opened = Scratch::open(&self.temp_dir, self.env.random.as_ref());
+        let scratch = opened.map_err(|error| self.disk(&error))?;
+        let listed = self.to.list("").await?;
+        let there: BTreeMap<_, _> = listed.iter().map(|o| (o.path.as_str(), o.size)).collect();
+        let mut files_there = 0;
+        for files in meta.files.chunks_mut(PREPARED_AT_ONCE) {
+            let copies: Vec<_> = files
+                .iter_mut()
+                .map(|file| self.copy(&folder, file, &there, scratch.path(), copied))
+                .collect();
+            let copies = futures::stream::iter(copies).buffer_unordered(COPIED_AT_ONCE);
+            let was_there: Vec<bool> = copies.try_collect().await?;
+            files_there += was_there.into_iter().filter(|was_there| *was_there).count() as u64;
+        }
+        let listed = self.to.list("").await?;
+        if let Some(file) = missing_file(&meta.files, "", &listed) {
+            let what = "a file of the copy is missing after it was written";
+            return Err(Failure::new(Code::SnapshotNotTaken, what).at(format!(
+                "{} in {}",
+                file.name,
+                self.to.uri()
+            )));
+        }
+        let written_by = format!("tikv-pitr {}", env!("CARGO_PKG_VERSION"));
+        snapshot_folders::publish(&self.to, "", &meta, &written_by).await?;
+        // As every reader will.
+        base::open(&self.to, "").await?;
+        Ok(ExportedSnapshot {
+            archive: self.archive.storage().uri(),
+            copy: self.to.uri(),
+            at: time::show(meta.ts),
+            files: meta.files.len() as u64,
+            stored_bytes: meta.files.iter().map(|file| file.size).sum(),
+            files_there,
+            seconds: began.elapsed().as_secs_f64(),
+        })
+    }
+
+    /// The folder of the snapshot.
+    async fn choose(&self) -> Result<String, Failure> {
+        let mut all = base::list(self.archive.storage()).await?;
+        // Of two of one time, the first needs no other folder.
+        all.dedup_by_key(|(at, _)| *at);
+        all.retain(|(at, _)| self.at.is_none_or(|wanted| *at <= wanted));
+        all.pop().map(|(_, folder)| folder).ok_or_else(|| {
+            let when = self
+                .at
+                .map_or(String::new(), |at| format!(" up to {}", time::line(at)));
+            let what = format!("the archive has no snapshot{when}");
+            Failure::new(Code::NoBackupMeta, what)
+                .at(self.archive.storage().uri())
+                .effect("nothing was written")
+                .action("`tikv-pitr base make` makes one")
+        })
+    }
+
+    /// Takes the storage for the copy, or finds what an earlier run of the same copy has left there.
+    async fn begin(&self, head: &Head) -> Result<(), Failure> {
+        let refused = |what: &str| {
+            Failure::new(Code::SnapshotInTheWay, what)
+                .at(self.to.uri())
+                .effect("nothing was written")
+                .action("choose an empty storage")
+        };
+        match Head::read(&self.to, "").await? {
+            Some(there) if there == *head => return Ok(()),
+            Some(_) => return Err(refused("the storage holds another snapshot")),
+            None => {}
+        }
+        let listed = match self.to.list("").await {
+            Err(error) if error.is_not_found() => Vec::new(),
+            listed => listed?,
+        };
+        if listed.iter().any(|object| object.path != BACKUP_LOCK) {
+            return Err(refused("the storage is not empty"));
+        }
+        let text = Bytes::from_static(lock::SNAPSHOT_TEXT.as_bytes());
+        match self.to.put_new(BACKUP_LOCK, text.into()).await {
+            // A start that came no further.
+            Err(error) if error.kind == StorageErrorKind::AlreadyExists => {}
+            written => written?,
+        }
+        match head.write(&self.to).await {
+            Err(failure) if Head::read(&self.to, "").await?.as_ref() != Some(head) => Err(failure),
+            // Another process has just begun the same copy.
+            _ => Ok(()),
+        }
+    }
+
+    /// Copies a file, unless it is there, and gives it its name in the copy. Returns whether it was there.
+    async fn copy(
+        &self,
+        folder: &str,
+        file: &mut File,
+        there: &BTreeMap<&str, u64>,
+        dir: &Path,
+        copied: &Copied,
+    ) -> Result<bool, Failure> {
+        let from = snapshot_file(folder, &file.name);
+        file.name = name_in_copy(folder, &from);
+        if there.get(file.name.as_str()) == Some(&file.size) {
+            let read = self.read(&self.to, &file.name, file.size, None).await?;
+            if read[..] == file.sha256[..] {
+                copied.bytes.fetch_add(file.size, Relaxed);
+                return Ok(true);
+            }
+        }
+        let path = dir.join(self.env.random.uuid().to_string());
+        let created = TempFile::options()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .open(&path);
+        let temp = Arc::new(created.map_err(|error| self.disk(&error))?);
+        let read = self.read(self.archive.storage(), &from, file.size, Some(temp.clone()));
+        if read.await?[..] != file.sha256[..] {
+            let what = format!("{from}: its SHA-256 is not that of the list of the snapshot");
+            return Err(Failure::new(Code::ArchiveDamaged, what)
+                .at(self.archive.storage().uri())
+                .effect("the copy is not finished")
+                .action("bring the object back from a copy, or export another snapshot"));
+        }
+        let content = Payload::new(vec![Segment::File {
+            file: temp,
+            range: 0..file.size,
+        }]);
+        self.to.put(&file.name, content).await?;
+        // The directory goes with the export.
+        let _ = std::fs::remove_file(&path);
+        copied.bytes.fetch_add(file.size, Relaxed);
+        Ok(false)
+    }
+
+    /// Reads an object of this size, into a file if there is one, and returns its SHA-256.
+    async fn read(
+        &self,
+        storage: &SharedStorage,
+        object: &str,
+        size: u64,
+        into: Option<Arc<TempFile>>,
+    ) -> Result<Bytes, Failure> {
+        let (mut digest, mut at) = (Sha256::new(), 0);
+        while at < size {
+            let end = size.min(at + PIECE);
+            let _memory = self.env.budget.reserve(end - at).await;
+            let read = Read {
+                object: object.to_owned(),
+                range: Some(at..end),
+                slices: Vec::new(),
+            };
+            let clock = self.env.clock.as_ref();
+            let fetched = fetch(storage.as_ref(), clock, &read, ATTEMPTS).await;
+            let bytes = fetched.map_err(|error| restore_failure(&error.into(), false, 0))?;
+            let into = into.clone();
+            let work = move || {
+                digest.update(&bytes);
+                let written = into.map(|file| file.as_ref().write_all(&bytes));
+                written.transpose().map(|_| digest)
+            };
+            let ended = self.env.unblock(work).await.and_then(|ended| ended);
+            digest = ended.map_err(|error| self.disk(&error))?;
+            at = end;
+        }
+        Ok(digest.finalize().to_vec().into())
+    }
+
+    fn disk(&self, error: &std::io::Error) -> Failure {
+        Failure::new(Code::BadTempDir, error.to_string())
+            .at(self.temp_dir.display().to_string())
+            .effect("the copy is not finished")
+    }
+}
+
+/// Files of other snapshots are below the moments of those, so that no two have the same name.
+fn name_in_copy(folder: &str, path: &str) -> String {
+    if let Some(name) = path.strip_prefix(folder) {
+        return name.to_owned();
+    }
+    match folder_of(path) {
+        Some((at, other)) => format!("{at}/{}", path.strip_prefix(&other[..]).unwrap_or(path)),
+        None => path.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_of_all_folders_get_names_of_their_own() {
+        let folder = "tikv-pitr/bases/9/";
+        for (path, name) in [
+            ("tikv-pitr/bases/9/run/a_write.sst", "run/a_write.sst"),
+            ("tikv-pitr/bases/7/run/a_write.sst", "7/run/a_write.sst"),
+            ("bases/5/1/2_3_default.sst", "5/1/2_3_default.sst"),
+        ] {
+            assert_eq!(name_in_copy(folder, path), name);
+        }
+    }
+}

@@ -1,0 +1,625 @@
+//! `check`: an ordered list of what has to be true for a log and for a restore, each with the way to mend it. Nothing is
+//! changed but one small object, which is written into each storage and deleted again. No directory is created: one that
+//! is missing is mostly a disk that is not mounted.
+
+use std::path::Path;
+use std::time::Duration;
+
+use pitr_authority::archive_identity;
+use pitr_cluster::pd::is_history_lost;
+use pitr_cluster::tasks::imports;
+use pitr_cluster::tls::Security;
+use pitr_format::Ts;
+use pitr_format::object_name::LOCK_PROBE;
+use pitr_proto::backup::StreamBackupTaskInfo;
+use pitr_proto::metapb::Store;
+use pitr_storage::cloud::CloudAccess;
+use pitr_storage::{Location, SharedStorage, StorageErrorKind};
+use rustix::fs::{Access, access};
+use tokio::time::timeout;
+
+use crate::cluster::Cluster;
+use crate::cluster::members::{self, Member, StoreStatus};
+use crate::cluster::reachability;
+use crate::cluster::task_state::StateOnStore;
+use crate::codes::Code;
+use crate::failure::Failure;
+use crate::juicefs::volumes;
+use crate::log::lost_history;
+use crate::log::status::{self, TaskReport};
+use crate::preflight::own_log_backup;
+use crate::preflight::report::{Report, Verdict};
+use crate::preflight::{
+    KEPT_HISTORY, REPLACEABLE_OBJECTS, STABLE_TIKV, SUPPORTED_TIKV, storage_rights, tikv_version,
+};
+use crate::source::Source;
+use crate::status::protection::Protection;
+use crate::timeline::recovery_window::DamagedSnapshot;
+use crate::{storage, time};
+
+/// Seconds by which the clock of this machine may differ from PD's.
+const CLOCKS: u64 = 5;
+/// Hours after which a proof and days after which a snapshot are old.
+const OLD_PROOF: u64 = 24;
+const OLD_SNAPSHOT: u64 = 7;
+/// Days before its end at which a certificate is to be replaced.
+const CERTIFICATE: i64 = 14;
+/// How long a storage is tried. One that hangs would take minutes.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(20);
+const HOUR: u64 = 3600;
+const DAY: u64 = 24 * HOUR;
+
+/// What is looked at.
+pub struct Request {
+    /// End points of PD.
+    pub endpoints: Vec<String>,
+    /// How connections are made.
+    pub security: Security,
+    /// A storage that no task names yet.
+    pub storage: Option<Location>,
+    /// Credentials for storages.
+    pub clouds: CloudAccess,
+}
+
+/// What to do if the bucket of a volume forgets what the archive remembers.
+const KEEP_CONTENTS: &str = "turn on versioning in the bucket, with a life-cycle rule that removes old versions later than the archive, or set \
+                             `trash-days` higher";
+
+/// Looks at everything, and adds it to what the caller saw of its own configuration.
+pub async fn look(mut report: Report, request: &Request) -> Report {
+    certificate(&mut report, &request.security);
+    match Cluster::connect(&request.endpoints, &request.security).await {
+        Ok(cluster) => {
+            report.add(
+                "PD",
+                format!("answers, cluster {}", cluster.pd.cluster_id()),
+            );
+            if let Err(failure) = of_cluster(&mut report, &cluster, &request.clouds).await {
+                report.failed("cluster", &failure);
+            }
+        }
+        Err(failure) => report.failed("PD", &failure),
+    }
+    if let Some(location) = &request.storage {
+        of_place(&mut report, location, &request.clouds).await;
+    }
+    report
+}
+
+/// What a log needs that has just begun, besides its storage: the start has tried that.
+pub async fn of_new_log(cluster: &Cluster, source: Source) -> Report {
+    let mut report = Report::default();
+    certificate(&mut report, cluster.pd.security());
+    if let Err(failure) = of_writers(&mut report, cluster, source).await {
+        report.failed("cluster", &failure);
+    }
+    report
+}
+
+async fn of_writers(report: &mut Report, cluster: &Cluster, source: Source) -> Result<(), Failure> {
+    of_clock_and_versions(report, cluster).await?;
+    let writers = Writers {
+        stores: &members::stores(cluster).await?,
+        coordinators: &members::coordinators(&cluster.etcd).await?,
+        is_logged_by_tikv: source == Source::Builtin,
+    };
+    writers.check(report);
+    Ok(())
+}
+
+/// What a sidecar that begins needs. How far the logs are, and who runs beside the other stores, changes by its start.
+pub async fn before_sidecar(mut report: Report, cluster: &Cluster, clouds: &CloudAccess) -> Report {
+    certificate(&mut report, cluster.pd.security());
+    if let Err(failure) = of_tasks_at_start(&mut report, cluster, clouds).await {
+        report.failed("cluster", &failure);
+    }
+    report
+}
+
+async fn of_tasks_at_start(
+    report: &mut Report,
+    cluster: &Cluster,
+    clouds: &CloudAccess,
+) -> Result<(), Failure> {
+    of_clock_and_versions(report, cluster).await?;
+    let members = members::stores(cluster).await?;
+    Tasks::read(cluster, &members, clouds)
+        .await?
+        .show(report, cluster, clouds)
+        .await
+}
+
+fn certificate(report: &mut Report, security: &Security) {
+    let Some(standing) = security.standing() else {
+        return;
+    };
+    let now = (time::local_now().physical_ms() / 1000) as i64;
+    let days = (standing.not_after - now).div_euclid(DAY as i64);
+    let found = format!("ends {}", time::utc_second(standing.not_after));
+    let verdict = match days {
+        ..0 => Verdict::Fail,
+        0..CERTIFICATE => Verdict::Warn,
+        _ => return report.add("certificate", found),
+    };
+    let action = "replace the files: sidecars take new ones without a restart";
+    report.mend("certificate", verdict, found, action);
+}
+
+async fn of_cluster(
+    report: &mut Report,
+    cluster: &Cluster,
+    clouds: &CloudAccess,
+) -> Result<(), Failure> {
+    of_clock_and_versions(report, cluster).await?;
+    let members = members::stores(cluster).await?;
+    let tasks = Tasks::read(cluster, &members, clouds).await?;
+    let writers = Writers {
+        stores: &members,
+        coordinators: &members::coordinators(&cluster.etcd).await?,
+        is_logged_by_tikv: tasks.have_state(StateOnStore::NotCoordinated),
+    };
+    if writers.coordinators.is_empty() && tasks.have_state(StateOnStore::LoggedByTikv) {
+        // A TiDB coordinates it, or a process of an older version.
+        report.add("log writers", "TiKV itself");
+    } else {
+        writers.check(report);
+    }
+    let protection = Protection::of(&tasks.reports, None);
+    match protection.judge() {
+        Ok(()) => report.add("log", protection.to_string()),
+        Err(failure) => report.failed("log", &failure),
+    }
+    of_imports(report, cluster).await?;
+    for note in members::temp_disk_notes(&members) {
+        report.mend("temporary files", Verdict::Warn, note, "");
+    }
+    let (registered, _) = cluster.tasks.list().await?;
+    let now = cluster.now().await?;
+    for volume in volumes::without_log(cluster, &registered, now).await? {
+        report.mend(
+            format!("JuiceFS volume {volume:?}"),
+            Verdict::Warn,
+            "no log has it, so what is written there cannot be restored",
+            format!("tikv-pitr log start --volume {volume}, with a storage of its own"),
+        );
+    }
+    for volume in volumes::contents_of_logged(cluster, &registered, now, clouds).await? {
+        let name = format!("JuiceFS volume {:?}", volume.path);
+        match volume.warning {
+            None => report.add(name, volume.contents.to_string()),
+            Some(warning) => report.mend(name, Verdict::Warn, warning, KEEP_CONTENTS),
+        }
+    }
+    tasks.show(report, cluster, clouds).await
+}
+
+/// What other tools write past the logs, and what the logs lack since.
+async fn of_imports(report: &mut Report, cluster: &Cluster) -> Result<(), Failure> {
+    let (running, _) = imports::running(&cluster.etcd).await?;
+    if let Some(key) = running.first() {
+        report.mend(
+            "imports",
+            Verdict::Warn,
+            format!("one is running ({key}), and no log gets what it writes"),
+            "wait for its end: paused logs resume by themselves, and the sidecars take a snapshot",
+        );
+    }
+    let tasks = cluster.tasks.list().await?.0;
+    for note in lost_history::notes(cluster, &tasks).await? {
+        let action = "nothing, if a sidecar runs; or take one: log start again, with --with-base";
+        report.mend("snapshot", Verdict::Warn, note, action);
+    }
+    Ok(())
+}
+
+async fn of_clock_and_versions(report: &mut Report, cluster: &Cluster) -> Result<(), Failure> {
+    let (now, here) = (cluster.now().await?, time::local_now());
+    let apart = now.physical_ms().abs_diff(here.physical_ms()) / 1000;
+    if apart > CLOCKS {
+        report.mend(
+            "clock",
+            Verdict::Warn,
+            format!("this machine and PD are {apart} s apart"),
+            "let chrony or ntpd set both: times that you give mean another moment",
+        );
+    } else {
+        report.add("clock", "as PD's");
+    }
+    let stores = cluster.tikv_stores().await?;
+    if stores.is_empty() {
+        report.mend(
+            "stores",
+            Verdict::Fail,
+            "PD knows no TiKV",
+            "start one, or ask the PD of the cluster that you mean",
+        );
+        return Ok(());
+    }
+    let unreachable = reachability::find_unreachable(&stores).await;
+    if let Some(found) = reachability::describe(&stores, &unreachable) {
+        let verdict = if unreachable.len() == stores.len() {
+            Verdict::Fail
+        } else {
+            Verdict::Warn
+        };
+        let action = "start it";
+        report.mend(
+            "TiKV",
+            verdict,
+            format!("cannot be reached: {found}"),
+            action,
+        );
+    }
+    let Err(failure) = check_versions(cluster, &stores).await else {
+        let found = format!("{} of a version that can be logged", stores.len());
+        report.add("stores", found);
+        return Ok(());
+    };
+    // The operator of a log that runs already decides.
+    let begins_log = cluster.tasks.list().await?.0.is_empty();
+    let requirement = if failure.code == STABLE_TIKV.code {
+        &STABLE_TIKV
+    } else {
+        &SUPPORTED_TIKV
+    };
+    report.unmet("stores", requirement, begins_log, &failure);
+    Ok(())
+}
+
+/// Refuses versions whose changes cannot be logged: by sidecars, or by TiKV itself where its own log backup is on.
+async fn check_versions(cluster: &Cluster, stores: &[Store]) -> Result<(), Failure> {
+    let tailed =
+        tikv_version::refuse_too_old(stores).and_then(|()| tikv_version::refuse_unsafe(stores));
+    if tailed.is_err() && own_log_backup::is_on_everywhere(cluster, stores).await {
+        return tikv_version::refuse_own_log_too_old(stores);
+    }
+    tailed
+}
+
+/// The logs, and up to when GC has passed.
+struct Tasks {
+    reports: Vec<TaskReport>,
+    safe_point: Ts,
+}
+
+impl Tasks {
+    async fn read(
+        cluster: &Cluster,
+        members: &[StoreStatus],
+        clouds: &CloudAccess,
+    ) -> Result<Self, Failure> {
+        // Before the checkpoints: GC may follow one that moves on meanwhile.
+        let safe_point = cluster.pd.gc_safe_point().await?;
+        let reports = status::tasks(cluster, members, None, clouds).await?;
+        Ok(Tasks {
+            reports,
+            safe_point,
+        })
+    }
+
+    /// Whether a task is in this state on any store.
+    fn have_state(&self, state: StateOnStore) -> bool {
+        let mut stores = self.reports.iter().flat_map(|task| &task.stores);
+        stores.any(|store| store.state == state)
+    }
+
+    async fn show(
+        &self,
+        report: &mut Report,
+        cluster: &Cluster,
+        clouds: &CloudAccess,
+    ) -> Result<(), Failure> {
+        let now = cluster.now().await?.physical_ms() / 1000;
+        for task in &self.reports {
+            of_history(report, task, self.safe_point);
+            let Some((info, _)) = cluster.tasks.registration(&task.name).await? else {
+                continue;
+            };
+            let look = async {
+                match open_archive(&info, clouds).await {
+                    Ok(storage) => {
+                        of_archive(report, task, now);
+                        of_storage(report, &storage).await;
+                    }
+                    Err(failure) => report.failed(&task.storage, &failure),
+                }
+            };
+            if timeout(STORAGE_TIMEOUT, look).await.is_err() {
+                let what = format!("no answer within {} s", STORAGE_TIMEOUT.as_secs());
+                report.failed(&task.storage, &Failure::new(Code::StorageUnreachable, what));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Opens the storage of a task, if its archive is there.
+async fn open_archive(
+    info: &StreamBackupTaskInfo,
+    clouds: &CloudAccess,
+) -> Result<SharedStorage, Failure> {
+    let storage = storage::open_task(info, clouds)?;
+    archive_identity::check_presence(&storage).await?;
+    Ok(storage)
+}
+
+/// Who writes the logs.
+struct Writers<'a> {
+    stores: &'a [StoreStatus],
+    /// Processes that coordinate logs which TiKV writes.
+    coordinators: &'a [Member],
+    /// Whether TiKV writes one.
+    is_logged_by_tikv: bool,
+}
+
+impl Writers<'_> {
+    /// Checks that every store has a writer, and that somebody coordinates TiKV's own.
+    fn check(&self, report: &mut Report) {
+        if let Some(coordinator) = self.coordinators.first() {
+            let found = format!("TiKV itself, coordinated from {}", coordinator.address);
+            return report.add("log writers", found);
+        }
+        if self.is_logged_by_tikv {
+            return report.mend(
+                "log writers",
+                Verdict::Warn,
+                "TiKV itself, and no process coordinates that",
+                "start `tikv-pitr serve` with `source = \"builtin\"`, one for the whole cluster",
+            );
+        }
+        let without: Vec<_> = self
+            .stores
+            .iter()
+            .filter(|store| store.sidecar.is_none())
+            .map(|store| store.store_id.to_string())
+            .collect();
+        if without.is_empty() {
+            return report.add("sidecars", "one for each store");
+        }
+        report.mend(
+            "sidecars",
+            Verdict::Warn,
+            format!("none for store {}", without.join(", ")),
+            "start `tikv-pitr serve` beside each TiKV; TiKV's own log backup needs one for the cluster",
+        );
+    }
+}
+
+/// Whether GC has left what the log still has to read. One that has reached its end reads nothing more.
+fn of_history(report: &mut Report, task: &TaskReport, safe_point: Ts) {
+    let name = format!("GC of task {}", task.name);
+    if !is_history_lost(Ts::new(task.checkpoint), safe_point) || task.is_finished() {
+        return report.add(name, "has left all that the log still reads");
+    }
+    let what = "GC has removed history that the log still needs";
+    let failure = Failure::new(Code::NotProtected, what).action(
+        "nothing, if sidecars write the log: it continues after the gap, and a snapshot follows. If it is paused: log resume \
+         --accept-gap. If TiKV writes it: log stop, then log start --with-base with an empty storage",
+    );
+    report.unmet(name, &KEPT_HISTORY, false, &failure);
+}
+
+/// Whether a restore of a task has all that it needs.
+fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
+    let seconds = |shown: &time::Shown| Ts::new(shown.tso).physical_ms() / 1000;
+    if let Some(problem) = &task.snapshot_problem {
+        let action = "mend that; the snapshot is tried again by itself";
+        report.mend(
+            format!("snapshot of {}", task.name),
+            Verdict::Warn,
+            problem.clone(),
+            action,
+        );
+    }
+    let name = format!("restore of {}", task.name);
+    match &task.archive.recoverable {
+        None => report.mend(
+            name,
+            Verdict::Warn,
+            "nothing can be restored yet",
+            if task.is_failing() {
+                "mend what keeps the log from being written: `log` above names it"
+            } else {
+                "wait for the first flush"
+            },
+        ),
+        Some(window) if window.needs_full_copy => report.mend(
+            name,
+            Verdict::Warn,
+            "needs a full copy that was taken after the log began",
+            "take one into the archive: the same log start again, with --with-base",
+        ),
+        Some(window) if now.saturating_sub(seconds(&window.from)) > OLD_SNAPSHOT * DAY => report
+            .mend(
+                name,
+                Verdict::Warn,
+                format!(
+                    "begins at {}: the older that is, the longer it takes",
+                    window.from
+                ),
+                "set `snapshot-interval`, or take a snapshot: log start again, with --with-base",
+            ),
+        Some(window) => report.add(name, format!("from {} to {}", window.from, window.to)),
+    }
+    if let Some(DamagedSnapshot { at, what }) = task.archive.damaged_snapshots.last() {
+        report.mend(
+            format!("snapshots of {}", task.name),
+            Verdict::Warn,
+            format!("that of {at} cannot be used: {what}"),
+            "bring the object back from a copy; if no other snapshot is there, take one: the same log start again, with \
+             --with-base",
+        );
+    }
+    let name = format!("proof of {}", task.name);
+    let action = format!("tikv-pitr gaps -s {}", storage::quoted(&task.storage));
+    let decided = task.window();
+    match &task.archive.last_proof {
+        _ if decided.has_lost_the_end() => report.mend(
+            name,
+            Verdict::Fail,
+            "the newest state cannot be restored: parts of the archive are missing or damaged",
+            format!("{action} names them; log start again, with --with-base, takes a new snapshot"),
+        ),
+        _ if !decided.reaches_the_end() => report.mend(
+            name,
+            Verdict::Warn,
+            "a restore put keys into the cluster past the log, or another tool took records out of it",
+            "wait for the next snapshot, which the sidecars take by themselves",
+        ),
+        Some(_) if decided.ended_losses() > 0 => report.mend(
+            name,
+            Verdict::Warn,
+            format!(
+                "objects are missing from the archive. {}",
+                task.window_sentence()
+            ),
+            action,
+        ),
+        Some(proof) if now.saturating_sub(seconds(&proof.at)) <= OLD_PROOF * HOUR => {
+            report.add(name, format!("{} at {}", proof.outcome, proof.at));
+        }
+        Some(proof) => report.mend(
+            name,
+            Verdict::Warn,
+            format!("the last one is of {}", proof.at),
+            action,
+        ),
+        None if now.saturating_sub(Ts::new(task.start_ts).physical_ms() / 1000)
+            <= OLD_PROOF * HOUR =>
+        {
+            report.add(name, format!("due within a day of its begin: {action}"));
+        }
+        None => report.mend(
+            name,
+            Verdict::Warn,
+            "the archive was never checked",
+            action,
+        ),
+    }
+}
+
+async fn of_place(report: &mut Report, location: &Location, clouds: &CloudAccess) {
+    match clouds.open_existing(location) {
+        Ok(storage) => of_storage(report, &storage).await,
+        Err(error) if error.is_not_found() => of_missing_directory(report, location),
+        Err(error) => report.failed("storage", &error.into()),
+    }
+}
+
+/// `log start` creates the directory of a new archive, and nothing else does.
+fn of_missing_directory(report: &mut Report, location: &Location) {
+    let parents = match location {
+        Location::Local(directory) => directory.ancestors().skip(1),
+        _ => return,
+    };
+    let existing = parents
+        .into_iter()
+        .find(|parent| parent.is_dir())
+        .unwrap_or(Path::new("/"));
+    let found = "there is no such directory: is its disk mounted?";
+    if access(existing, Access::WRITE_OK | Access::EXEC_OK).is_ok() {
+        let action = "mount it; for a new archive `log start` creates the directory";
+        return report.mend(location.uri(), Verdict::Warn, found, action);
+    }
+    let what = format!(
+        "{found} It cannot be created: {} cannot be written to",
+        existing.display()
+    );
+    let failure = Failure::new(Code::StorageDenied, what).action(
+        "mount it; for a new archive create the directory, and give it to whoever runs `log start` and `serve`",
+    );
+    report.failed(location.uri(), &failure);
+}
+
+/// Tries every right on a storage that some verb needs. Only retention needs to delete.
+async fn of_storage(report: &mut Report, storage: &SharedStorage) {
+    let name = storage.uri();
+    let rights = match storage_rights::rights(storage).await {
+        Ok(rights) => rights,
+        Err(error) => return report.failed(&name, &error.into()),
+    };
+    let listed = storage.list("v1/global_checkpoint").await.map(drop);
+    // It is gone by now: who may read is told so, and who may not is refused.
+    let read = storage.get(LOCK_PROBE).await.map(drop);
+    for tried in [listed, read] {
+        if let Err(error) = tried
+            && error.kind != StorageErrorKind::NotFound
+        {
+            return report.failed(&name, &error.into());
+        }
+    }
+    let mut is_complete = true;
+    for (requirement, result) in rights.requirements() {
+        let Err(failure) = result else { continue };
+        report.unmet(&name, requirement, false, &failure);
+        if *requirement == REPLACEABLE_OBJECTS {
+            return;
+        }
+        is_complete = false;
+    }
+    if is_complete {
+        report.add(&name, "can be written, read, listed and deleted");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::status::fixture;
+
+    fn shown(report: &Report) -> Vec<(Verdict, &str)> {
+        let findings = report.findings.iter();
+        findings
+            .map(|finding| (finding.verdict, &finding.name[..]))
+            .collect()
+    }
+
+    #[tokio::test]
+    async fn a_storage_that_can_do_all_is_ok_and_left_as_it_was() {
+        let storage = pitr_storage::open_url("memory://").unwrap();
+        let mut report = Report::default();
+        of_storage(&mut report, &storage).await;
+        assert_eq!(shown(&report), [(Verdict::Ok, &storage.uri()[..])]);
+        assert_eq!(storage.list("").await.unwrap(), []);
+        assert_eq!(report.judge(), Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_missing_directory_is_reported_and_not_created() {
+        let dir = tempfile::tempdir().unwrap();
+        let missing = dir.path().join("mount/daily");
+        let look = async || {
+            let mut report = Report::default();
+            of_place(
+                &mut report,
+                &Location::Local(missing.clone()),
+                &CloudAccess::default(),
+            )
+            .await;
+            report
+        };
+        let report = look().await;
+        assert_eq!(report.verdict(), Verdict::Warn);
+        assert!(report.to_string().contains("is its disk mounted?"));
+        assert!(!dir.path().join("mount").exists());
+        std::fs::create_dir_all(&missing).unwrap();
+        assert_eq!(look().await.verdict(), Verdict::Ok);
+        assert_eq!(std::fs::read_dir(&missing).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn gc_may_pass_a_log_that_has_reached_its_end_and_no_other() {
+        let mut task = fixture::report(5.0, None).remove(0);
+        let checkpoint = task.checkpoint;
+        let verdicts = |task: &TaskReport, safe_point| {
+            let mut report = Report::default();
+            of_history(&mut report, task, Ts::new(safe_point));
+            report.verdict()
+        };
+        task.end_ts = checkpoint + 1;
+        assert_eq!(verdicts(&task, checkpoint), Verdict::Ok);
+        assert_eq!(verdicts(&task, checkpoint + 1), Verdict::Fail);
+        task.end_ts = checkpoint;
+        assert_eq!(verdicts(&task, checkpoint + 1), Verdict::Ok);
+    }
+}

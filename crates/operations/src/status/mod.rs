@@ -1,0 +1,307 @@
+//! Everything about a cluster on one page, from PD and from the running sidecars.
+
+pub mod check;
+pub mod diagnose;
+pub mod protection;
+pub mod sidecar_status;
+
+use std::time::Duration;
+
+use futures::stream::{StreamExt, iter};
+use pitr_cluster::net::is_loopback;
+use pitr_cluster::tls::Security;
+use pitr_storage::cloud::CloudAccess;
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::time::timeout;
+
+use crate::cluster::Cluster;
+use crate::cluster::gc_holds;
+use crate::cluster::members::{self, Member, StoreStatus};
+use crate::cluster::pages;
+use crate::codes::Code;
+use crate::failure::Failure;
+use crate::juicefs::volumes;
+use crate::log::lost_history;
+use crate::log::status::{self, TaskReport};
+use crate::preflight::tikv_version;
+use crate::process::host_name;
+use crate::restore::last;
+use crate::status::protection::Protection;
+use crate::status::sidecar_status::SidecarStatus;
+use crate::time;
+
+/// Where a sidecar listens unless told otherwise.
+const DEFAULT_SIDECAR: &str = "127.0.0.1:20190";
+/// Sidecars that are asked at a time.
+const AT_A_TIME: usize = 16;
+
+/// How long volumes and their buckets are asked.
+const CONTENTS_LIMIT: Duration = Duration::from_secs(5);
+
+/// What is asked for.
+#[derive(Clone, Debug)]
+pub struct Request {
+    /// Admin address of the one sidecar that is meant.
+    pub sidecar: Option<String>,
+    /// Whether PD says where the sidecars are; else the one on this machine is asked.
+    pub ask_pd: bool,
+    /// Only this task.
+    pub task_name: Option<String>,
+    /// The lag above which a task does not protect.
+    pub max_lag: Option<Duration>,
+    /// Credentials for storages of tasks.
+    pub clouds: CloudAccess,
+}
+
+/// The whole story.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct Report {
+    /// Whether what is written now is protected.
+    #[serde(flatten)]
+    pub protection: Protection,
+    /// Id of the cluster.
+    pub cluster_id: u64,
+    /// PD's time.
+    pub now: time::Shown,
+    /// Effective GC safepoint: history before it is gone.
+    pub gc_safe_point: time::Shown,
+    /// The running sidecar that was asked; of several that of this machine, or the first one that answered.
+    pub sidecar: SidecarReport,
+    /// All that PD knows; where it knows none, the one that was asked, if it answered or was asked for.
+    pub sidecars: Vec<SidecarReport>,
+    /// Every store and its sidecar, as they say in PD's etcd.
+    pub stores: Vec<StoreStatus>,
+    /// Processes that coordinate logs which TiKV writes itself (`source = "builtin"`).
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub coordinators: Vec<Member>,
+    /// Tasks as they stand in PD.
+    pub tasks: Vec<TaskReport>,
+    /// A restore into the cluster that runs, or that ended early and left a part of the data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore: Option<String>,
+    /// What else an operator should know.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
+}
+
+/// All that can be told while PD cannot be reached.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct WithoutPd {
+    /// Why PD says nothing.
+    pub pd_problem: String,
+    /// The sidecar that was asked, with its own page.
+    pub sidecar: SidecarReport,
+}
+
+/// Asks a sidecar alone; nothing if it does not answer either.
+pub async fn without_pd(
+    security: &Security,
+    address: &str,
+    pd_away: &Failure,
+) -> Option<WithoutPd> {
+    let page = pages::status(security, address).await;
+    let (sidecar, silent) = SidecarReport::new(address, None, page);
+    silent.is_none().then(|| WithoutPd {
+        pd_problem: pd_away.what.clone(),
+        sidecar,
+    })
+}
+
+/// What the sidecar said.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct SidecarReport {
+    /// Where it was asked.
+    pub address: String,
+    /// The store that it serves by what PD knows; null if PD was not asked.
+    pub store_id: Option<u64>,
+    /// Why there is no page; null when there is.
+    pub problem: Option<String>,
+    /// Its page.
+    pub page: Option<SidecarStatus>,
+}
+
+/// Reads everything; the failure is that of the sidecar at the given address, which does not keep the rest from
+/// being shown.
+pub async fn look(
+    cluster: &Cluster,
+    request: &Request,
+) -> Result<(Report, Option<Failure>), Failure> {
+    let cluster_id = cluster.pd.cluster_id();
+    let stores = members::stores(cluster).await?;
+    let coordinators = members::coordinators(&cluster.etcd).await?;
+    let tasks = status::tasks(
+        cluster,
+        &stores,
+        request.task_name.as_deref(),
+        &request.clouds,
+    );
+    let (now, safe_point) = (cluster.now().await?, cluster.pd.gc_safe_point().await?);
+    let (registered, _) = cluster.tasks.list().await?;
+    let contents = volumes::contents_of_logged(cluster, &registered, now, &request.clouds);
+    let (tasks, asked, contents) = tokio::join!(
+        tasks,
+        ask(request, cluster, &stores, &coordinators),
+        timeout(CONTENTS_LIMIT, contents),
+    );
+    let tasks = tasks?;
+    let unsafe_version = tikv_version::note_of_unsafe(&cluster.tikv_stores().await?, &stores);
+    let unlogged = volumes::without_log(cluster, &registered, now).await?;
+    // Where no store answers, no volume is known. The tasks say what is wrong then.
+    let volumes = contents.ok().and_then(Result::ok).unwrap_or_default();
+    let contents = volumes.into_iter().map(|volume| {
+        let sentence = volume.warning.unwrap_or(volume.contents.to_string());
+        format!("JuiceFS volume {:?}: {sentence}", volume.path)
+    });
+    let temp_disks = members::temp_disk_notes(&stores);
+    let report = Report {
+        protection: Protection::of(&tasks, request.max_lag).without_volumes(&unlogged),
+        cluster_id,
+        now: time::show(now),
+        gc_safe_point: time::show(safe_point),
+        sidecar: asked.chosen,
+        sidecars: asked.all,
+        stores,
+        coordinators,
+        tasks,
+        restore: last::note(cluster).await?,
+        notes: gc_holds::note_of_future(now, safe_point)
+            .into_iter()
+            .chain(unsafe_version)
+            .chain(temp_disks)
+            .chain(contents)
+            .chain(lost_history::notes(cluster, &registered).await?)
+            .collect(),
+    };
+    Ok((report, asked.silent))
+}
+
+/// What sidecars answered.
+struct Asked {
+    /// The one that a script on a store's machine expects.
+    chosen: SidecarReport,
+    all: Vec<SidecarReport>,
+    /// Why the only one that was asked did not answer.
+    silent: Option<Failure>,
+}
+
+/// Asks all sidecars and coordinators that PD knows, or one. Coordinators of older versions are not known there, but may run here.
+async fn ask(
+    request: &Request,
+    cluster: &Cluster,
+    stores: &[StoreStatus],
+    coordinators: &[Member],
+) -> Asked {
+    let security = cluster.pd.security();
+    if request.sidecar.is_none() && request.ask_pd {
+        let known = stores
+            .iter()
+            .filter_map(|store| Some((Some(store.store_id), store.sidecar.as_ref()?)))
+            .chain(coordinators.iter().map(|member| (None, member)));
+        let ask = |(store_id, member): (Option<u64>, &Member)| {
+            let member = member.clone();
+            async move {
+                let page = pages::status(security, &member.address).await;
+                let page = page.map_err(|failure| explain_local(failure, &member.address));
+                let page = page.and_then(|page| of_this_daemon(page, &member));
+                SidecarReport::new(&member.address, store_id, page).0
+            }
+        };
+        let asked: Vec<_> = known.map(ask).collect();
+        let all: Vec<_> = iter(asked).buffered(AT_A_TIME).collect().await;
+        let members = stores.iter().filter_map(|store| store.sidecar.as_ref());
+        let members: Vec<_> = members.chain(coordinators).collect();
+        if let Some(chosen) = choose(&all, &members).cloned() {
+            return Asked {
+                chosen,
+                all,
+                silent: None,
+            };
+        }
+    }
+    let address = request.sidecar.as_deref().unwrap_or(DEFAULT_SIDECAR);
+    let page = pages::status(security, address).await;
+    let page = page.and_then(|page| of_this_cluster(page, cluster.pd.cluster_id(), address));
+    let (mut report, silent) = SidecarReport::new(address, None, page);
+    if request.sidecar.is_none()
+        && !request.ask_pd
+        && let Some(problem) = &mut report.problem
+    {
+        problem.push_str(" (`status -u PD` finds all sidecars, wherever they run)");
+    }
+    // Where PD knows no sidecar, none need run here.
+    let expected = request.sidecar.is_some() || !request.ask_pd || report.page.is_some();
+    Asked {
+        chosen: report.clone(),
+        all: expected.then(|| report.clone()).into_iter().collect(),
+        silent,
+    }
+}
+
+impl SidecarReport {
+    fn new(
+        address: &str,
+        store_id: Option<u64>,
+        page: Result<SidecarStatus, Failure>,
+    ) -> (Self, Option<Failure>) {
+        let (page, silent) = match page {
+            Ok(page) => (Some(page), None),
+            Err(failure) => (None, Some(failure)),
+        };
+        let report = SidecarReport {
+            address: address.to_owned(),
+            store_id,
+            problem: silent.as_ref().map(|failure| failure.what.clone()),
+            page,
+        };
+        (report, silent)
+    }
+}
+
+/// The one of this machine, else any that answered.
+fn choose<'a>(sidecars: &'a [SidecarReport], members: &[&Member]) -> Option<&'a SidecarReport> {
+    let host = host_name();
+    let is_here = |sidecar: &&SidecarReport| {
+        members
+            .iter()
+            .any(|member| member.host == host && member.address == sidecar.address)
+    };
+    let answered = || sidecars.iter().filter(|sidecar| sidecar.page.is_some());
+    let found = answered().find(is_here).or_else(|| answered().next());
+    found.or_else(|| sidecars.first())
+}
+
+/// What answers at the address that a sidecar told PD may be another one, for example where it told `127.0.0.1`.
+fn of_this_daemon(page: SidecarStatus, member: &Member) -> Result<SidecarStatus, Failure> {
+    if page.daemon == member.daemon {
+        return Ok(page);
+    }
+    let what = "another process answers there: set `status-addr` of that sidecar to an address that this machine \
+                reaches";
+    Err(Failure::new(Code::SidecarSilent, what).at(&member.address))
+}
+
+/// A sidecar shows its pages to its own machine only, unless told otherwise.
+fn explain_local(mut failure: Failure, address: &str) -> Failure {
+    if is_loopback(address) {
+        failure.what.push_str(
+            ": its pages are for its own machine, unless `status-addr` is an address that others reach",
+        );
+    }
+    failure
+}
+
+/// A sidecar of another cluster says nothing about this one.
+fn of_this_cluster(
+    page: SidecarStatus,
+    cluster_id: u64,
+    address: &str,
+) -> Result<SidecarStatus, Failure> {
+    match page.cluster_id {
+        Some(other) if other != cluster_id => {
+            let what = format!("the sidecar there belongs to cluster {other}, not {cluster_id}");
+            Err(Failure::new(Code::SidecarSilent, what).at(address))
+        }
+        _ => Ok(page),
+    }
+}

@@ -1,0 +1,338 @@
+//! What a sidecar says of itself on `/status.json`: written by the daemon, read by the verbs that ask it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pitr_cluster::tls::Standing;
+use pitr_coordinator::CoordinatorStatus;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::members::StoreStatus;
+use crate::cluster::pause_key::Pause;
+use crate::cluster::task_state::{HeldBy, MemberTask, TaskState, TikvLog};
+use crate::time;
+use crate::timeline::recovery_window::ArchiveState;
+
+/// One task on this store.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct TaskStatus {
+    /// Name of the task.
+    pub name: String,
+    /// Where it stands.
+    #[serde(flatten)]
+    pub state: TaskState,
+    /// Its storage, without credentials.
+    pub storage: String,
+    /// Begin of its log.
+    pub start_ts: u64,
+    /// Restorable up to here (the value of this store's `.ts` object), if any was published.
+    pub checkpoint: Option<time::Shown>,
+    /// PD's time at the last flush minus the checkpoint.
+    pub lag_seconds: Option<f64>,
+    /// Effective GC safepoint when it was last read.
+    pub gc_safe_point: Option<u64>,
+    /// Records taken over from the store since the sidecar started.
+    pub events: u64,
+    /// Bytes of log made durable since the sidecar started.
+    pub bytes: u64,
+    /// Flushes that became durable since the sidecar started.
+    pub flushes: u64,
+    /// Bytes of rows that are not flushed yet, in memory or on disk.
+    pub buffered_bytes: u64,
+    /// Bytes that this process has reserved in memory, for all tasks.
+    #[serde(default)]
+    pub memory_used_bytes: u64,
+    /// Bytes that may be in memory.
+    pub memory_budget_bytes: u64,
+    /// Records a second, over the last seconds.
+    pub events_per_second: f64,
+    /// End of the last flush that became durable (RFC 3339, UTC).
+    pub last_flush: Option<String>,
+    /// What holds the checkpoint, when it lags more than flushing explains.
+    pub held_by: Option<HeldBy>,
+    /// The change stream and its regions, once they are followed.
+    pub tracking: Option<RegionStatus>,
+    /// What can be restored from its archive, as it was read in the last minutes.
+    #[serde(flatten)]
+    pub archive: ArchiveState,
+    /// Who paused it, when and why.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause: Option<Pause>,
+    /// For how long it is being loaded already.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loading_seconds: Option<u64>,
+    /// When what fails is tried again (RFC 3339, UTC), if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next_attempt: Option<String>,
+    /// Stores where TiKV writes the log itself, if this process coordinates that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tikv_logs: Vec<TikvLog>,
+    /// Why a snapshot that is due cannot be taken, if this process coordinates the task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_problem: Option<String>,
+}
+
+/// Regions of a task on this store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RegionStatus {
+    /// Stores whose regions are followed here: the own one, and those whose sidecars are gone.
+    #[serde(default)]
+    pub stores: Vec<u64>,
+    /// Number of regions by state: `scanning`, `verifying` (scan complete, GC is being checked),
+    /// `live`, `waiting` (for a scan), `failing` (within the last minutes) and `lost` (to GC).
+    pub regions: BTreeMap<String, u64>,
+    /// Ends of subscriptions in this session, by kind.
+    pub ended: BTreeMap<String, u64>,
+    /// Why the last one ended.
+    pub last_end: Option<String>,
+    /// What the stream holds.
+    pub stream: StreamStatus,
+}
+
+/// Bytes of changes that are not with the observer yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StreamStatus {
+    /// Waiting in memory.
+    pub queued_bytes: u64,
+    /// Waiting on disk.
+    pub queued_disk_bytes: u64,
+    /// Rows of unfinished transactions, in memory or on disk.
+    pub unfinished_bytes: u64,
+    /// Memory that these take.
+    pub unfinished_memory_bytes: u64,
+}
+
+impl TaskStatus {
+    /// A task that has just been seen.
+    pub fn new(name: &str, start_ts: u64, state: TaskState) -> Self {
+        TaskStatus {
+            name: name.to_owned(),
+            state,
+            storage: String::new(),
+            start_ts,
+            checkpoint: None,
+            lag_seconds: None,
+            gc_safe_point: None,
+            events: 0,
+            bytes: 0,
+            flushes: 0,
+            buffered_bytes: 0,
+            memory_used_bytes: 0,
+            memory_budget_bytes: 0,
+            events_per_second: 0.0,
+            last_flush: None,
+            held_by: None,
+            tracking: None,
+            archive: ArchiveState::default(),
+            pause: None,
+            loading_seconds: None,
+            next_attempt: None,
+            tikv_logs: Vec::new(),
+            snapshot_problem: None,
+        }
+    }
+
+    /// One line: from when to when a restore would work.
+    fn window(&self) -> String {
+        let Some(window) = &self.archive.recoverable else {
+            return format!("{}: nothing can be restored yet", self.name);
+        };
+        let base = if window.needs_full_copy {
+            ", with a full copy"
+        } else {
+            ""
+        };
+        let proof = match &self.archive.last_proof {
+            Some(proof) => format!("{}, {} at {}", proof.verb, proof.outcome, proof.at),
+            None => "never".to_owned(),
+        };
+        let stretches: Vec<_> = self
+            .archive
+            .window()
+            .stretches()
+            .iter()
+            .map(|(from, to)| format!("from {} to {}", time::show(*from), time::show(*to)))
+            .collect();
+        if stretches.is_empty() {
+            return format!(
+                "{}: nothing can be restored without a loss; last check: {proof}",
+                self.name
+            );
+        }
+        format!(
+            "{}: can be restored {}{base}; last check: {proof}",
+            self.name,
+            stretches.join(", and ")
+        )
+    }
+}
+
+/// The whole page.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SidecarStatus {
+    /// Version of the binary.
+    pub version: String,
+    /// The cluster, once PD answered.
+    pub cluster_id: Option<u64>,
+    /// The store that is tailed, once PD named it.
+    pub store_id: Option<u64>,
+    /// Id of this process, made anew at each start; it stands in the store's key in PD's etcd.
+    #[serde(default)]
+    pub daemon: String,
+    /// What start-up or the task list waits for; empty when all is well.
+    pub waiting_for: String,
+    /// Tasks by name; a list in JSON.
+    #[serde(with = "as_list")]
+    #[schemars(with = "Vec<TaskStatus>")]
+    pub tasks: BTreeMap<String, TaskStatus>,
+    /// Who coordinates the checkpoints; null where the sidecar does not stand for election.
+    #[serde(default)]
+    pub coordinator: Option<CoordinatorStatus>,
+    /// Every store of the cluster and its sidecar, as last read from PD.
+    #[serde(default)]
+    pub stores: Vec<StoreStatus>,
+    /// Why changes cannot wait on the disk for temporary files; absent if they can.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub temp_disk_problem: Option<String>,
+    /// Our certificate; null without TLS.
+    #[serde(default)]
+    pub certificate: Option<CertificateStatus>,
+}
+
+/// How the certificate stands that this process shows.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CertificateStatus {
+    /// When it ends (RFC 3339, UTC).
+    pub ends_at: String,
+    /// How often changed files were taken since the start.
+    pub reloads: u64,
+    /// Why the files that are there now are not used; empty when they are.
+    pub problem: String,
+}
+
+impl From<Standing> for CertificateStatus {
+    fn from(standing: Standing) -> Self {
+        CertificateStatus {
+            ends_at: time::utc_second(standing.not_after),
+            reloads: standing.reloads,
+            problem: standing.complaint.unwrap_or_default(),
+        }
+    }
+}
+
+mod as_list {
+    use std::collections::BTreeMap;
+
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::TaskStatus;
+
+    pub fn serialize<S: Serializer>(
+        tasks: &BTreeMap<String, TaskStatus>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(tasks.values())
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<BTreeMap<String, TaskStatus>, D::Error> {
+        let tasks = Vec::<TaskStatus>::deserialize(deserializer)?;
+        Ok(tasks
+            .into_iter()
+            .map(|task| (task.name.clone(), task))
+            .collect())
+    }
+}
+
+impl SidecarStatus {
+    /// The tasks as the sidecar publishes them in PD.
+    pub fn member_tasks(&self) -> Vec<MemberTask> {
+        let tasks = self.tasks.values().map(|task| MemberTask {
+            name: task.name.clone(),
+            state: task.state.clone(),
+            held_by: task.held_by.clone(),
+            stores: task
+                .tracking
+                .as_ref()
+                .map_or(Vec::new(), |tracking| tracking.stores.clone()),
+            tikv_logs: task.tikv_logs.clone(),
+            snapshot_problem: task.snapshot_problem.clone(),
+        });
+        tasks.collect()
+    }
+
+    /// Whether it can do its work: PD is known and every task is loaded or told why it is not.
+    pub fn readiness(&self) -> Result<(), String> {
+        if !self.waiting_for.is_empty() {
+            return Err(format!("waiting for {}", self.waiting_for));
+        }
+        let mut loading = self
+            .tasks
+            .values()
+            .filter(|task| task.state == TaskState::Loading);
+        match loading.next() {
+            Some(task) => Err(format!("task {} is being loaded", task.name)),
+            None => Ok(()),
+        }
+    }
+
+    /// A line for each task: from when to when its archive can be restored, and who last made sure of it.
+    pub fn windows(&self) -> String {
+        let lines = self.tasks.values().map(|task| task.window() + "\n");
+        lines.collect()
+    }
+
+    /// Whether everything that should run does and keeps up; the text says what does not.
+    pub fn health(&self, lag_limit: Duration) -> Result<(), String> {
+        if !self.waiting_for.is_empty() {
+            return Err(format!("waiting for {}", self.waiting_for));
+        }
+        let tasks = self.tasks.values();
+        let mut wrong: Vec<String> = tasks
+            .filter_map(|task| Some(format!("{}: {}", task.name, task.wrong(lag_limit)?)))
+            .collect();
+        wrong.extend(self.temp_disk_problem.clone());
+        if wrong.is_empty() {
+            Ok(())
+        } else {
+            Err(wrong.join("; "))
+        }
+    }
+}
+
+impl TaskStatus {
+    /// What is wrong with a task that should run.
+    fn wrong(&self, lag_limit: Duration) -> Option<String> {
+        let lag = self.lag_seconds.unwrap_or_default();
+        match &self.state {
+            TaskState::Failing { reason, .. } => Some(reason.clone()),
+            TaskState::Running if lag > lag_limit.as_secs_f64() => {
+                let held = self
+                    .held_by
+                    .as_ref()
+                    .map(|held| format!("; held by {held}"));
+                Some(format!(
+                    "lags by {lag:.0} s, the limit is {}{}",
+                    humantime::format_duration(lag_limit),
+                    held.unwrap_or_default()
+                ))
+            }
+            TaskState::Loading => {
+                let loading = Duration::from_secs(self.loading_seconds.unwrap_or_default());
+                (loading > lag_limit).then(|| {
+                    format!(
+                        "it is being loaded for {} and captures nothing",
+                        humantime::format_duration(loading)
+                    )
+                })
+            }
+            TaskState::Paused => {
+                let given_up = self.pause.as_ref().filter(|pause| pause.is_error());
+                given_up.map(|pause| format!("it was given up: paused {}", pause.one_line()))
+            }
+            TaskState::Running | TaskState::Finished => None,
+        }
+    }
+}

@@ -1,0 +1,426 @@
+//! Snapshots from which a restore can begin: those in an archive itself, and others at a URL.
+//!
+//! Those in an archive have all of their files, or refer to files of others: see [`snapshot_folders`].
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use futures::stream::{self, StreamExt, TryStreamExt};
+use parking_lot::Mutex;
+use pitr_archive::Archive;
+use pitr_format::object_name::SNAPSHOT_HEAD;
+use pitr_format::snapshot_meta::SnapshotMeta;
+use pitr_format::{Ts, catalog};
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::sst::Tables;
+use pitr_storage::{ObjectVersion, SharedStorage};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::Timeline;
+use super::derivation::Derivation;
+use super::snapshot_folders::{self, is_referring, list_path};
+use super::snapshot_head::Head;
+use crate::codes::Code;
+use crate::encrypted::Keys;
+use crate::failure::Failure;
+use crate::ranges::RawRange;
+use crate::time;
+
+const FEWER_KEYS: &str = "the snapshot does not have all keys of the log";
+
+/// A snapshot from which a restore begins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct BaseReport {
+    /// Its moment.
+    pub at: time::Shown,
+    /// Its files.
+    pub files: usize,
+    /// Their size.
+    pub stored_bytes: u64,
+}
+
+impl BaseReport {
+    /// Describes it.
+    pub fn of(base: &Base) -> Self {
+        BaseReport {
+            at: time::show(base.ts),
+            files: base.files.len(),
+            stored_bytes: base.bytes(),
+        }
+    }
+}
+
+/// Snapshots that are examined at the same time. Each takes the memory of its `backupmeta`.
+const EXAMINED_AT_ONCE: usize = 2;
+
+/// Results for the folder of each snapshot, by its URL, with the digest of its listing. Sidecars ask every few minutes, a
+/// `backupmeta` may have hundreds of megabytes, and a finished snapshot does not change.
+static EXAMINED: Mutex<BTreeMap<String, (u64, Snapshot)>> = Mutex::new(BTreeMap::new());
+
+/// A finished snapshot in an archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Snapshot {
+    /// Its moment.
+    pub at: Ts,
+    /// Its folder.
+    pub folder: String,
+    /// Size of its files, wherever they lie.
+    pub bytes: u64,
+    /// Whether a restore of the log can begin with it.
+    pub state: SnapshotState,
+    /// Of what it was made, if `base make` made it.
+    pub derivation: Option<Derivation>,
+}
+
+/// Whether a restore can begin with a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SnapshotState {
+    /// Every file is there in its size. Only `verify data` and a restore compare their bytes.
+    Usable,
+    /// Every file is there in its size, but one was found to be damaged: which one, and why. It may have been repaired since.
+    InDoubt(String),
+    /// An object is missing or damaged: which one, and why.
+    Damaged(String),
+    /// Only the catalog knows it: it was lost completely, or an older version removed it.
+    Vanished,
+    /// It is whole, but not of the log's cluster, or not of all its keys.
+    Unsuited(String),
+}
+
+/// What a snapshot is examined against.
+#[derive(Hash)]
+struct Criteria<'a> {
+    /// The cluster of the log; `None` = any.
+    cluster_id: Option<u64>,
+    /// The keys that are read.
+    ranges: &'a [RawRange],
+    /// Files that are known to be damaged, with the reason.
+    damage: BTreeMap<String, String>,
+}
+
+/// Moments of the finished snapshots in an archive, ascending, with their folders. Some may be damaged: see [`examine`].
+pub async fn list(archive: &SharedStorage) -> Result<Vec<(Ts, String)>, Failure> {
+    Ok(snapshot_folders::finished(
+        &snapshot_folders::objects(archive).await?,
+    ))
+}
+
+/// The snapshots that an archive should have, by time, with their folders: those that are `listed` as finished, and those that were
+/// finished by the catalog.
+pub fn expected(archive: &Archive, listed: &[ObjectVersion]) -> Vec<(Ts, String)> {
+    let recorded = archive.catalog().snapshots.iter();
+    let mut all: BTreeSet<_> = recorded
+        .filter(|entry| entry.list_digest.is_some())
+        .map(|entry| (entry.at, entry.folder.clone()))
+        .chain(snapshot_folders::finished(listed))
+        .collect();
+    // Also without a catalog: a log is truncated only up to a snapshot that was finished.
+    let start = archive.info.truncate_safepoint;
+    if all.iter().all(|(at, _)| *at != start) {
+        let folders = listed
+            .iter()
+            .filter_map(|listed| snapshot_folders::folder_of(&listed.object.path));
+        all.extend(folders.filter(|(at, _)| *at == start));
+    }
+    all.into_iter().collect()
+}
+
+/// Examines the [`expected`] snapshots whose times are wanted, ascending, for a restore of `ranges`. Reads the list of each that is new or
+/// has changed.
+pub async fn examine(
+    timeline: &Timeline,
+    ranges: &[RawRange],
+    listed: &[ObjectVersion],
+    is_wanted: impl Fn(Ts) -> bool,
+) -> Result<Vec<Snapshot>, Failure> {
+    let archive = timeline.archive();
+    let damage = timeline.known_damage().into_iter();
+    let criteria = &Criteria {
+        cluster_id: archive
+            .info
+            .backup_meta
+            .as_ref()
+            .map(|meta| meta.cluster_id),
+        ranges,
+        damage: damage.map(|damage| (damage.object, damage.what)).collect(),
+    };
+    let objects = listed.iter().map(|listed| &listed.object);
+    let sizes: &HashMap<_, _> = &objects.map(|o| (o.path.as_str(), o.size)).collect();
+    let mut wanted = expected(archive, listed);
+    wanted.retain(|(at, _)| is_wanted(*at));
+    let examined = wanted.into_iter().map(|(at, folder)| async move {
+        let place = format!("{}/{folder}", archive.info.uri);
+        let is_listed = sizes.contains_key(list_path(&folder).as_str());
+        let digest = digest_of(archive, &folder, criteria, listed).filter(|_| is_listed);
+        let known = EXAMINED.lock().get(&place).cloned();
+        let examined = match known.filter(|(of, _)| Some(*of) == digest) {
+            Some((_, examined)) => examined,
+            None => examine_one(archive, at, folder, criteria, sizes).await?,
+        };
+        if let Some(digest) = digest {
+            EXAMINED.lock().insert(place, (digest, examined.clone()));
+        }
+        Ok::<_, Failure>(examined)
+    });
+    let examined: Vec<_> = examined.collect();
+    let mut found: Vec<_> = stream::iter(examined)
+        .buffered(EXAMINED_AT_ONCE)
+        .try_collect()
+        .await?;
+    // Two processes may have made one of the same time in both kinds of folder.
+    found.sort_by_key(|snapshot| (snapshot.at, snapshot.state != SnapshotState::Usable));
+    found.dedup_by_key(|snapshot| snapshot.at);
+    Ok(found)
+}
+
+/// Differs once an object of the snapshot or what is asked of it changes; `None` if the storage lists no versions.
+fn digest_of(
+    archive: &Archive,
+    folder: &str,
+    criteria: &Criteria<'_>,
+    listed: &[ObjectVersion],
+) -> Option<u64> {
+    let mut digest = DefaultHasher::new();
+    (criteria, list_digest(archive, folder)).hash(&mut digest);
+    // Files of one that refers to others may lie in any of the folders.
+    let places = if is_referring(folder) { "" } else { folder };
+    for listed in objects_of(places, listed) {
+        let (object, version) = (&listed.object, listed.version.as_ref()?);
+        (&object.path, object.size, version).hash(&mut digest);
+    }
+    Some(digest.finish())
+}
+
+fn list_digest<'a>(archive: &'a Archive, folder: &str) -> Option<&'a str> {
+    archive.catalog().snapshot(folder)?.list_digest.as_deref()
+}
+
+fn objects_of<'a>(
+    folder: &'a str,
+    listed: &'a [ObjectVersion],
+) -> impl Iterator<Item = &'a ObjectVersion> {
+    let first = listed.partition_point(|listed| listed.object.path.as_str() < folder);
+    let objects = listed[first..].iter();
+    objects.take_while(move |listed| listed.object.path.starts_with(folder))
+}
+
+/// Which older snapshot a file came from, if it is not one of the snapshot's own.
+fn origin_of(path: &str, snapshot: Ts) -> String {
+    match snapshot_folders::folder_of(path) {
+        Some((older, _)) if older != snapshot => {
+            format!("; the file came from the snapshot of {}", time::line(older))
+        }
+        _ => String::new(),
+    }
+}
+
+async fn examine_one(
+    archive: &Archive,
+    at: Ts,
+    folder: String,
+    log: &Criteria<'_>,
+    sizes: &HashMap<&str, u64>,
+) -> Result<Snapshot, Failure> {
+    let (state, bytes, derivation) = match open_in(archive, &folder).await {
+        Err(failure) if failure.code == Code::NoBackupMeta => {
+            // A removal on purpose takes the head too.
+            let has_head = sizes.contains_key(format!("{folder}{SNAPSHOT_HEAD}").as_str());
+            let is_lost = has_head && !sizes.contains_key(list_path(&folder).as_str());
+            let state = if is_lost {
+                SnapshotState::Damaged(format!("{} is missing", list_path(&folder)))
+            } else {
+                SnapshotState::Vanished
+            };
+            (state, 0, None)
+        }
+        Err(failure) if [Code::NotASnapshot, Code::ObjectArchived].contains(&failure.code) => {
+            let what = format!("{}: {}", list_path(&folder), failure.what);
+            (SnapshotState::Damaged(what), 0, None)
+        }
+        opened => {
+            let base = opened?;
+            let head = Head::read(archive.storage(), &folder).await;
+            let derivation = head
+                .iter()
+                .flatten()
+                .find_map(|head| Derivation::of(&base, head));
+            (
+                state_of(&base, head, log, sizes).await?,
+                base.bytes(),
+                derivation,
+            )
+        }
+    };
+    Ok(Snapshot {
+        at,
+        folder,
+        bytes,
+        state,
+        derivation,
+    })
+}
+
+async fn state_of(
+    base: &Base,
+    head: Result<Option<Head>, Failure>,
+    log: &Criteria<'_>,
+    sizes: &HashMap<&str, u64>,
+) -> Result<SnapshotState, Failure> {
+    if log.cluster_id.is_some_and(|id| id != base.cluster_id) {
+        let what = format!("it is of cluster {}", base.cluster_id);
+        return Ok(SnapshotState::Unsuited(what));
+    }
+    let head = match head {
+        Err(failure) if [Code::ArchiveDamaged, Code::ObjectArchived].contains(&failure.code) => {
+            let what = format!("{}{SNAPSHOT_HEAD}: {}", base.folder, failure.what);
+            return Ok(SnapshotState::Damaged(what));
+        }
+        head => head?,
+    };
+    if head.is_some_and(|head| !has_all(&head.ranges(), log.ranges)) {
+        return Ok(SnapshotState::Unsuited(FEWER_KEYS.to_owned()));
+    }
+    for file in &base.files {
+        let path = base.path_of(file);
+        if sizes.get(path.as_str()) == Some(&file.size) {
+            continue;
+        }
+        // A snapshot that was finished during the listing may have files that are not in it.
+        let what = match base.storage.head(&path).await? {
+            Some(found) if found.size == file.size => continue,
+            Some(found) => format!("{path} has {} bytes instead of {}", found.size, file.size),
+            None => format!("{path} is missing"),
+        };
+        return Ok(SnapshotState::Damaged(what + &origin_of(&path, base.ts)));
+    }
+    let mut paths = base.files.iter().map(|file| base.path_of(file));
+    let known = paths.find_map(|path| log.damage.get(&path).map(|what| format!("{path}: {what}")));
+    Ok(known.map_or(SnapshotState::Usable, SnapshotState::InDoubt))
+}
+
+/// Fails if keys of the log are missing from a snapshot.
+pub async fn refuse_fewer_keys(base: &Base, ranges: &[RawRange]) -> Result<(), Failure> {
+    let head = Head::read(&base.storage, &base.folder).await?;
+    if head.is_none_or(|head| has_all(&head.ranges(), ranges)) {
+        return Ok(());
+    }
+    Err(Failure::new(Code::NotASnapshot, FEWER_KEYS)
+        .at(format!("{} in {}", base.folder, base.storage.uri()))
+        .action("give one of all keys, or of the ranges of the log"))
+}
+
+/// Opens a snapshot of an archive. Fails if the list of its files is not the one that the catalog knows.
+pub async fn open_in(archive: &Archive, folder: &str) -> Result<Base, Failure> {
+    let digest = list_digest(archive, folder);
+    open_checked(archive.storage(), folder, &Keys::default(), digest).await
+}
+
+/// Opens a finished snapshot that is not encrypted, as ours never are.
+pub async fn open(storage: &SharedStorage, folder: &str) -> Result<Base, Failure> {
+    open_with(storage, folder, &Keys::default()).await
+}
+
+/// Opens a finished snapshot.
+pub async fn open_with(
+    storage: &SharedStorage,
+    folder: &str,
+    keys: &Keys,
+) -> Result<Base, Failure> {
+    open_checked(storage, folder, keys, None).await
+}
+
+async fn open_checked(
+    storage: &SharedStorage,
+    folder: &str,
+    keys: &Keys,
+    digest: Option<&str>,
+) -> Result<Base, Failure> {
+    let path = list_path(folder);
+    let place = format!("{path} in {}", storage.uri());
+    let bytes = match storage.get(&path).await {
+        Err(error) if error.is_not_found() => {
+            let name = path.strip_prefix(folder).unwrap_or(&path);
+            let what = format!("there is no finished snapshot: `{name}` is missing");
+            return Err(Failure::new(Code::NoBackupMeta, what).at(place));
+        }
+        read => read?,
+    };
+    if digest.is_some_and(|digest| digest != catalog::digest(&bytes)) {
+        let what = "the list of the files has changed: its SHA-256 is not that in the catalog";
+        return Err(Failure::new(Code::NotASnapshot, what).at(place));
+    }
+    let opened = if is_referring(folder) {
+        Ok((bytes, None))
+    } else {
+        keys.of_snapshot(bytes)
+    };
+    let (bytes, decrypt) =
+        opened.map_err(|why| Failure::new(Code::NotASnapshot, why).at(&place))?;
+    let meta = snapshot_folders::decode(folder, &bytes);
+    let SnapshotMeta {
+        cluster_id,
+        ts,
+        files,
+        ..
+    } = meta.map_err(|error| Failure::from_error(Code::NotASnapshot, &error).at(place))?;
+    Ok(Base {
+        storage: storage.clone(),
+        folder: folder.to_owned(),
+        cluster_id,
+        ts,
+        files,
+        ranges: Vec::new(),
+        tables: Tables::rocks(),
+        decrypt,
+    })
+}
+
+/// Whether every key of `wanted` is in one of `held`; none means all keys.
+pub(crate) fn has_all(held: &[RawRange], wanted: &[RawRange]) -> bool {
+    let is_in = |wanted: &RawRange| {
+        let holds = |held: &RawRange| {
+            let ends = held.1.is_empty() || (!wanted.1.is_empty() && wanted.1 <= held.1);
+            held.0 <= wanted.0 && ends
+        };
+        held.iter().any(holds)
+    };
+    held.is_empty() || (!wanted.is_empty() && wanted.iter().all(is_in))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn a_snapshot_of_fewer_keys_is_no_begin() {
+        let range = |start: &'static str, end: &'static str| (Bytes::from(start), Bytes::from(end));
+        let log = [range("a", "c"), range("e", "f")];
+        assert!(has_all(&[], &log) && has_all(&[range("", "")], &log));
+        assert!(has_all(&[range("a", "g")], &log) && has_all(&log, &log));
+        assert!(!has_all(&[range("a", "e")], &log) && !has_all(&log, &[]));
+        assert!(!has_all(&[range("a", "z")], &[range("b", "")]));
+    }
+
+    #[tokio::test]
+    async fn finished_snapshots_are_found_by_their_moments() {
+        let archive = pitr_storage::open_url("memory://").unwrap();
+        assert_eq!(list(&archive).await, Ok(Vec::new()));
+        for path in [
+            "bases/20/backupmeta",
+            "bases/9/backupmeta",
+            "bases/30/1/2_write.sst",
+            "bases/x/backupmeta",
+        ] {
+            archive.put(path, "x".into()).await.unwrap();
+        }
+        let found = list(&archive).await.unwrap();
+        assert_eq!(
+            found.iter().map(|(ts, _)| ts.get()).collect::<Vec<_>>(),
+            [9, 20]
+        );
+        assert_eq!(found[1].1, "bases/20/");
+    }
+}

@@ -1,0 +1,305 @@
+//! Keeps the [catalog](pitr_format::catalog) of an archive in step with the objects beside it.
+//!
+//! Older versions and stock tools know only those objects. What they add is adopted; what they remove is believed only where that cannot
+//! be mistaken for a loss. An archive without a catalog gets one with the first change, and is readable without.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use pitr_archive::open::truncated_to;
+use pitr_archive::truncation::Truncation;
+use pitr_archive::{Archive, Damage, Env, coverage};
+use pitr_format::catalog::{CATALOG_DIR, Catalog, LogStart, SnapshotEntry, digest};
+use pitr_format::object_name::{START_PROBE, TRUNCATE_SAFEPOINT, snapshot_file};
+use pitr_format::snapshot_meta::SnapshotMeta;
+use pitr_format::start_probe::{self, StartProbe};
+use pitr_format::{Ts, truncate_safepoint};
+use pitr_storage::{SharedStorage, StorageError};
+use tokio::time::timeout;
+
+use super::snapshot_folders::{self, folder_of, list_path};
+use super::{base, holds};
+use crate::failure::Failure;
+use crate::ranges::RawRange;
+use crate::time;
+
+/// How long a reader waits to record what it has found.
+const READER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Opens an archive for [`record`].
+pub async fn open(storage: &SharedStorage) -> Result<Archive, Failure> {
+    Ok(Archive::open(storage.clone(), Env::default()).await?)
+}
+
+/// Changes the catalog, and returns the result. `change` may be called several times, also on its own result.
+pub async fn record(archive: &Archive, change: impl Fn(&mut Catalog)) -> Result<Catalog, Failure> {
+    let info = &archive.info;
+    let start = info.backup_meta.as_ref().map(|meta| LogStart {
+        cluster_id: meta.cluster_id,
+        start_ts: meta.start_ts,
+        probe: info.start_probe.clone(),
+    });
+    let identity = |start: &LogStart| (start.cluster_id, start.start_ts);
+    let apply = |catalog: &mut Catalog| {
+        let recorded = catalog.start.as_ref().map(identity);
+        if recorded.is_some() && recorded != start.as_ref().map(identity) {
+            if archive.catalog().start.is_some() {
+                // A new log has begun in the storage since the archive was opened.
+                return;
+            }
+            *catalog = Catalog::default();
+        }
+        if catalog.start.is_none() {
+            catalog.truncated_to = catalog.truncated_to.max(info.truncate_safepoint);
+        }
+        if catalog
+            .start
+            .as_ref()
+            .is_none_or(|known| known.probe.is_none())
+        {
+            catalog.start.clone_from(&start);
+        }
+        change(catalog);
+    };
+    let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
+    Ok(pitr_archive::catalog::update(storage, clock, apply).await?)
+}
+
+/// [`record`] for a reader, which needs no right to write.
+pub(super) async fn record_if_writable(archive: &Archive, change: impl Fn(&mut Catalog)) {
+    let recorded = timeout(READER_TIMEOUT, record(archive, change)).await;
+    if !matches!(recorded, Ok(Ok(_))) {
+        tracing::info!(
+            "the catalog does not take what was found: {:?}",
+            recorded.map(Result::err)
+        );
+    }
+}
+
+/// Adopts what other versions and tools have added to the archive. This is also the migration of an archive without a catalog.
+pub async fn reconcile(archive: &Archive) -> Result<Catalog, Failure> {
+    let (storage, known) = (archive.storage(), archive.catalog());
+    if archive.info.backup_meta.is_none() {
+        return Ok(known.clone());
+    }
+    let held = holds::stored(storage).await?;
+    let notes = coverage::ingested(storage.as_ref(), archive.env().clock.as_ref()).await?;
+    let mut snapshots = Vec::new();
+    for (at, folder) in base::list(storage).await? {
+        let is_known = known
+            .snapshot(&folder)
+            .is_some_and(|entry| entry.list_digest.is_some());
+        if !is_known && at >= archive.info.log_min() {
+            snapshots.extend(describe_snapshot(storage, &folder).await?);
+        }
+    }
+    // The safepoint has no checksum. It counts for good once the log and the snapshots before it are really gone.
+    let safepoint = archive.info.truncate_safepoint;
+    let is_truncated = safepoint > known.truncated_to
+        && Some(safepoint) <= archive.info.log_max
+        && !has_objects_before(archive, safepoint).await?;
+    record(archive, |catalog| {
+        for hold in held.iter().filter_map(|(_, hold)| hold.as_ref().ok()) {
+            if catalog.holds.iter().all(|known| known.name != hold.name) {
+                catalog.holds.push(hold.clone());
+            }
+        }
+        notes.iter().for_each(|note| catalog.put_gap(note));
+        snapshots
+            .iter()
+            .for_each(|entry| adopt_snapshot(catalog, entry, false));
+        truncate(catalog, if is_truncated { safepoint } else { Ts::ZERO });
+    })
+    .await
+}
+
+/// Whether a snapshot or a flush exists that a truncation to `until` removes.
+async fn has_objects_before(archive: &Archive, until: Ts) -> Result<bool, Failure> {
+    let snapshots = base::list(archive.storage()).await?;
+    Ok(snapshots.iter().any(|(at, _)| *at < until)
+        || !Truncation::plan(archive, until).await?.metas.is_empty())
+}
+
+/// Records the ranges of a running task for an archive that has lost `tikv-pitr/start.json` before it had a catalog. Whether they were
+/// empty is not known any more.
+pub async fn adopt_ranges(
+    archive: &Archive,
+    task: &str,
+    ranges: &[RawRange],
+) -> Result<(), Failure> {
+    let adopt = |catalog: &mut Catalog| {
+        if let Some(start) = &mut catalog.start {
+            start.probe.get_or_insert(StartProbe {
+                task: task.to_owned(),
+                start_ts: start.start_ts,
+                ranges: ranges.to_vec(),
+                empty: false,
+            });
+        }
+    };
+    record(archive, adopt).await.map(drop)
+}
+
+/// Moves the start of the log up to `until`, and drops the entries that concern only earlier times. Gaps stay as long as their
+/// notes do, which could otherwise be damaged with nothing to stand in for them.
+pub(crate) fn truncate(catalog: &mut Catalog, until: Ts) {
+    let until = until.max(catalog.truncated_to);
+    catalog.truncated_to = until;
+    catalog.snapshots.retain(|entry| entry.at >= until);
+    let snapshots = &catalog.snapshots;
+    catalog
+        .damage
+        .retain(|damage| match folder_of(&damage.object) {
+            Some((at, folder)) => {
+                at >= until || snapshots.iter().any(|entry| entry.uses.contains(&folder))
+            }
+            None => damage.log_until > until,
+        });
+}
+
+/// Makes a folder of the archive a snapshot. `read_until`: when the cluster was read last for it. Returns false if another process has
+/// published the same one.
+pub async fn publish_snapshot(
+    archive: &Archive,
+    folder: &str,
+    meta: &SnapshotMeta,
+    read_until: Ts,
+    written_by: &str,
+) -> Result<bool, Failure> {
+    // First, so that no reader finds the list without it.
+    record(archive, |catalog| {
+        let mut entry = catalog.snapshot(folder).cloned().unwrap_or_default();
+        (entry.at, entry.folder) = (meta.ts, folder.to_owned());
+        entry.read_until = entry.read_until.max(read_until);
+        catalog.put_snapshot(entry);
+    })
+    .await?;
+    let storage = archive.storage();
+    let is_own = snapshot_folders::publish(storage, folder, meta, written_by).await?;
+    if let Some(entry) = describe_snapshot(storage, folder).await? {
+        record(archive, |catalog| adopt_snapshot(catalog, &entry, is_own)).await?;
+    }
+    Ok(is_own)
+}
+
+/// Removes the entries of snapshots, before their lists are removed on purpose.
+pub(crate) async fn forget_snapshots(
+    archive: &Archive,
+    is_removed: impl Fn(&SnapshotEntry) -> bool,
+) -> Result<(), Failure> {
+    let forget = |catalog: &mut Catalog| catalog.snapshots.retain(|entry| !is_removed(entry));
+    record(archive, forget).await.map(drop)
+}
+
+/// `is_new`: the list was just written, so it replaces one that the catalog may know.
+fn adopt_snapshot(catalog: &mut Catalog, found: &SnapshotEntry, is_new: bool) {
+    let known = catalog.snapshot(&found.folder).cloned().unwrap_or_default();
+    if is_new || known.list_digest.is_none() {
+        catalog.put_snapshot(SnapshotEntry {
+            read_until: known.read_until,
+            ..found.clone()
+        });
+    }
+}
+
+/// `None` if its list is gone or cannot be decoded.
+async fn describe_snapshot(
+    storage: &SharedStorage,
+    folder: &str,
+) -> Result<Option<SnapshotEntry>, Failure> {
+    let Some(bytes) = read_optional(storage, &list_path(folder)).await? else {
+        return Ok(None);
+    };
+    let Ok(meta) = snapshot_folders::decode(folder, &bytes) else {
+        return Ok(None);
+    };
+    let paths = meta
+        .files
+        .iter()
+        .map(|file| snapshot_file(folder, &file.name));
+    let folders: BTreeSet<_> = paths.filter_map(|path| Some(folder_of(&path)?.1)).collect();
+    Ok(Some(SnapshotEntry {
+        at: meta.ts,
+        folder: folder.to_owned(),
+        read_until: Ts::ZERO,
+        list_digest: Some(digest(&bytes)),
+        uses: folders
+            .into_iter()
+            .filter(|other| other != folder)
+            .collect(),
+    }))
+}
+
+/// Finds the objects that the catalog stands in for, and writes them again where that is possible: older versions depend on them.
+/// Returns a warning for each.
+pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
+    let storage = archive.storage();
+    let stored =
+        pitr_archive::catalog::read(storage.as_ref(), archive.env().clock.as_ref()).await?;
+    let catalog = archive.catalog();
+    let mut wrong = Vec::new();
+    if let Some(probe) = catalog
+        .start
+        .as_ref()
+        .and_then(|start| start.probe.as_ref())
+    {
+        let found = read_optional(storage, START_PROBE).await?;
+        if found.is_none_or(|bytes| start_probe::decode(&bytes).as_ref() != Ok(probe)) {
+            wrong.extend(start_probe::encode(probe).map(|bytes| (START_PROBE.to_owned(), bytes)));
+        }
+    }
+    let mut warnings = Vec::new();
+    let safepoint = truncated_to(storage.as_ref(), archive.env().clock.as_ref()).await?;
+    let begin = archive.info.truncate_safepoint;
+    if safepoint != catalog.truncated_to && has_objects_before(archive, begin).await? {
+        let advice = if safepoint < begin {
+            format!("If they were brought back from a copy, delete `{CATALOG_DIR}` to use them")
+        } else {
+            format!(
+                "Unless another tool is truncating the log, {TRUNCATE_SAFEPOINT} is damaged: delete it to use them"
+            )
+        };
+        warnings.push(format!(
+            "the archive has objects from before its start at {}. {advice}",
+            time::line(begin)
+        ));
+    } else if safepoint < catalog.truncated_to {
+        let text = truncate_safepoint::encode(catalog.truncated_to);
+        wrong.push((TRUNCATE_SAFEPOINT.to_owned(), text.into()));
+    }
+    // An open note may be ended at any time.
+    for note in catalog.gaps.iter().filter(|note| note.end.is_some()) {
+        if read_optional(storage, &note.path()).await? != Some(note.encode()) {
+            wrong.push((note.path(), note.encode()));
+        }
+    }
+    let outcome = |is_repaired| {
+        if is_repaired {
+            "it was written again"
+        } else {
+            "it could not be written again"
+        }
+    };
+    for (path, bytes) in wrong {
+        let outcome = outcome(storage.put(&path, bytes.into()).await.is_ok());
+        warnings.push(format!(
+            "{path} was missing or damaged. The catalog has its content; {outcome}"
+        ));
+    }
+    let reconciled = reconcile(archive).await;
+    if let Some(Damage { object, what }) = stored.bad_copy {
+        let outcome = outcome(reconciled.is_ok());
+        warnings.push(format!(
+            "{object}: {what}. The other copy of the catalog is intact; {outcome}"
+        ));
+    }
+    Ok(warnings)
+}
+
+async fn read_optional(storage: &SharedStorage, path: &str) -> Result<Option<Bytes>, StorageError> {
+    match storage.get(path).await {
+        Err(error) if error.is_not_found() || error.is_archived() => Ok(None),
+        read => read.map(Some),
+    }
+}

@@ -1,0 +1,289 @@
+//! What of a log a restore reads. Some small requests are enough to know it, however long the log is.
+
+use pitr_archive::Archive;
+use pitr_archive::coverage::ProofScope;
+use pitr_archive::plan::plan_with_scope;
+use pitr_format::EncodedRange;
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::{Plan, Window};
+
+use super::checked_state::Origin;
+use super::meanwhile::Watch;
+use super::plan::{LogState, RestorePlan};
+use super::{
+    Begin, CheckedState, KeySelection, LogSource, Policy, RequestedTime, Timeline, VolumeRename,
+    Warning, When, base, begin, completeness, rounded,
+};
+use crate::cluster::raw_keys;
+use crate::codes::Code;
+use crate::failure::Failure;
+use crate::foundation::failures::plan_failure;
+use crate::ranges::{self, RawRange};
+
+/// See the module.
+pub(crate) struct ChosenLog {
+    origin: Origin,
+    /// The keys, if the log has others too.
+    narrowed: Option<Vec<RawRange>>,
+    accept_gaps: bool,
+    changes_only: bool,
+    /// The snapshot with which the restore begins: with all files, and with those of the keys.
+    whole_base: Option<Base>,
+    base: Option<Base>,
+    window: Window,
+    requested: RequestedTime,
+    volume: Option<VolumeRename>,
+    /// The same state from a snapshot that was avoided. It may have been repaired, and be the only way past a gap.
+    fallback: Option<LogSource>,
+}
+
+impl ChosenLog {
+    /// Resolves the moment, and chooses the snapshot with which a restore to it begins.
+    pub async fn of(
+        timeline: &Timeline,
+        when: &When,
+        keys: &KeySelection,
+        policy: &Policy,
+    ) -> Result<Self, Failure> {
+        let (archive, logged) = (timeline.archive(), timeline.ranges());
+        let uri = &archive.info.uri;
+        let (ranges, volume) = match keys {
+            KeySelection::Logged => (logged.to_vec(), None),
+            KeySelection::Ranges(keys) if base::has_all(logged, keys) => (keys.clone(), None),
+            KeySelection::Ranges(keys) => return Err(not_logged(keys, logged, uri)),
+            KeySelection::Volume(volume) => (
+                vec![logged_volume(volume, logged, uri)?],
+                Some(volume.clone()),
+            ),
+        };
+        let (watch, rounded, start) = tokio::join!(
+            Watch::of(archive),
+            rounded::warning(archive, when.point.as_ref()),
+            begin::choose(timeline, &ranges, when, &policy.begin),
+        );
+        let watch = watch?;
+        let start = match start {
+            Ok(start) => start,
+            Err(failure) => return Err(watch.explain(failure).await),
+        };
+        let is_narrowed = ranges != logged;
+        let base = match &start.base {
+            Some(base) => Some(base_of(base, archive, &ranges, is_narrowed).await?),
+            None => None,
+        };
+        let log_only = matches!(policy.begin, Begin::LogOnly);
+        let changes_only = log_only && !archive.info.proven_empty();
+        let fallback = start.repairable.map(|at| LogSource {
+            timeline: timeline.clone(),
+            when: when.clone(),
+            keys: keys.clone(),
+            policy: Policy {
+                begin: Begin::Preferred(at),
+                ..policy.clone()
+            },
+        });
+        let warnings = [
+            rounded.map(Warning::Rounded),
+            start.avoided.map(Warning::AvoidedSnapshot),
+            changes_only.then(|| Warning::ChangesOnly(archive.info.log_min())),
+        ];
+        // All other keys of the target are ignored.
+        let is_part = is_narrowed || !ranges.iter().any(ranges::is_everything);
+        let window = Window {
+            start: base.as_ref().map(|base| base.ts),
+            restored: start.restored,
+            ranges: if is_part {
+                EncodedRange::of_user_keys(&ranges)
+            } else {
+                Vec::new()
+            },
+            log_only: log_only || base.is_some(),
+        };
+        Ok(ChosenLog {
+            origin: Origin {
+                timeline: timeline.clone(),
+                watch,
+                warnings: warnings.into_iter().flatten().collect(),
+                accept_destroyed: policy.accept_destroyed,
+                is_snapshot_in_doubt: start.is_in_doubt,
+            },
+            narrowed: is_narrowed.then_some(ranges),
+            accept_gaps: policy.accept_gaps,
+            changes_only,
+            whole_base: start.base,
+            base,
+            window,
+            requested: RequestedTime::of(when.point.as_ref()),
+            volume,
+            fallback,
+        })
+    }
+
+    /// The archive.
+    pub fn archive(&self) -> &Archive {
+        self.origin.timeline.archive()
+    }
+
+    /// The snapshot with which the restore begins.
+    pub fn base(&self) -> Option<&Base> {
+        self.base.as_ref()
+    }
+
+    /// What is known so far that its user has to know.
+    pub fn warnings(&self) -> &[Warning] {
+        &self.origin.warnings
+    }
+
+    /// The times and keys.
+    pub fn window(&self) -> &Window {
+        &self.window
+    }
+
+    /// Reads the metadata of the log, and refuses gaps that the policy does not accept.
+    pub async fn check(mut self) -> Result<CheckedState, Failure> {
+        let fallback = self.fallback.take();
+        match (self.check_chosen().await, fallback) {
+            (
+                Err(refusal),
+                Some(LogSource {
+                    timeline,
+                    when,
+                    keys,
+                    policy,
+                }),
+            ) => {
+                let checking = async {
+                    ChosenLog::of(&timeline, &when, &keys, &policy)
+                        .await?
+                        .check_chosen()
+                        .await
+                };
+                Box::pin(checking).await.or(Err(refusal))
+            }
+            (checked, _) => checked,
+        }
+    }
+
+    async fn check_chosen(mut self) -> Result<CheckedState, Failure> {
+        let (slices, log) = match self.plan().await {
+            Ok(planned) => planned,
+            Err(failure) => return Err(self.origin.watch.explain(failure).await),
+        };
+        if let Err(missing) = log.completeness.judge() {
+            if !self.accept_gaps {
+                return Err(self.origin.watch.explain(missing).await);
+            }
+            let what = format!("{} ({})", missing.what, missing.place);
+            self.origin.warnings.push(Warning::AcceptedGaps(what));
+        }
+        Ok(self.into_state(slices, Some(log)))
+    }
+
+    /// The state with slices that [`ChosenLog::check`] has found to be complete before, in the same objects.
+    pub fn with_cached_slices(self, slices: Plan) -> CheckedState {
+        self.into_state(slices, None)
+    }
+
+    async fn plan(&self) -> Result<(Plan, LogState), Failure> {
+        let (timeline, archive) = (&self.origin.timeline, self.archive());
+        let (base_ts, restored) = (self.window.start, self.window.restored);
+        let (slices, scope) = if base_ts == Some(restored) {
+            // Nothing of the log is needed. It may end before, or be damaged there.
+            let plan = Plan {
+                ranges: self.window.ranges.clone(),
+                ..Plan::of_snapshot(archive.info.uri.clone(), restored, archive.env())
+            };
+            (plan, ProofScope::of_snapshot(restored))
+        } else {
+            let planning = plan_with_scope(archive, &self.window, timeline.temp_dir.as_deref());
+            planning.await.map_err(plan_failure)?
+        };
+        let mut completeness = completeness::look_within(timeline, &scope).await?;
+        if let Some(ts) = base_ts {
+            completeness = completeness.since(ts);
+        }
+        if let Some(ranges) = &self.narrowed {
+            completeness = completeness.within(ranges);
+        }
+        let log = LogState {
+            changes_only: self.changes_only,
+            raw_keys: raw_keys::kept(archive.storage()).await,
+            completeness,
+            whole_base: self.whole_base.clone(),
+            timeline: timeline.clone(),
+        };
+        Ok((slices, log))
+    }
+
+    fn into_state(self, slices: Plan, log: Option<LogState>) -> CheckedState {
+        let archive = self.origin.timeline.archive();
+        let plan = RestorePlan {
+            slices,
+            storage: archive.storage().clone(),
+            env: archive.env().clone(),
+            base: self.base,
+            restored: self.window.restored,
+            requested: self.requested,
+            volume: self.volume,
+            log,
+        };
+        CheckedState::new(plan, Some(self.origin))
+    }
+}
+
+/// The part of a snapshot that the restore of these ranges of a log begins with.
+async fn base_of(
+    base: &Base,
+    archive: &Archive,
+    ranges: &[RawRange],
+    is_narrowed: bool,
+) -> Result<Base, Failure> {
+    let meta = archive.info.backup_meta.as_ref();
+    let source = meta.map(|meta| meta.cluster_id);
+    if source != Some(base.cluster_id) {
+        let what = format!(
+            "the snapshot is of cluster {}, the log of {}",
+            base.cluster_id,
+            source.unwrap_or_default()
+        );
+        return Err(Failure::new(Code::OtherClustersArchive, what).at(base.storage.uri()));
+    }
+    base::refuse_fewer_keys(base, ranges).await?;
+    let mut base = base.clone();
+    base.ranges = EncodedRange::of_user_keys(ranges);
+    if is_narrowed {
+        base.files.retain(|file| {
+            let held = (file.start_key.clone(), file.end_key.clone());
+            ranges::overlap(ranges, &held)
+        });
+    }
+    Ok(base)
+}
+
+fn not_logged(keys: &[RawRange], logged: &[RawRange], uri: &str) -> Failure {
+    let what = format!("the log does not cover {}", ranges::show_all_as_text(keys));
+    Failure::new(Code::OtherRanges, what)
+        .at(uri)
+        .effect("nothing is known of these keys")
+        .action(format!(
+            "choose keys among {}",
+            ranges::show_all_as_text(logged)
+        ))
+}
+
+/// The keys of the volume, if the log covers them.
+fn logged_volume(
+    volume: &VolumeRename,
+    logged: &[RawRange],
+    uri: &str,
+) -> Result<RawRange, Failure> {
+    let keys = volume.source();
+    if base::has_all(logged, std::slice::from_ref(&keys)) {
+        return Ok(keys);
+    }
+    let what = format!("the log does not cover the volume {:?}", volume.from);
+    Err(Failure::new(Code::OtherRanges, what)
+        .at(uri)
+        .effect("nothing was written")
+        .action("give the volume's path in its metadata URL, as `tikv-pitr volumes` shows it"))
+}

@@ -1,0 +1,575 @@
+//! Whether an archive holds everything up to a moment, and what is missing if not: what `gaps`, `verify data`
+//! and `restore point` say about it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pitr_archive::Archive;
+use pitr_archive::coverage::{self, Completeness, Coverage, ProofScope, Stretch};
+use pitr_archive::open::{MetaWalk, meta_paths};
+use pitr_format::object_name::MetaName;
+use pitr_format::{EncodedRange, Ts, VersionedKey};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::codes::Code;
+use crate::failure::Failure;
+use crate::foundation::volume_keys;
+use crate::ranges::{self, RawRange};
+use crate::time;
+use crate::timeline::base::Snapshot;
+use crate::timeline::derivation::Derivation;
+use crate::timeline::last_proof::{self, ContentCheck, LastCheck, Look};
+use crate::timeline::recovery_window::{
+    ArchiveFacts, DamagedSnapshot, RecoveryWindow, Stretch as Restorable,
+};
+use crate::timeline::{Timeline, When};
+
+/// Metas on each side of a gap that are asked which volumes were written then.
+const BESIDE: usize = 32;
+/// Gaps that are named in a message.
+const NAMED: usize = 3;
+const DAMAGED_RECORDS: &str = "`verify data` found damaged records in the log, and names them. Run it again once they are repaired";
+
+/// The verdict on an archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// The metadata proves that every change is there.
+    Proven,
+    /// A part was written by somebody who leaves no proof. Nothing is known to be missing.
+    Unknown,
+    /// Changes are missing.
+    Gaps,
+}
+
+impl Verdict {
+    /// Its word.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Verdict::Proven => "proven",
+            Verdict::Unknown => "unknown",
+            Verdict::Gaps => "gaps",
+        }
+    }
+}
+
+/// What an archive holds.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct CompletenessReport {
+    /// The archive, without credentials.
+    pub archive: String,
+    /// Whether every change is there that a restore to `until` needs. It begins with the newest snapshot, so older gaps do not
+    /// count.
+    pub completeness: Verdict,
+    /// Begin of the log, or where it was truncated; null if no object says it.
+    pub start: Option<time::Shown>,
+    /// Up to where it was looked.
+    pub until: time::Shown,
+    /// The newest moment, up to `until`, that can be restored without a loss.
+    pub complete_until: time::Shown,
+    /// Metas that were looked at.
+    pub metas: u64,
+    /// What is missing, earliest first.
+    pub gaps: Vec<Gap>,
+    /// What nobody proves, earliest first.
+    pub unproven: Vec<Gap>,
+    /// Metas that cannot be read, and log files that are gone.
+    pub damaged: Vec<String>,
+    /// When the records were committed that the damaged objects hold.
+    #[serde(skip)]
+    damage_times: Vec<(Ts, Ts)>,
+    /// Snapshots in the archive that no restore can begin with.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub damaged_snapshots: Vec<DamagedSnapshot>,
+    /// The snapshots that `base make` made, and of what, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub made_snapshots: Vec<Derivation>,
+    /// All moments that can be restored from this archive, in stretches; absent where only one restore was looked at.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restorable: Option<Vec<Restorable>>,
+    /// [`CompletenessReport::restorable`] as a sentence.
+    #[serde(skip)]
+    window: Option<String>,
+    /// A restore to `until` needs every change after this.
+    #[serde(skip)]
+    needed_after: Ts,
+    /// The log holds changes only, and no snapshot in the archive can be used, though there are some.
+    #[serde(skip)]
+    lacks_snapshot: bool,
+}
+
+impl CompletenessReport {
+    /// When changes are missing, those of damaged objects too. Where nobody knows their time it is all of it.
+    pub fn holes(&self) -> Vec<(Ts, Ts)> {
+        let start = self
+            .start
+            .as_ref()
+            .map_or(Ts::ZERO, |start| Ts::new(start.tso));
+        let until = Ts::new(self.until.tso);
+        let damaged = self
+            .damage_times
+            .iter()
+            .map(|(after, up_to)| (start.max(*after), until.min(*up_to)));
+        self.gaps.iter().map(Gap::times).chain(damaged).collect()
+    }
+}
+
+/// Changes of some keys in some time.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct Gap {
+    /// Changes after this.
+    pub from: time::Shown,
+    /// Changes up to this.
+    pub to: time::Shown,
+    /// The keys, hex.
+    pub ranges: Vec<String>,
+    /// The same for people.
+    #[serde(skip)]
+    shown_ranges: String,
+    #[serde(skip)]
+    raw: Vec<RawRange>,
+    /// Paths of JuiceFS volumes in these ranges that were written around the first gap.
+    pub volumes: Vec<String>,
+    /// Whether a restore put these keys into the cluster while its log ran. A snapshot that is taken later has them.
+    pub ingested: bool,
+    /// The next snapshot: from there on everything can be restored again. Null if there is none yet.
+    pub ends_at: Option<time::Shown>,
+    /// Metas that were written in this time and are gone: how their names begin, and how many of that store were
+    /// lost with them.
+    pub missing: Vec<Missing>,
+}
+
+/// Metas that are gone.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct Missing {
+    /// How the name of the last one begins.
+    pub name: String,
+    /// How many.
+    pub metas: u64,
+}
+
+/// Looks whether everything is there that one restore needs. What is missing before its scope may or may not be in the report.
+pub async fn look_within(
+    timeline: &Timeline,
+    scope: &ProofScope,
+) -> Result<CompletenessReport, Failure> {
+    let (archive, kept) = (timeline.archive(), timeline.completeness_cache.as_deref());
+    let coverage = coverage::prove_scope(archive, scope, kept).await?;
+    let mut report = CompletenessReport::new(&archive.info.uri, &coverage);
+    if let Some(first) = coverage.holes.first() {
+        let volumes = volumes_around(archive, first).await?;
+        for gap in &mut report.gaps {
+            let is_hit =
+                |volume: &&String| ranges::overlap(&gap.raw, &volume_keys::range_of(volume));
+            gap.volumes = volumes.iter().filter(is_hit).cloned().collect();
+        }
+    }
+    Ok(report)
+}
+
+/// What a look at a whole archive found.
+pub struct Assessment {
+    /// What `gaps` prints.
+    pub report: CompletenessReport,
+    /// What the log alone is worth, whatever the snapshots are like.
+    pub log: Verdict,
+    /// What can be restored.
+    pub window: RecoveryWindow,
+    /// The snapshots, whatever their state.
+    pub snapshots: Vec<Snapshot>,
+    /// See [`ArchiveFacts::distorted`].
+    pub distorted: Vec<Ts>,
+}
+
+/// What is known of the bytes of records and snapshots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Content {
+    /// All have just been read. The caller reports what is damaged in the log.
+    JustRead {
+        /// Snapshots with a damaged file.
+        damaged_snapshots: Vec<Ts>,
+    },
+    /// What `verify data` found the last time.
+    AsLastRead,
+}
+
+/// Finds all moments that can be restored, with the snapshots of the archive: a gap ends at the next one. The verdict is that of a
+/// restore to `until`.
+pub async fn assess(
+    timeline: &Timeline,
+    until: Ts,
+    content: Content,
+) -> Result<Assessment, Failure> {
+    let mut report = look_within(timeline, &ProofScope::up_to(until)).await?;
+    let last_check = match content {
+        Content::JustRead { damaged_snapshots } => LastCheck {
+            damaged_snapshots,
+            ..LastCheck::default()
+        },
+        Content::AsLastRead => last_proof::read(timeline).await?,
+    };
+    let facts = ArchiveFacts::read_after(timeline, last_check).await?;
+    if let Some(times) = facts.damaged_time {
+        report.damaged.push(DAMAGED_RECORDS.to_owned());
+        report.damage_times.push(times);
+    }
+    let window = facts.window().with_gaps(until, report.holes());
+    let mut report = report.placed_in(&window, &facts);
+    let log = report.completeness;
+    let state = facts.state;
+    report.lacks_snapshot = state
+        .recoverable
+        .is_none_or(|window| window.needs_full_copy)
+        && !state.damaged_snapshots.is_empty();
+    report.damaged_snapshots = state.damaged_snapshots;
+    report.made_snapshots = facts.made_snapshots;
+    report.judge_again();
+    Ok(Assessment {
+        report,
+        log,
+        window,
+        snapshots: facts.examined,
+        distorted: facts.distorted,
+    })
+}
+
+/// `gaps`: [`assess`] up to a time, or up to the end of the log. The result is left in the archive for `status`.
+pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<CompletenessReport, Failure> {
+    let until = super::checkpoint_or(timeline.archive(), when.point.as_ref(), when.now)?;
+    let assessed = assess(timeline, until, Content::AsLastRead).await?;
+    let look = Look {
+        verb: "gaps",
+        until,
+        outcome: assessed.log.as_str(),
+        holes: assessed.report.holes(),
+        is_whole: when.point.is_none(),
+    };
+    if look.is_whole {
+        let content = ContentCheck::NotDone {
+            log_begin: timeline.info().log_min(),
+            newest_snapshot: assessed.window.newest_snapshot(),
+        };
+        last_proof::keep_whole(timeline.storage(), look, content).await;
+    } else {
+        last_proof::keep(timeline.storage(), look).await;
+    }
+    Ok(assessed.report)
+}
+
+/// The volumes of which there are records in the metas before and after a gap.
+async fn volumes_around(archive: &Archive, gap: &Stretch) -> Result<BTreeSet<String>, Failure> {
+    let paths = meta_paths(archive.storage()).await?;
+    let flush_ts = |path: &String| MetaName::parse(path).map_or(Ts::ZERO, |name| name.flush_ts);
+    let behind = paths.partition_point(|path| flush_ts(path) <= gap.from);
+    let near = behind.saturating_sub(BESIDE)..paths.len().min(behind + BESIDE);
+    let clock = archive.env().clock.clone();
+    let mut walk = MetaWalk::over(archive.storage().clone(), clock, paths[near].to_vec());
+    let mut volumes = BTreeSet::new();
+    while let Some(meta) = walk.next().await? {
+        for slice in meta.content.into_iter().flat_map(|content| content.slices) {
+            for key in [slice.info.start_key, slice.info.end_key] {
+                let key = VersionedKey::from_bytes(key.to_vec()).and_then(|key| key.decode());
+                let volume = key
+                    .ok()
+                    .and_then(|(key, _)| volume_keys::volume_of(&key).map(str::to_owned));
+                volumes.extend(volume);
+            }
+        }
+    }
+    Ok(volumes)
+}
+
+impl CompletenessReport {
+    fn new(uri: &str, coverage: &Coverage) -> Self {
+        CompletenessReport {
+            archive: uri.to_owned(),
+            completeness: match coverage.completeness() {
+                Completeness::Proven => Verdict::Proven,
+                Completeness::Unknown => Verdict::Unknown,
+                Completeness::Gaps => Verdict::Gaps,
+            },
+            start: coverage.start.map(time::show),
+            until: time::show(coverage.until),
+            complete_until: time::show(coverage.complete_until()),
+            metas: coverage.metas,
+            gaps: gaps(&coverage.holes, coverage),
+            unproven: gaps(&coverage.unproven, coverage),
+            damaged: coverage.damage.iter().map(ToString::to_string).collect(),
+            damage_times: coverage.damage_times.clone(),
+            damaged_snapshots: Vec::new(),
+            made_snapshots: Vec::new(),
+            restorable: None,
+            window: None,
+            needed_after: Ts::ZERO,
+            lacks_snapshot: false,
+        }
+    }
+
+    /// Leaves out what a restore does not need that begins with a snapshot at `base`.
+    pub fn since(mut self, base: Ts) -> Self {
+        self.retain(|(_, up_to)| up_to > base, |_| true);
+        self
+    }
+
+    /// Leaves out what a restore of these keys does not need.
+    pub fn within(mut self, ranges: &[RawRange]) -> Self {
+        let is_needed = |gap: &Gap| ranges.iter().any(|range| ranges::overlap(&gap.raw, range));
+        self.retain(|_| true, is_needed);
+        self
+    }
+
+    /// Keeps gaps and damage by their time, and gaps by what they are.
+    fn retain(&mut self, is_when: impl Fn((Ts, Ts)) -> bool, is_needed: impl Fn(&Gap) -> bool) {
+        self.gaps
+            .retain(|gap| is_when(gap.times()) && is_needed(gap));
+        self.unproven
+            .retain(|gap| is_when(gap.times()) && is_needed(gap));
+        let damage = std::mem::take(&mut self.damaged).into_iter();
+        let times = std::mem::take(&mut self.damage_times).into_iter();
+        let kept = damage.zip(times).filter(|(_, times)| is_when(*times));
+        (self.damaged, self.damage_times) = kept.unzip();
+        self.judge_again();
+    }
+
+    /// Says of each gap which snapshot ends it, and leaves out what lies before the first moment that can be restored.
+    fn placed_in(mut self, window: &RecoveryWindow, facts: &ArchiveFacts) -> Self {
+        if let Some(whole) = facts
+            .recoverable
+            .as_ref()
+            .filter(|found| !found.needs_full_copy)
+        {
+            self = self.since(Ts::new(whole.from.tso));
+        }
+        let until = Ts::new(self.until.tso);
+        for gap in &mut self.gaps {
+            let next = window.snapshot_after(Ts::new(gap.to.tso));
+            gap.ends_at = next.map(time::show);
+        }
+        self.needed_after = window.snapshot_for(until).unwrap_or_default();
+        self.judge_again();
+        let stretches = window.stretches();
+        if self.completeness != Verdict::Gaps {
+            self.complete_until = self.until.clone();
+        } else if let Some((_, to)) = stretches.iter().rfind(|(from, _)| *from <= until) {
+            self.complete_until = time::show((*to).min(until));
+        }
+        self.restorable = Some(window.restorable());
+        self.window = Some(window.sentence(None));
+        self
+    }
+
+    /// Whether a restore to `until` needs what is missing or damaged in this time.
+    fn is_needed(&self, (_, up_to): (Ts, Ts)) -> bool {
+        up_to > self.needed_after
+    }
+
+    /// To be called whenever gaps or damage were added or left out.
+    fn judge_again(&mut self) {
+        let gaps = self.gaps.iter().map(Gap::times);
+        let mut missing = gaps.chain(self.damage_times.iter().copied());
+        let mut unproven = self.unproven.iter().map(Gap::times);
+        let lacks_begin = self.start.is_none() && self.needed_after.is_zero();
+        self.completeness =
+            if lacks_begin || self.lacks_snapshot || missing.any(|times| self.is_needed(times)) {
+                Verdict::Gaps
+            } else if unproven.any(|times| self.is_needed(times)) {
+                Verdict::Unknown
+            } else {
+                Verdict::Proven
+            };
+    }
+
+    /// Lines for people.
+    pub fn text(&self) -> String {
+        let mut lines = vec![match self.completeness {
+            Verdict::Proven if !self.holes().is_empty() => {
+                let snapshot = time::show(self.needed_after).local;
+                format!("complete: yes, proven since the snapshot of {snapshot}")
+            }
+            Verdict::Proven => "complete: yes, proven".to_owned(),
+            Verdict::Unknown => {
+                "complete: nothing is known to be missing, but a part was written without a proof"
+                    .to_owned()
+            }
+            Verdict::Gaps => "complete: no".to_owned(),
+        }];
+        let start = self.start.as_ref();
+        lines.push(format!(
+            "from:     {}\nto:       {}",
+            start.map_or("unknown".to_owned(), |start| start.local.clone()),
+            self.until.local
+        ));
+        let begin = self
+            .made_snapshots
+            .iter()
+            .find(|made| made.at.tso == self.needed_after.get());
+        lines.extend(begin.map(|made| format!("snapshot: {}", made.line())));
+        lines.extend(
+            self.gaps
+                .iter()
+                .map(|gap| format!("missing:  {}", gap.line())),
+        );
+        if self.completeness == Verdict::Unknown {
+            let unproven = self.unproven.iter();
+            lines.extend(unproven.map(|gap| format!("unproven: {}", gap.line())));
+        }
+        lines.extend(self.damaged.iter().map(|what| format!("damaged:  {what}")));
+        let snapshots = self.damaged_snapshots.iter();
+        lines.extend(snapshots.map(|snapshot| {
+            let DamagedSnapshot { at, what } = snapshot;
+            format!("damaged:  the snapshot of {}: {what}", at.local)
+        }));
+        lines.extend(self.window.clone());
+        lines.join("\n")
+    }
+
+    /// What somebody should look at although the newest state can be restored.
+    pub fn warning(&self) -> Option<String> {
+        let is_lost = |gap: &Gap| !gap.ingested;
+        let is_damaged = !self.damaged.is_empty() || !self.damaged_snapshots.is_empty();
+        let is_wanted =
+            self.completeness != Verdict::Gaps && (is_damaged || self.gaps.iter().any(is_lost));
+        is_wanted.then(|| {
+            "parts of the archive are missing or damaged. Moments that need them cannot be restored, unless their objects come \
+             back from a copy or an older version of the bucket"
+                .to_owned()
+        })
+    }
+
+    /// Fails if a restore to `until` lacks something.
+    pub fn judge(&self) -> Result<(), Failure> {
+        if self.completeness != Verdict::Gaps {
+            return Ok(());
+        }
+        let mut damaged = self.damaged.iter().zip(&self.damage_times);
+        if let Some((first, _)) = damaged.find(|(_, times)| self.is_needed(**times)) {
+            return Err(Failure::new(Code::ArchiveDamaged, first).at(&self.archive));
+        }
+        let is_open = |gap: &&Gap| self.is_needed(gap.times());
+        let open: Vec<_> = self.gaps.iter().filter(is_open).collect();
+        let Some(first) = open.first() else {
+            return Err(self.failure_without_gap());
+        };
+        let more = match open.len() {
+            1 => String::new(),
+            n => format!(" (and {} more gaps)", n - 1),
+        };
+        let failure = Failure::new(
+            Code::ArchiveIncomplete,
+            format!("changes are missing{more}"),
+        );
+        Err(failure
+            .at(format!("{}: {}", self.archive, first.line()))
+            .effect(format!(
+                "everything up to {} is there",
+                self.complete_until.local
+            )))
+    }
+
+    fn failure_without_gap(&self) -> Failure {
+        match self.damaged_snapshots.last() {
+            Some(DamagedSnapshot { at, what }) if self.lacks_snapshot => {
+                let what =
+                    format!("no snapshot can be used, and the log holds changes only: {what}");
+                Failure::new(Code::ArchiveDamaged, what)
+                    .at(format!("{}, the snapshot of {}", self.archive, at.local))
+                    .effect("nothing can be restored without a full copy from elsewhere")
+                    .action(
+                        "bring the object back from a copy and run `tikv-pitr verify data`, or take a new snapshot: the same `log start` again, with \
+                         `--with-base`",
+                    )
+            }
+            _ => {
+                let what = "nothing says when the log began: `backupmeta` is missing";
+                Failure::new(Code::ArchiveIncomplete, what)
+                    .at(&self.archive)
+                    .action("bring `backupmeta` back from a copy of the archive")
+            }
+        }
+    }
+}
+
+impl Gap {
+    /// Changes are missing after the first and up to the second moment.
+    fn times(&self) -> (Ts, Ts) {
+        (Ts::new(self.from.tso), Ts::new(self.to.tso))
+    }
+
+    fn line(&self) -> String {
+        let missing: Vec<_> = self
+            .missing
+            .iter()
+            .take(NAMED)
+            .map(|missing| match missing.metas {
+                1 => format!("{}….meta is gone", missing.name),
+                n => format!("{n} metas up to {}….meta are gone", missing.name),
+            })
+            .collect();
+        let why = match missing.is_empty() {
+            true if self.ingested && self.ends_at.is_some() => {
+                ": a restore wrote or removed them past the log".to_owned()
+            }
+            true if self.ingested => {
+                ": a restore wrote or removed them past the log; the gap ends with the next snapshot"
+                    .to_owned()
+            }
+            true => String::new(),
+            false => format!(": {}", missing.join(", ")),
+        };
+        let volumes = self.volumes.iter().map(|volume| format!("{volume:?}"));
+        let volumes = match volumes.collect::<Vec<_>>().join(", ") {
+            none if none.is_empty() => none,
+            names => format!(" (JuiceFS volumes {names})"),
+        };
+        let end = self.ends_at.as_ref().map_or(String::new(), |at| {
+            format!("; it ends with the snapshot of {}", at.local)
+        });
+        format!(
+            "{} to {}, {}{volumes}{why}{end}",
+            self.from.local, self.to.local, self.shown_ranges
+        )
+    }
+}
+
+/// One entry for all ranges of the same time.
+fn gaps(stretches: &[Stretch], coverage: &Coverage) -> Vec<Gap> {
+    let mut by_time = BTreeMap::<(Ts, Ts), Vec<RawRange>>::new();
+    for Stretch { range, from, to } in stretches {
+        let raw = EncodedRange::user_keys(range).unwrap_or_default();
+        by_time.entry((*from, *to)).or_default().push(raw);
+    }
+    let mut missing_by_time = coverage.missing.clone();
+    missing_by_time.sort_by_key(|metas| metas.flush_ts);
+    let gap = |((from, to), ranges): ((Ts, Ts), Vec<RawRange>)| {
+        // The next writer may have read what the last missing meta held at its end.
+        let last = missing_by_time.iter().find(|metas| to <= metas.flush_ts);
+        let until = last.map_or(to, |metas| metas.flush_ts);
+        let missing = missing_by_time
+            .iter()
+            .filter(|metas| from < metas.flush_ts && metas.flush_ts <= until);
+        Gap {
+            from: time::show(from),
+            to: time::show(to),
+            ranges: ranges.iter().map(ranges::show).collect(),
+            shown_ranges: ranges::show_all_as_text(&ranges),
+            volumes: Vec::new(),
+            ingested: coverage.ingested.iter().any(|note| {
+                let is_then = from < note.end.unwrap_or(Ts::MAX) && note.begin < to;
+                is_then
+                    && note
+                        .ranges
+                        .iter()
+                        .any(|range| ranges::overlap(&ranges, range))
+            }),
+            ends_at: None,
+            missing: missing
+                .map(|metas| Missing {
+                    name: metas.last_name(),
+                    metas: metas.count,
+                })
+                .collect(),
+            raw: ranges,
+        }
+    };
+    by_time.into_iter().map(gap).collect()
+}

@@ -1,0 +1,57 @@
+//! `tikv-pitr/restored-files` beside a snapshot: what its files hold, so that a restore need not read them. Whoever read or wrote them
+//! leaves it. Only a convenience: without it, or without the right to write it, a restore reads more.
+
+use std::time::Duration;
+
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::restore::KnownFiles;
+use pitr_storage::SharedStorage;
+use tokio::time::timeout;
+
+const NOTE_NAME: &str = "tikv-pitr/restored-files";
+/// A storage that is slow for so long does not hold up the restore.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What is known of the files of a snapshot.
+pub(crate) async fn read(snapshot: &Base) -> KnownFiles {
+    let path = format!("{}{NOTE_NAME}", snapshot.folder);
+    match timeout(CALL_TIMEOUT, snapshot.storage.get(&path)).await {
+        Ok(Ok(bytes)) => KnownFiles::from_bytes(&bytes).unwrap_or_else(|| {
+            tracing::info!(
+                path,
+                "damaged, or of a newer version: the files are read again"
+            );
+            KnownFiles::default()
+        }),
+        _ => KnownFiles::default(),
+    }
+}
+
+/// Leaves what a restore has learned for the next one. Not beside an encrypted snapshot: digests of its plaintext would tell
+/// whether a guess is right.
+pub(crate) async fn write(snapshot: &Base, files: &KnownFiles) {
+    if files.has_more() && snapshot.decrypt.is_none() {
+        write_into(&snapshot.storage, &snapshot.folder, files).await;
+    }
+}
+
+/// The same for the folder of a snapshot that is not encrypted.
+pub(crate) async fn write_into(storage: &SharedStorage, folder: &str, files: &KnownFiles) {
+    let path = format!("{folder}{NOTE_NAME}");
+    let writing = storage.put(&path, files.to_bytes().into());
+    if !matches!(timeout(CALL_TIMEOUT, writing).await, Ok(Ok(()))) {
+        tracing::info!(path, "not written: the next restore reads the files again");
+    }
+}
+
+/// Forgets everything, so that the next restore reads all files.
+pub(crate) async fn remove(snapshot: &Base) {
+    let path = format!("{}{NOTE_NAME}", snapshot.folder);
+    let removing = snapshot.storage.delete(&path);
+    if !matches!(timeout(CALL_TIMEOUT, removing).await, Ok(Ok(()))) {
+        tracing::warn!(
+            path,
+            "delete it, so that the next restore reads all files of the snapshot"
+        );
+    }
+}

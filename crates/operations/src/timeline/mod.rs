@@ -1,0 +1,154 @@
+//! An archive as a timeline: which points in time it can restore, and the only way to read one.
+//!
+//! ```text
+//! Timeline::at(time, keys, policy)
+//! ├─ begin.rs          resolves the time, and chooses the snapshot around known damage, or the log alone
+//! ├─ chosen_log.rs     plans what is read of the log
+//! ├─ completeness.rs   proves that the plan lacks nothing
+//! └─ CheckedState      writes the records to a target; refuses a replaced volume, and records the damage that it finds
+//! ```
+//!
+//! `gaps`, `status` and retention get their [`recovery_window`] from the same snapshots, gaps and [`catalog`].
+
+pub mod archive;
+pub mod archive_cost;
+pub mod base;
+mod begin;
+pub mod catalog;
+mod checked_state;
+pub(crate) mod chosen_log;
+pub mod completeness;
+pub mod derivation;
+pub mod holds;
+pub mod ingest_notes;
+pub(crate) mod kept_files;
+pub mod last_proof;
+pub mod last_runs;
+pub mod meanwhile;
+pub(crate) mod no_target;
+pub mod past_log;
+pub mod plan;
+pub mod recovery_window;
+pub mod references;
+mod request;
+pub mod restore_time;
+mod rounded;
+pub mod running;
+pub mod snapshot_folders;
+pub mod snapshot_head;
+pub mod volumes_read;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use pitr_archive::open::ArchiveInfo;
+use pitr_archive::{Archive, Env};
+use pitr_format::catalog::DamagedObject;
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::sst::Tables;
+use pitr_storage::SharedStorage;
+
+pub use self::begin::checkpoint_or;
+pub use self::checked_state::{CheckedState, Warning, Writing};
+use self::chosen_log::ChosenLog;
+pub use self::request::{
+    Begin, KeySelection, LogSource, Policy, RequestedTime, VolumeRename, When,
+};
+use crate::failure::Failure;
+use crate::ranges::RawRange;
+
+/// See the module. Clones share the damage that they find.
+#[derive(Clone)]
+pub struct Timeline {
+    archive: Archive,
+    ranges: Vec<RawRange>,
+    /// What the catalog had, and what was found since: the archive may be read-only.
+    damage: Arc<Mutex<Vec<DamagedObject>>>,
+    /// The file in which proofs cache what they have read of the metas.
+    pub completeness_cache: Option<PathBuf>,
+    /// Where the list of slices waits that has no room in memory; without it, a long log is refused.
+    pub temp_dir: Option<PathBuf>,
+    /// What reads the files of its snapshots.
+    pub tables: Tables,
+}
+
+impl Timeline {
+    /// Opens an archive.
+    pub async fn open(storage: SharedStorage, env: Env) -> Result<Self, Failure> {
+        Timeline::of(Archive::open(storage, env).await?).await
+    }
+
+    /// Fails if it is not known which keys the log covers.
+    pub async fn of(archive: Archive) -> Result<Self, Failure> {
+        archive::refuse_lost_ranges(&archive).await?;
+        Ok(Timeline {
+            ranges: archive::ranges_of(&archive.info).unwrap_or_default(),
+            damage: Arc::new(Mutex::new(archive.catalog().damage.clone())),
+            completeness_cache: None,
+            temp_dir: None,
+            tables: Tables::rocks(),
+            archive,
+        })
+    }
+
+    /// The state of some keys at a point in time. Fails if it could be wrong, unless `policy` accepts that risk.
+    pub async fn at(
+        &self,
+        when: &When,
+        keys: &KeySelection,
+        policy: &Policy,
+    ) -> Result<CheckedState, Failure> {
+        ChosenLog::of(self, when, keys, policy).await?.check().await
+    }
+
+    /// The snapshot in a folder of the archive.
+    pub(crate) async fn open_snapshot(&self, folder: &str) -> Result<Base, Failure> {
+        Ok(Base {
+            tables: self.tables.clone(),
+            ..base::open_in(&self.archive, folder).await?
+        })
+    }
+
+    /// The archive.
+    pub fn archive(&self) -> &Archive {
+        &self.archive
+    }
+
+    /// Its storage.
+    pub fn storage(&self) -> &SharedStorage {
+        self.archive.storage()
+    }
+
+    /// Its start and end.
+    pub fn info(&self) -> &ArchiveInfo {
+        &self.archive.info
+    }
+
+    /// The keys that the log covers; none if it holds nothing yet.
+    pub fn ranges(&self) -> &[RawRange] {
+        &self.ranges
+    }
+
+    /// The objects that are known to be damaged.
+    pub fn known_damage(&self) -> Vec<DamagedObject> {
+        self.damage.lock().clone()
+    }
+
+    /// Records that the objects for which `was_read` is true were read completely, and that of these only `found` are damaged.
+    pub async fn record_damage(&self, was_read: impl Fn(&str) -> bool, found: Vec<DamagedObject>) {
+        let (mut intact, others): (Vec<_>, Vec<_>) = self
+            .known_damage()
+            .into_iter()
+            .partition(|known| was_read(&known.object));
+        intact.retain(|known| !found.contains(known));
+        *self.damage.lock() = [&others[..], &found].concat();
+        if !intact.is_empty() || !found.is_empty() {
+            catalog::record_if_writable(&self.archive, |catalog| {
+                catalog.damage.retain(|known| !intact.contains(known));
+                found.iter().for_each(|damage| catalog.put_damage(damage));
+            })
+            .await;
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Data that the log lacks: BR put it into the cluster without passing through the log, or other tools removed it from the log.
+//! The archive has notes about both, so that `status` does not need to read the metas, and so that the coordinator takes a
+//! snapshot with the missing data. Who writes them: [`crate::timeline::ingest_notes`] for our own restores, [`crate::log::foreign_imports`] for tools that a
+//! coordinator saw at work, and BR itself.
+
+use pitr_archive::coverage::PastLog;
+use pitr_cluster::tasks::imports;
+use pitr_env::SystemClock;
+use pitr_format::ingested::Ingested;
+use pitr_format::ingested_ssts::is_of_br;
+use pitr_format::{EncodedRange, Ts};
+use pitr_storage::SharedStorage;
+
+use super::{Timeline, ingest_notes};
+use crate::cluster::Cluster;
+use crate::failure::Failure;
+use crate::time;
+use crate::timeline::last_proof::{Hole, joined};
+
+/// Reads the notes of an archive.
+pub async fn read(archive: &SharedStorage) -> Result<PastLog, Failure> {
+    Ok(PastLog::read(archive.as_ref(), &SystemClock::new()).await?)
+}
+
+/// Times in which the log lacks records of its keys, because they bypassed it or were removed from it. A hole that begins
+/// at 0 stands for a note that this version cannot read: anything may be missing.
+pub fn bypasses(past_log: &PastLog, timeline: &Timeline) -> Vec<Hole> {
+    let logged = EncodedRange::of_user_keys(timeline.ranges());
+    let stretches = past_log.stretches(timeline.info().log_min()).into_iter();
+    let concerned = stretches.filter(|stretch| {
+        let mut logged = logged.iter();
+        logged.any(|range| range.intersect(&stretch.range).is_some())
+    });
+    let times = concerned.map(|stretch| (stretch.from.get(), stretch.to.get()));
+    let unread = past_log.damage.first().map(|_| (0, u64::MAX));
+    let holes = joined(times.chain(unread))
+        .into_iter()
+        .map(|(from, to)| Hole {
+            from: time::show(Ts::new(from)),
+            to: time::show(Ts::new(to)),
+        });
+    holes.collect()
+}
+
+/// Notes the end of restores by BR that were cut off, once nothing is restored any more. Where sidecars write the log, the notes of
+/// [`crate::log::foreign_imports`] usually have the end already.
+pub async fn end_cut_off(cluster: &Cluster, archive: &SharedStorage) -> Result<(), Failure> {
+    let mut open = read(archive).await?.ingested;
+    open.retain(|note| is_of_br(note) && note.end.is_none());
+    if open.is_empty() || !imports::running(&cluster.etcd).await?.0.is_empty() {
+        return Ok(());
+    }
+    let now = cluster.now().await?;
+    for note in open {
+        let ended = Ingested {
+            end: Some(now),
+            ..note
+        };
+        ingest_notes::store(archive, &ended).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use pitr_format::object_name::{MIGRATION_DIR, checkpoint_path};
+    use pitr_format::start_probe::StartProbe;
+
+    use super::*;
+    use crate::timeline::archive;
+
+    #[tokio::test]
+    async fn only_restores_of_keys_and_times_of_the_log_bypass_it() {
+        let storage = pitr_storage::open_url("memory://").unwrap();
+        let probe = StartProbe {
+            task: "t".to_owned(),
+            start_ts: Ts::new(10),
+            empty: true,
+            ranges: vec![("a".into(), "c".into())],
+        };
+        archive::create(&storage, 7, "8.5.4", &probe).await.unwrap();
+        let checkpoint = Bytes::copy_from_slice(&100u64.to_le_bytes());
+        let object = checkpoint_path(1);
+        storage.put(&object, checkpoint.into()).await.unwrap();
+        let timeline = Timeline::open(storage.clone(), Default::default())
+            .await
+            .unwrap();
+        let notes = [
+            (["b", "d"], 20, Some(30)),
+            (["b", "c"], 40, None),
+            (["c", "d"], 50, None),
+            (["a", "b"], 5, Some(10)),
+        ];
+        for (at, (keys, begin, end)) in notes.into_iter().enumerate() {
+            let note = Ingested {
+                begin: Ts::new(begin),
+                end: end.map(Ts::new),
+                ranges: vec![(keys[0].into(), keys[1].into())],
+                restore: format!("restore-{at}"),
+            };
+            storage
+                .put(&note.path(), note.encode().into())
+                .await
+                .unwrap();
+        }
+        let times = async || {
+            let found = bypasses(&read(&storage).await.unwrap(), &timeline);
+            let times = found.iter().map(|hole| (hole.from.tso, hole.to.tso));
+            times.collect::<Vec<_>>()
+        };
+        assert_eq!(times().await, [(20, 30), (40, u64::MAX)]);
+        let unreadable = format!("{MIGRATION_DIR}00000001_00000000000000AB.mgrt");
+        let written = storage.put(&unreadable, Bytes::from_static(b"\xff").into());
+        written.await.unwrap();
+        assert_eq!(times().await, [(0, u64::MAX)]);
+    }
+}

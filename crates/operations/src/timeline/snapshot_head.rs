@@ -1,0 +1,92 @@
+//! [`SNAPSHOT_HEAD`]: the time and the keys of a snapshot, written before its files.
+
+use bytes::Bytes;
+use pitr_format::object_name::SNAPSHOT_HEAD;
+use pitr_format::{EncodedRange, Ts};
+use pitr_storage::SharedStorage;
+use serde::{Deserialize, Serialize};
+
+use crate::codes::Code;
+use crate::failure::Failure;
+use crate::ranges::RawRange;
+
+/// The content of [`SNAPSHOT_HEAD`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Head {
+    /// The cluster.
+    pub cluster_id: u64,
+    /// The moment.
+    pub ts: u64,
+    /// The keys: hex, an empty bound is none.
+    ranges: Vec<(String, String)>,
+    /// If `base make` made it: the moment of the snapshot with which that began, or 0 if the log had everything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub made_from: Option<u64>,
+}
+
+impl Head {
+    /// The head of a snapshot of the cluster.
+    pub fn new(cluster_id: u64, ts: Ts, ranges: &[RawRange]) -> Self {
+        let ranges = ranges
+            .iter()
+            .map(|(start, end)| (hex::encode(start), hex::encode(end)));
+        Head {
+            cluster_id,
+            ts: ts.get(),
+            ranges: ranges.collect(),
+            made_from: None,
+        }
+    }
+
+    /// The keys, as they were given.
+    pub fn ranges(&self) -> Vec<RawRange> {
+        let bound = |text: &String| Bytes::from(hex::decode(text).unwrap_or_default());
+        self.ranges
+            .iter()
+            .map(|(start, end)| (bound(start), bound(end)))
+            .collect()
+    }
+
+    /// Reads it; `None` where there is none.
+    pub async fn read(storage: &SharedStorage, folder: &str) -> Result<Option<Head>, Failure> {
+        let path = format!("{folder}{SNAPSHOT_HEAD}");
+        match storage.get(&path).await {
+            Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|error| {
+                Failure::new(Code::ArchiveDamaged, error.to_string())
+                    .at(format!("{path} in {}", storage.uri()))
+            }),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Writes it at the root of a storage that has none.
+    pub async fn write(&self, storage: &SharedStorage) -> Result<(), Failure> {
+        let text = serde_json::to_vec(self).map_err(|e| Failure::from_error(Code::Internal, &e))?;
+        Ok(storage.put_new(SNAPSHOT_HEAD, text.into()).await?)
+    }
+}
+
+/// The keys of a snapshot, encoded; none = all.
+pub fn wanted(ranges: &[RawRange]) -> Vec<EncodedRange> {
+    match ranges.is_empty() {
+        true => vec![EncodedRange::ALL],
+        false => EncodedRange::of_user_keys(ranges),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_head_is_read_back() {
+        let storage = pitr_storage::open_url("memory://").unwrap();
+        assert_eq!(Head::read(&storage, "").await, Ok(None));
+        let ranges = vec![(Bytes::from("a"), Bytes::new())];
+        let head = Head::new(7, Ts::new(9), &ranges);
+        head.write(&storage).await.unwrap();
+        assert_eq!(Head::read(&storage, "").await, Ok(Some(head.clone())));
+        assert_eq!(head.ranges(), ranges);
+    }
+}

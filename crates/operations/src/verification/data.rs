@@ -1,0 +1,161 @@
+//! `verify data`: every byte of an archive, its snapshots included, against what its metadata says.
+
+use std::path::Path;
+
+use pitr_archive::verify::{VerifyOptions, VerifyReport};
+use pitr_archive::{Archive, ArchiveError, Damage, Env, verify};
+use pitr_format::Ts;
+use pitr_format::catalog::DamagedObject;
+use pitr_format::object_name::START_PROBE;
+use pitr_restore_worker::RestoreOptions;
+use pitr_storage::SharedStorage;
+
+use super::snapshots::{self, SnapshotCheck};
+use crate::codes::Code;
+use crate::failure::Failure;
+use crate::timeline::completeness::{self, CompletenessReport, Content};
+use crate::timeline::last_proof::{self, ContentCheck, Look};
+use crate::timeline::meanwhile::Watch;
+use crate::timeline::{Timeline, base, catalog};
+
+/// What was found.
+pub struct DataCheck {
+    /// The storage, without credentials.
+    pub storage: String,
+    /// Of the log. Its problems include those of snapshots.
+    pub found: VerifyReport,
+    /// The snapshots.
+    pub snapshots: Vec<SnapshotCheck>,
+    /// Whether every change is there; `None` without a checkpoint, which says up to when.
+    pub completeness: Option<CompletenessReport>,
+}
+
+impl DataCheck {
+    /// Fails if something is damaged or missing.
+    pub fn judge(&self) -> Result<(), Failure> {
+        let Some(first) = self.found.problems.first() else {
+            return self
+                .completeness
+                .as_ref()
+                .map_or(Ok(()), CompletenessReport::judge);
+        };
+        let others = match self.found.problems.len() - 1 {
+            0 => String::new(),
+            n => format!(" (and {n} more)"),
+        };
+        let what = format!("the archive is damaged: {}{others}", first.what);
+        Err(Failure::new(Code::ArchiveDamaged, what)
+            .at(format!("{} in {}", first.object, self.storage))
+            .effect("a restore that needs the object fails")
+            .action(
+                "bring the object back from a copy, or restore to a time before it was written",
+            ))
+    }
+}
+
+/// Checks the archive, or the single snapshot, in a storage, and records the result there. `stage` hears what is being done.
+pub async fn check(
+    storage: SharedStorage,
+    env: Env,
+    temp_dir: &Path,
+    stage: impl Fn(&'static str),
+) -> Result<DataCheck, Failure> {
+    let watch = Watch::begin(&storage).await?;
+    let mut checked = DataCheck {
+        storage: storage.uri(),
+        found: VerifyReport::default(),
+        snapshots: Vec::new(),
+        completeness: None,
+    };
+    let archive = match Archive::open(storage.clone(), env.clone()).await {
+        Err(ArchiveError::NotALog { .. }) => {
+            let options = RestoreOptions::rocks(temp_dir, env);
+            let (snapshot, damage) =
+                snapshots::check_alone(base::open(&storage, "").await?, &options).await?;
+            (checked.snapshots, checked.found.problems) = (vec![snapshot], damage);
+            return Ok(checked);
+        }
+        opened => opened?,
+    };
+    checked.found = verify(&archive, &VerifyOptions::default()).await?;
+    let timeline = match Timeline::of(archive).await {
+        Err(failure) if failure.code == Code::ArchiveDamaged => {
+            checked
+                .found
+                .problems
+                .push(Damage::new(START_PROBE, failure.what));
+            return Ok(checked);
+        }
+        opened => opened?,
+    };
+    stage("reading and checking every snapshot");
+    let (snapshots, of_snapshots) = snapshots::check_all(&timeline, temp_dir).await?;
+    checked.snapshots = snapshots;
+    let log_until = timeline.info().log_max;
+    let of_log = checked.found.problems.iter().map(|damage| DamagedObject {
+        object: damage.object.clone(),
+        what: damage.what.clone(),
+        log_until: log_until.unwrap_or_default(),
+    });
+    let damage = snapshots::damaged_objects(&of_snapshots)
+        .chain(of_log)
+        .collect();
+    let is_log_sound = checked.found.is_sound();
+    checked.found.problems.extend(of_snapshots);
+    if let Err(damage) = checked.judge() {
+        // What a truncation removed meanwhile is neither reported nor recorded as damage.
+        let failure = watch.explain(damage).await;
+        if failure.code == Code::TruncationRunning {
+            return Err(failure);
+        }
+    }
+    stage("reading metadata");
+    checked
+        .found
+        .warnings
+        .extend(catalog::repair(timeline.archive()).await?);
+    timeline.record_damage(|_| true, damage).await;
+    if let Some(until) = log_until {
+        let damaged = checked
+            .snapshots
+            .iter()
+            .filter(|snapshot| !snapshot.is_whole);
+        let damaged_snapshots = damaged.map(|snapshot| Ts::new(snapshot.at.tso)).collect();
+        checked.completeness =
+            Some(assess(&timeline, until, is_log_sound, damaged_snapshots).await?);
+    }
+    Ok(checked)
+}
+
+/// Proves the log, and leaves the result for `status`.
+async fn assess(
+    timeline: &Timeline,
+    until: Ts,
+    is_log_sound: bool,
+    damaged_snapshots: Vec<Ts>,
+) -> Result<CompletenessReport, Failure> {
+    let content = Content::JustRead {
+        damaged_snapshots: damaged_snapshots.clone(),
+    };
+    let assessed = completeness::assess(timeline, until, content).await?;
+    // Where records are damaged, the holes are not all that is lost.
+    let (outcome, holes) = if is_log_sound {
+        (assessed.log.as_str(), assessed.report.holes())
+    } else {
+        ("damaged", Vec::new())
+    };
+    let look = Look {
+        verb: "verify data",
+        until,
+        outcome,
+        holes,
+        is_whole: true,
+    };
+    last_proof::keep_whole(
+        timeline.storage(),
+        look,
+        ContentCheck::Done { damaged_snapshots },
+    )
+    .await;
+    Ok(assessed.report)
+}

@@ -1,0 +1,171 @@
+//! Reads snapshots completely, and compares each file with its SHA-256, its counts and its checksum.
+
+use std::collections::{HashMap, HashSet};
+use std::path::Path;
+
+use bytes::Bytes;
+use pitr_archive::Damage;
+use pitr_format::Ts;
+use pitr_format::catalog::DamagedObject;
+use pitr_proto::backup::File;
+use pitr_restore_worker::RestoreOptions;
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::restore::{BaseCheck, check_base};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::codes::Code;
+use crate::failure::Failure;
+use crate::foundation::failures::restore_failure;
+use crate::time;
+use crate::timeline::base::SnapshotState;
+use crate::timeline::last_proof::LastCheck;
+use crate::timeline::recovery_window::ArchiveFacts;
+use crate::timeline::snapshot_folders::{self, list_path};
+use crate::timeline::{Timeline, base};
+
+/// What a check of every byte of a snapshot found.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct SnapshotCheck {
+    /// Its moment.
+    pub at: time::Shown,
+    /// Files that are whole.
+    pub files: u64,
+    /// Values in them.
+    pub values: u64,
+    /// Their size.
+    pub stored_bytes: u64,
+    /// Whether all files are whole.
+    pub is_whole: bool,
+}
+
+impl SnapshotCheck {
+    fn of(at: Ts, checked: &BaseCheck) -> Self {
+        SnapshotCheck {
+            at: time::show(at),
+            files: checked.files,
+            values: checked.values,
+            stored_bytes: checked.bytes,
+            is_whole: checked.problems.is_empty(),
+        }
+    }
+}
+
+/// Checks every snapshot that an archive should have. A file to which several refer is read once.
+pub(super) async fn check_all(
+    timeline: &Timeline,
+    temp_dir: &Path,
+) -> Result<(Vec<SnapshotCheck>, Vec<Damage>), Failure> {
+    let (archive, mut read) = (timeline.archive(), FilesRead::default());
+    let options = RestoreOptions::rocks(temp_dir, archive.env().clone());
+    let (mut snapshots, mut damage) = (Vec::new(), Vec::new());
+    let examined = ArchiveFacts::read_after(timeline, LastCheck::default())
+        .await?
+        .examined;
+    let listed = snapshot_folders::objects(archive.storage()).await?;
+    for (at, folder) in base::expected(archive, &listed) {
+        let broken = |object: String, what: &str| BaseCheck {
+            problems: vec![Damage::new(object, what)],
+            ..BaseCheck::default()
+        };
+        let state = examined
+            .iter()
+            .find(|snapshot| snapshot.folder == folder)
+            .map(|snapshot| &snapshot.state);
+        let checked = match (timeline.open_snapshot(&folder).await, state) {
+            (Err(failure), Some(SnapshotState::Damaged(_)))
+                if failure.code == Code::NoBackupMeta =>
+            {
+                broken(
+                    list_path(&folder),
+                    "the object is missing. If the snapshot was removed on purpose, truncate the log up to the next one",
+                )
+            }
+            // It was removed on purpose.
+            (Err(failure), _) if failure.code == Code::NoBackupMeta => continue,
+            (Err(failure), _) if failure.code == Code::NotASnapshot => {
+                broken(list_path(&folder), &failure.what)
+            }
+            (opened, _) => read.check(opened?, &options).await?,
+        };
+        snapshots.push(SnapshotCheck::of(at, &checked));
+        damage.extend(checked.problems);
+    }
+    damage.sort();
+    damage.dedup();
+    Ok((snapshots, damage))
+}
+
+/// Checks a snapshot that lies in a storage of its own.
+pub(super) async fn check_alone(
+    base: Base,
+    options: &RestoreOptions,
+) -> Result<(SnapshotCheck, Vec<Damage>), Failure> {
+    let at = base.ts;
+    let checked = FilesRead::default().check(base, options).await?;
+    Ok((SnapshotCheck::of(at, &checked), checked.problems))
+}
+
+/// Checks one snapshot of an archive, and records the result. Returns the first damage.
+pub(crate) async fn check_one(
+    timeline: &Timeline,
+    folder: &str,
+    temp_dir: &Path,
+) -> Result<Option<Damage>, Failure> {
+    let base = timeline.open_snapshot(folder).await?;
+    let paths: HashSet<_> = base.files.iter().map(|file| base.path_of(file)).collect();
+    let options = RestoreOptions::rocks(temp_dir, timeline.archive().env().clone());
+    let (_, damage) = check_alone(base, &options).await?;
+    let found = damaged_objects(&damage).collect();
+    timeline
+        .record_damage(|object| paths.contains(object), found)
+        .await;
+    Ok(damage.into_iter().next())
+}
+
+/// Damage in snapshots as the catalog records it.
+pub(super) fn damaged_objects(damage: &[Damage]) -> impl Iterator<Item = DamagedObject> {
+    damage.iter().map(|damage| DamagedObject {
+        object: damage.object.clone(),
+        what: damage.what.clone(),
+        log_until: Ts::ZERO,
+    })
+}
+
+/// Files that were checked, by path and SHA-256, with what is wrong with them.
+#[derive(Default)]
+struct FilesRead(HashMap<(String, Bytes), Option<Damage>>);
+
+impl FilesRead {
+    /// Checks a snapshot, without reading these files again.
+    async fn check(
+        &mut self,
+        mut base: Base,
+        options: &RestoreOptions,
+    ) -> Result<BaseCheck, Failure> {
+        let id = |base: &Base, file: &File| (base.path_of(file), file.sha256.clone());
+        let files = std::mem::take(&mut base.files);
+        let (known, new): (Vec<_>, Vec<_>) = files
+            .into_iter()
+            .partition(|file| self.0.contains_key(&id(&base, file)));
+        base.files = new;
+        let checking = check_base(&base, options).await;
+        let mut found = checking.map_err(|error| restore_failure(&error, false, 0))?;
+        for file in known {
+            match &self.0[&id(&base, &file)] {
+                Some(damage) => found.problems.push(damage.clone()),
+                None => {
+                    found.files += 1;
+                    found.values += file.total_kvs;
+                    found.bytes += file.size;
+                }
+            }
+        }
+        for file in &base.files {
+            let path = base.path_of(file);
+            let damage = found.problems.iter().find(|damage| damage.object == path);
+            self.0.insert(id(&base, file), damage.cloned());
+        }
+        Ok(found)
+    }
+}

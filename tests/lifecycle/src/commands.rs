@@ -1,0 +1,290 @@
+//! Runs the commands that change the archive, and checks that what was promised can be restored after them if it could before.
+
+use std::sync::Arc;
+
+use pitr_archive::meta_index;
+use pitr_archive::sorted::pace::Limits;
+use pitr_format::Ts;
+use pitr_format::lock::TRUNCATING;
+use pitr_format::object_name::HOLDS_DIR;
+use pitr_operations::failure::Failure;
+use pitr_operations::log::compact::compact;
+use pitr_operations::retention::{Keep, Retention};
+use pitr_operations::snapshot::derived_snapshot;
+use pitr_operations::timeline::{Begin, LogSource, When, base, catalog, holds};
+use pitr_operations::verification::data;
+use pitr_storage::SharedStorage;
+use serde_json::{Value, json};
+
+use crate::readers::require_cause;
+use crate::steps::{Command, Step, Time};
+use crate::storage::{Kill, ModelStorage};
+use crate::world::DAY_MS;
+use crate::{Bug, Invariant, Violation, World};
+
+/// The advice that the model follows by itself.
+const REPEAT: &str = "give the same command again";
+/// Each repetition may find one more damaged snapshot.
+const MAX_REPETITIONS: usize = 12;
+
+impl World {
+    /// Runs a command, again if its failure advises that.
+    pub(crate) async fn run_command(&mut self, command: Command) -> Result<(), Violation> {
+        let before = self.storage.fork();
+        let mut promised_from = None;
+        let mut ended = self.execute(command, &mut promised_from).await;
+        for _ in 0..MAX_REPETITIONS {
+            match &ended {
+                Err(failure) if failure.action.starts_with(REPEAT) => {
+                    ended = self.execute(command, &mut promised_from).await
+                }
+                _ => break,
+            }
+        }
+        match ended {
+            Err(failure) if failure.action.starts_with(REPEAT) => {
+                return Invariant::AdviceWorks
+                    .violated(format!("repeating it does not help: {failure}"));
+            }
+            Err(failure) => require_cause(&failure)?,
+            Ok(()) => {}
+        }
+        self.check_promises(before, promised_from).await
+    }
+
+    pub(crate) async fn run_command_with_lag(&mut self, command: Command) -> Result<(), Violation> {
+        self.begin_lag().await;
+        let (before, mut promised_from) = (self.storage.fork(), None);
+        before.contents().unlisted.clear();
+        let has_silent_damage = self.has_silent_damage;
+        let ended = self.execute(command, &mut promised_from).await;
+        // It has not read what it did not see.
+        self.has_silent_damage = has_silent_damage;
+        self.end_lag();
+        ended.or_else(|failure| require_cause(&failure))?;
+        self.check_promises(before, promised_from).await
+    }
+
+    pub(crate) async fn interrupt_command(
+        &mut self,
+        command: Command,
+        changes: u8,
+    ) -> Result<(), Violation> {
+        let (before, storage, mut promised_from) =
+            (self.storage.fork(), self.storage.clone(), None);
+        storage.contents().kill = Some(Kill::AfterChanges(changes));
+        tokio::select! {
+            biased;
+            () = storage.killed() => {}
+            _ = self.execute(command, &mut promised_from) => {}
+        }
+        storage.contents().kill = None;
+        self.is_ahead_of_catalog = true;
+        if self.bug != Some(Bug::LockNeverExpires) {
+            expire_locks(&storage);
+        }
+        self.check_promises(before, promised_from).await
+    }
+
+    pub(crate) fn keep_as_released(&mut self, name: u8, time: Time) {
+        let (name, at) = (format!("released{name}"), self.resolve(time));
+        if !self.model.holds.contains_key(&name) {
+            let text = json!({"at": at.get(), "made": at.get()}).to_string();
+            self.storage
+                .contents()
+                .set(&format!("{HOLDS_DIR}{name}.json"), text.into());
+            self.model.holds.insert(name, at);
+            self.is_ahead_of_catalog = true;
+        }
+    }
+
+    /// With every object back, `verify data`, a new snapshot and a truncation must lead to an archive that restores the present.
+    pub(crate) async fn check_recovery(&mut self) -> Result<(), Violation> {
+        self.repair();
+        // The first flush ends an open transaction.
+        for step in [Step::Snapshot, Step::Flush, Step::Flush] {
+            self.step(step).await?;
+        }
+        let truncated = self
+            .execute(Command::TruncateUntil(Time::End), &mut None)
+            .await;
+        match truncated.and(self.probe(self.checkpoint, Begin::Newest).await?) {
+            Ok(()) => Ok(()),
+            Err(failure) => Invariant::AdviceWorks.violated(failure.to_string()),
+        }
+    }
+
+    /// Sets `promised_from` before anything is removed: every time from there on has to stay.
+    async fn execute(
+        &mut self,
+        command: Command,
+        promised_from: &mut Option<Ts>,
+    ) -> Result<(), Failure> {
+        let (storage, env) = (self.shared(), self.process.env());
+        match command {
+            Command::MakeBase(time) => {
+                *promised_from = Some(Ts::ZERO);
+                let when = if time == Time::End {
+                    When::default()
+                } else {
+                    When::at(self.resolve(time))
+                };
+                let source = LogSource::at(self.timeline(storage).await?, when);
+                derived_snapshot::make(source, self.temp_dir(), Arc::default()).await?;
+            }
+            Command::Compact => {
+                *promised_from = Some(Ts::ZERO);
+                let timeline = self.timeline(storage).await?;
+                compact(
+                    timeline.archive(),
+                    self.temp_dir(),
+                    Limits::default(),
+                    |_| (),
+                )
+                .await?;
+            }
+            Command::TruncateUntil(time) => {
+                self.truncate(Keep::Since(self.resolve(time)), promised_from)
+                    .await?
+            }
+            Command::KeepDaily(days) => {
+                self.truncate(Keep::Daily(days.into()), promised_from)
+                    .await?
+            }
+            Command::Keep(name, time) => {
+                let (name, at) = (format!("hold{name}"), self.resolve(time));
+                holds::keep(&catalog::open(&storage).await?, &name, at).await?;
+                let held = self.model.holds.entry(name).or_insert(at);
+                *held = at.min(*held);
+            }
+            Command::Release(name) => {
+                let name = format!("hold{name}");
+                self.model.holds.remove(&name);
+                holds::release(&catalog::open(&storage).await?, &name).await?;
+            }
+            Command::VerifyData => {
+                let checked = data::check(storage, env, &self.temp_dir(), |_| ()).await?;
+                self.has_silent_damage = false;
+                checked.judge()?;
+            }
+            Command::Upkeep => {
+                meta_index::extend(&storage, &env).await?;
+                catalog::reconcile(&catalog::open(&storage).await?).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn truncate(&self, keep: Keep, promised_from: &mut Option<Ts>) -> Result<(), Failure> {
+        let planned = Retention::plan(self.timeline(self.shared()).await?, keep).await?;
+        let days_logged = (self.checkpoint.physical_ms() - self.start.physical_ms()) / DAY_MS;
+        *promised_from = Some(match keep {
+            Keep::Since(ts) => ts,
+            Keep::Daily(days) if days > 1 && days_logged < days as u64 => Ts::ZERO,
+            Keep::Daily(_) => planned
+                .report()
+                .restorable_from
+                .as_ref()
+                .map_or(Ts::ZERO, |from| Ts::new(from.tso)),
+        });
+        planned.carry_out(|| ()).await?;
+        if self.bug == Some(Bug::TruncationRemovesTooMuch) {
+            let objects = &mut self.storage.contents().objects;
+            let oldest = objects.keys().find(|path| path.ends_with(".log")).cloned();
+            objects.remove(&oldest.unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// Restores some of the promised times. One that is refused must have been refused `before` too.
+    async fn check_promises(
+        &mut self,
+        before: Arc<ModelStorage>,
+        promised_from: Option<Ts>,
+    ) -> Result<(), Violation> {
+        let is_removed = |path: &String| !self.storage.contents().objects.contains_key(path);
+        let is_changed = before.contents().objects.keys().any(is_removed)
+            || before.contents().objects.len() != self.storage.contents().objects.len();
+        let Some(retained_from) = promised_from.filter(|_| is_changed) else {
+            return Ok(());
+        };
+        let held_from = self.model.holds.values().min().copied();
+        let from = retained_from.min(held_from.unwrap_or(Ts::MAX));
+        let times: Vec<_> = self
+            .times
+            .iter()
+            .copied()
+            .filter(|at| (from..=self.checkpoint).contains(at))
+            .collect();
+        let mut samples: Vec<_> = (0..3)
+            .filter_map(|third| times.get(times.len() * third / 3).copied())
+            .collect();
+        samples.extend(self.model.holds.values().chain([&self.checkpoint]));
+        samples.sort();
+        samples.dedup();
+        for at in samples {
+            let mut begins = vec![Begin::Newest];
+            // The archive does not know such snapshots, so only a hold can protect the log that they need.
+            if let Some((_, storage)) = self
+                .elsewhere
+                .iter()
+                .rfind(|(taken, _)| *taken <= at && held_from.is_some_and(|held| held <= at))
+            {
+                let storage: SharedStorage = storage.clone();
+                begins.push(Begin::of(base::open(&storage, "").await.ok(), false));
+            }
+            let (after, repaired) = (self.storage.clone(), |storage: &ModelStorage| {
+                let copy = storage.fork();
+                copy.contents().repair();
+                copy
+            });
+            let mut versions = vec![(before.clone(), after.clone())];
+            // What is intact must also stay if it can only be used once a damaged object is back.
+            if !before.contents().harmed.is_empty() {
+                versions.push((repaired(&before), repaired(&after)));
+            }
+            for (before, after) in versions {
+                if let Err(refusal) = self.probe_any(after, at, &begins).await?
+                    && self.probe_any(before, at, &begins).await?.is_ok()
+                {
+                    return Invariant::NothingPromisedIsDeleted
+                        .violated(format!("{at} could be restored before: {refusal}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn probe_any(
+        &mut self,
+        storage: Arc<ModelStorage>,
+        at: Ts,
+        begins: &[Begin],
+    ) -> Result<Result<(), Failure>, Violation> {
+        let own = std::mem::replace(&mut self.storage, storage);
+        let mut restored = Ok(Ok(()));
+        for begin in begins {
+            restored = self.probe(at, begin.clone()).await;
+            if !matches!(restored, Ok(Err(_))) {
+                break;
+            }
+        }
+        self.storage = own;
+        restored
+    }
+}
+
+/// The lease of a lock runs by the clock of the machine, so the time that passes until its end is written into it.
+fn expire_locks(storage: &ModelStorage) {
+    let mut contents = storage.contents();
+    let locks = contents
+        .objects
+        .iter_mut()
+        .filter(|(path, _)| path.starts_with(TRUNCATING));
+    for (_, object) in locks {
+        if let Ok(mut lock) = serde_json::from_slice::<Value>(&object.bytes) {
+            lock["expire_at"] = json!("2025-01-01T00:00:00Z");
+            object.bytes = lock.to_string().into();
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The life of an archive against an independent model: random sequences of real operations, interruptions and damaged objects.
+//!
+//! The observer writes the log, and the commands are those of `pitr-operations`. They run in one process with simulated time, on a storage
+//! in memory. The [`model`] knows only the keys by time, and which times were promised. See [`Invariant`] for what must hold.
+//!
+//! A new command gets a [`Step`]. A new kind of object is damaged like all others without being named here.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+mod commands;
+mod faults;
+pub mod model;
+mod process;
+mod readers;
+mod snapshot;
+pub mod steps;
+pub mod storage;
+mod tables;
+mod world;
+mod writer;
+
+pub use steps::{Sequence, Setup, Step};
+pub use world::World;
+
+/// What must hold in every sequence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Invariant {
+    /// Every reader returns the model's answer, or fails with a cause.
+    RightOrRefused,
+    /// What `gaps` or `status` calls restorable is restored, apart from damage that only reading every byte can find.
+    RestorableIsRestored,
+    /// No command makes a held or retained time unrestorable.
+    NothingPromisedIsDeleted,
+    /// Following the advice of a failure makes progress.
+    AdviceWorks,
+    /// Nothing hangs.
+    NothingHangs,
+}
+
+/// An invariant that does not hold.
+#[derive(Clone, Debug)]
+pub struct Violation {
+    /// Which one.
+    pub invariant: Invariant,
+    /// What was seen.
+    pub what: String,
+}
+
+impl Invariant {
+    fn violated<T>(self, what: String) -> Result<T, Violation> {
+        Err(Violation {
+            invariant: self,
+            what,
+        })
+    }
+}
+
+/// A mistake that is injected between the product and its storage, to show that the invariants notice it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bug {
+    /// The archive has no catalog, so a lost object counts as "all is well".
+    NoCatalog,
+    /// `gaps` finds objects that are lost.
+    GapsOverlookLosses,
+    /// A truncation also removes the oldest log file that it should leave.
+    TruncationRemovesTooMuch,
+    /// The lock of a process that died never expires.
+    LockNeverExpires,
+    /// The read of a lost object is never answered.
+    ReadWaitsForever,
+}
+
+/// Runs a sequence, and then checks that the archive recovers from all that happened to it.
+pub fn run(sequence: &Sequence, bug: Option<Bug>) -> Result<(), Violation> {
+    let mut world = World::with_bug(sequence.setup, bug);
+    world.run(&sequence.steps)?;
+    world.recover()
+}
+
+/// Leaves out steps as long as the same invariant is still violated.
+pub fn shrink(
+    mut sequence: Sequence,
+    mut violation: Violation,
+    bug: Option<Bug>,
+) -> (Sequence, Violation) {
+    loop {
+        let length = sequence.steps.len();
+        for position in (0..length).rev() {
+            let mut shorter = sequence.clone();
+            shorter.steps.remove(position);
+            if let Err(found) = run(&shorter, bug)
+                && found.invariant == violation.invariant
+            {
+                (sequence, violation) = (shorter, found);
+            }
+        }
+        if sequence.steps.len() == length {
+            return (sequence, violation);
+        }
+    }
+}

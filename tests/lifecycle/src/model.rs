@@ -1,0 +1,42 @@
+//! What is true, without any code of the product: the value of each key at each time, and what users hold.
+
+use std::collections::BTreeMap;
+
+use pitr_format::Ts;
+
+/// Keys and their values.
+pub type State = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub struct Model {
+    /// For each key, from when on it has which value.
+    versions: BTreeMap<Vec<u8>, BTreeMap<Ts, Option<Vec<u8>>>>,
+    /// The holds whose `keep` has succeeded, and whose release has not begun.
+    pub holds: BTreeMap<String, Ts>,
+}
+
+impl Model {
+    /// Writes a key, or deletes it.
+    pub fn set(&mut self, key: &[u8], at: Ts, value: Option<Vec<u8>>) {
+        self.versions
+            .entry(key.to_vec())
+            .or_default()
+            .insert(at, value);
+    }
+
+    /// The keys that have a value at a time, with the time since when.
+    pub fn versions_at(&self, at: Ts) -> impl Iterator<Item = (Vec<u8>, Ts, Vec<u8>)> {
+        self.versions.iter().filter_map(move |(key, versions)| {
+            let (since, value) = versions.range(..=at).next_back()?;
+            Some((key.clone(), *since, value.clone()?))
+        })
+    }
+
+    /// What a reader sees at a time.
+    pub fn at(&self, at: Ts) -> State {
+        self.versions_at(at)
+            .map(|(key, _, value)| (key, value))
+            .collect()
+    }
+}

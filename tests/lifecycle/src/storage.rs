@@ -1,0 +1,262 @@
+//! A storage in memory whose objects can be harmed, whose listings can lag, and whose user can be killed at any request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use pitr_format::catalog::CATALOG_DIR;
+use pitr_storage::{
+    ObjectInfo, ObjectVersion, Payload, Result, Storage, StorageError, StorageErrorKind,
+};
+use tokio::sync::Notify;
+
+/// Versions are never used twice, because caches of the process outlive a storage.
+static NEXT_VERSION: AtomicU64 = AtomicU64::new(1);
+
+/// An object.
+#[derive(Clone, Debug)]
+pub struct Object {
+    /// Its content.
+    pub bytes: Bytes,
+    /// Rises with each write.
+    pub version: u64,
+    /// What it had before it was last overwritten.
+    pub older: Option<Bytes>,
+}
+
+/// Where a process is killed.
+#[derive(Clone, Copy, Debug)]
+pub enum Kill {
+    /// After so many writes and deletions.
+    AfterChanges(u8),
+    /// After so many reads of a part of an object: a restore reads records so.
+    AfterRangeReads(u8),
+}
+
+/// What a storage holds.
+#[derive(Clone, Debug, Default)]
+pub struct Contents {
+    /// By path.
+    pub objects: BTreeMap<String, Object>,
+    /// The right content of the objects that were harmed, until the product writes or deletes them.
+    pub harmed: BTreeMap<String, Bytes>,
+    /// Objects that listings lack.
+    pub unlisted: BTreeSet<String>,
+    /// Requests so far.
+    pub requests: usize,
+    /// Other tasks run before each request is answered.
+    pub yields: bool,
+    /// Where the current process is killed.
+    pub kill: Option<Kill>,
+    /// Writes to the catalog are dropped.
+    pub drops_catalog: bool,
+    /// The read of a lost object is never answered.
+    pub hangs_on_lost: bool,
+}
+
+impl Contents {
+    /// Writes an object, without a request.
+    pub fn set(&mut self, path: &str, bytes: Bytes) {
+        let older = self.objects.remove(path).map(|object| object.bytes);
+        let version = NEXT_VERSION.fetch_add(1, Relaxed);
+        self.objects.insert(
+            path.to_owned(),
+            Object {
+                bytes,
+                version,
+                older,
+            },
+        );
+    }
+
+    /// Replaces an object by wrong content, or removes it.
+    pub fn harm(&mut self, path: &str, wrong: Option<Bytes>) {
+        let right = self.objects[path].bytes.clone();
+        self.harmed.entry(path.to_owned()).or_insert(right);
+        match wrong {
+            Some(bytes) => self.set(path, bytes),
+            None => drop(self.objects.remove(path)),
+        }
+    }
+
+    /// Brings every harmed object back.
+    pub fn repair(&mut self) {
+        for (path, bytes) in std::mem::take(&mut self.harmed) {
+            self.set(&path, bytes);
+            self.objects.get_mut(&path).unwrap().older = None;
+        }
+    }
+}
+
+/// See the module.
+pub struct ModelStorage {
+    name: u64,
+    contents: Mutex<Contents>,
+    killed: Notify,
+}
+
+impl ModelStorage {
+    /// An empty one with a URL of its own.
+    pub fn new() -> Arc<Self> {
+        Self::with(NEXT_VERSION.fetch_add(1, Relaxed), Contents::default())
+    }
+
+    fn with(name: u64, contents: Contents) -> Arc<Self> {
+        Arc::new(ModelStorage {
+            name,
+            contents: Mutex::new(contents),
+            killed: Notify::new(),
+        })
+    }
+
+    /// A copy under the same URL, for checks that must leave no trace.
+    pub fn fork(&self) -> Arc<Self> {
+        Self::with(self.name, self.contents().clone())
+    }
+
+    /// What it holds.
+    pub fn contents(&self) -> MutexGuard<'_, Contents> {
+        self.contents.lock()
+    }
+
+    /// Completes when the process has reached [`Contents::kill`].
+    pub async fn killed(&self) {
+        self.killed.notified().await;
+    }
+
+    async fn receive(&self) {
+        self.contents().requests += 1;
+        if self.contents().yields {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Never returns if the process is killed at this request.
+    async fn survive(&self, is_change: bool) {
+        let is_killed = match (&mut self.contents().kill, is_change) {
+            (Some(Kill::AfterChanges(left)), true) | (Some(Kill::AfterRangeReads(left)), false) => {
+                let was_last = *left == 0;
+                *left = left.saturating_sub(1);
+                was_last
+            }
+            _ => false,
+        };
+        if is_killed {
+            self.killed.notify_waiters();
+            pending::<()>().await;
+        }
+    }
+
+    async fn write(&self, path: &str, data: Payload, is_new: bool) -> Result<()> {
+        self.receive().await;
+        self.survive(true).await;
+        let mut contents = self.contents();
+        if is_new && contents.objects.contains_key(path) {
+            return Err(self.error(StorageErrorKind::AlreadyExists, "write", path));
+        }
+        if !(contents.drops_catalog && path.starts_with(CATALOG_DIR)) {
+            contents.set(path, data.collect().unwrap());
+            if let Some(right) = contents.harmed.remove(path) {
+                contents.objects.get_mut(path).unwrap().older = Some(right);
+            }
+        }
+        Ok(())
+    }
+
+    fn error(&self, kind: StorageErrorKind, action: &'static str, path: &str) -> StorageError {
+        StorageError {
+            kind,
+            action,
+            path: path.to_owned(),
+            uri: self.uri(),
+            detail: format!("{kind:?}"),
+        }
+    }
+}
+
+#[async_trait]
+impl Storage for ModelStorage {
+    async fn put(&self, path: &str, data: Payload) -> Result<()> {
+        self.write(path, data, false).await
+    }
+
+    async fn put_new(&self, path: &str, data: Payload) -> Result<()> {
+        self.write(path, data, true).await
+    }
+
+    async fn get(&self, path: &str) -> Result<Bytes> {
+        self.receive().await;
+        let (found, hangs) = {
+            let contents = self.contents();
+            let stored = contents
+                .objects
+                .get(path)
+                .map(|object| object.bytes.clone());
+            (
+                stored,
+                contents.hangs_on_lost && contents.harmed.contains_key(path),
+            )
+        };
+        if found.is_none() && hangs {
+            pending::<()>().await;
+        }
+        found.ok_or_else(|| self.error(StorageErrorKind::NotFound, "read", path))
+    }
+
+    async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
+        self.survive(false).await;
+        let bytes = self.get(path).await?;
+        if range.end > bytes.len() as u64 {
+            return Err(self.error(StorageErrorKind::OutOfRange, "read", path));
+        }
+        Ok(bytes.slice(range.start as usize..range.end as usize))
+    }
+
+    async fn head(&self, path: &str) -> Result<Option<ObjectInfo>> {
+        self.receive().await;
+        Ok(self.contents().objects.get(path).map(|object| ObjectInfo {
+            path: path.to_owned(),
+            size: object.bytes.len() as u64,
+        }))
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
+        let listed = self.list_versions(prefix).await?;
+        Ok(listed.into_iter().map(|listed| listed.object).collect())
+    }
+
+    async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
+        self.receive().await;
+        let contents = self.contents();
+        let objects = contents.objects.range(prefix.to_owned()..);
+        let listed = objects
+            .take_while(|(path, _)| path.starts_with(prefix))
+            .filter(|(path, _)| !contents.unlisted.contains(*path))
+            .map(|(path, object)| ObjectVersion {
+                object: ObjectInfo {
+                    path: path.clone(),
+                    size: object.bytes.len() as u64,
+                },
+                version: Some(object.version.to_string()),
+            });
+        Ok(listed.collect())
+    }
+
+    async fn delete(&self, path: &str) -> Result<()> {
+        self.receive().await;
+        self.survive(true).await;
+        let mut contents = self.contents();
+        contents.objects.remove(path);
+        contents.harmed.remove(path);
+        Ok(())
+    }
+
+    fn uri(&self) -> String {
+        format!("model://{}", self.name)
+    }
+}

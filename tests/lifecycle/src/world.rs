@@ -1,0 +1,407 @@
+//! A cluster, its archive and the model of both, step by step.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pitr_format::catalog::CATALOG_DIR;
+use pitr_format::ingested::Ingested;
+use pitr_format::start_probe::StartProbe;
+use pitr_format::{EncodedRange, KvRecord, Ts, claim};
+use pitr_operations::failure::Failure;
+use pitr_operations::ranges;
+use pitr_operations::timeline::{Timeline, archive, catalog, ingest_notes, snapshot_folders};
+use pitr_restore_worker::sst::Tables;
+use pitr_storage::SharedStorage;
+use serde_json::json;
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use crate::model::Model;
+use crate::process::Process;
+use crate::snapshot::write_files;
+use crate::steps::{Setup, Step, Time};
+use crate::storage::ModelStorage;
+use crate::writer::{Writer, records_of, remove_chain};
+use crate::{Bug, Invariant, Violation};
+
+pub(crate) const CLUSTER_ID: u64 = 7;
+pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+/// Noon of 2025-01-01 in UTC.
+const START_MS: u64 = 1_735_732_800_000;
+/// No step waits for so long on purpose.
+const HANG: Duration = Duration::from_secs(24 * 60 * 60);
+/// Transactions write keys inside of BR's ranges, and outside.
+const KEYS: [&str; 8] = ["a1", "a2", "m1", "m2", "p1", "t1", "t2", "z1"];
+/// The keys of the volume that is restored and removed past the log.
+const BYPASSED_KEYS: [&str; 2] = ["w1", "w2"];
+
+/// A transaction that has written its value, and has not committed.
+struct OpenTransaction {
+    key: Vec<u8>,
+    value: Vec<u8>,
+    start: Ts,
+}
+
+/// See the module.
+pub struct World {
+    /// What is true.
+    pub model: Model,
+    /// The archive.
+    pub storage: Arc<ModelStorage>,
+    /// The start of the log.
+    pub start: Ts,
+    /// Up to where the log is durable.
+    pub checkpoint: Ts,
+    /// The storages of snapshots outside of the archive, by time.
+    pub elsewhere: Vec<(Ts, Arc<ModelStorage>)>,
+    pub(crate) bug: Option<Bug>,
+    pub(crate) process: Arc<Process>,
+    /// The times at which something has happened, ascending.
+    pub(crate) times: Vec<Ts>,
+    /// The archive has objects that the catalog may not know, whose loss nothing could notice yet.
+    pub(crate) is_ahead_of_catalog: bool,
+    /// The content of an object was changed, and `verify data` has not run since.
+    pub(crate) has_silent_damage: bool,
+    now_ms: u64,
+    writer: Option<Writer>,
+    unflushed: Vec<KvRecord>,
+    open_transaction: Option<OpenTransaction>,
+    tables: Tables,
+    pub(crate) is_written_by_tikv: bool,
+    dir: TempDir,
+    runtime: Rc<Runtime>,
+}
+
+impl World {
+    /// A log that has just been started.
+    pub fn new(setup: Setup) -> Self {
+        World::with_bug(setup, None)
+    }
+
+    pub(crate) fn with_bug(setup: Setup, bug: Option<Bug>) -> Self {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build();
+        let start = Ts::compose(START_MS, 0);
+        let mut world = World {
+            model: Model::default(),
+            storage: ModelStorage::new(),
+            start,
+            checkpoint: start,
+            elsewhere: Vec::new(),
+            bug,
+            process: Arc::default(),
+            times: vec![start],
+            is_ahead_of_catalog: setup.is_begun_by_released,
+            has_silent_damage: false,
+            now_ms: START_MS,
+            writer: None,
+            unflushed: Vec::new(),
+            open_transaction: None,
+            tables: crate::tables::cached(),
+            is_written_by_tikv: setup.is_written_by_tikv,
+            // In memory if possible: RocksDB synchronizes its files, which would take most of the time.
+            dir: tempfile::tempdir_in("/dev/shm")
+                .or_else(|_| tempfile::tempdir())
+                .unwrap(),
+            runtime: Rc::new(runtime.unwrap()),
+        };
+        for key in KEYS.iter().step_by(2).filter(|_| setup.has_older_data) {
+            world.model.set(
+                key.as_bytes(),
+                Ts::compose(START_MS - 1000, 0),
+                Some(b"old".to_vec()),
+            );
+        }
+        let probe = StartProbe {
+            task: "model".to_owned(),
+            start_ts: start,
+            ranges: vec![ranges::everything()],
+            empty: !setup.has_older_data,
+        };
+        world.block_on(async {
+            archive::claim(&world.shared(), false).await.unwrap();
+            archive::create(&world.shared(), CLUSTER_ID, "8.5.7", &probe)
+                .await
+                .unwrap();
+        });
+        let mut contents = world.storage.contents();
+        if setup.is_written_by_tikv {
+            let by_stores = json!({
+                "cluster_id": CLUSTER_ID, "task": "model", "pd": [], "number": "1", "renewal": 1, "patience_ms": 0,
+                "checkpoint": start.get(), "by_stores": true,
+            });
+            contents.set(&claim::path(1), by_stores.to_string().into());
+        }
+        contents.drops_catalog = bug == Some(Bug::NoCatalog);
+        contents.hangs_on_lost = bug == Some(Bug::ReadWaitsForever);
+        if setup.is_begun_by_released || contents.drops_catalog {
+            contents
+                .objects
+                .retain(|path, _| !path.starts_with(CATALOG_DIR));
+        }
+        drop(contents);
+        world
+    }
+
+    /// Runs steps up to the first violation.
+    pub fn run(&mut self, steps: &[Step]) -> Result<(), Violation> {
+        let runtime = self.runtime.clone();
+        steps
+            .iter()
+            .try_for_each(|step| runtime.block_on(in_time(format!("{step:?}"), self.step(*step))))
+    }
+
+    /// Checks that the archive works again once all faults have ended.
+    pub fn recover(&mut self) -> Result<(), Violation> {
+        let runtime = self.runtime.clone();
+        runtime.block_on(in_time("the recovery".to_owned(), self.check_recovery()))
+    }
+
+    /// Runs a future with the simulated clock.
+    pub fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
+        self.runtime.block_on(work)
+    }
+
+    /// Commits a value, or a deletion, and returns when.
+    pub fn commit(&mut self, key: &[u8], value: Option<&[u8]>) -> Ts {
+        let commit = self.tick();
+        let (long, write) = records_of(key, value, commit.prev(), commit);
+        self.unflushed.extend(long.into_iter().chain([write]));
+        self.model.set(key, commit, value.map(<[u8]>::to_vec));
+        commit
+    }
+
+    /// The archive as the product sees it.
+    pub fn shared(&self) -> SharedStorage {
+        self.storage.clone()
+    }
+
+    /// Writes the objects of a storage into a directory.
+    pub fn export(storage: &ModelStorage, dir: &Path) {
+        for (path, object) in &storage.contents().objects {
+            let file = dir.join(path);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, &object.bytes).unwrap();
+        }
+    }
+
+    /// Opens an archive as the command line does.
+    pub(crate) async fn timeline(&self, storage: SharedStorage) -> Result<Timeline, Failure> {
+        let mut timeline = Timeline::open(storage, self.process.env()).await?;
+        timeline.tables = self.tables.clone();
+        timeline.temp_dir = Some(self.temp_dir());
+        timeline.completeness_cache = Some(self.folder("cache").join("outlines"));
+        Ok(timeline)
+    }
+
+    pub(crate) fn temp_dir(&self) -> PathBuf {
+        self.dir.path().to_owned()
+    }
+
+    pub(crate) fn folder(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub(crate) fn resolve(&self, time: Time) -> Ts {
+        let logged = self.times.partition_point(|at| *at <= self.checkpoint);
+        match time {
+            Time::End => self.checkpoint,
+            Time::Back(steps) => self.times[logged - 1 - usize::from(steps) % logged],
+        }
+    }
+
+    pub(crate) async fn step(&mut self, step: Step) -> Result<(), Violation> {
+        match step {
+            Step::Write(number) => self.write(number),
+            Step::BeginLongTransaction(number) => self.begin_transaction(number),
+            Step::Flush => self.flush().await,
+            Step::Restart => self.writer = None,
+            Step::Snapshot => self.snapshot(false).await,
+            Step::SnapshotDuringBypass => self.snapshot(true).await,
+            Step::SnapshotElsewhere => self.snapshot_elsewhere().await,
+            Step::Bypass => self.bypass().await,
+            Step::Days(days) => self.now_ms += u64::from(days) * DAY_MS,
+            Step::Run(command) => return self.run_command(command).await,
+            Step::Interrupt(command, changes) => {
+                return self.interrupt_command(command, changes).await;
+            }
+            Step::RunWithLag(command) => return self.run_command_with_lag(command).await,
+            Step::ReleasedKeep(name, time) => self.keep_as_released(name, time),
+            Step::Gaps => return self.check_gaps().await,
+            Step::Read(reader, time) => return self.check_reader(reader, time).await,
+            Step::ReadWithLag(time) => return self.check_reader_with_lag(time).await,
+            Step::InterruptRestore(time, reads) => self.interrupt_restore(time, reads).await,
+            Step::Damage(harm, kind, object, place) => self.damage(harm, kind, object, place).await,
+            Step::DamageCache(place) => self.damage_cache(place),
+            Step::Repair => self.repair(),
+        }
+        Ok(())
+    }
+
+    fn tick(&mut self) -> Ts {
+        self.now_ms += 1000;
+        let now = Ts::compose(self.now_ms, 0);
+        self.times.push(now);
+        now
+    }
+
+    fn write(&mut self, number: u8) {
+        let key = KEYS[usize::from(number) % KEYS.len()].as_bytes();
+        if self
+            .open_transaction
+            .as_ref()
+            .is_some_and(|open| open.key == key)
+        {
+            return;
+        }
+        let short = self.now_ms.to_string().into_bytes();
+        let value = match number / 32 {
+            0 => None,
+            1 => Some(short.repeat(30)),
+            _ => Some(short),
+        };
+        self.commit(key, value.as_deref());
+    }
+
+    fn begin_transaction(&mut self, number: u8) {
+        if self.open_transaction.is_none() {
+            let (key, start) = (KEYS[usize::from(number) % KEYS.len()].into(), self.tick());
+            let value = start.to_string().repeat(20).into_bytes();
+            self.open_transaction = Some(OpenTransaction { key, value, start });
+            self.unflushed.extend(self.open_value());
+        }
+    }
+
+    /// The record that the open transaction has written.
+    fn open_value(&self) -> Option<KvRecord> {
+        let open = self.open_transaction.as_ref()?;
+        records_of(&open.key, Some(&open.value), open.start, Ts::MAX).0
+    }
+
+    async fn flush(&mut self) {
+        let now = self.tick();
+        let resolved = self
+            .open_transaction
+            .as_ref()
+            .map_or(now, |open| open.start.prev());
+        let (process, all) = (
+            self.process.clone(),
+            EncodedRange::of_user_keys(&[ranges::everything()]),
+        );
+        let flushing = async {
+            let mut writer = match self.writer.take() {
+                Some(writer) => writer,
+                None => Writer::start(&process, self.shared(), all, self.checkpoint).await?,
+            };
+            writer
+                .flush(&self.unflushed, resolved, now)
+                .await
+                .map(|()| writer)
+        };
+        self.writer = Some(process.drive(flushing).await.unwrap());
+        if self.is_written_by_tikv {
+            remove_chain(&self.storage);
+        }
+        self.unflushed.clear();
+        self.checkpoint = resolved.max(self.checkpoint);
+        if let Some(open) = self.open_transaction.take() {
+            let commit = self.tick();
+            self.unflushed
+                .push(records_of(&open.key, Some(&open.value), open.start, commit).1);
+            self.model.set(&open.key, commit, Some(open.value));
+        }
+    }
+
+    async fn snapshot(&mut self, during_bypass: bool) {
+        let at = self.tick();
+        let mut versions: Vec<_> = self.model.versions_at(at).collect();
+        if during_bypass {
+            self.bypass().await;
+            let is_bypassed = |key: &[u8]| {
+                BYPASSED_KEYS
+                    .iter()
+                    .any(|bypassed| bypassed.as_bytes() == key)
+            };
+            let later = self
+                .model
+                .versions_at(Ts::MAX)
+                .filter(|(key, ..)| is_bypassed(key));
+            versions.retain(|(key, ..)| !is_bypassed(key));
+            versions.extend(later.map(|(key, _, value)| (key, self.start, value)));
+            versions.sort();
+        }
+        // As the product, which takes none into an archive that it cannot open.
+        let Ok(timeline) = self.timeline(self.shared()).await else {
+            return;
+        };
+        let folder = snapshot_folders::of_whole(at);
+        let meta = write_files(
+            &self.storage,
+            &folder,
+            at,
+            &versions,
+            &*self.process,
+            self.dir.path(),
+        );
+        let read_until = self.tick();
+        let _ = catalog::publish_snapshot(timeline.archive(), &folder, &meta, read_until, "model")
+            .await;
+    }
+
+    async fn snapshot_elsewhere(&mut self) {
+        let (at, storage) = (self.tick(), ModelStorage::new());
+        let versions: Vec<_> = self.model.versions_at(at).collect();
+        let meta = write_files(&storage, "", at, &versions, &*self.process, self.dir.path());
+        let shared: SharedStorage = storage.clone();
+        snapshot_folders::publish(&shared, "", &meta, "model")
+            .await
+            .unwrap();
+        self.elsewhere.push((at, storage));
+    }
+
+    async fn bypass(&mut self) {
+        let begin = self.tick();
+        let mut note = Ingested {
+            begin,
+            end: None,
+            ranges: vec![ranges::prefix_range(b"w")],
+            restore: format!("restore-{begin}"),
+        };
+        // The product writes nothing to the cluster unless the archive takes the note.
+        if ingest_notes::note_once(&self.shared(), note.clone())
+            .await
+            .is_err()
+        {
+            return;
+        }
+        let at = self.tick();
+        let is_there = self.model.at(at).contains_key(BYPASSED_KEYS[0].as_bytes());
+        for key in BYPASSED_KEYS {
+            self.model.set(
+                key.as_bytes(),
+                at,
+                (!is_there).then(|| at.to_string().into_bytes()),
+            );
+        }
+        note.end = Some(self.tick());
+        ingest_notes::store(&self.shared(), &note).await.unwrap();
+    }
+}
+
+async fn in_time(
+    what: String,
+    work: impl Future<Output = Result<(), Violation>>,
+) -> Result<(), Violation> {
+    match tokio::time::timeout(HANG, Box::pin(work)).await {
+        Ok(ended) => ended.map_err(|violation| Violation {
+            what: format!("{what}: {}", violation.what),
+            ..violation
+        }),
+        Err(_) => Invariant::NothingHangs.violated(what),
+    }
+}

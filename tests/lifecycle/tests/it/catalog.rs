@@ -1,0 +1,177 @@
+//! The catalog survives the loss of either copy, loses no concurrent change, and is made for archives that have none.
+
+use pitr_archive::catalog::{read, update};
+use pitr_archive::{Archive, Env};
+use pitr_format::Ts;
+use pitr_format::catalog::{CATALOG_DIR, CURRENT, Catalog, GENERATIONS_DIR, HoldEntry, path};
+use pitr_lifecycle::steps::{Command, Reader, Time};
+use pitr_lifecycle::storage::{Kill, ModelStorage};
+use pitr_lifecycle::{Setup, Step, World};
+
+async fn add_hold(storage: &ModelStorage, number: u64) {
+    let hold = HoldEntry {
+        name: number.to_string(),
+        at: Ts::new(number),
+        made: Ts::ZERO,
+    };
+    let add = |catalog: &mut Catalog| {
+        if !catalog.holds.contains(&hold) {
+            catalog.holds.push(hold.clone());
+        }
+    };
+    update(storage, &*Env::default().clock, add).await.unwrap();
+}
+
+async fn holds_of(storage: &ModelStorage) -> Vec<u64> {
+    let stored = read(storage, &*Env::default().clock).await.unwrap();
+    stored
+        .catalog
+        .holds
+        .iter()
+        .map(|hold| hold.at.get())
+        .collect()
+}
+
+fn objects_below(storage: &ModelStorage, prefix: &str) -> usize {
+    let contents = storage.contents();
+    contents
+        .objects
+        .keys()
+        .filter(|path| path.starts_with(prefix))
+        .count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn any_one_copy_may_be_lost_damaged_outdated_or_unlisted() {
+    let intact = ModelStorage::new();
+    add_hold(&intact, 1).await;
+    add_hold(&intact, 2).await;
+    let older = intact.contents().objects[&path(1)].bytes.clone();
+    for copy in [CURRENT.to_owned(), path(2)] {
+        for wrong in [None, Some(older.slice(..40)), Some(older.clone())] {
+            let storage = intact.fork();
+            storage.contents().harm(&copy, wrong);
+            assert_eq!(holds_of(&storage).await, [1, 2]);
+            add_hold(&storage, 3).await;
+            assert_eq!(holds_of(&storage).await, [1, 2, 3]);
+        }
+    }
+    intact.contents().unlisted.insert(path(2));
+    assert_eq!(holds_of(&intact).await, [1, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_older_generation_does_not_stand_in_for_two_damaged_copies() {
+    let storage = ModelStorage::new();
+    add_hold(&storage, 1).await;
+    add_hold(&storage, 2).await;
+    for copy in [CURRENT.to_owned(), path(2)] {
+        storage.contents().harm(&copy, Some("x".into()));
+    }
+    let refused = read(&*storage, &*Env::default().clock).await.unwrap_err();
+    assert!(refused.to_string().contains(&path(2)), "{refused}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_was_committed_before_its_writer_died_is_not_lost() {
+    let storage = ModelStorage::new();
+    add_hold(&storage, 1).await;
+    storage.contents().kill = Some(Kill::AfterChanges(1));
+    tokio::select! {
+        biased;
+        () = storage.killed() => {}
+        () = add_hold(&storage, 2) => panic!("it was not killed"),
+    }
+    storage.contents().kill = None;
+    add_hold(&storage, 3).await;
+    assert_eq!(holds_of(&storage).await, [1, 2, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_writers_lose_no_change_and_leave_few_generations() {
+    let storage = ModelStorage::new();
+    storage.contents().yields = true;
+    let writer = |first: u64| {
+        let storage = &storage;
+        async move {
+            for number in first..first + 20 {
+                add_hold(storage, number).await;
+            }
+        }
+    };
+    tokio::join!(writer(0), writer(20), writer(40));
+    let mut holds = holds_of(&storage).await;
+    holds.sort_unstable();
+    assert_eq!(holds, Vec::from_iter(0..60));
+    assert!(objects_below(&storage, GENERATIONS_DIR) <= 4);
+}
+
+/// An archive as a released version leaves it, with a hold, a gap and snapshots.
+fn released_archive() -> World {
+    let mut world = World::new(Setup {
+        has_older_data: true,
+        is_begun_by_released: true,
+        ..Setup::default()
+    });
+    let steps = [
+        Step::Snapshot,
+        Step::Write(200),
+        Step::Bypass,
+        Step::Snapshot,
+        Step::Write(201),
+        Step::Flush,
+        Step::ReleasedKeep(0, Time::End),
+    ];
+    world.run(&steps).unwrap();
+    world
+        .storage
+        .contents()
+        .objects
+        .retain(|path, _| !path.starts_with(CATALOG_DIR));
+    world
+}
+
+fn open(world: &World) -> Archive {
+    world
+        .block_on(Archive::open(world.shared(), Env::default()))
+        .unwrap()
+}
+
+#[test]
+fn an_archive_without_a_catalog_is_read_unchanged_and_gets_one_from_the_coordinator() {
+    let mut world = released_archive();
+    let readers = [Reader::Restore, Reader::Scan].map(|reader| Step::Read(reader, Time::End));
+    world.run(&[&readers[..], &[Step::Gaps]].concat()).unwrap();
+    assert_eq!(objects_below(&world.storage, CATALOG_DIR), 0);
+
+    world
+        .run(&[Step::Run(Command::Upkeep), Step::Gaps])
+        .unwrap();
+    let archive = open(&world);
+    let catalog = archive.catalog();
+    let start = catalog.start.as_ref().unwrap();
+    assert_eq!(
+        (start.start_ts, start.probe.as_ref().unwrap().empty),
+        (world.start, false)
+    );
+    assert_eq!((catalog.snapshots.len(), catalog.gaps.len()), (2, 1));
+    assert_eq!(catalog.holds[0].at, world.checkpoint);
+}
+
+#[test]
+fn an_archive_is_opened_in_nine_requests_however_much_its_catalog_has() {
+    let mut world = released_archive();
+    for _ in 0..2 {
+        world
+            .run(&[Step::Snapshot, Step::Bypass, Step::Run(Command::Upkeep)])
+            .unwrap();
+        world
+            .storage
+            .contents()
+            .objects
+            .retain(|path, _| !path.starts_with("v1/migrations/"));
+        world.storage.contents().requests = 0;
+        open(&world);
+        assert_eq!(world.storage.contents().requests, 9);
+    }
+}

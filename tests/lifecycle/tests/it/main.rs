@@ -1,0 +1,5 @@
+//! The model test, and the tests of the catalog that need its storage.
+#![allow(clippy::unwrap_used, clippy::panic)]
+
+mod catalog;
+mod sequences;
