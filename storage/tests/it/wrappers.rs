@@ -21,6 +21,10 @@ const INHERITED_DEFAULTS: &[(&str, &[&str])] = &[
         &["folders", "list_after", "remove_leftovers"],
     ),
     (
+        "ModelStorage",
+        &["folders", "list_after", "remove_leftovers", "replace"],
+    ),
+    (
         "SimStorage",
         &["folders", "list_after", "list_versions", "remove_leftovers"],
     ),
