@@ -71,7 +71,9 @@ impl Ingested {
     /// The JSON text.
     pub fn encode(&self) -> Bytes {
         // Numbers and texts always have a JSON form.
-        serde_json::to_vec(&Json::of(self)).unwrap_or_default().into()
+        serde_json::to_vec(&Json::of(self))
+            .unwrap_or_default()
+            .into()
     }
 
     /// Reads the JSON text; members of later versions are ignored.
