@@ -1,6 +1,10 @@
 //! Storages that are not as they were when the log began, or answer one call in a thousand badly, or not at all.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
+
+use pitr_format::chain::ChainLink;
+use pitr_format::object_name::META_DIR;
 
 use crate::bucket::Bucket;
 use crate::command::tikv_pitr;
@@ -14,7 +18,7 @@ const METAS: &str = "/v1/backupmeta/";
 struct Logged {
     cluster: Cluster,
     bucket: Bucket,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Logged {
@@ -25,7 +29,7 @@ impl Logged {
         Logged {
             cluster,
             bucket,
-            _dir: dir,
+            dir,
         }
     }
 
@@ -34,6 +38,15 @@ impl Logged {
         let client = Client::of(&self.cluster);
         client.write(&load(round));
         self.cluster.wait_checkpoint(client.now());
+    }
+
+    /// The writers that the names of the metas carry. Each session is a new one.
+    fn writers(&self) -> BTreeSet<u64> {
+        let metas = std::fs::read_dir(self.dir.path().join(META_DIR)).unwrap();
+        metas
+            .filter_map(|meta| ChainLink::of(meta.unwrap().file_name().to_str()?))
+            .map(|link| link.writer)
+            .collect()
     }
 }
 
@@ -59,15 +72,14 @@ fn a_flush_whose_place_cannot_be_confirmed_at_once_ends_no_session() {
     let logged = Logged::start();
     let sidecar = Sidecar::start(&logged.cluster);
     logged.log(1);
-    // Each session lists the metas once, when it begins.
-    let sessions = || logged.bucket.count("GET", "prefix=v1%2Fbackupmeta");
-    let before = sessions();
+    let before = logged.writers();
+    assert!(!before.is_empty());
     logged.bucket.fail("HEAD", METAS, 403);
     Client::of(&logged.cluster).write(&load(2));
     sidecar.wait_status("PITR1202");
     logged.bucket.mend();
     logged.log(3);
-    assert_eq!(sessions(), before);
+    assert_eq!(logged.writers(), before);
     sidecar.stop();
 }
 

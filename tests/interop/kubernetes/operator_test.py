@@ -95,7 +95,10 @@ class OperatorTest(ClusterTest):
         return datetime.datetime.fromtimestamp(second, datetime.timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
 
     def uuid(self, volume):
-        return json.loads(volume.juicefs("status", volume.url))["Setting"]["UUID"]
+        # TiKV's client logs to standard output, before and after the document.
+        lines = volume.juicefs("status", volume.url).splitlines()
+        document = "".join(line for line in lines if not line.startswith("["))
+        return json.loads(document)["Setting"]["UUID"]
 
     def wait_logged(self, moment):
         """Waits until a moment can be restored."""
