@@ -10,11 +10,9 @@ use pitr_format::catalog::{
 use pitr_storage::{Storage, StorageError, StorageErrorKind};
 
 use crate::damage::Damage;
-use crate::fetch::get;
+use crate::fetch::{ATTEMPTS, get};
 use crate::open::ArchiveError;
 
-/// Attempts to read one object.
-const READ_ATTEMPTS: u32 = 5;
 /// Attempts of a read or a change that other writers get in the way of.
 const CONTENDED_ATTEMPTS: u32 = 16;
 /// Generations that stay. A slow writer could otherwise create one again that was removed, and take that for a commit.
@@ -116,7 +114,7 @@ async fn read_copy(
     clock: &dyn Clock,
     path: &str,
 ) -> Result<Option<Result<Catalog, Damage>>, ArchiveError> {
-    let bytes = match get(storage, clock, path, READ_ATTEMPTS).await {
+    let bytes = match get(storage, clock, path, ATTEMPTS).await {
         Err(error) if error.is_not_found() => return Ok(None),
         read => read?,
     };

@@ -11,6 +11,9 @@ use pitr_storage::{Storage, StorageError};
 use crate::damage::Damage;
 use crate::plan::{Read, Slice};
 
+/// Attempts of a read for which the caller has no limit of its own.
+pub const ATTEMPTS: u32 = 5;
+
 /// Why bytes could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
@@ -39,17 +42,7 @@ pub async fn get(
     path: &str,
     attempts: u32,
 ) -> Result<Bytes, StorageError> {
-    let mut attempt = 0;
-    loop {
-        match storage.get(path).await {
-            Err(e) if e.class() == Class::Retry && attempt + 1 < attempts => {
-                tracing::info!(object = path, attempt, error = %e, "read is repeated");
-                back_off(clock, attempt).await;
-                attempt += 1;
-            }
-            answer => return answer,
-        }
-    }
+    retry(clock, path, attempts, || storage.get(path)).await
 }
 
 /// Reads the bytes of one request, up to `attempts` times.
@@ -59,20 +52,31 @@ pub async fn fetch(
     read: &Read,
     attempts: u32,
 ) -> Result<Bytes, FetchError> {
+    let request = || match &read.range {
+        Some(range) => storage.get_range(&read.object, range.clone()),
+        None => storage.get(&read.object),
+    };
+    match retry(clock, &read.object, attempts, request).await {
+        Ok(bytes) => Ok(complete(read, bytes)?),
+        Err(e) => Err(Damage::from_read(&read.object, e)?.into()),
+    }
+}
+
+async fn retry<F: Future<Output = Result<Bytes, StorageError>>>(
+    clock: &dyn Clock,
+    object: &str,
+    attempts: u32,
+    request: impl Fn() -> F,
+) -> Result<Bytes, StorageError> {
     let mut attempt = 0;
     loop {
-        let result = match &read.range {
-            Some(range) => storage.get_range(&read.object, range.clone()).await,
-            None => storage.get(&read.object).await,
-        };
-        match result {
-            Ok(bytes) => return complete(read, bytes).map_err(FetchError::Damage),
+        match request().await {
             Err(e) if e.class() == Class::Retry && attempt + 1 < attempts => {
-                tracing::info!(object = %read.object, attempt, error = %e, "read is repeated");
+                tracing::info!(object, attempt, error = %e, "read is repeated");
                 back_off(clock, attempt).await;
                 attempt += 1;
             }
-            Err(e) => return Err(Damage::from_read(&read.object, e)?.into()),
+            answer => return answer,
         }
     }
 }

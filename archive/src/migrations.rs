@@ -15,12 +15,10 @@ use pitr_format::table_blocklist::{self, BLOCKLIST_DIR};
 use pitr_storage::{ObjectInfo, Storage, StorageError};
 
 use crate::damage::Damage;
-use crate::fetch::get;
+use crate::fetch::{ATTEMPTS, get};
 
 /// Objects that are read at the same time.
 const CONCURRENT_READS: usize = 32;
-/// Attempts to read one object.
-const READ_ATTEMPTS: u32 = 5;
 /// BR may merge migrations, and so delete some, while they are read: all are read again at most this often.
 const MAX_MERGES: u32 = 5;
 
@@ -117,7 +115,7 @@ impl Migrations {
         let mut runs = Vec::new();
         let mut read = futures::stream::iter(metas)
             .map(|path| async move {
-                let read = get(storage, clock, &path, READ_ATTEMPTS).await;
+                let read = get(storage, clock, &path, ATTEMPTS).await;
                 (path, read)
             })
             .buffered(CONCURRENT_READS);
@@ -141,7 +139,7 @@ pub async fn uncovered_tables(
 ) -> Result<(Vec<Ingested>, Vec<Damage>), StorageError> {
     let (mut notes, mut damage) = (Vec::new(), Vec::new());
     for list in storage.list(BLOCKLIST_DIR).await? {
-        let bytes = match get(storage, clock, &list.path, READ_ATTEMPTS).await {
+        let bytes = match get(storage, clock, &list.path, ATTEMPTS).await {
             // A truncation removes those that no restore needs any more.
             Err(error) if error.is_not_found() => continue,
             read => read?,
@@ -171,7 +169,7 @@ async fn read_all(
 ) -> Result<Vec<(String, Bytes)>, StorageError> {
     futures::stream::iter(paths)
         .map(|path| async move {
-            let bytes = get(storage, clock, &path, READ_ATTEMPTS).await?;
+            let bytes = get(storage, clock, &path, ATTEMPTS).await?;
             Ok((path, bytes))
         })
         .buffered(CONCURRENT_READS)

@@ -14,15 +14,13 @@ use pitr_format::{Cf, Ts, truncate_safepoint};
 use pitr_storage::{SharedStorage, StorageError};
 
 use crate::damage::Damage;
-use crate::fetch::get;
+use crate::fetch::{ATTEMPTS, get};
 use crate::meta_index;
 use crate::migrations::old_table_lists;
 use crate::open::{Archive, ArchiveError, MetaObject, list, read_one};
 
 /// Metas that are looked at, or removed, at a time.
 const AT_A_TIME: usize = 32;
-/// Attempts of each read.
-const ATTEMPTS: u32 = 5;
 
 /// What goes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

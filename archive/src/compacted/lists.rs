@@ -18,7 +18,7 @@ use pitr_storage::{ObjectInfo, Storage, StorageError};
 use prost::Message;
 
 use crate::damage::Damage;
-use crate::fetch::get;
+use crate::fetch::{ATTEMPTS, get};
 use crate::plan::Slice;
 
 const LIST_SUFFIX: &str = ".cmeta";
@@ -26,8 +26,6 @@ const LIST_SUFFIX: &str = ".cmeta";
 const LISTS_AT_ONCE: usize = 4;
 /// Largest list that is read.
 const MAX_LIST: u64 = 1 << 30;
-/// Attempts of each read.
-const ATTEMPTS: u32 = 5;
 
 /// What was sorted at a time.
 pub struct Sorted {

@@ -37,15 +37,12 @@ pub use self::scope::ProofScope;
 use crate::catalog;
 use crate::compacted::CompactedLog;
 use crate::damage::Damage;
-use crate::fetch::get;
+use crate::fetch::{ATTEMPTS, get};
 use crate::meta_index::reader::{FoundMeta, Metas};
 use crate::open::{Archive, ArchiveError, ArchiveInfo, StandingClaim};
 
 /// Metas that are read at a time, if there is memory for them: the storage's latency counts, not its speed.
 const AT_A_TIME: usize = 256;
-
-/// Attempts of each read.
-const ATTEMPTS: u32 = 5;
 
 const MISSING: &str = "the object is missing, or cut short";
 const MIXED: &str = "its writer had been replaced when it was written: two clusters wrote into this archive, and \

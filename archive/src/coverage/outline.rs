@@ -18,11 +18,8 @@ use prost::Message;
 use super::chains::SeenMeta;
 use crate::compacted::CompactedLog;
 use crate::damage::Damage;
-use crate::fetch::get;
+use crate::fetch::{ATTEMPTS, get};
 use crate::meta_index::reader::FoundMeta;
-
-/// Attempts of each read.
-const ATTEMPTS: u32 = 5;
 
 /// Bytes of all outlines that are kept, twice as many as 100,000 metas of ordinary stores take. An archive with more is
 /// read anew each time.

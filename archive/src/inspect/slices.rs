@@ -12,13 +12,11 @@ use super::InspectError;
 use crate::compacted::{Table, is_table};
 use crate::damage::Damage;
 use crate::env::Env;
-use crate::fetch::{FetchError, fetch, open_slice};
+use crate::fetch::{ATTEMPTS, FetchError, fetch, open_slice};
 use crate::plan::{Read, Slice};
 
 /// Largest slice that is read, stored or in plaintext.
 const MAX_SLICE: u64 = 1 << 30;
-/// Attempts of one read.
-const ATTEMPTS: u32 = 5;
 
 /// What a table has of some keys, in the form of a slice, or what is wrong with it.
 pub(super) async fn open_table(

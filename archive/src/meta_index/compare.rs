@@ -3,9 +3,9 @@
 use pitr_format::meta_index::{IndexedMeta, PartReader};
 use pitr_storage::{SharedStorage, StorageError};
 
-use super::{ATTEMPTS, choose, list};
+use super::{choose, list};
 use crate::env::Env;
-use crate::fetch::get;
+use crate::fetch::{ATTEMPTS, get};
 use crate::open::ArchiveInfo;
 
 /// A meta as it was read from its own object.

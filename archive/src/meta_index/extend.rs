@@ -14,10 +14,10 @@ use pitr_format::object_name::META_DIR;
 use pitr_storage::{ObjectVersion, SharedStorage, StorageError, StorageErrorKind};
 
 use super::names::Names;
-use super::{ATTEMPTS, Chosen, MAX_PART, Part, choose, list};
+use super::{Chosen, MAX_PART, Part, choose, list};
 use crate::damage::Damage;
 use crate::env::Env;
-use crate::fetch::get;
+use crate::fetch::{ATTEMPTS, get};
 use crate::open::{ArchiveError, ArchiveInfo, MetaObject};
 
 /// Fewer new metas are not worth a request.

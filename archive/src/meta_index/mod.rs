@@ -42,8 +42,6 @@ pub use extend::{Extension, extend};
 
 /// Largest object that is written, about: a reader has one in memory.
 const MAX_PART: u64 = 16 << 20;
-/// Attempts of each read.
-const ATTEMPTS: u32 = 5;
 
 /// An object of the index.
 #[derive(Clone, Debug, PartialEq, Eq)]

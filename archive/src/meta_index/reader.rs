@@ -12,8 +12,8 @@ use pitr_format::{Ts, meta};
 use pitr_storage::{ObjectInfo, ObjectVersion, StorageError};
 
 use super::names::Names;
-use super::{ATTEMPTS, Chosen, choose, list};
-use crate::fetch::get;
+use super::{Chosen, choose, list};
+use crate::fetch::{ATTEMPTS, get};
 use crate::open::Archive;
 
 /// Names are listed again from so long before the end of the index.

@@ -9,10 +9,10 @@ use pitr_format::start_probe::StartProbe;
 use pitr_format::{checkpoint_ts, migration, object_name, start_probe, truncate_safepoint};
 use pitr_storage::{Storage, StorageError};
 
-use super::{ATTEMPTS, ArchiveError, StandingClaim};
+use super::{ArchiveError, StandingClaim};
 use crate::catalog;
 use crate::damage::Damage;
-use crate::fetch::get;
+use crate::fetch::{ATTEMPTS, get};
 use crate::migrations::Migrations;
 
 /// The names of the truncate safepoint.

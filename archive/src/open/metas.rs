@@ -9,9 +9,8 @@ use pitr_format::{Cf, Ts};
 use pitr_proto::backup::{DataFileGroup, MetaVersion, Metadata};
 use pitr_storage::{Storage, StorageError};
 
-use super::ATTEMPTS;
 use crate::damage::Damage;
-use crate::fetch::get;
+use crate::fetch::{ATTEMPTS, get};
 use crate::plan::Slice;
 
 /// One `.meta` object.

@@ -28,9 +28,6 @@ pub(crate) use metas::{read_bytes, read_one};
 pub(crate) use walk::list;
 pub use walk::{MetaWalk, meta_paths};
 
-/// Attempts of each read.
-const ATTEMPTS: u32 = 5;
-
 /// Why an archive cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {

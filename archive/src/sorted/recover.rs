@@ -11,12 +11,9 @@ use super::parts::flush_of;
 use super::records::{for_each, is_read};
 use crate::damage::Damage;
 use crate::env::Env;
-use crate::fetch::{FetchError, fetch};
+use crate::fetch::{ATTEMPTS, FetchError, fetch};
 use crate::open::{list, read_one};
 use crate::plan::{ReadLimits, Slice, coalesce};
-
-/// Attempts of each read.
-const ATTEMPTS: u32 = 5;
 
 /// Whether the object is a sorted part, so that [`recover`] has what is missing of it.
 pub fn is_sorted(object: &str) -> bool {

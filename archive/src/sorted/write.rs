@@ -25,14 +25,12 @@ use super::pace::{Limits, Pace, Step};
 use super::part_file::Sorting;
 use super::segment::Unsorted;
 use crate::damage::Damage;
-use crate::fetch::{FetchError, fetch};
+use crate::fetch::{ATTEMPTS, FetchError, fetch};
 use crate::merge::SortError as MergeError;
 use crate::open::Archive;
 use crate::plan::{Read, ReadLimits, coalesce};
 use crate::scratch::Scratch;
 
-/// Attempts of each read.
-const ATTEMPTS: u32 = 5;
 /// Requests at once, where nothing is limited, and the memory that each of them needs.
 const FETCHES: u64 = 8;
 const FETCH_MEMORY: u64 = 64 << 20;
