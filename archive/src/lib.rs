@@ -8,6 +8,7 @@
 //! | [`meta_index`] | copies of many metas in one object, so that all of them take few requests |
 //! | [`merge`], [`scratch`] | external sort within a memory bound, and the directory that it uses |
 //! | [`fetch`] | bytes of a request, proved slice by slice |
+//! | [`records`] | the records of some slices, whatever kind of object has them |
 //! | [`sorted`] | the log once more, ordered by key: made in the background, used by plans |
 //! | [`compacted`] | parts of the log that another tool sorted into tables, and then removed |
 //! | [`table_file`] | reads blocks of a RocksDB table, without RocksDB |
@@ -36,6 +37,7 @@ pub mod meta_index;
 pub mod migrations;
 pub mod open;
 pub mod plan;
+pub mod records;
 pub mod scratch;
 pub mod sorted;
 pub mod table_file;

@@ -2,21 +2,18 @@
 //! stored and in plaintext, is in memory.
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
 
 use pitr_format::EncodedRange;
 use pitr_format::record::RecordIter;
 use pitr_storage::{SharedStorage, StorageError};
 
 use super::InspectError;
-use crate::compacted::{Table, is_table};
+use crate::compacted::is_table;
 use crate::damage::Damage;
 use crate::env::Env;
-use crate::fetch::{ATTEMPTS, FetchError, fetch, open_slice};
+use crate::fetch::FetchError;
 use crate::plan::{Read, Slice};
-
-/// Largest slice that is read, stored or in plaintext.
-const MAX_SLICE: u64 = 1 << 30;
+use crate::records::{self, MAX_SLICE_BYTES, ReadError};
 
 /// What a table has of some keys, in the form of a slice, or what is wrong with it.
 pub(super) async fn open_table(
@@ -25,26 +22,9 @@ pub(super) async fn open_table(
     slice: &Slice,
     keys: &EncodedRange,
 ) -> Result<Result<Vec<u8>, Damage>, InspectError> {
-    let (storage, clock) = (storage.as_ref(), env.clock.as_ref());
-    let read = async {
-        let table = Arc::new(Table::open(storage, clock, slice, ATTEMPTS).await?);
-        let mut plain = Vec::new();
-        for part in table.parts(keys) {
-            let bytes = table.fetch(storage, clock, &part, ATTEMPTS).await?;
-            let table = table.clone();
-            let read = env.unblock(move || table.plain(&part, &bytes));
-            match read.await {
-                Ok(read) => plain.extend(read?),
-                Err(error) => return Ok(Err(error)),
-            }
-        }
-        Ok(Ok(plain))
-    };
-    match read.await {
-        Ok(plain) => Ok(Ok(plain?)),
-        Err(FetchError::Damage(damage)) => Ok(Err(damage)),
-        Err(FetchError::Storage(error)) => Err(error.into()),
-    }
+    let mut plain = Vec::new();
+    let read = records::read_table(storage, env, slice, keys, append_to(&mut plain)).await;
+    as_finding(read.map(|()| plain))
 }
 
 /// The plaintext of a slice after all checks, or what is wrong with it.
@@ -60,14 +40,31 @@ pub(super) async fn open(
         Ok(read) => read,
         Err(damage) => return Ok(Err(damage)),
     };
-    let bytes = match fetch(storage.as_ref(), env.clock.as_ref(), &read, ATTEMPTS).await {
-        Ok(bytes) => bytes,
-        Err(FetchError::Damage(damage)) => return Ok(Err(damage)),
-        Err(FetchError::Storage(error)) => return Err(error.into()),
-    };
-    let slice = slice.clone();
-    let check = env.unblock(move || open_slice(&read, &slice, &bytes, MAX_SLICE));
-    Ok(check.await?)
+    let mut plain = Vec::new();
+    let read = records::read(storage, env, read, append_to(&mut plain)).await;
+    as_finding(read.map(|()| plain))
+}
+
+fn append_to(plain: &mut Vec<u8>) -> impl FnMut(&Slice, Vec<u8>) -> Result<(), Damage> {
+    |_, part| {
+        if plain.is_empty() {
+            // A slice may be too large to be copied.
+            *plain = part;
+        } else {
+            plain.extend(part);
+        }
+        Ok(())
+    }
+}
+
+/// Damage is a finding here, and no error.
+fn as_finding<T>(read: Result<T, ReadError>) -> Result<Result<T, Damage>, InspectError> {
+    match read {
+        Ok(read) => Ok(Ok(read)),
+        Err(ReadError::Fetch(FetchError::Damage(damage))) => Ok(Err(damage)),
+        Err(ReadError::Fetch(FetchError::Storage(error))) => Err(error.into()),
+        Err(ReadError::Worker(error)) => Err(error.into()),
+    }
 }
 
 /// The bytes to ask for; a length from outside is checked before it is believed.
@@ -88,7 +85,7 @@ async fn request(
     let Some(end) = from.checked_add(len) else {
         return damage("a slice ends beyond 2^64 bytes");
     };
-    if len > MAX_SLICE {
+    if len > MAX_SLICE_BYTES {
         return damage("a slice is larger than 1 GiB");
     }
     Ok(Ok(Read {

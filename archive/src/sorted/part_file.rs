@@ -14,11 +14,12 @@ use pitr_format::sorted_part::{MetaSum, SortedIndex};
 use pitr_format::{Cf, OpKind, RecordBatch};
 use pitr_proto::backup::DataFileInfo;
 
-use super::records::{MAX_SLICE_BYTES, for_each};
+use super::records::for_each;
 use super::write::SortError;
 use crate::merge::{EntryRef, FLOOR, MergeStream, Position, SortOptions, Sorted, Sorter, Tag};
 use crate::open::Archive;
 use crate::plan::{Read, Slice};
+use crate::records::MAX_SLICE_BYTES;
 use crate::scratch::Scratch;
 
 /// Plaintext of a slice: what a reader of one key has to read, and what is compressed at once.

@@ -7,9 +7,7 @@ use pitr_proto::backup::FileType;
 use crate::damage::Damage;
 use crate::fetch::open_slice;
 use crate::plan::{Read, Slice};
-
-/// Largest plaintext of one slice that is accepted.
-pub const MAX_SLICE_BYTES: u64 = 1 << 30;
+use crate::records::MAX_SLICE_BYTES;
 
 /// Whether it has records that restores read; see [`crate::plan`].
 pub fn is_read(slice: &Slice) -> bool {

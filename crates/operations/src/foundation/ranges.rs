@@ -2,7 +2,7 @@
 //! them (encoded keys). Pure; used by `log start` and `serve`.
 
 use bytes::Bytes;
-use pitr_format::{EncodedKey, EncodedRange};
+use pitr_format::{EncodedKey, EncodedRange, VersionedKey};
 
 /// A half-open range of raw keys `[start, end)`.
 pub type RawRange = (Bytes, Bytes);
@@ -53,6 +53,12 @@ pub fn prefix_range(prefix: &[u8]) -> RawRange {
 /// One key.
 pub fn of_key(key: &[u8]) -> RawRange {
     (Bytes::copy_from_slice(key), [key, &[0]].concat().into())
+}
+
+/// The user key in a versioned one; `None` if that is malformed.
+pub(crate) fn user_key(versioned: &[u8]) -> Option<Vec<u8>> {
+    let key = VersionedKey::from_bytes(versioned.to_vec()).ok()?;
+    Some(key.decode().ok()?.0)
 }
 
 /// The parts of ranges in which a change stream proves nothing: TiKV takes keys that begin with `r`

@@ -7,41 +7,31 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use parking_lot::Mutex;
-use pitr_archive::compacted::{Table, is_table};
-use pitr_archive::sorted::recover::{is_sorted, recover};
+use pitr_archive::records::{self, ReadError};
 use pitr_format::record::RecordIter;
-use pitr_format::{Cf, EncodedRange, Ts, VersionedKey};
+use pitr_format::{Cf, Ts};
 use pitr_restore_worker::base::Base;
-use pitr_restore_worker::fetch::{FetchError, fetch, open_slice};
+use pitr_restore_worker::fetch::FetchError;
 use pitr_restore_worker::plan::{Read, Slice};
 use pitr_restore_worker::{
     Damage, Env, Plan, Progress, RestoreError, RestoreOptions, Window, restore_onto,
 };
-use pitr_storage::SharedStorage;
 
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::failures::{plan_failure, restore_failure};
-use crate::juicefs::{self, Mark};
+use crate::juicefs;
+use crate::ranges;
 use crate::time;
 use crate::timeline::base;
 use crate::timeline::no_target::NoTarget;
 use crate::timeline::plan::{LogState, RestorePlan};
 use crate::timeline::recovery_window::ArchiveFacts;
-use crate::timeline::volumes_read::{VolumeRecord, watch_records};
+use crate::timeline::volumes_read::{History, VolumesRead};
 
 /// Requests to the storage at a time.
 const MAX_CONCURRENT_READS: usize = 8;
-/// Attempts of each.
-const READ_ATTEMPTS: u32 = 5;
-/// Largest plaintext of a slice.
-const MAX_SLICE_BYTES: u64 = 1 << 30;
-
-/// When a volume was formatted and removed: commit ts → whether it was there from then on.
-type History = BTreeMap<Ts, bool>;
 
 /// The histories of volumes, by path.
 type Histories = BTreeMap<String, History>;
@@ -58,13 +48,14 @@ pub(super) async fn refuse_missing_volume(
     if may_lack_settings && !plan.is_empty() {
         return Ok(());
     }
-    let search = Search {
-        storage: &plan.storage,
-        env: &plan.env,
+    let found = search(
+        plan,
+        &plan.slices,
+        plan.base.as_ref(),
+        Some(volume),
         temp_dir,
-        volume: Some(volume),
-    };
-    let found = search.run(&plan.slices, plan.base.as_ref()).await?;
+    )
+    .await?;
     if found
         .get(volume)
         .is_some_and(|history| is_there_at(history, plan.restored))
@@ -104,13 +95,7 @@ async fn all_volumes(
             }
         }
     };
-    let search = Search {
-        storage: &plan.storage,
-        env: &plan.env,
-        temp_dir,
-        volume: None,
-    };
-    search.run(&slices, base.as_ref()).await
+    search(plan, &slices, base.as_ref(), None, temp_dir).await
 }
 
 /// Says which volumes there are instead, or when this one was there.
@@ -162,160 +147,85 @@ fn is_there_at(history: &History, at: Ts) -> bool {
     last.is_some_and(|(_, is_there)| *is_there)
 }
 
-/// A search for the settings of volumes.
-struct Search<'a> {
-    storage: &'a SharedStorage,
-    env: &'a Env,
-    temp_dir: &'a Path,
-    /// Only this one; all if `None`.
-    volume: Option<&'a str>,
-}
-
-impl Search<'_> {
-    async fn run(&self, slices: &Plan, base: Option<&Base>) -> Result<Histories, Failure> {
-        let found = Arc::new(Mutex::new(Histories::new()));
-        let reads = slices.reads.iter().filter_map(|mut read| {
-            read.slices.retain(|slice| self.is_wanted(slice));
-            (!read.slices.is_empty()).then_some(read)
-        });
-        let mut reads = futures::stream::iter(reads)
-            .map(|read| self.read_log(read, found.clone()))
-            .buffer_unordered(MAX_CONCURRENT_READS);
-        while reads.try_next().await?.is_some() {}
-        drop(reads);
-        if slices.reads.is_unreadable() {
-            let what = "the list of slices cannot be read any more".to_owned();
-            return Err(restore_failure(&RestoreError::Worker(what), false, 0));
-        }
-        if let Some(base) = base {
-            self.read_snapshot(base, found.clone()).await?;
-        }
-        Ok(std::mem::take(&mut *found.lock()))
+/// Searches slices and a snapshot of the archive of `plan` for the settings of one volume, or of all.
+async fn search(
+    plan: &RestorePlan,
+    slices: &Plan,
+    base: Option<&Base>,
+    volume: Option<&str>,
+    temp_dir: &Path,
+) -> Result<Histories, Failure> {
+    let found = Arc::new(VolumesRead::default());
+    let reads = slices.reads.iter().filter_map(|mut read| {
+        read.slices.retain(|slice| is_wanted(slice, volume));
+        (!read.slices.is_empty()).then_some(read)
+    });
+    futures::stream::iter(reads)
+        .map(|read| read_log(plan, read, &found))
+        .buffer_unordered(MAX_CONCURRENT_READS)
+        .try_collect::<()>()
+        .await?;
+    if slices.reads.is_unreadable() {
+        let what = "the list of slices cannot be read any more".to_owned();
+        return Err(restore_failure(&RestoreError::Worker(what), false, 0));
     }
-
-    fn is_wanted(&self, slice: &Slice) -> bool {
-        let info = &slice.info;
-        let user_key = |key: &[u8]| {
-            let key = VersionedKey::from_bytes(key.to_vec()).and_then(|key| key.decode());
-            key.ok().map(|(key, _)| key)
-        };
-        slice.cf == Cf::Write
-            && match (user_key(&info.start_key), user_key(&info.end_key)) {
-                (Some(first), Some(last)) => may_hold_settings(&first, &last, self.volume),
-                _ => true,
-            }
-    }
-
-    /// Reads tables that have a part of the log.
-    async fn read_tables(
-        &self,
-        tables: &[Slice],
-        found: &Arc<Mutex<Histories>>,
-    ) -> Result<(), Failure> {
-        let (storage, clock) = (self.storage.as_ref(), self.env.clock.as_ref());
-        for slice in tables {
-            let table = Table::open(storage, clock, slice, READ_ATTEMPTS).await;
-            let table = Arc::new(table.map_err(unreadable)?);
-            for part in table.parts(&EncodedRange::ALL) {
-                let bytes = table.fetch(storage, clock, &part, READ_ATTEMPTS).await;
-                let (bytes, table, found) =
-                    (bytes.map_err(unreadable)?, table.clone(), found.clone());
-                let reading = self.env.unblock(move || {
-                    add_settings(&table.plain(&part, &bytes)?, table.slice(), &found)
-                });
-                let read = reading
-                    .await
-                    .map_err(|error| Failure::from_error(Code::Internal, &error))?;
-                read.map_err(|damage| damaged(&damage))?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn read_log(&self, read: Read, found: Arc<Mutex<Histories>>) -> Result<(), Failure> {
-        if is_table(&read.object) {
-            return self.read_tables(&read.slices, &found).await;
-        }
-        let clock = self.env.clock.as_ref();
-        let bytes = match fetch(self.storage.as_ref(), clock, &read, READ_ATTEMPTS).await {
-            // What no slice is in, is recovered slice by slice.
-            Err(FetchError::Damage(_)) if is_sorted(&read.object) => Bytes::new(),
-            fetched => fetched.map_err(unreadable)?,
-        };
-        let (known, slices) = (found.clone(), read.slices.clone());
-        let reading = self.env.unblock(move || {
-            let mut damaged_slices = Vec::new();
-            for slice in slices {
-                match open_slice(&read, &slice, &bytes, MAX_SLICE_BYTES) {
-                    Ok(plain) => add_settings(&plain, &slice, &known)?,
-                    Err(_) if is_sorted(&slice.object) => damaged_slices.push(slice),
-                    Err(damage) => return Err(damage),
-                }
-            }
-            Ok::<_, Damage>(damaged_slices)
-        });
-        let read = reading
-            .await
-            .map_err(|error| Failure::from_error(Code::Internal, &error))?;
-        let slices = read.map_err(|damage| damaged(&damage))?;
-        let recovered = recover(self.storage, self.env, &slices);
-        for (plain, slice) in recovered.await.map_err(unreadable)?.iter().zip(&slices) {
-            add_settings(plain, slice, &found).map_err(|damage| damaged(&damage))?;
-        }
-        Ok(())
-    }
-
-    /// Reads files of a snapshot as a restore does.
-    async fn read_snapshot(
-        &self,
-        base: &Base,
-        found: Arc<Mutex<Histories>>,
-    ) -> Result<(), Failure> {
-        let mut base = base.clone();
+    if let Some(mut base) = base.cloned() {
         base.files
-            .retain(|file| may_hold_settings(&file.start_key, &file.end_key, self.volume));
-        if base.files.is_empty() {
-            return Ok(());
-        }
-        let progress = Arc::new(Progress::default());
-        watch_records(&progress, move |record| add(&mut found.lock(), &record));
-        let plan = Plan::of_snapshot(base.storage.uri(), base.ts, self.env);
-        let options = RestoreOptions::rocks(self.temp_dir, self.env.clone());
-        let storage = base.storage.clone();
-        let reading = restore_onto(Some(&base), &plan, storage, &NoTarget, options, progress);
-        let read = reading.await;
-        read.map(drop)
-            .map_err(|error| restore_failure(&error, false, 0))
+            .retain(|file| may_hold_settings(&file.start_key, &file.end_key, volume));
+        read_snapshot(&base, &plan.env, temp_dir, &found).await?;
     }
+    Ok(found.histories())
 }
 
-/// Adds what the records of a slice say.
-fn add_settings(plain: &[u8], slice: &Slice, found: &Mutex<Histories>) -> Result<(), Damage> {
-    for record in RecordIter::new(plain) {
-        let (key, value) = record.map_err(|e| Damage::new(&slice.object, e))?;
-        if let Some(record) = VolumeRecord::read(Cf::Write, key, value) {
-            add(&mut found.lock(), &record);
+fn is_wanted(slice: &Slice, volume: Option<&str>) -> bool {
+    let bounds = [&slice.info.start_key, &slice.info.end_key];
+    slice.cf == Cf::Write
+        && match bounds.map(|key| ranges::user_key(key)) {
+            [Some(first), Some(last)] => may_hold_settings(&first, &last, volume),
+            _ => true,
         }
-    }
-    Ok(())
 }
 
-fn unreadable(error: FetchError) -> Failure {
+async fn read_log(plan: &RestorePlan, read: Read, found: &VolumesRead) -> Result<(), Failure> {
+    let inspect = |slice: &Slice, plain: Vec<u8>| {
+        for record in RecordIter::new(&plain) {
+            let (key, value) = record.map_err(|e| Damage::new(&slice.object, e))?;
+            found.inspect(Cf::Write, key, value);
+        }
+        Ok(())
+    };
+    let read = records::read(&plan.storage, &plan.env, read, inspect);
+    read.await.map_err(unreadable)
+}
+
+/// Reads files of a snapshot as a restore does.
+async fn read_snapshot(
+    base: &Base,
+    env: &Env,
+    temp_dir: &Path,
+    found: &Arc<VolumesRead>,
+) -> Result<(), Failure> {
+    if base.files.is_empty() {
+        return Ok(());
+    }
+    let progress = Arc::new(Progress::default());
+    found.watch(&progress);
+    let plan = Plan::of_snapshot(base.storage.uri(), base.ts, env);
+    let options = RestoreOptions::rocks(temp_dir, env.clone());
+    let storage = base.storage.clone();
+    let read = restore_onto(Some(base), &plan, storage, &NoTarget, options, progress).await;
+    read.map(drop)
+        .map_err(|error| restore_failure(&error, false, 0))
+}
+
+fn unreadable(error: ReadError) -> Failure {
     match error {
-        FetchError::Damage(damage) => damaged(&damage),
-        FetchError::Storage(error) => error.into(),
+        ReadError::Fetch(FetchError::Damage(damage)) => {
+            Failure::from_error(Code::ArchiveDamaged, &damage).effect("nothing was written")
+        }
+        ReadError::Fetch(FetchError::Storage(error)) => error.into(),
+        ReadError::Worker(error) => Failure::from_error(Code::Internal, &error),
     }
-}
-
-fn add(found: &mut Histories, record: &VolumeRecord<'_>) {
-    if let (Mark::Setting, Some(is_there)) = (record.mark, record.is_value) {
-        let history = found.entry(record.path.clone()).or_default();
-        history.insert(record.at, is_there);
-    }
-}
-
-fn damaged(damage: &Damage) -> Failure {
-    Failure::from_error(Code::ArchiveDamaged, damage).effect("nothing was written")
 }
 
 /// Whether the settings of a volume can lie between two raw keys; an empty `last` is no bound.

@@ -7,7 +7,7 @@ use pitr_archive::Archive;
 use pitr_archive::coverage::{self, Completeness, Coverage, ProofScope, Stretch};
 use pitr_archive::open::{MetaWalk, meta_paths};
 use pitr_format::object_name::MetaName;
-use pitr_format::{EncodedRange, Ts, VersionedKey};
+use pitr_format::{EncodedRange, Ts};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -268,11 +268,8 @@ async fn volumes_around(archive: &Archive, gap: &Stretch) -> Result<BTreeSet<Str
     while let Some(meta) = walk.next().await? {
         for slice in meta.content.into_iter().flat_map(|content| content.slices) {
             for key in [slice.info.start_key, slice.info.end_key] {
-                let key = VersionedKey::from_bytes(key.to_vec()).and_then(|key| key.decode());
-                let volume = key
-                    .ok()
-                    .and_then(|(key, _)| volume_keys::volume_of(&key).map(str::to_owned));
-                volumes.extend(volume);
+                let key = ranges::user_key(&key).unwrap_or_default();
+                volumes.extend(volume_keys::volume_of(&key).map(str::to_owned));
             }
         }
     }

@@ -18,6 +18,9 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::volume_keys::{self, Mark, Setting};
 
+/// When a volume was formatted and removed: commit ts → whether it was there from then on.
+pub(crate) type History = BTreeMap<Ts, bool>;
+
 /// The volumes that were read so far, by the path that they get in the target.
 #[derive(Default)]
 pub struct VolumesRead(Mutex<BTreeMap<String, VolumeRecords>>);
@@ -30,13 +33,23 @@ struct VolumeRecords {
     setting: Option<(Ts, Setting)>,
     /// The newest version of each key that only volumes have, and whether it is a value.
     marks: BTreeMap<Mark, (Ts, bool)>,
+    history: History,
 }
 
 impl VolumesRead {
     /// Looks at every record that a restore with this progress reads.
-    pub(super) fn watch(self: &Arc<Self>, progress: &Progress) {
+    pub(crate) fn watch(self: &Arc<Self>, progress: &Progress) {
         let volumes = self.clone();
-        watch_records(progress, move |record| volumes.add(record));
+        progress.observe(Arc::new(move |cf, key: &[u8], value: &[u8]| {
+            volumes.inspect(cf, key, value)
+        }));
+    }
+
+    /// Looks at one record.
+    pub(crate) fn inspect(&self, cf: Cf, key: &[u8], value: &[u8]) {
+        if let Some(record) = VolumeRecord::read(cf, key, value) {
+            self.add(record);
+        }
     }
 
     fn add(&self, record: VolumeRecord<'_>) {
@@ -45,6 +58,9 @@ impl VolumesRead {
         if let Some(is_value) = record.is_value {
             let newest = volume.marks.entry(record.mark).or_default();
             *newest = (record.at, is_value).max(*newest);
+            if record.mark == Mark::Setting {
+                volume.history.insert(record.at, is_value);
+            }
         }
         let Some(setting) = record.setting() else {
             return;
@@ -69,6 +85,15 @@ impl VolumesRead {
             Some((path.clone(), volume.setting.clone()?.1))
         };
         volumes.iter().filter_map(setting).collect()
+    }
+
+    /// The history of each volume whose settings were written or deleted, by its path.
+    pub(crate) fn histories(&self) -> BTreeMap<String, History> {
+        let volumes = self.0.lock();
+        let known = volumes.iter().filter(|(_, it)| !it.history.is_empty());
+        known
+            .map(|(path, it)| (path.clone(), it.history.clone()))
+            .collect()
     }
 
     /// The paths of the volumes that the target has after the restore.
@@ -104,32 +129,20 @@ impl VolumesRead {
     }
 }
 
-/// Calls `see` with all records that a restore reads of keys that only volumes have.
-pub(crate) fn watch_records(
-    progress: &Progress,
-    see: impl Fn(VolumeRecord<'_>) + Send + Sync + 'static,
-) {
-    progress.observe(Arc::new(move |cf, key: &[u8], value: &[u8]| {
-        if let Some(record) = VolumeRecord::read(cf, key, value) {
-            see(record);
-        }
-    }));
-}
-
 /// A record of a key that only volumes have.
-pub(crate) struct VolumeRecord<'a> {
-    pub path: String,
-    pub mark: Mark,
+struct VolumeRecord<'a> {
+    path: String,
+    mark: Mark,
     /// Commit ts, or start ts of a long value.
-    pub at: Ts,
+    at: Ts,
     /// Whether the key has a value from then on; `None` for a long value, which another record refers to.
-    pub is_value: Option<bool>,
+    is_value: Option<bool>,
     value: Option<&'a [u8]>,
 }
 
 impl<'a> VolumeRecord<'a> {
     /// Reads a record; `None` if it is another one.
-    pub fn read(cf: Cf, key: &[u8], value: &'a [u8]) -> Option<Self> {
+    fn read(cf: Cf, key: &[u8], value: &'a [u8]) -> Option<Self> {
         let (encoded, at) = split_versioned(key).ok()?;
         if !may_be_mark(encoded) {
             return None;
