@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use pitr_cluster::kv::KvClient;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_storage::cloud::CloudAccess;
@@ -100,12 +101,13 @@ impl MetadataUrls {
 
 /// Encodes what has a meaning in a URL or in a shell.
 fn percent_encode(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-_.~".contains(&byte);
-    let encode = |byte: u8| match plain(byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
+    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'/')
+        .remove(b'-')
+        .remove(b'_')
+        .remove(b'.')
+        .remove(b'~');
+    utf8_percent_encode(text, ENCODED).to_string()
 }
 
 /// What whoever starts a log of these ranges should know.
@@ -215,7 +217,11 @@ pub async fn refuse_rare_flushes(
     if safe_point.is_zero() || often_enough(interval, history) {
         return Ok(());
     }
-    let Some(volume) = unguarded_volume(cluster, ranges, now).await? else {
+    // Without GC states, nothing but its own settings saves a volume from GC.
+    if cluster.pd.gc_state().await?.is_some() {
+        return Ok(());
+    }
+    let Some(volume) = volumes(cluster, ranges, now).await?.pop_first() else {
         return Ok(());
     };
     let shown = |span: Duration| humantime::format_duration(Duration::from_secs(span.as_secs()));
@@ -233,19 +239,6 @@ fn often_enough(interval: Duration, history: Duration) -> bool {
     interval.saturating_mul(INTERVALS) <= history
 }
 
-/// The path of a volume that is probably in the ranges and that nothing but its own settings saves
-/// from GC.
-async fn unguarded_volume(
-    cluster: &Cluster,
-    ranges: &[RawRange],
-    now: Ts,
-) -> Result<Option<String>, Failure> {
-    if cluster.pd.gc_state().await?.is_some() {
-        return Ok(None);
-    }
-    Ok(volumes(cluster, ranges, now).await?.pop_first())
-}
-
 /// The paths of the volumes that are probably in the ranges. Where there are many, or many other keys before
 /// them, not all are found.
 pub async fn volumes(
@@ -258,7 +251,7 @@ pub async fn volumes(
     let ranges = &ranges[..ranges.len().min(RANGES)];
     let search = async {
         for range in ranges {
-            first_volumes(&client, range, now, &mut found).await?;
+            search_range(&client, range, now, Depth::FirstKeys, &mut found).await?;
         }
         Ok::<(), Failure>(())
     };
@@ -281,21 +274,39 @@ pub async fn volumes(
     Ok(found)
 }
 
-/// Looks at the first keys of a range, and behind each volume that it finds again.
-async fn first_volumes(
+/// How much of a range is searched for volumes.
+#[derive(Clone, Copy)]
+enum Depth {
+    /// The first keys, and those behind each volume that is found.
+    FirstKeys,
+    /// Every key that can be of another volume.
+    AllKeys,
+}
+
+async fn search_range(
     client: &KvClient,
     (start, end): &RawRange,
     now: Ts,
+    depth: Depth,
     found: &mut BTreeSet<String>,
 ) -> Result<(), Failure> {
+    let (requests, page) = match depth {
+        Depth::FirstKeys => (VOLUMES, KEYS),
+        Depth::AllKeys => (usize::MAX, SEARCH_PAGE),
+    };
     let mut start = start.clone();
-    for _ in 0..VOLUMES {
-        let keys = client.first_keys(start, end.clone(), now, KEYS).await?;
+    for _ in 0..requests {
+        let keys = client.first_keys(start, end.clone(), now, page).await?;
         let volume = keys.iter().find_map(|key| Some((key, volume_of(key)?)));
-        let Some((key, volume)) = volume else { break };
-        found.insert(volume.to_owned());
-        start = behind_volume(key, volume);
-        if !end.is_empty() && start >= *end {
+        start = match (volume, keys.last(), depth) {
+            (Some((key, volume)), ..) => {
+                found.insert(volume.to_owned());
+                behind_volume(key, volume)
+            }
+            (None, Some(last), Depth::AllKeys) => next_possible_volume_key(last),
+            (None, ..) => break,
+        };
+        if start.is_empty() || (!end.is_empty() && start >= *end) {
             break;
         }
     }
@@ -306,24 +317,9 @@ async fn first_volumes(
 /// their beginning rules out a volume, as that of TiDB's tables does.
 pub async fn all_volumes(cluster: &Cluster, now: Ts) -> Result<BTreeSet<String>, Failure> {
     let client = KvClient::new(cluster.pd.clone());
-    let (mut found, mut start) = (BTreeSet::new(), Bytes::new());
-    loop {
-        let keys = client
-            .first_keys(start, Bytes::new(), now, SEARCH_PAGE)
-            .await?;
-        let volume = keys.iter().find_map(|key| Some((key, volume_of(key)?)));
-        start = match (volume, keys.last()) {
-            (Some((key, volume)), _) => {
-                found.insert(volume.to_owned());
-                behind_volume(key, volume)
-            }
-            (None, Some(last)) => next_possible_volume_key(last),
-            (None, None) => Bytes::new(),
-        };
-        if start.is_empty() {
-            return Ok(found);
-        }
-    }
+    let (all, mut found) = (RawRange::default(), BTreeSet::new());
+    search_range(&client, &all, now, Depth::AllKeys, &mut found).await?;
+    Ok(found)
 }
 
 /// The first key behind this one, which is of no volume, that may be of one; empty if there is none.

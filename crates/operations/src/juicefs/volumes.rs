@@ -138,17 +138,9 @@ pub async fn without_log(
     if logged.is_empty() || logged.iter().any(|range| ranges::is_everything(range)) {
         return Ok(Vec::new());
     }
-    let volumes = juicefs::volumes(cluster, &[RawRange::default()], now).await?;
-    let is_logged = |volume: &String| {
-        let keys = juicefs::range_of(volume);
-        tasks
-            .iter()
-            .any(|task| ranges::overlap(&task.ranges, &keys))
-    };
-    Ok(volumes
-        .into_iter()
-        .filter(|volume| !is_logged(volume))
-        .collect())
+    let mut volumes = juicefs::volumes(cluster, &[RawRange::default()], now).await?;
+    volumes.retain(|volume| window_of(volume, tasks, now).is_none());
+    Ok(volumes.into_iter().collect())
 }
 
 impl Volume {
