@@ -13,6 +13,7 @@ use crate::cluster::Cluster;
 use crate::cluster::task_state::{MemberTask, StateOnStore, TaskOnStore, TaskState};
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::process::ProcessName;
 
 /// Keys of the processes that coordinate logs which TiKV writes (`source = "builtin"`): id → [`Member`]. Each ends with its process.
@@ -71,8 +72,7 @@ pub struct StoreStatus {
 impl Member {
     /// As it stands in PD's etcd.
     pub fn encode(&self) -> Vec<u8> {
-        // A struct of texts and numbers always has a JSON form.
-        serde_json::to_vec(self).unwrap_or_default()
+        json::encode(self)
     }
 
     /// A value that is not understood is that of a sidecar all the same.

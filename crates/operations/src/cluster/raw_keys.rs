@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::ranges::RawRange;
 use crate::source::Source;
 
@@ -123,22 +124,18 @@ pub async fn keep(storage: &SharedStorage, raw_keys: &RawKeys) -> Result<(), Fai
     if raw_keys.key.is_none() {
         return Ok(());
     }
-    let text = serde_json::to_vec(raw_keys)
-        .map_err(|error| Failure::from_error(Code::Internal, &error))?;
+    let text = json::encode(raw_keys);
     Ok(storage.put(object_name::RAW_KEYS, text.into()).await?)
 }
 
 /// What a start of the log found; `None` also if that cannot be read: a warning holds nothing up.
 pub async fn kept(storage: &SharedStorage) -> Option<RawKeys> {
-    match storage.get(object_name::RAW_KEYS).await {
-        Ok(text) => serde_json::from_slice(&text)
-            .inspect_err(|error| tracing::warn!(%error, "{} is damaged", object_name::RAW_KEYS))
-            .ok(),
-        Err(error) => {
-            log_unread(&error);
-            None
-        }
-    }
+    let found = json::read(storage, object_name::RAW_KEYS).await;
+    found
+        .inspect_err(log_unread)
+        .ok()??
+        .inspect_err(|error| tracing::warn!(%error, "{} is damaged", object_name::RAW_KEYS))
+        .ok()
 }
 
 /// The same of a registered task, whose storage this machine may not reach.

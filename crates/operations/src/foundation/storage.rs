@@ -74,6 +74,14 @@ pub fn quoted(url: &str) -> String {
     }
 }
 
+/// `None` if the object or the directory does not exist.
+pub(crate) fn if_exists<T>(result: Result<T, StorageError>) -> Result<Option<T>, StorageError> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 /// The code that a storage error means.
 pub fn code_of_storage(error: &StorageError) -> Code {
     if error.is_archived() {

@@ -23,6 +23,7 @@ use crate::cluster::Cluster;
 use crate::cluster::gc_holds;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::timeline::base;
 use crate::{storage, time};
 
@@ -84,8 +85,7 @@ pub async fn require_snapshot(
         after: after.get(),
         reason,
     };
-    let value = serde_json::to_vec(&due).map_err(|e| Failure::from_error(Code::Internal, &e))?;
-    cluster.etcd.put(key(uri), value).await?;
+    cluster.etcd.put(key(uri), json::encode(&due)).await?;
     Ok(())
 }
 

@@ -18,6 +18,7 @@ use super::identity::Identity;
 use super::pipeline::{Options, refuse_nothing};
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::time;
 use crate::timeline::completeness::Verdict;
 use crate::timeline::{CheckedState, LogSource, Writing};
@@ -169,9 +170,7 @@ fn begin(directory: &Path, asked: &Identity) -> Result<PathBuf, Failure> {
 }
 
 fn write_note(directory: &Path, identity: &Identity) -> Result<(), Failure> {
-    // Numbers and texts always have a JSON form.
-    let text = serde_json::to_vec(identity).unwrap_or_default();
-    fs::write(directory.join(NOTE), text).map_err(|error| {
+    fs::write(directory.join(NOTE), json::encode(identity)).map_err(|error| {
         Failure::from_error(Code::BadTargetDirectory, &error).at(directory.display().to_string())
     })
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::ranges::{self, RawRange};
 use crate::time::{self, Point};
 use crate::timeline::plan::RestorePlan;
@@ -32,9 +33,7 @@ pub struct Subject {
 impl Subject {
     /// How the names begin under which processes register that work on this restore.
     pub fn registered_name(&self) -> String {
-        // Numbers always have a JSON form.
-        let text = serde_json::to_vec(self).unwrap_or_default();
-        let digest = Sha256::digest(text);
+        let digest = Sha256::digest(json::encode(self));
         format!("{}{}-", imports::OWN_NAME, hex::encode(&digest[..8]))
     }
 }

@@ -23,6 +23,7 @@ use super::volume_restore::{VolumeOrigin, VolumeRestore};
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::process::{ProcessName, host_name};
 use crate::timeline::ingest_notes::{NotedLog, end_notes_of, inform_logs};
 
@@ -251,8 +252,7 @@ impl Registration {
     }
 
     async fn publish(&self, last: &LastRestore) -> Result<(), Failure> {
-        let text = serde_json::to_vec(last).map_err(|e| Failure::from_error(Code::Internal, &e))?;
-        let puts = last.keys().map(|key| op::put(key, text.clone()));
+        let puts = last.keys().map(|key| op::put(key, json::encode(last)));
         self.write_if_alone(puts.into()).await
     }
 

@@ -37,6 +37,7 @@ use super::store_access::{Probe, StoreAccess};
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::{Failure, chain};
+use crate::foundation::json;
 use crate::process::ProcessName;
 use crate::time;
 
@@ -255,10 +256,9 @@ impl<'a> Staged<'a> {
             return Ok(());
         }
         let owner = Owner::own(self.cluster.pd.cluster_id());
-        let text = serde_json::to_vec(&owner).unwrap_or_default();
         let name = format!("{}{OWNER}", self.run);
         let storage = &self.staging.storage;
-        storage.put(&name, Bytes::from(text).into()).await?;
+        storage.put(&name, json::encode(&owner).into()).await?;
         *signed_at = Some(Instant::now());
         Ok(())
     }
@@ -272,12 +272,8 @@ impl<'a> Staged<'a> {
             if run == self.run {
                 continue;
             }
-            let text = match self.staging.storage.get(&object.path).await {
-                Err(error) if error.is_not_found() => continue,
-                text => text?,
-            };
-            let owner = serde_json::from_slice::<Owner>(&text);
-            if owner.is_ok_and(|owner| owner.is_over(&own)) {
+            let owner = json::read::<Owner>(&self.staging.storage, &object.path).await?;
+            if matches!(owner, Some(Ok(owner)) if owner.is_over(&own)) {
                 self.staging.remove_run(run).await?;
             }
         }

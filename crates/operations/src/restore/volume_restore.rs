@@ -14,6 +14,7 @@ use super::volume_use::changed_counter;
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::process::ProcessName;
 use crate::time;
 use crate::timeline::VolumeRename;
@@ -133,8 +134,7 @@ impl VolumeOrigin {
 
     /// Its key and value in PD.
     pub(super) fn entry(&self, volume: &str) -> (String, Vec<u8>) {
-        // Numbers and texts always have a JSON form.
-        (key_of(volume), serde_json::to_vec(self).unwrap_or_default())
+        (key_of(volume), json::encode(self))
     }
 
     /// Removes the registration of the restore if its process is known to be dead; otherwise its lease has to end first.

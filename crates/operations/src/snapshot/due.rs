@@ -15,6 +15,7 @@ use pitr_storage::{Location, SharedStorage};
 use super::backup::{self, Progress, Request, SnapshotReport, folders};
 use crate::cluster::Cluster;
 use crate::failure::Failure;
+use crate::storage::if_exists;
 use crate::time;
 use crate::timeline::recovery_window::ArchiveFacts;
 use crate::timeline::{Timeline, base};
@@ -92,10 +93,7 @@ pub async fn take(
 
 /// The moment of the newest snapshot that was begun and not finished.
 async fn begun(archive: &SharedStorage) -> Result<Option<Ts>, Failure> {
-    let listed = match archive.list(SNAPSHOTS_DIR).await {
-        Err(error) if error.is_not_found() => Vec::new(),
-        listed => listed?,
-    };
+    let listed = if_exists(archive.list(SNAPSHOTS_DIR).await)?.unwrap_or_default();
     let finished = base::list(archive).await?;
     let moment = |path: &str| {
         let folder = path

@@ -30,6 +30,7 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::failures::restore_failure;
 use crate::snapshot::backup::missing_file;
+use crate::storage::if_exists;
 use crate::time;
 use crate::timeline::base;
 use crate::timeline::meanwhile::Watch;
@@ -181,10 +182,7 @@ impl Export {
             Some(_) => return Err(refused("the storage holds another snapshot")),
             None => {}
         }
-        let listed = match self.to.list("").await {
-            Err(error) if error.is_not_found() => Vec::new(),
-            listed => listed?,
-        };
+        let listed = if_exists(self.to.list("").await)?.unwrap_or_default();
         if listed.iter().any(|object| object.path != BACKUP_LOCK) {
             return Err(refused("the storage is not empty"));
         }

@@ -17,6 +17,7 @@ use super::catalog;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::ranges::RawRange;
+use crate::storage::if_exists;
 
 /// What stands in a storage that a task wants to write to.
 #[derive(Clone, Debug)]
@@ -37,11 +38,7 @@ pub async fn look(storage: &SharedStorage) -> Result<Found, Failure> {
     if has_meta {
         return Ok(Found::Archive(Box::new(info(storage.as_ref()).await?)));
     }
-    let objects = match storage.list("v1/").await {
-        Ok(objects) => objects,
-        Err(error) if error.is_not_found() => Vec::new(),
-        Err(error) => return Err(error.into()),
-    };
+    let objects = if_exists(storage.list("v1/").await)?.unwrap_or_default();
     match objects.first() {
         None => Ok(Found::Nothing { locked }),
         Some(object) => {
@@ -206,11 +203,7 @@ pub(crate) fn oldest_change(path: &str) -> Option<Ts> {
 }
 
 async fn head(storage: &SharedStorage, path: &str) -> Result<bool, Failure> {
-    match storage.head(path).await {
-        Ok(found) => Ok(found.is_some()),
-        Err(error) if error.is_not_found() => Ok(false),
-        Err(error) => Err(error.into()),
-    }
+    Ok(if_exists(storage.head(path).await)?.flatten().is_some())
 }
 
 impl From<ArchiveError> for Failure {

@@ -11,16 +11,17 @@ use std::time::Duration;
 use pitr_archive::open::ArchiveInfo;
 use pitr_format::Ts;
 use pitr_format::object_name::{META_SUFFIX, MetaName, ROOT_DIR, SNAPSHOTS_DIR};
-use pitr_storage::{ObjectInfo, SharedStorage, StorageError, StorageErrorKind};
+use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Timeline;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::time;
+use crate::timeline::archive;
 use crate::timeline::archive::oldest_change;
 use crate::timeline::recovery_window::ArchiveFacts;
-use crate::timeline::{archive, last_proof};
 
 /// How much of the log is measured.
 const MEASURED: Duration = Duration::from_secs(24 * 3600);
@@ -122,14 +123,6 @@ impl Measured {
             measured_seconds: measured.as_secs(),
         })
     }
-
-    async fn kept(storage: &SharedStorage) -> Result<Option<Self>, StorageError> {
-        match storage.get(KEPT).await {
-            Ok(text) => Ok(serde_json::from_slice(&text).ok()),
-            Err(error) if error.kind == StorageErrorKind::Transient => Err(error),
-            Err(_) => Ok(None),
-        }
-    }
 }
 
 /// What an archive cost when that was last measured.
@@ -145,7 +138,7 @@ pub struct LastCost {
 
 /// Reads the last measurement, if there was one.
 pub async fn last(storage: &SharedStorage) -> Result<Option<LastCost>, StorageError> {
-    let kept = Measured::kept(storage).await?;
+    let kept = json::read_result::<Measured>(storage, KEPT).await?;
     Ok(kept.and_then(|kept| {
         Some(LastCost {
             at: time::show(Ts::new(kept.at)),
@@ -158,14 +151,14 @@ pub async fn last(storage: &SharedStorage) -> Result<Option<LastCost>, StorageEr
 /// Measures and keeps what an archive costs, if nobody has done so for a day and the log is long enough.
 pub async fn measure_daily(storage: &SharedStorage) -> Result<(), Failure> {
     let is_new = |kept: Measured| time::lag(time::local_now(), Ts::new(kept.at)) < MEASURED;
-    if Measured::kept(storage).await?.is_some_and(is_new) {
+    if json::read_result(storage, KEPT).await?.is_some_and(is_new) {
         return Ok(());
     }
     let info = archive::info(storage.as_ref()).await?;
     let (_, measured) = measured_time(&info);
     if measured >= SHORTEST {
         let measured = Measured::now(storage, &info).await?;
-        last_proof::put(storage, KEPT, &measured).await;
+        json::write_result(storage, KEPT, &measured).await;
     }
     Ok(())
 }

@@ -25,6 +25,7 @@ use crate::codes::Code;
 use crate::encrypted::Keys;
 use crate::failure::Failure;
 use crate::ranges::RawRange;
+use crate::storage::if_exists;
 use crate::time;
 
 const FEWER_KEYS: &str = "the snapshot does not have all keys of the log";
@@ -338,13 +339,10 @@ async fn open_checked(
 ) -> Result<Base, Failure> {
     let path = list_path(folder);
     let place = format!("{path} in {}", storage.uri());
-    let bytes = match storage.get(&path).await {
-        Err(error) if error.is_not_found() => {
-            let name = path.strip_prefix(folder).unwrap_or(&path);
-            let what = format!("there is no finished snapshot: `{name}` is missing");
-            return Err(Failure::new(Code::NoBackupMeta, what).at(place));
-        }
-        read => read?,
+    let Some(bytes) = if_exists(storage.get(&path).await)? else {
+        let name = path.strip_prefix(folder).unwrap_or(&path);
+        let what = format!("there is no finished snapshot: `{name}` is missing");
+        return Err(Failure::new(Code::NoBackupMeta, what).at(place));
     };
     if digest.is_some_and(|digest| digest != catalog::digest(&bytes)) {
         let what = "the list of the files has changed: its SHA-256 is not that in the catalog";

@@ -21,6 +21,7 @@ use super::running::running;
 use super::{catalog, references};
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::time;
 
 /// Letters of a name at most.
@@ -131,8 +132,7 @@ async fn write(archive: &SharedStorage, name: &str, at: Ts) -> Result<HoldEntry,
         at: at.get(),
         made: made.get(),
     };
-    // Numbers always have a JSON form.
-    let text = serde_json::to_vec(&stored).unwrap_or_default();
+    let text = json::encode(&stored);
     let written = archive.put_new(&path(name)?, text.into()).await;
     written.map_err(|error| match error.kind {
         StorageErrorKind::AlreadyExists => holds_later_time(archive, name),
@@ -189,10 +189,9 @@ pub(super) async fn stored(
         if references::is_guard(&object.path) {
             continue;
         }
-        let text = match archive.get(&object.path).await {
+        let Some(found) = json::read(archive, &object.path).await? else {
             // It was released since the listing.
-            Err(error) if error.is_not_found() => continue,
-            read => read?,
+            continue;
         };
         let damaged = |error: serde_json::Error| {
             Failure::from_error(Code::ArchiveDamaged, &error)
@@ -206,7 +205,7 @@ pub(super) async fn stored(
             at: Ts::new(stored.at),
             made: Ts::new(stored.made),
         };
-        let content = serde_json::from_slice(&text).map(entry).map_err(damaged);
+        let content = found.map(entry).map_err(damaged);
         holds.push((name, content));
     }
     Ok(holds)

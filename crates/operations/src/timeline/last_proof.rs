@@ -9,19 +9,15 @@
 //! `gaps` reads metadata only, so it cannot take back what `verify data` found in records and snapshots.
 //! `damaged_snapshots` and `damaged_time` keep that.
 
-use std::time::Duration;
-
-use pitr_format::{Ts, object_name};
-use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
+use pitr_format::Ts;
+use pitr_format::object_name::LAST_PROOF;
+use pitr_storage::{SharedStorage, StorageError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use super::Timeline;
+use crate::foundation::json;
 use crate::time;
-
-/// An archive that is slow to write into holds no verb up.
-const PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Stored {
@@ -127,7 +123,7 @@ pub async fn keep_whole(archive: &SharedStorage, look: Look<'_>, content: Conten
             log_begin,
             newest_snapshot,
         } => {
-            let before = match read_stored(archive).await {
+            let before = match json::read_result::<Stored>(archive, LAST_PROOF).await {
                 Ok(before) => before,
                 Err(error) => return log_unknown(&error),
             };
@@ -146,7 +142,7 @@ pub async fn keep_whole(archive: &SharedStorage, look: Look<'_>, content: Conten
             }
         }
     }
-    write(archive, &stored).await;
+    json::write_result(archive, LAST_PROOF, &stored).await;
 }
 
 /// Leaves a result in the archive, where the caller may write. A loss stays known until a look at the whole archive finds
@@ -155,7 +151,7 @@ pub async fn keep(archive: &SharedStorage, look: Look<'_>) {
     let is_whole = look.is_whole;
     let mut stored = Stored::of(look);
     if !is_whole {
-        match read_stored(archive).await {
+        match json::read_result::<Stored>(archive, LAST_PROOF).await {
             Ok(Some(before)) if is_loss(&before.outcome) => return,
             Ok(Some(before)) => {
                 stored.holes = joined(stored.holes.into_iter().chain(before.holes));
@@ -166,7 +162,7 @@ pub async fn keep(archive: &SharedStorage, look: Look<'_>) {
             Err(error) => return log_unknown(&error),
         }
     }
-    write(archive, &stored).await;
+    json::write_result(archive, LAST_PROOF, &stored).await;
 }
 
 impl Stored {
@@ -184,30 +180,6 @@ impl Stored {
             damaged_snapshots: Vec::new(),
             damaged_time: None,
         }
-    }
-}
-
-async fn write(archive: &SharedStorage, stored: &Stored) {
-    put(archive, object_name::LAST_PROOF, stored).await;
-}
-
-/// Writes a result of a check, where the caller may write.
-pub(crate) async fn put(archive: &SharedStorage, object: &str, result: &impl Serialize) {
-    // Numbers and texts always have a JSON form.
-    let text = serde_json::to_vec(result).unwrap_or_default();
-    let written = timeout(PATIENCE, archive.put(object, text.into())).await;
-    if !matches!(written, Ok(Ok(()))) {
-        tracing::info!("the archive does not take the result: {written:?}");
-    }
-}
-
-/// `None` if there is no result, or none that can be read here. Fails if the archive does not answer: a known loss must not be
-/// overlooked then, nor overwritten.
-async fn read_stored(archive: &SharedStorage) -> Result<Option<Stored>, StorageError> {
-    match archive.get(object_name::LAST_PROOF).await {
-        Ok(text) => Ok(serde_json::from_slice(&text).ok()),
-        Err(error) if error.kind == StorageErrorKind::Transient => Err(error),
-        Err(_) => Ok(None),
     }
 }
 
@@ -243,11 +215,11 @@ pub struct LastCheck {
 
 /// Removes a snapshot from those with a damaged file, because it was made again.
 pub(crate) async fn forget_snapshot(archive: &SharedStorage, at: Ts) {
-    if let Ok(Some(mut stored)) = read_stored(archive).await
+    if let Ok(Some(mut stored)) = json::read_result::<Stored>(archive, LAST_PROOF).await
         && stored.damaged_snapshots.contains(&at.get())
     {
         stored.damaged_snapshots.retain(|other| *other != at.get());
-        write(archive, &stored).await;
+        json::write_result(archive, LAST_PROOF, &stored).await;
     }
 }
 
@@ -259,7 +231,8 @@ pub async fn read(timeline: &Timeline) -> Result<LastCheck, StorageError> {
         .into_iter()
         .map(|damage| damage.log_until.get());
     let damaged_until = known.max().filter(|until| *until > 0);
-    let stored = match (read_stored(timeline.storage()).await?, damaged_until) {
+    let stored = json::read_result::<Stored>(timeline.storage(), LAST_PROOF).await?;
+    let stored = match (stored, damaged_until) {
         (Some(stored), _) if stored.outcome == DAMAGED || stored.damaged_time.is_some() => stored,
         (stored, Some(until)) => {
             let mut stored = stored.unwrap_or_else(|| Stored {
@@ -299,6 +272,7 @@ pub async fn read(timeline: &Timeline) -> Result<LastCheck, StorageError> {
 
 #[cfg(test)]
 mod tests {
+    use pitr_storage::StorageErrorKind;
     use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 
     use super::*;

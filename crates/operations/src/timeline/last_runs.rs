@@ -9,14 +9,14 @@
 use std::time::Duration;
 
 use pitr_format::{Ts, object_name};
-use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
+use pitr_storage::{SharedStorage, StorageError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::time;
-use crate::timeline::last_proof;
 use crate::timeline::restore_time::ReadAmounts;
 
 /// What is compared with the archive.
@@ -162,19 +162,14 @@ pub(crate) async fn keep(archive: &SharedStorage, run: &LastRun) {
         read: run.read,
         problem: run.problem.clone(),
     };
-    last_proof::put(archive, run.kind.object(), &stored).await;
+    json::write_result(archive, run.kind.object(), &stored).await;
 }
 
 /// Reads the last results, of which there may be none.
 pub async fn read(archive: &SharedStorage) -> Result<Vec<LastRun>, StorageError> {
     let mut runs = Vec::new();
     for kind in Kind::ALL {
-        let text = match archive.get(kind.object()).await {
-            Ok(text) => text,
-            Err(error) if error.kind == StorageErrorKind::Transient => return Err(error),
-            Err(_) => continue,
-        };
-        if let Ok(stored) = serde_json::from_slice::<Stored>(&text) {
+        if let Some(stored) = json::read_result::<Stored>(archive, kind.object()).await? {
             runs.push(LastRun {
                 kind,
                 at: time::show(Ts::new(stored.at)),

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::storage::if_exists;
 use crate::time;
 use crate::timeline::base;
 use crate::timeline::snapshot_folders::{finished, is_referring, list_path};
@@ -116,10 +117,7 @@ pub async fn is_guarded(archive: &SharedStorage, at: Ts) -> Result<bool, Failure
 
 /// Moments of the snapshots that have a guard, finished or not.
 pub async fn guarded(archive: &SharedStorage) -> Result<Vec<Ts>, Failure> {
-    let listed = match archive.list(HOLDS_DIR).await {
-        Err(error) if error.is_not_found() => Vec::new(),
-        listed => listed?,
-    };
+    let listed = if_exists(archive.list(HOLDS_DIR).await)?.unwrap_or_default();
     let moment = |path: &str| {
         let name = path.strip_prefix(HOLDS_DIR)?.strip_prefix(GUARD)?;
         name.strip_suffix(".json")?.parse().ok().map(Ts::new)

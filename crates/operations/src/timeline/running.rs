@@ -24,7 +24,9 @@ use uuid::Uuid;
 
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::process::{ProcessName, host_name};
+use crate::storage::if_exists;
 
 /// How long a lock is valid after it was renewed.
 const LEASE: Duration = Duration::from_secs(10 * 60);
@@ -69,12 +71,6 @@ impl Content {
         }
     }
 
-    fn encode(&self) -> Result<Bytes, Failure> {
-        let text = serde_json::to_vec(self)
-            .map_err(|error| Failure::from_error(Code::Internal, &error))?;
-        Ok(text.into())
-    }
-
     /// When it ends by itself.
     fn end(&self) -> Option<Timestamp> {
         let end = self.expire_at.parse().ok();
@@ -92,14 +88,11 @@ pub struct Standing {
 
 impl Standing {
     async fn read(storage: &SharedStorage, path: String) -> Result<Option<Standing>, Failure> {
-        match storage.get(&path).await {
-            Ok(bytes) => Ok(Some(Standing {
-                path,
-                content: serde_json::from_slice(&bytes).ok(),
-            })),
-            Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        let found = json::read(storage, &path).await?;
+        Ok(found.map(|content| Standing {
+            path,
+            content: content.ok(),
+        }))
     }
 
     /// When others may remove it; `None` = never.
@@ -192,7 +185,9 @@ impl Lock {
     pub(crate) async fn take(storage: &SharedStorage, now: Timestamp) -> Result<Self, Failure> {
         let content = Content::new(now);
         let intent = format!("{}{INTENT}{}", lock::TRUNCATING, Uuid::new_v4().simple());
-        storage.put_new(&intent, content.encode()?.into()).await?;
+        storage
+            .put_new(&intent, json::encode(&content).into())
+            .await?;
         let taken = Lock::take_as(storage, &intent, &content, now).await;
         if let Err(error) = delete(storage, &intent).await {
             tracing::warn!(%error, "{intent} stays: others wait for its end");
@@ -223,7 +218,7 @@ impl Lock {
             delete(storage, &standing.path).await?;
         }
         match storage
-            .put_new(lock::TRUNCATING, content.encode()?.into())
+            .put_new(lock::TRUNCATING, json::encode(content).into())
             .await
         {
             Err(error) if error.kind == StorageErrorKind::AlreadyExists => {
@@ -240,10 +235,7 @@ impl Lock {
         storage: &SharedStorage,
         now: Timestamp,
     ) -> Result<(), Failure> {
-        let there = match storage.get(lock::TRUNCATING).await {
-            Err(error) if error.is_not_found() => Bytes::new(),
-            read => read?,
-        };
+        let there = if_exists(storage.get(lock::TRUNCATING).await)?.unwrap_or_default();
         let standing = serde_json::from_slice::<Content>(&there).ok();
         let is_ours = standing.is_some_and(|lock| lock.txn_id == self.content.txn_id);
         if !is_ours || self.content.end().is_none_or(|end| end <= now) {
@@ -256,7 +248,7 @@ impl Lock {
             expire_at: (now + LEASE).to_string(),
             ..self.content.clone()
         };
-        let bytes = next.encode()?;
+        let bytes = Bytes::from(json::encode(&next));
         match storage
             .replace(lock::TRUNCATING, &there, bytes.clone().into())
             .await

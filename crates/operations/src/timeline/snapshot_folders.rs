@@ -16,6 +16,7 @@ use pitr_storage::{ObjectVersion, SharedStorage, StorageError, StorageErrorKind}
 
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::storage::if_exists;
 
 /// Folder of a snapshot that has all of its files.
 pub fn of_whole(at: Ts) -> String {
@@ -36,10 +37,7 @@ pub fn is_referring(folder: &str) -> bool {
 pub async fn objects(archive: &SharedStorage) -> Result<Vec<ObjectVersion>, StorageError> {
     let mut all = Vec::new();
     for dir in [SNAPSHOTS_DIR, REFERRING_SNAPSHOTS_DIR] {
-        match archive.list_versions(dir).await {
-            Err(error) if error.is_not_found() => {}
-            listed => all.extend(listed?),
-        }
+        all.extend(if_exists(archive.list_versions(dir).await)?.unwrap_or_default());
     }
     Ok(all)
 }

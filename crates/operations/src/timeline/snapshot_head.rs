@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::ranges::RawRange;
 
 /// The content of [`SNAPSHOT_HEAD`].
@@ -50,19 +51,16 @@ impl Head {
     /// Reads it; `None` where there is none.
     pub async fn read(storage: &SharedStorage, folder: &str) -> Result<Option<Head>, Failure> {
         let path = format!("{folder}{SNAPSHOT_HEAD}");
-        match storage.get(&path).await {
-            Ok(text) => serde_json::from_slice(&text).map(Some).map_err(|error| {
-                Failure::new(Code::ArchiveDamaged, error.to_string())
-                    .at(format!("{path} in {}", storage.uri()))
-            }),
-            Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        let found = json::read(storage, &path).await?;
+        found.transpose().map_err(|error| {
+            Failure::new(Code::ArchiveDamaged, error.to_string())
+                .at(format!("{path} in {}", storage.uri()))
+        })
     }
 
     /// Writes it at the root of a storage that has none.
     pub async fn write(&self, storage: &SharedStorage) -> Result<(), Failure> {
-        let text = serde_json::to_vec(self).map_err(|e| Failure::from_error(Code::Internal, &e))?;
+        let text = json::encode(self);
         Ok(storage.put_new(SNAPSHOT_HEAD, text.into()).await?)
     }
 }

@@ -8,6 +8,7 @@ use uuid::Uuid;
 use super::bucket::Bucket;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::json;
 
 /// Where they are, below the folder of the volume. JuiceFS lists the contents of files elsewhere.
 const FOLDER: &str = "tikv-pitr/shown/";
@@ -38,8 +39,7 @@ pub async fn write(
         copy: copy.map(str::to_owned),
         objects,
     };
-    let text =
-        serde_json::to_vec(&record).map_err(|error| Failure::from_error(Code::Internal, &error))?;
+    let text = json::encode(&record);
     let path = format!("{FOLDER}{}.json", Uuid::new_v4());
     Ok(bucket.storage().put(&path, text.into()).await?)
 }

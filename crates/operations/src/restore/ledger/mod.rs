@@ -25,6 +25,7 @@ use super::identity::Identity;
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::time;
 pub(super) use pd_ledger::PdLedger;
 
@@ -132,7 +133,7 @@ async fn forget(cluster: &Cluster, identity: &Identity) -> Result<(), Failure> {
         is_complete: true,
         ..plan
     };
-    let text = serde_json::to_vec(&plan).unwrap_or_default();
+    let text = json::encode(&plan);
     let folders = folders.into_iter();
     let mut operations: Vec<_> = folders
         .map(|folder| op::delete_prefix(format!("{PREFIX}{folder}")))

@@ -21,6 +21,7 @@ use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::failures::target_error;
+use crate::foundation::json;
 use crate::process::ProcessName;
 use crate::restore::checks;
 use crate::restore::identity::Identity;
@@ -106,7 +107,7 @@ impl<'a> PdLedger<'a> {
     /// Whether this process is the one that finishes the restore, when all partitions are done.
     pub async fn finishes(&self) -> Result<bool, Failure> {
         let key = format!("{PREFIX}finishing");
-        let own = op::put_leased(key.clone(), to_json(&ProcessName::own()), self.lease);
+        let own = op::put_leased(key.clone(), json::encode(&ProcessName::own()), self.lease);
         let plan = Plan::read_unfinished(self.cluster).await?;
         let absent = vec![compare::absent(key)];
         Ok(plan.is_some() && self.cluster.etcd.txn(absent, vec![own]).await?.succeeded)
@@ -155,7 +156,7 @@ impl<'a> PdLedger<'a> {
             });
             let chunk: Vec<_> = chunk.collect();
             let key = format!("{PREFIX}bounds/{bounds}/{number:04}");
-            self.cluster.etcd.put(key, to_json(&chunk)).await?;
+            self.cluster.etcd.put(key, json::encode(&chunk)).await?;
         }
         let plan = Plan {
             version: VERSION,
@@ -170,7 +171,7 @@ impl<'a> PdLedger<'a> {
         let folders = ["done/", "taken/", UNPROVEN, "finishing"]
             .into_iter()
             .map(|folder| op::delete_prefix(format!("{PREFIX}{folder}")));
-        let write = op::put(key.clone(), to_json(&plan));
+        let write = op::put(key.clone(), json::encode(&plan));
         let same = vec![compare::unchanged(key, revision)];
         let operations = folders.chain([write]).collect();
         let is_written = self.cluster.etcd.txn(same, operations).await?.succeeded
@@ -253,7 +254,7 @@ impl<'a> PdLedger<'a> {
 
     /// Takes partitions if nobody else has taken or done one of them meanwhile.
     async fn lease(&self, partitions: &[usize]) -> Result<bool, Failure> {
-        let process = to_json(&ProcessName::own());
+        let process = json::encode(&ProcessName::own());
         let absent = partitions
             .iter()
             .flat_map(|number| [taken_key(*number), done_key(*number)].map(compare::absent));
@@ -306,7 +307,10 @@ impl<'a> PdLedger<'a> {
         };
         let volumes = self.state.lock().volumes.get(&number).cloned();
         let done = Done::of(partition, volumes).read_from(self.planned_records);
-        let operations = vec![op::put(key, to_json(&done)), op::delete(taken_key(number))];
+        let operations = vec![
+            op::put(key, json::encode(&done)),
+            op::delete(taken_key(number)),
+        ];
         let exists = vec![compare::exists(format!("{PREFIX}plan"))];
         self.cluster.etcd.txn(exists, operations).await?;
         self.confirm().await?;
@@ -446,11 +450,6 @@ fn taken_key(partition: usize) -> String {
 
 fn done_key(partition: usize) -> String {
     format!("{PREFIX}done/{partition:06}")
-}
-
-/// Numbers and texts always have a JSON form.
-fn to_json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).unwrap_or_default()
 }
 
 fn damaged(prefix: &str) -> Failure {

@@ -12,6 +12,7 @@ use prost::Message;
 use super::answered::Answered;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::storage::if_exists;
 
 /// Folder of the answers.
 const ANSWERS: &str = "tikv-pitr/snapshot-answers/";
@@ -93,11 +94,8 @@ impl Keeper {
 }
 
 async fn listed(storage: &SharedStorage) -> Result<Vec<String>, StorageError> {
-    match storage.list(ANSWERS).await {
-        Ok(found) => Ok(found.into_iter().map(|object| object.path).collect()),
-        Err(error) if error.is_not_found() => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
+    let found = if_exists(storage.list(ANSWERS).await)?.unwrap_or_default();
+    Ok(found.into_iter().map(|object| object.path).collect())
 }
 
 #[cfg(test)]

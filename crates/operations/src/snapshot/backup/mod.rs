@@ -50,6 +50,7 @@ use crate::cluster::{gc_holds, scan};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::ranges::{self, RawRange};
+use crate::storage::if_exists;
 use crate::time;
 use crate::timeline::catalog;
 use crate::timeline::snapshot_folders;
@@ -246,10 +247,7 @@ async fn begin(
         .as_ref()
         .map_or_else(|| storage.uri(), |archive| archive.uri());
     let exists = |what: &str| Failure::new(Code::SnapshotInTheWay, what).at(storage.uri());
-    let finished = match storage.head(object_name::BACKUP_META).await {
-        Err(error) if error.is_not_found() => None,
-        found => found?,
-    };
+    let finished = if_exists(storage.head(object_name::BACKUP_META).await)?.flatten();
     if finished.is_some() {
         return Err(exists("the storage holds a finished backup or a log"));
     }

@@ -7,6 +7,7 @@ use pitr_format::object_name::ROOT_DIR;
 use pitr_storage::SharedStorage;
 
 use crate::failure::Failure;
+use crate::storage::if_exists;
 use crate::timeline::Timeline;
 use crate::timeline::archive::oldest_change;
 use crate::timeline::recovery_window::ArchiveFacts;
@@ -55,10 +56,7 @@ async fn changes_between(archive: &SharedStorage, since: Ts, until: Ts) -> Resul
     let days = day(since).series(Span::new().days(1));
     for day in days.take_while(|at| *at <= day(until)) {
         let folder = format!("{ROOT_DIR}{}/", day.strftime("%Y%m%d"));
-        let listed = match archive.list(&folder).await {
-            Err(error) if error.is_not_found() => continue,
-            listed => listed?,
-        };
+        let listed = if_exists(archive.list(&folder).await)?.unwrap_or_default();
         let later = listed
             .iter()
             .filter(|o| oldest_change(&o.path) > Some(since));

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::snapshot::backup::missing_file;
 use crate::time;
 use crate::timeline::base;
@@ -45,8 +46,6 @@ impl WrittenSnapshot {
     pub async fn publish(self) -> Result<(), Failure> {
         let (storage, folder, at) = (self.archive.storage(), &self.folder, self.meta.ts);
         refuse_missing(storage, folder, &self.meta.files).await?;
-        let encoded = serde_json::to_vec(&self.head);
-        let head = encoded.map_err(|error| Failure::from_error(Code::Internal, &error))?;
         let mut digests = FileDigests::default();
         for file in &self.meta.files {
             if let Some(digest) = self.digests.get(&file.sha256) {
@@ -57,7 +56,7 @@ impl WrittenSnapshot {
             self.remove_damaged().await?;
         }
         for (name, bytes) in [
-            (SNAPSHOT_HEAD, head.into()),
+            (SNAPSHOT_HEAD, json::encode(&self.head).into()),
             (FILE_DIGESTS, digests.encode()),
         ] {
             storage
