@@ -3,10 +3,15 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use pitr_format::file_digests::FileDigests;
+use pitr_format::object_name::FILE_DIGESTS;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::KnownFiles;
-use pitr_storage::SharedStorage;
+use pitr_storage::{SharedStorage, StorageError};
 use tokio::time::timeout;
+
+use crate::storage::if_exists;
 
 const NOTE_NAME: &str = "tikv-pitr/restored-files";
 /// A storage that is slow for so long does not hold up the restore.
@@ -16,15 +21,27 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) async fn read(snapshot: &Base) -> KnownFiles {
     let path = format!("{}{NOTE_NAME}", snapshot.folder);
     match timeout(CALL_TIMEOUT, snapshot.storage.get(&path)).await {
-        Ok(Ok(bytes)) => KnownFiles::from_bytes(&bytes).unwrap_or_else(|| {
-            tracing::info!(
-                path,
-                "damaged, or of a newer version: the files are read again"
-            );
-            KnownFiles::default()
-        }),
+        Ok(Ok(bytes)) => or_empty(KnownFiles::from_bytes(&bytes), &path),
         _ => KnownFiles::default(),
     }
+}
+
+/// Reads [`FILE_DIGESTS`], the other record of what the files of a snapshot hold, which `base make` writes.
+pub(crate) async fn read_digests(snapshot: &Base) -> Result<FileDigests, StorageError> {
+    let path = format!("{}{FILE_DIGESTS}", snapshot.folder);
+    let bytes = if_exists(snapshot.storage.get(&path).await)?;
+    let decode = |bytes: Bytes| or_empty(FileDigests::decode(&bytes), &path);
+    Ok(bytes.map(decode).unwrap_or_default())
+}
+
+fn or_empty<T: Default>(decoded: Option<T>, path: &str) -> T {
+    if decoded.is_none() {
+        tracing::info!(
+            path,
+            "damaged, or of a newer version: the files are read again"
+        );
+    }
+    decoded.unwrap_or_default()
 }
 
 /// Leaves what a restore has learned for the next one. Not beside an encrypted snapshot: digests of its plaintext would tell

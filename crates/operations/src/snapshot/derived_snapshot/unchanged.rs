@@ -7,7 +7,6 @@ use std::collections::HashSet;
 
 use pitr_format::digest::ScanDigest;
 use pitr_format::file_digests::FileDigests;
-use pitr_format::object_name::FILE_DIGESTS;
 use pitr_proto::backup::File;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::{RestoreOptions, UnchangedFiles, scan_base};
@@ -16,7 +15,7 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::failures::restore_failure;
 use crate::timeline::snapshot_folders::folder_of;
-use crate::timeline::{CheckedState, Timeline};
+use crate::timeline::{CheckedState, Timeline, kept_files};
 
 /// See the module.
 #[derive(Default)]
@@ -68,7 +67,7 @@ pub(super) async fn read_digests(
     let mut digests = if state.is_snapshot_in_doubt() {
         FileDigests::default()
     } else {
-        kept_digests(base).await?
+        kept_files::read_digests(base).await?
     };
     let is_unread = |file: &&File| digest_of(&digests, file).is_none();
     let unread = Base {
@@ -91,21 +90,6 @@ pub(super) async fn read_digests(
         digests.add(&file.sha256, scan);
     }
     Ok(digests)
-}
-
-async fn kept_digests(base: &Base) -> Result<FileDigests, Failure> {
-    let path = format!("{}{FILE_DIGESTS}", base.folder);
-    match base.storage.get(&path).await {
-        Ok(bytes) => Ok(FileDigests::decode(&bytes).unwrap_or_else(|| {
-            tracing::info!(
-                path,
-                "damaged, or of a newer version: the files are read again"
-            );
-            FileDigests::default()
-        })),
-        Err(error) if error.is_not_found() => Ok(FileDigests::default()),
-        Err(error) => Err(error.into()),
-    }
 }
 
 /// What a file shows, if that is known and has as many values as the file.
