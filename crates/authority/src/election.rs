@@ -13,12 +13,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_cluster::etcd::{EtcdClient, EtcdError, Watcher, compare, op};
+use pitr_cluster::etcd::{EtcdClient, EtcdError, Lease, Watcher, compare, op};
 use pitr_cluster::tasks::TaskError;
 use pitr_proto::etcdserverpb as pb;
 use pitr_proto::etcdserverpb::response_op::Response;
 use pitr_proto::mvccpb::KeyValue;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::checkpoints::CheckpointPermit;
 use crate::mark::{COORDINATOR, Mark};
@@ -72,11 +72,10 @@ impl LeaderAuthority {
 pub struct Candidate {
     etcd: Arc<EtcdClient>,
     election: &'static str,
-    lease: i64,
+    lease: Lease,
     key: String,
     /// When the key was created: its place in the queue, and the fence.
     revision: i64,
-    renewed: Instant,
     bell: Option<Watcher>,
 }
 
@@ -87,10 +86,9 @@ impl Candidate {
         election: &'static str,
         id: &str,
     ) -> Result<Candidate, EtcdError> {
-        let renewed = Instant::now();
-        let lease = etcd.grant_lease(LEASE).await?;
-        let key = format!("{election}{lease:x}");
-        let put = op::put_leased(key.clone(), id.to_owned(), lease);
+        let lease = Lease::grant(etcd.clone(), LEASE).await?;
+        let key = format!("{election}{:x}", lease.id());
+        let put = op::put_leased(key.clone(), id.to_owned(), lease.id());
         let absent = compare::absent(key.clone());
         let read = vec![op::get(key.clone())];
         let answer = etcd.txn_or(vec![absent], vec![put], read).await?;
@@ -106,7 +104,6 @@ impl Candidate {
             lease,
             key,
             revision,
-            renewed,
             bell: None,
         })
     }
@@ -165,29 +162,20 @@ impl Candidate {
 
     /// Keeps the lease alive; false if it has ended, or may have: no answer for its whole time.
     pub async fn beat(&mut self) -> bool {
-        let began = Instant::now();
-        match timeout(BEAT, self.etcd.keep_lease(self.lease)).await {
-            Ok(Ok(true)) => {
-                self.renewed = began;
-                true
-            }
-            Ok(Ok(false)) => false,
+        match timeout(BEAT, self.lease.renew()).await {
+            Ok(Ok(is_alive)) => return is_alive,
             Ok(Err(error)) => {
-                tracing::debug!(%error, "the lease of the coordinator is not renewed");
-                self.renewed.elapsed() < LEASE
+                tracing::debug!(%error, "the lease of the coordinator is not renewed")
             }
-            Err(_) => self.renewed.elapsed() < LEASE,
+            Err(_) => {}
         }
+        !self.lease.may_have_expired()
     }
 
     /// Leaves the queue, so that the next one need not wait for the lease to end.
     pub async fn resign(self) {
-        match timeout(BEAT, self.etcd.end_lease(self.lease)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => {
-                tracing::debug!(%error, "the lease of the coordinator ends by itself")
-            }
-            Err(_) => tracing::debug!("the lease of the coordinator ends by itself"),
+        if !self.lease.end(BEAT).await {
+            tracing::debug!("the lease of the coordinator ends by itself");
         }
     }
 }

@@ -9,6 +9,7 @@
 mod calls;
 mod client;
 mod error;
+mod lease;
 mod members;
 mod request;
 mod watch;
@@ -16,5 +17,6 @@ mod watch;
 pub use calls::EtcdCalls;
 pub use client::{EtcdClient, TxnOutcome, compare, op};
 pub use error::EtcdError;
+pub use lease::Lease;
 pub use request::prefix_end;
 pub use watch::{WatchBatch, Watcher};

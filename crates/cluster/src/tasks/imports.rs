@@ -11,9 +11,9 @@ use bytes::Bytes;
 use pitr_proto::etcdserverpb as pb;
 use pitr_proto::etcdserverpb::response_op::Response;
 use tokio::task::JoinHandle;
-use tokio::time::{interval, timeout};
+use tokio::time::interval;
 
-use crate::etcd::{EtcdClient, EtcdError, compare, op};
+use crate::etcd::{EtcdClient, EtcdError, Lease, compare, op};
 
 /// What is at work now. BR lists it without a slash at its end too.
 pub const RUNNING: &str = "/tidb/brie/import";
@@ -69,12 +69,11 @@ fn key_of(restore: &str) -> String {
 
 /// The key of a restore that is at work.
 pub struct RestoreKey {
-    etcd: Arc<EtcdClient>,
     key: String,
     /// How the keys of others begin that work on the same restore.
     shared: String,
     created: i64,
-    lease: i64,
+    lease: Lease,
     renewal: JoinHandle<()>,
 }
 
@@ -87,9 +86,9 @@ impl RestoreKey {
         name: &str,
     ) -> Result<Result<RestoreKey, String>, EtcdError> {
         let (key, shared) = (key_of(name), key_of(restore));
-        let lease = etcd.grant_lease(TTL).await?;
+        let lease = Lease::grant(etcd.clone(), TTL).await?;
         let alone = compare::no_other_written_after(RUNNING, &shared, 0).to_vec();
-        let put = op::put_leased(key.clone(), Bytes::new(), lease);
+        let put = op::put_leased(key.clone(), Bytes::new(), lease.id());
         let look = op::get_prefix(RUNNING.as_bytes());
         let answer = etcd.txn_or(alone, vec![put], vec![look]).await?;
         let mut created = answer.revision;
@@ -104,16 +103,15 @@ impl RestoreKey {
                 .iter()
                 .find(|kv| !kv.key.starts_with(shared.as_bytes()));
             if let Some(other) = other {
-                end(&etcd, lease).await;
+                end(&lease).await;
                 return Ok(Err(String::from_utf8_lossy(&other.key).into_owned()));
             }
             // The answer to the first attempt was lost.
             let own = found.iter().find(|kv| kv.key == key);
             created = own.map_or(0, |own| own.create_revision);
         }
-        let renewal = tokio::spawn(renew(etcd.clone(), lease));
+        let renewal = tokio::spawn(renew(lease.clone()));
         Ok(Ok(RestoreKey {
-            etcd,
             key,
             shared,
             created,
@@ -132,13 +130,13 @@ impl RestoreKey {
 
     /// The lease of the key, for others that have to go with the process.
     pub fn lease(&self) -> i64 {
-        self.lease
+        self.lease.id()
     }
 
     /// Removes the key.
     pub async fn remove(self) {
         self.renewal.abort();
-        end(&self.etcd, self.lease).await;
+        end(&self.lease).await;
     }
 }
 
@@ -149,11 +147,11 @@ impl Drop for RestoreKey {
 }
 
 /// Keeps the lease alive until it has ended: a new one would hide that others may have come in between.
-async fn renew(etcd: Arc<EtcdClient>, lease: i64) {
+async fn renew(mut lease: Lease) {
     let mut beat = interval(RENEW_EVERY);
     loop {
         beat.tick().await;
-        match etcd.keep_lease(lease).await {
+        match lease.renew().await {
             Ok(true) => {}
             Ok(false) => return,
             Err(error) => tracing::warn!(%error, "the lease of the restore was not renewed"),
@@ -161,9 +159,8 @@ async fn renew(etcd: Arc<EtcdClient>, lease: i64) {
     }
 }
 
-async fn end(etcd: &EtcdClient, lease: i64) {
-    let ended = timeout(LEAVE_WITHIN, etcd.end_lease(lease)).await;
-    if !matches!(ended, Ok(Ok(()))) {
+async fn end(lease: &Lease) {
+    if !lease.end(LEAVE_WITHIN).await {
         tracing::warn!("the restore stays registered in PD for up to {TTL:?}");
     }
 }

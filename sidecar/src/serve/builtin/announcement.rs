@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_cluster::etcd::{EtcdError, op};
+use pitr_cluster::etcd::{EtcdError, Lease, op};
 use pitr_operations::cluster::Cluster;
 use pitr_operations::cluster::members::{self, Member, coordinator_key};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::serve::reporting::Reports;
 
@@ -30,7 +30,7 @@ pub(super) struct Announcement {
 /// What stands in PD.
 #[derive(Default)]
 struct Published {
-    lease: Option<i64>,
+    lease: Option<Lease>,
     value: Bytes,
 }
 
@@ -44,7 +44,7 @@ impl Announcement {
         }
         if let Some(lease) = published.lease {
             // The lease ends by itself if this fails.
-            let _ = timeout(LEAVE_TIMEOUT, self.cluster.etcd.end_lease(lease)).await;
+            lease.end(LEAVE_TIMEOUT).await;
         }
     }
 
@@ -64,8 +64,8 @@ impl Announcement {
 
     async fn publish(&self, published: &mut Published) -> Result<(), EtcdError> {
         let etcd = &self.cluster.etcd;
-        if let Some(lease) = published.lease
-            && !etcd.keep_lease(lease).await?
+        if let Some(lease) = &mut published.lease
+            && !lease.renew().await?
         {
             *published = Published::default();
         }
@@ -74,10 +74,13 @@ impl Announcement {
             ..self.me.clone()
         };
         let value = Bytes::from(me.encode());
-        let lease = match published.lease {
+        let lease = match &published.lease {
             Some(_) if published.value == value => return Ok(()),
-            Some(lease) => lease,
-            None => *published.lease.insert(etcd.grant_lease(LEASE_TTL).await?),
+            Some(lease) => lease.id(),
+            None => {
+                let granted = Lease::grant(etcd.clone(), LEASE_TTL).await?;
+                published.lease.insert(granted).id()
+            }
         };
         let put = op::put_leased(coordinator_key(&self.me.daemon), value.clone(), lease);
         etcd.txn(Vec::new(), vec![put]).await?;
