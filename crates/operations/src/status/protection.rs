@@ -14,7 +14,6 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::log::status::TaskReport;
 use crate::storage::quoted;
-use crate::timeline::last_runs::Outcome;
 
 /// Lag above which what is written now counts as not captured; `/healthz` has the same limit by default.
 const LAG_LIMIT: Duration = Duration::from_secs(600);
@@ -133,8 +132,7 @@ fn remark(task: &TaskReport) -> Option<String> {
     if let Some(problem) = &task.snapshot_problem {
         return Some(format!("no new snapshot can be taken, {problem}"));
     }
-    let mut verifications = task.archive.verifications.iter();
-    if let Some(failed) = verifications.find(|run| run.outcome == Outcome::Failed) {
+    if let Some(failed) = task.archive.failed_verification() {
         return Some(format!(
             "the last `verify {}` {}",
             failed.kind.as_str(),

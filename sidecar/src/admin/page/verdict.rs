@@ -6,7 +6,6 @@ use pitr_operations::cluster::task_state::TaskState;
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 use pitr_operations::storage::quoted;
 use pitr_operations::timeline::last_proof::LOSS;
-use pitr_operations::timeline::last_runs::Outcome;
 
 /// How urgent it is; the page has a colour for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -200,8 +199,7 @@ fn trouble_of(
 }
 
 fn failed_verification(task: &TaskStatus) -> Option<String> {
-    let mut runs = task.archive.verifications.iter();
-    let failed = runs.find(|run| run.outcome == Outcome::Failed)?;
+    let failed = task.archive.failed_verification()?;
     Some(format!(
         "The last verification of what can be restored {}.",
         failed.line()

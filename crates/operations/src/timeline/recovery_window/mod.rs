@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::time::{self, Shown};
 use crate::timeline::archive_cost::LastCost;
 use crate::timeline::last_proof::{Hole, LastProof};
-use crate::timeline::last_runs::LastRun;
+use crate::timeline::last_runs::{LastRun, Outcome};
 
 pub use facts::ArchiveFacts;
 
@@ -91,6 +91,12 @@ impl ArchiveState {
     /// Decides which moments can be restored.
     pub fn window(&self) -> RecoveryWindow {
         RecoveryWindow::new(self)
+    }
+
+    /// A verification whose last result is a failure.
+    pub fn failed_verification(&self) -> Option<&LastRun> {
+        let mut runs = self.verifications.iter();
+        runs.find(|run| run.outcome == Outcome::Failed)
     }
 }
 
