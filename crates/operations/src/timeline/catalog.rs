@@ -7,14 +7,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_archive::open::truncated_to;
 use pitr_archive::truncation::Truncation;
-use pitr_archive::{Archive, Damage, Env, coverage};
-use pitr_format::catalog::{CATALOG_DIR, Catalog, LogStart, SnapshotEntry, digest};
-use pitr_format::object_name::{START_PROBE, TRUNCATE_SAFEPOINT, snapshot_file};
+use pitr_archive::{Archive, Env, coverage};
+use pitr_format::Ts;
+use pitr_format::catalog::{Catalog, LogStart, SnapshotEntry, digest};
+use pitr_format::object_name::snapshot_file;
 use pitr_format::snapshot_meta::SnapshotMeta;
-use pitr_format::start_probe::{self, StartProbe};
-use pitr_format::{Ts, truncate_safepoint};
+use pitr_format::start_probe::StartProbe;
 use pitr_storage::{SharedStorage, StorageError};
 use tokio::time::timeout;
 
@@ -22,7 +21,6 @@ use super::snapshot_folders::{self, folder_of, list_path};
 use super::{base, holds};
 use crate::failure::Failure;
 use crate::ranges::RawRange;
-use crate::time;
 
 /// How long a reader waits to record what it has found.
 const READER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -115,7 +113,7 @@ pub async fn reconcile(archive: &Archive) -> Result<Catalog, Failure> {
 }
 
 /// Whether a snapshot or a flush exists that a truncation to `until` removes.
-async fn has_objects_before(archive: &Archive, until: Ts) -> Result<bool, Failure> {
+pub(super) async fn has_objects_before(archive: &Archive, until: Ts) -> Result<bool, Failure> {
     let snapshots = base::list(archive.storage()).await?;
     Ok(snapshots.iter().any(|(at, _)| *at < until)
         || !Truncation::plan(archive, until).await?.metas.is_empty())
@@ -231,73 +229,11 @@ async fn describe_snapshot(
     }))
 }
 
-/// Finds the objects that the catalog stands in for, and writes them again where that is possible: older versions depend on them.
-/// Returns a warning for each.
-pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
-    let storage = archive.storage();
-    let stored =
-        pitr_archive::catalog::read(storage.as_ref(), archive.env().clock.as_ref()).await?;
-    let catalog = archive.catalog();
-    let mut wrong = Vec::new();
-    if let Some(probe) = catalog
-        .start
-        .as_ref()
-        .and_then(|start| start.probe.as_ref())
-    {
-        let found = read_optional(storage, START_PROBE).await?;
-        if found.is_none_or(|bytes| start_probe::decode(&bytes).as_ref() != Ok(probe)) {
-            wrong.extend(start_probe::encode(probe).map(|bytes| (START_PROBE.to_owned(), bytes)));
-        }
-    }
-    let mut warnings = Vec::new();
-    let safepoint = truncated_to(storage.as_ref(), archive.env().clock.as_ref()).await?;
-    let begin = archive.info.truncate_safepoint;
-    if safepoint != catalog.truncated_to && has_objects_before(archive, begin).await? {
-        let advice = if safepoint < begin {
-            format!("If they were brought back from a copy, delete `{CATALOG_DIR}` to use them")
-        } else {
-            format!(
-                "Unless another tool is truncating the log, {TRUNCATE_SAFEPOINT} is damaged: delete it to use them"
-            )
-        };
-        warnings.push(format!(
-            "the archive has objects from before its start at {}. {advice}",
-            time::line(begin)
-        ));
-    } else if safepoint < catalog.truncated_to {
-        let text = truncate_safepoint::encode(catalog.truncated_to);
-        wrong.push((TRUNCATE_SAFEPOINT.to_owned(), text.into()));
-    }
-    // An open note may be ended at any time.
-    for note in catalog.gaps.iter().filter(|note| note.end.is_some()) {
-        if read_optional(storage, &note.path()).await? != Some(note.encode()) {
-            wrong.push((note.path(), note.encode()));
-        }
-    }
-    let outcome = |is_repaired| {
-        if is_repaired {
-            "it was written again"
-        } else {
-            "it could not be written again"
-        }
-    };
-    for (path, bytes) in wrong {
-        let outcome = outcome(storage.put(&path, bytes.into()).await.is_ok());
-        warnings.push(format!(
-            "{path} was missing or damaged. The catalog has its content; {outcome}"
-        ));
-    }
-    let reconciled = reconcile(archive).await;
-    if let Some(Damage { object, what }) = stored.bad_copy {
-        let outcome = outcome(reconciled.is_ok());
-        warnings.push(format!(
-            "{object}: {what}. The other copy of the catalog is intact; {outcome}"
-        ));
-    }
-    Ok(warnings)
-}
-
-async fn read_optional(storage: &SharedStorage, path: &str) -> Result<Option<Bytes>, StorageError> {
+/// `None` if the object is missing, or in a tier that cannot be read.
+pub(super) async fn read_optional(
+    storage: &SharedStorage,
+    path: &str,
+) -> Result<Option<Bytes>, StorageError> {
     match storage.get(path).await {
         Err(error) if error.is_not_found() || error.is_archived() => Ok(None),
         read => read.map(Some),

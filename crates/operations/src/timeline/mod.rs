@@ -30,6 +30,7 @@ pub mod past_log;
 pub mod plan;
 pub mod recovery_window;
 pub mod references;
+pub mod repair;
 mod request;
 pub mod restore_time;
 mod rounded;

@@ -16,7 +16,8 @@ use crate::failure::Failure;
 use crate::timeline::completeness::{self, CompletenessReport, Content};
 use crate::timeline::last_proof::{self, ContentCheck, Look};
 use crate::timeline::meanwhile::Watch;
-use crate::timeline::{Timeline, base, catalog};
+use crate::timeline::repair::repair;
+use crate::timeline::{Timeline, base};
 
 /// What was found.
 pub struct DataCheck {
@@ -113,7 +114,7 @@ pub async fn check(
     checked
         .found
         .warnings
-        .extend(catalog::repair(timeline.archive()).await?);
+        .extend(repair(timeline.archive()).await?);
     timeline.record_damage(|_| true, damage).await;
     if let Some(until) = log_until {
         let damaged = checked
