@@ -133,7 +133,7 @@ impl Retention {
             }
         }
         // The safepoint has no checksum, and may hide these.
-        let finished = base::list(archive.storage()).await?.into_iter();
+        let finished = finished(&assessed.listed).into_iter();
         damaged.extend(finished.map(|(at, _)| at).filter(|at| *at < log.from));
         damaged.sort();
         let history = History {
@@ -148,7 +148,8 @@ impl Retention {
         let folders = usable
             .iter()
             .map(|snapshot| (snapshot.at, snapshot.folder.clone()));
-        Retention::of(timeline, history, choice, folders.collect()).await
+        let usable = folders.collect();
+        Retention::of(timeline, history, choice, usable, &assessed.listed).await
     }
 
     /// Finds the objects that go. `usable`: the snapshots with which a restore can begin, with their folders.
@@ -157,6 +158,7 @@ impl Retention {
         history: History,
         choice: Choice,
         usable: Vec<(Ts, String)>,
+        listed: &[ObjectVersion],
     ) -> Result<Self, Failure> {
         let (archive, info, log) = (timeline.archive(), timeline.info(), history.log);
         let start = info.backup_meta.as_ref().map(|meta| meta.start_ts);
@@ -171,11 +173,10 @@ impl Retention {
             Truncation::plan(archive, until).await?
         };
         let removes_log = until > log.from || !truncation.metas.is_empty();
-        let listed = snapshot_folders::objects(archive.storage()).await?;
-        let (go, mut stay): (Vec<_>, Vec<_>) = base::expected(archive, &listed)
+        let (go, mut stay): (Vec<_>, Vec<_>) = base::expected(archive, listed)
             .into_iter()
             .partition(|(at, _)| *at < until || choice.removes(*at, &history.usable));
-        let there = finished(&listed);
+        let there = finished(listed);
         stay.retain(|snapshot| there.contains(snapshot));
         let mut snapshots: Vec<_> = go.iter().map(|(_, folder)| folder.clone()).collect();
         let first_snapshot = usable
@@ -183,13 +184,13 @@ impl Retention {
             .find(|(at, _)| Some(*at) == choice.log_begins)
             .cloned();
         let unfinished_until = first_snapshot.as_ref().map_or(Ts::ZERO, |(at, _)| *at);
-        snapshots.extend(unfinished_before(&listed, unfinished_until));
+        snapshots.extend(unfinished_before(listed, unfinished_until));
         snapshots.sort();
         snapshots.dedup();
         let references = References::read(
             archive.storage(),
             archive.catalog(),
-            &listed,
+            listed,
             &going(&snapshots),
         )
         .await?;
@@ -280,15 +281,18 @@ impl Retention {
         if choice == self.choice {
             return Ok(self);
         }
-        Retention::of(self.timeline, self.history, choice, self.usable).await
+        // The listing of the plan is too large to be held during a rehearsal.
+        let listed = snapshot_folders::objects(self.timeline.storage()).await?;
+        Retention::of(self.timeline, self.history, choice, self.usable, &listed).await
     }
 
     async fn remove(&self, lock: &mut Lock, gone: impl Fn()) -> Result<(), Failure> {
         let storage = self.timeline.storage();
         let archive = Archive::open(storage.clone(), self.timeline.archive().env().clone()).await?;
         let listed = snapshot_folders::objects(storage).await?;
-        self.refuse_changed_archive(&archive, &listed).await?;
-        let catalog = catalog::reconcile(&archive).await?;
+        let finished = finished(&listed);
+        self.refuse_changed_archive(&archive, &finished).await?;
+        let catalog = catalog::reconcile_with(&archive, &finished).await?;
         // Read again: a snapshot may have been finished since the plan was made.
         let references =
             References::read(storage, &catalog, &listed, &going(&self.snapshots)).await?;
@@ -307,7 +311,7 @@ impl Retention {
         for folder in &self.snapshots {
             remove_snapshot(storage, folder, &references, lock).await?;
         }
-        self.remove_guards(&finished(&listed)).await?;
+        self.remove_guards(&finished).await?;
         for metas in self.truncation.metas.chunks(BATCH) {
             lock.hold(storage, Timestamp::now()).await?;
             Truncation::remove(&archive, metas, &gone).await?;
@@ -321,7 +325,7 @@ impl Retention {
     async fn refuse_changed_archive(
         &self,
         now: &Archive,
-        listed: &[ObjectVersion],
+        finished: &[(Ts, String)],
     ) -> Result<(), Failure> {
         let held = holds::list(now).await?;
         if let Some(new) = held.iter().find(|hold| !self.history.holds.contains(hold)) {
@@ -334,13 +338,12 @@ impl Retention {
                 &now.info.uri,
             ));
         }
-        let there: BTreeSet<_> = finished(listed).into_iter().collect();
         let mut kept = self
             .usable
             .iter()
             .filter(|(at, _)| self.choice.kept.contains(at));
         if now.info.truncate_safepoint != self.timeline.info().truncate_safepoint
-            || !kept.all(|kept| there.contains(kept))
+            || !kept.all(|kept| finished.contains(kept))
         {
             return Err(truncated_meanwhile(&now.info.uri));
         }

@@ -15,10 +15,9 @@ use pitr_storage::{Location, SharedStorage};
 use super::backup::{self, Progress, Request, SnapshotReport, folders};
 use crate::cluster::Cluster;
 use crate::failure::Failure;
-use crate::storage::if_exists;
 use crate::time;
 use crate::timeline::recovery_window::ArchiveFacts;
-use crate::timeline::{Timeline, base};
+use crate::timeline::{Timeline, snapshot_folders};
 
 /// A snapshot that could not be finished for so long is given up: it would hold GC for ever.
 const GIVE_UP: Duration = Duration::from_secs(24 * 60 * 60);
@@ -93,15 +92,15 @@ pub async fn take(
 
 /// The moment of the newest snapshot that was begun and not finished.
 async fn begun(archive: &SharedStorage) -> Result<Option<Ts>, Failure> {
-    let listed = if_exists(archive.list(SNAPSHOTS_DIR).await)?.unwrap_or_default();
-    let finished = base::list(archive).await?;
+    let listed = snapshot_folders::objects(archive).await?;
+    let finished = snapshot_folders::finished(&listed);
     let moment = |path: &str| {
         let folder = path
             .strip_suffix(SNAPSHOT_HEAD)?
             .strip_prefix(SNAPSHOTS_DIR)?;
         folder.strip_suffix('/')?.parse().ok().map(Ts::new)
     };
-    let begun = listed.iter().filter_map(|object| moment(&object.path));
+    let begun = listed.iter().filter_map(|it| moment(&it.object.path));
     Ok(begun
         .filter(|ts| finished.iter().all(|(done, _)| done != ts))
         .max())

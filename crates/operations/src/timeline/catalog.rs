@@ -77,6 +77,17 @@ pub(super) async fn record_if_writable(archive: &Archive, change: impl Fn(&mut C
 
 /// Adopts what other versions and tools have added to the archive. This is also the migration of an archive without a catalog.
 pub async fn reconcile(archive: &Archive) -> Result<Catalog, Failure> {
+    if archive.info.backup_meta.is_none() {
+        return Ok(archive.catalog().clone());
+    }
+    reconcile_with(archive, &base::list(archive.storage()).await?).await
+}
+
+/// [`reconcile`] for a caller that has listed the `finished` snapshots since it opened the archive.
+pub(crate) async fn reconcile_with(
+    archive: &Archive,
+    finished: &[(Ts, String)],
+) -> Result<Catalog, Failure> {
     let (storage, known) = (archive.storage(), archive.catalog());
     if archive.info.backup_meta.is_none() {
         return Ok(known.clone());
@@ -84,19 +95,19 @@ pub async fn reconcile(archive: &Archive) -> Result<Catalog, Failure> {
     let held = holds::stored(storage).await?;
     let notes = coverage::ingested(storage.as_ref(), archive.env().clock.as_ref()).await?;
     let mut snapshots = Vec::new();
-    for (at, folder) in base::list(storage).await? {
+    for (at, folder) in finished {
         let is_known = known
-            .snapshot(&folder)
+            .snapshot(folder)
             .is_some_and(|entry| entry.list_digest.is_some());
-        if !is_known && at >= archive.info.log_min() {
-            snapshots.extend(describe_snapshot(storage, &folder).await?);
+        if !is_known && *at >= archive.info.log_min() {
+            snapshots.extend(describe_snapshot(storage, folder).await?);
         }
     }
     // The safepoint has no checksum. It counts for good once the log and the snapshots before it are really gone.
     let safepoint = archive.info.truncate_safepoint;
     let is_truncated = safepoint > known.truncated_to
         && Some(safepoint) <= archive.info.log_max
-        && !has_objects_before(archive, safepoint).await?;
+        && !has_objects_before(archive, finished, safepoint).await?;
     record(archive, |catalog| {
         for hold in held.iter().filter_map(|(_, hold)| hold.as_ref().ok()) {
             if catalog.holds.iter().all(|known| known.name != hold.name) {
@@ -113,9 +124,12 @@ pub async fn reconcile(archive: &Archive) -> Result<Catalog, Failure> {
 }
 
 /// Whether a snapshot or a flush exists that a truncation to `until` removes.
-pub(super) async fn has_objects_before(archive: &Archive, until: Ts) -> Result<bool, Failure> {
-    let snapshots = base::list(archive.storage()).await?;
-    Ok(snapshots.iter().any(|(at, _)| *at < until)
+pub(super) async fn has_objects_before(
+    archive: &Archive,
+    finished: &[(Ts, String)],
+    until: Ts,
+) -> Result<bool, Failure> {
+    Ok(finished.iter().any(|(at, _)| *at < until)
         || !Truncation::plan(archive, until).await?.metas.is_empty())
 }
 

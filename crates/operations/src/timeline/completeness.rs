@@ -8,6 +8,7 @@ use pitr_archive::coverage::{self, Completeness, Coverage, ProofScope, Stretch};
 use pitr_archive::open::{MetaWalk, meta_paths};
 use pitr_format::object_name::MetaName;
 use pitr_format::{EncodedRange, Ts};
+use pitr_storage::ObjectVersion;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -22,7 +23,7 @@ use crate::timeline::last_proof::{self, ContentCheck, LastCheck, Look};
 use crate::timeline::recovery_window::{
     ArchiveFacts, DamagedSnapshot, RecoveryWindow, Stretch as Restorable,
 };
-use crate::timeline::{Timeline, When};
+use crate::timeline::{Timeline, When, snapshot_folders};
 
 /// Metas on each side of a gap that are asked which volumes were written then.
 const BESIDE: usize = 32;
@@ -179,6 +180,8 @@ pub struct Assessment {
     pub snapshots: Vec<Snapshot>,
     /// See [`ArchiveFacts::distorted`].
     pub distorted: Vec<Ts>,
+    /// The objects in the folders of snapshots, on which all of this is based.
+    pub listed: Vec<ObjectVersion>,
 }
 
 /// What is known of the bytes of records and snapshots.
@@ -208,7 +211,8 @@ pub async fn assess(
         },
         Content::AsLastRead => last_proof::read(timeline).await?,
     };
-    let facts = ArchiveFacts::read_after(timeline, last_check).await?;
+    let listed = snapshot_folders::objects(timeline.storage()).await?;
+    let facts = ArchiveFacts::read_after(timeline, last_check, &listed).await?;
     if let Some(times) = facts.damaged_time {
         report.damaged.push(DAMAGED_RECORDS.to_owned());
         report.damage_times.push(times);
@@ -230,6 +234,7 @@ pub async fn assess(
         window,
         snapshots: facts.examined,
         distorted: facts.distorted,
+        listed,
     })
 }
 

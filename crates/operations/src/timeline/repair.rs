@@ -6,6 +6,7 @@ use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::object_name::{START_PROBE, TRUNCATE_SAFEPOINT};
 use pitr_format::{start_probe, truncate_safepoint};
 
+use super::base;
 use super::catalog::{has_objects_before, read_optional, reconcile};
 use crate::failure::Failure;
 use crate::time;
@@ -31,7 +32,9 @@ pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
     let mut warnings = Vec::new();
     let safepoint = truncated_to(storage.as_ref(), archive.env().clock.as_ref()).await?;
     let begin = archive.info.truncate_safepoint;
-    if safepoint != catalog.truncated_to && has_objects_before(archive, begin).await? {
+    if safepoint != catalog.truncated_to
+        && has_objects_before(archive, &base::list(storage).await?, begin).await?
+    {
         let advice = if safepoint < begin {
             format!("If they were brought back from a copy, delete `{CATALOG_DIR}` to use them")
         } else {

@@ -59,10 +59,10 @@ pub(super) async fn check_all(
     let (archive, mut read) = (timeline.archive(), FilesRead::default());
     let options = RestoreOptions::rocks(temp_dir, archive.env().clone());
     let (mut snapshots, mut damage) = (Vec::new(), Vec::new());
-    let examined = ArchiveFacts::read_after(timeline, LastCheck::default())
+    let listed = snapshot_folders::objects(archive.storage()).await?;
+    let examined = ArchiveFacts::read_after(timeline, LastCheck::default(), &listed)
         .await?
         .examined;
-    let listed = snapshot_folders::objects(archive.storage()).await?;
     for (at, folder) in base::expected(archive, &listed) {
         let broken = |object: String, what: &str| BaseCheck {
             problems: vec![Damage::new(object, what)],

@@ -44,7 +44,11 @@ impl ArchiveFacts {
     pub async fn read(timeline: &Timeline) -> Result<Self, Failure> {
         let storage = timeline.storage();
         let (facts, verifications, cost) = tokio::join!(
-            async { Self::read_after(timeline, last_proof::read(timeline).await?).await },
+            async {
+                let last_check = last_proof::read(timeline).await?;
+                let listed = snapshot_folders::objects(storage).await?;
+                Self::read_after(timeline, last_check, &listed).await
+            },
             last_runs::read(storage),
             archive_cost::last(storage),
         );
@@ -81,10 +85,13 @@ impl ArchiveFacts {
         Self::read_some(timeline, ranges, last_check, &listed, |_| true).await
     }
 
-    /// Reads what decides the window, but for the last check, which the caller knows.
-    pub async fn read_after(timeline: &Timeline, last_check: LastCheck) -> Result<Self, Failure> {
-        let listed = snapshot_folders::objects(timeline.storage()).await?;
-        Self::read_some(timeline, timeline.ranges(), last_check, &listed, |_| true).await
+    /// Reads what decides the window, but for the last check and the listing of the snapshots, which the caller has.
+    pub async fn read_after(
+        timeline: &Timeline,
+        last_check: LastCheck,
+        listed: &[ObjectVersion],
+    ) -> Result<Self, Failure> {
+        Self::read_some(timeline, timeline.ranges(), last_check, listed, |_| true).await
     }
 
     /// The snapshots with which a restore can begin, ascending.
