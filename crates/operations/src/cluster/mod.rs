@@ -144,8 +144,3 @@ pub fn code_of_cluster(class: Class) -> Code {
         Class::Permanent => Code::ClusterRefused,
     }
 }
-
-/// Whether an error of this class is worth another try.
-pub fn retriable(class: Class) -> bool {
-    !matches!(class, Class::Permanent)
-}

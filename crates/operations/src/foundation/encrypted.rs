@@ -56,7 +56,7 @@ impl std::fmt::Debug for MasterKey {
 
 /// Reads a key: hex digits, maybe with a line end behind them.
 fn read(file: &Path) -> Result<Vec<u8>, Failure> {
-    let failed = |why: String| Failure::new(Code::BadKeyFile, why).at(file.display().to_string());
+    let failed = |why: String| Failure::of_path(Code::BadKeyFile, file, why);
     let text = std::fs::read(file).and_then(pitr_format::text::decode);
     let text = text.map_err(|error| failed(error.to_string()))?;
     hex::decode(text.trim()).map_err(|_| failed("it holds no hex digits alone".to_owned()))
@@ -75,8 +75,7 @@ pub fn data_key(method: &str, file: &Path) -> Result<Option<CipherKey>, Failure>
             return Err(Failure::new(Code::BadKeyFile, what));
         }
     };
-    key(method, read(file)?)
-        .map_err(|why| Failure::new(Code::BadKeyFile, why).at(file.display().to_string()))
+    key(method, read(file)?).map_err(|why| Failure::of_path(Code::BadKeyFile, file, why))
 }
 
 fn key(method: EncryptionMethod, bytes: Vec<u8>) -> Result<Option<CipherKey>, String> {

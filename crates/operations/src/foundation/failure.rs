@@ -5,6 +5,7 @@ use std::error::Error;
 use std::fmt;
 use std::fs::File;
 use std::io;
+use std::path::Path;
 
 use pitr_format::Class;
 use rustix::io::Errno;
@@ -165,6 +166,16 @@ impl Failure {
         // Some libraries keep only the text of an error. Then it is mostly still true.
         let is_out_of_files = causes.any(is_out_of_files) || lacks_files();
         Failure::build(code, chain(error), is_out_of_files)
+    }
+
+    /// A fault of ours, such as a worker thread that ended early.
+    pub fn internal(error: impl Error + 'static) -> Self {
+        Failure::from_error(Code::Internal, &error)
+    }
+
+    /// A failure of a file or a directory on this machine.
+    pub fn of_path(code: Code, path: &Path, what: impl fmt::Display) -> Self {
+        Failure::new(code, what.to_string()).at(path.display().to_string())
     }
 
     fn build(code: Code, what: String, is_out_of_files: bool) -> Self {

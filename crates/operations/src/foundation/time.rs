@@ -14,9 +14,18 @@ use pitr_format::Ts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::codes::Code;
+use crate::failure::Failure;
+
 pub use point::{Point, TimeError};
 pub use schedule::{Schedule, ScheduleError};
 pub use zone::{UnknownZone, local_clock, local_zone, shown_zone};
+
+impl From<TimeError> for Failure {
+    fn from(error: TimeError) -> Self {
+        Failure::from_error(Code::BadTime, &error)
+    }
+}
 
 /// The local clock as a ts, for when PD cannot be asked.
 pub fn local_now() -> Ts {

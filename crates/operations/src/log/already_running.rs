@@ -45,9 +45,7 @@ pub(super) async fn find(
     // It is read also to find out whether the credentials still work: they may be why the command is repeated.
     let info = archive::info(storage.as_ref()).await?;
     if let Some(point) = &request.start {
-        let start = point
-            .resolve(now, Some(now))
-            .map_err(|error| Failure::from_error(Code::BadTime, &error))?;
+        let start = point.resolve(now, Some(now))?;
         let probe = info.start_probe.as_ref().map(|probe| probe.start_ts);
         let begin = probe.unwrap_or(Ts::new(task.info.start_ts));
         if start < begin {
@@ -59,21 +57,27 @@ pub(super) async fn find(
             return Err(refuse(&task, difference));
         }
     }
-    let mut notes = vec![Note::AlreadyRunning];
+    Ok(Some(running(
+        task,
+        storage.uri(),
+        vec![Note::AlreadyRunning],
+    )))
+}
+
+/// The report of a task that was registered before. It is noted if the task is paused.
+pub(super) fn running(task: Task, storage: String, mut notes: Vec<Note>) -> Started {
     if task.paused {
-        notes.push(Note::Paused {
-            task: task.name.clone(),
-        });
+        notes.push(Note::Paused { task: task.name });
     }
-    Ok(Some(Started {
-        storage: storage.uri(),
+    Started {
+        storage,
         start_ts: Ts::new(task.info.start_ts),
         ranges: task.ranges,
         restarted: true,
         ranges_were_empty: None,
         raw_keys: None,
         notes,
-    }))
+    }
 }
 
 /// Returns the task that is asked for if it is registered with the same keys and into the same storage, whatever else
@@ -85,24 +89,14 @@ pub async fn find_with_same_keys(
     let uri = Location::parse(&request.storage_url)?.uri();
     let (tasks, _) = cluster.tasks.list().await?;
     let is_same = |task: &Task| {
-        let place = task
-            .info
-            .storage
-            .as_ref()
-            .map(Location::from_backend)
-            .and_then(Result::ok)
-            .map(|place| place.uri());
-        task.name == request.task && task.ranges == request.ranges && place.as_ref() == Some(&uri)
+        let place = task.info.storage.as_ref().map(Location::from_backend);
+        let is_there = matches!(place, Some(Ok(place)) if place.uri() == uri);
+        task.name == request.task && task.ranges == request.ranges && is_there
     };
     let found = tasks.into_iter().find(is_same);
     Ok(found.map(|task| Started {
-        storage: uri,
-        start_ts: Ts::new(task.info.start_ts),
-        ranges: task.ranges,
-        restarted: true,
-        ranges_were_empty: None,
-        raw_keys: None,
         notes: vec![Note::AlreadyRunning],
+        ..running(task, uri, Vec::new())
     }))
 }
 
@@ -132,10 +126,7 @@ fn compare_place(task: &Task, request: &Request, backend: &StorageBackend) -> Op
 fn compare_end(task: &Task, request: &Request, now: Ts) -> Result<Option<String>, Failure> {
     let asked = match &request.end {
         None => NO_END,
-        Some(point) => point
-            .resolve(now, Some(now))
-            .map_err(|error| Failure::from_error(Code::BadTime, &error))?
-            .get(),
+        Some(point) => point.resolve(now, Some(now))?.get(),
     };
     let registered = match task.info.end_ts {
         0 => NO_END,

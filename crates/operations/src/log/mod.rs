@@ -31,6 +31,11 @@ pub async fn can_write(archive: &SharedStorage) -> bool {
     rights.is_ok_and(|rights| rights.check_overwrites().is_ok())
 }
 
+fn not_registered(task: &str) -> Failure {
+    let what = format!("task {task:?} is not registered");
+    Failure::new(Code::TaskNotFound, what)
+}
+
 /// How a task stands, as `pause` and `resume` want to know it.
 struct Standing {
     /// What the archive can be restored to; the begin of the log before the first flush.
@@ -42,10 +47,8 @@ struct Standing {
 impl Standing {
     /// Reads it from PD; fails if there is no such task.
     async fn of(cluster: &Cluster, name: &str) -> Result<Self, Failure> {
-        let Some((info, _)) = cluster.tasks.registration(name).await? else {
-            let what = format!("task {name:?} is not registered");
-            return Err(Failure::new(Code::TaskNotFound, what));
-        };
+        let registration = cluster.tasks.registration(name).await?;
+        let (info, _) = registration.ok_or_else(|| not_registered(name))?;
         let published = cluster.tasks.storage_checkpoints(name).await?;
         let start = Ts::new(info.start_ts);
         let pause = cluster.tasks.pause_value(name).await?;

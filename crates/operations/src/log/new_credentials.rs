@@ -10,6 +10,7 @@ use pitr_format::Ts;
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
 use pitr_storage::SharedStorage;
 
+use super::already_running;
 use super::notes::Note;
 use super::start::{Request, Started, hold_gc};
 use crate::cluster::Cluster;
@@ -70,18 +71,5 @@ pub(super) async fn exchange(
     .await?;
     cluster.tasks.renew(&task, registered).await?;
     notes.push(Note::NewCredentials);
-    if task.paused {
-        notes.push(Note::Paused {
-            task: task.name.clone(),
-        });
-    }
-    Ok(Started {
-        storage: storage.uri(),
-        start_ts,
-        ranges: task.ranges,
-        restarted: true,
-        ranges_were_empty: None,
-        raw_keys: None,
-        notes,
-    })
+    Ok(already_running::running(task, storage.uri(), notes))
 }

@@ -50,9 +50,7 @@ pub async fn pause(
         return Ok(paused(earlier, true));
     }
     let pause = Pause::by_us(message);
-    let value = pause
-        .encode()
-        .map_err(|error| Failure::from_error(Code::Internal, &error))?;
+    let value = pause.encode().map_err(Failure::internal)?;
     // A pause after a failure may be ended by the coordinator, one that somebody asks for is not.
     let has_changed = if standing.pause.is_some() {
         cluster.tasks.replace_pause(task, value).await?

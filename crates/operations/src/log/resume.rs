@@ -9,7 +9,7 @@ use pitr_cluster::tasks::keys;
 use pitr_format::Ts;
 use pitr_storage::cloud::CloudAccess;
 
-use super::Standing;
+use super::{Standing, not_registered};
 use crate::cluster::Cluster;
 use crate::cluster::gc_holds;
 use crate::cluster::pause_key::Pause;
@@ -92,10 +92,8 @@ async fn skip_gap(
         let what = "a log that TiKV writes itself cannot continue after a gap";
         return Err(Failure::new(Code::HistoryGone, what));
     }
-    let Some((task, registered)) = cluster.tasks.find(name).await? else {
-        let what = format!("task {name:?} is not registered");
-        return Err(Failure::new(Code::TaskNotFound, what));
-    };
+    let found = cluster.tasks.find(name).await?;
+    let (task, registered) = found.ok_or_else(|| not_registered(name))?;
     let archive = storage::open_task(&task.info, clouds)?;
     let from = lost_history::skip(cluster, &archive, &task, checkpoint).await?;
     let permit = CheckpointPermit::of_paused_task(name, registered);

@@ -268,10 +268,7 @@ pub async fn tasks(
     let described: Vec<_> = tasks.into_iter().map(describe).collect();
     let found: Vec<_> = iter(described).buffered(AT_A_TIME).try_collect().await?;
     match wanted {
-        Some(name) if found.is_empty() => Err(Failure::new(
-            Code::TaskNotFound,
-            format!("task {name:?} is not registered"),
-        )),
+        Some(name) if found.is_empty() => Err(super::not_registered(name)),
         _ => Ok(found),
     }
 }

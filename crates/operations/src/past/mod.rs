@@ -141,8 +141,8 @@ impl Selection {
         index: Option<PartitionIndex>,
     ) -> Result<Self, Failure> {
         let dir = &options.temp_dir;
-        let scratch =
-            Scratch::open(dir, plan.env.random.as_ref()).map_err(|error| unusable(dir, &error))?;
+        let scratch = Scratch::open(dir, plan.env.random.as_ref())
+            .map_err(|error| Failure::of_path(Code::BadTempDir, dir, error))?;
         let mut worker = plan.worker_options(options.temp_dir);
         worker.attempts = ATTEMPTS;
         // Nothing is kept of an empty one.
@@ -225,7 +225,8 @@ impl PastData {
     ) -> Result<Self, Failure> {
         let selection = Selection::of_log(source, versions, options).await?;
         let dir = selection.dir().join("data");
-        let engine = RocksEngine::open(&dir).map_err(|error| unusable(&dir, &error))?;
+        let engine = RocksEngine::open(&dir)
+            .map_err(|error| Failure::of_path(Code::BadTempDir, &dir, error))?;
         selection.into_data(engine).await
     }
 
@@ -303,8 +304,4 @@ fn writing<'a>(versions: Versions) -> Writing<'a> {
         region_bytes: Some(PARTITION_BYTES),
         ..Writing::default()
     }
-}
-
-fn unusable(dir: &Path, error: &dyn std::error::Error) -> Failure {
-    Failure::new(Code::BadTempDir, error.to_string()).at(dir.display().to_string())
 }

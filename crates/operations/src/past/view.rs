@@ -12,7 +12,7 @@ use pitr_format::Ts;
 use pitr_restore_worker::restore::Versions;
 
 use super::partition_cache::PartitionCache;
-use super::{Options, PastData, Selection, unusable};
+use super::{Options, PastData, Selection};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::timeline::{CheckedState, LogSource};
@@ -39,7 +39,7 @@ impl View {
         }
         let dir = selection.dir();
         let cluster = PastCluster::open(dir, plan.restored, &selection.bounds())
-            .map_err(|error| unusable(dir, &error))?;
+            .map_err(|error| Failure::of_path(Code::BadTempDir, dir, error))?;
         let engine = cluster.store().engine().clone();
         Ok(View {
             data: selection.into_data(engine).await?,

@@ -108,7 +108,7 @@ fn decode(range: &EncodedRange) -> Result<RawRange, Failure> {
         false => pitr_format::EncodedKey::from_encoded(encoded.clone())
             .decode()
             .map(bytes::Bytes::from)
-            .map_err(|error| Failure::from_error(Code::Internal, &error)),
+            .map_err(Failure::internal),
     };
     Ok((bound(&range.start)?, bound(&range.end)?))
 }

@@ -1,6 +1,7 @@
 //! Restores into a RocksDB directory, with the column families and keys of a TiKV: for engines that are no TiKV, and to try a restore
 //! out without a cluster.
 
+use std::fmt::Display;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -20,7 +21,7 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::json;
 use crate::time;
-use crate::timeline::completeness::Verdict;
+use crate::timeline::plan::LogState;
 use crate::timeline::{CheckedState, LogSource, Writing};
 
 /// The [`Identity`] of a restore that is not complete, in its directory.
@@ -85,10 +86,7 @@ async fn write(
     progress: Arc<Progress>,
 ) -> Result<RestoredDirectory, Failure> {
     let note = begin(directory, &Identity::of(plan, options.versions))?;
-    let bad = |error: &dyn std::error::Error| {
-        Failure::new(Code::BadTargetDirectory, error.to_string())
-            .at(directory.display().to_string())
-    };
+    let bad = |error: &dyn Display| Failure::of_path(Code::BadTargetDirectory, directory, error);
     let engine = Arc::new(RocksEngine::open(directory).map_err(|error| bad(&error))?);
     let target = EngineTarget::new(engine.clone(), plan.env.spawner.clone());
     let worker = plan.worker_options(options.temp_dir.clone());
@@ -108,17 +106,14 @@ async fn write(
         .env
         .unblock(move || scan_digest(engine.as_ref(), at))
         .await
-        .map_err(|error| Failure::from_error(Code::Internal, &error))?;
+        .map_err(Failure::internal)?;
     let seen = read.map_err(|error| bad(&error))?;
     if seen != report.expected_scan {
         let what = "the directory does not show what the archive holds";
-        return Err(Failure::new(Code::TargetDiffers, what).at(directory.display().to_string()));
+        return Err(Failure::of_path(Code::TargetDiffers, directory, what));
     }
     fs::remove_file(note).map_err(|error| bad(&error))?;
-    let is_complete = plan
-        .log
-        .as_ref()
-        .is_none_or(|log| log.completeness.completeness != Verdict::Gaps);
+    let is_complete = plan.log.as_ref().is_none_or(LogState::is_complete);
     Ok(RestoredDirectory {
         archive: plan.slices.uri.clone(),
         directory: directory.display().to_string(),
@@ -135,10 +130,7 @@ async fn write(
 
 /// Notes in the directory what it is going to be, so that nobody takes a part for everything. Fails if it holds something else.
 fn begin(directory: &Path, asked: &Identity) -> Result<PathBuf, Failure> {
-    let failed = |what: String| {
-        let failure = Failure::new(Code::BadTargetDirectory, what);
-        failure.at(directory.display().to_string())
-    };
+    let failed = |what: String| Failure::of_path(Code::BadTargetDirectory, directory, what);
     fs::create_dir_all(directory).map_err(|error| failed(error.to_string()))?;
     let note = directory.join(NOTE);
     match fs::read(&note) {

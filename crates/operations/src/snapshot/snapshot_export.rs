@@ -277,9 +277,7 @@ impl Export {
     }
 
     fn disk(&self, error: &std::io::Error) -> Failure {
-        Failure::new(Code::BadTempDir, error.to_string())
-            .at(self.temp_dir.display().to_string())
-            .effect("the copy is not finished")
+        Failure::of_path(Code::BadTempDir, &self.temp_dir, error).effect("the copy is not finished")
     }
 }
 

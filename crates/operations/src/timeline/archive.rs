@@ -188,8 +188,7 @@ async fn record_probe(storage: &SharedStorage, probe: &StartProbe) -> Result<(),
 }
 
 async fn keep_probe(storage: &SharedStorage, probe: &StartProbe) -> Result<(), Failure> {
-    let bytes =
-        start_probe::encode(probe).map_err(|error| Failure::from_error(Code::Internal, &error))?;
+    let bytes = start_probe::encode(probe).map_err(Failure::internal)?;
     Ok(storage.put(object_name::START_PROBE, bytes.into()).await?)
 }
 

@@ -9,7 +9,6 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use pitr_archive::Archive;
 use pitr_format::object_name::SNAPSHOT_HEAD;
-use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::{Ts, catalog};
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::sst::Tables;
@@ -355,19 +354,14 @@ async fn open_checked(
     };
     let (bytes, decrypt) =
         opened.map_err(|why| Failure::new(Code::NotASnapshot, why).at(&place))?;
-    let meta = snapshot_folders::decode(folder, &bytes);
-    let SnapshotMeta {
-        cluster_id,
-        ts,
-        files,
-        ..
-    } = meta.map_err(|error| Failure::from_error(Code::NotASnapshot, &error).at(place))?;
+    let meta = snapshot_folders::decode(folder, &bytes)
+        .map_err(|error| Failure::from_error(Code::NotASnapshot, &error).at(place))?;
     Ok(Base {
         storage: storage.clone(),
         folder: folder.to_owned(),
-        cluster_id,
-        ts,
-        files,
+        cluster_id: meta.cluster_id,
+        ts: meta.ts,
+        files: meta.files,
         ranges: Vec::new(),
         tables: Tables::rocks(),
         decrypt,

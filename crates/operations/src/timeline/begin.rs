@@ -142,9 +142,7 @@ fn resolve(
         return Err(plan_failure(PlanError::NoCheckpoint { uri }));
     };
     let point = point.unwrap_or(&Point::Latest);
-    point
-        .resolve(now, Some(latest))
-        .map_err(|error| Failure::from_error(Code::BadTime, &error))
+    Ok(point.resolve(now, Some(latest))?)
 }
 
 /// The changes between the end of the log and a later snapshot were never logged.

@@ -131,11 +131,10 @@ impl Standing {
         }
     }
 
-    fn refuse(&self, storage: &SharedStorage) -> Failure {
+    /// The failure of a command that cannot run beside this truncation.
+    pub(crate) fn refusal(&self) -> Failure {
         let what = format!("the archive is being truncated by {}", self.who());
-        Failure::new(Code::TruncationRunning, what)
-            .at(format!("{} in {}", self.path, storage.uri()))
-            .action(self.action())
+        Failure::new(Code::TruncationRunning, what).action(self.action())
     }
 }
 
@@ -207,7 +206,8 @@ impl Lock {
     ) -> Result<(), Failure> {
         let (living, dead) = look(storage, intent, now).await?;
         if let Some(living) = living {
-            return Err(living.refuse(storage));
+            let place = format!("{} in {}", living.path, storage.uri());
+            return Err(living.refusal().at(place));
         }
         for standing in dead {
             tracing::info!(

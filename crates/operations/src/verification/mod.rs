@@ -136,13 +136,10 @@ async fn check(
         return Err(plan.explain(missing).await);
     }
     let uri = &plan.slices.uri;
-    let bad_dir = |error: &dyn std::error::Error| {
-        Failure::new(Code::BadTempDir, error.to_string()).at(temp_dir.display().to_string())
-    };
-    let scratch =
-        Scratch::open(&temp_dir, plan.env.random.as_ref()).map_err(|error| bad_dir(&error))?;
-    let engine =
-        RocksEngine::open(&scratch.path().join("data")).map_err(|error| bad_dir(&error))?;
+    let scratch = Scratch::open(&temp_dir, plan.env.random.as_ref())
+        .map_err(|error| Failure::of_path(Code::BadTempDir, &temp_dir, error))?;
+    let engine = RocksEngine::open(&scratch.path().join("data"))
+        .map_err(|error| Failure::of_path(Code::BadTempDir, &temp_dir, error))?;
     let target = EngineTarget::new(Arc::new(engine.clone()), plan.env.spawner.clone());
     let worker = plan.worker_options(temp_dir.clone());
     let live_cluster = live.map(|cluster| LiveCluster::new(cluster, plan.restored));

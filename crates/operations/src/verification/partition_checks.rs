@@ -97,7 +97,7 @@ impl PartitionChecks {
         });
         removed
             .await
-            .map_err(|error| Failure::from_error(Code::Internal, &error))?
+            .map_err(Failure::internal)?
             .map_err(|error| Failure::from_error(Code::BadTempDir, &error))
     }
 }

@@ -29,7 +29,7 @@ pub async fn create(cluster: &Cluster, storage: &StorageBackend) -> Result<(), F
     let create = |folder: &Path| {
         pitr_storage::create_directory(folder).map_err(|error| {
             let what = format!("cannot create the directory: {error}");
-            Failure::new(Code::CannotWriteFile, what).at(folder.display().to_string())
+            Failure::of_path(Code::CannotWriteFile, folder, what)
         })
     };
     create(folder)?;

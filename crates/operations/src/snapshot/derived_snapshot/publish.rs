@@ -112,10 +112,7 @@ async fn confirm(storage: &SharedStorage, folder: &str, at: Ts) -> Result<(), Fa
     let began = Instant::now();
     while let Some(truncation) = running(storage).await? {
         if began.elapsed() > TRUNCATION_TIMEOUT {
-            let what = format!("the archive is being truncated by {}", truncation.who());
-            return Err(Failure::new(Code::TruncationRunning, what)
-                .at(storage.uri())
-                .action(truncation.action()));
+            return Err(truncation.refusal().at(storage.uri()));
         }
         sleep(TRUNCATION_POLL_INTERVAL).await;
     }
