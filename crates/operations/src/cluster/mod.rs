@@ -15,10 +15,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_cluster::etcd::{EtcdClient, EtcdError};
-use pitr_cluster::pd::{PdClient, PdError, PdOptions};
+use pitr_cluster::kv::KvClient;
+use pitr_cluster::pd::{PdClient, PdError, PdOptions, Region};
 use pitr_cluster::tasks::{TaskError, TaskRegistry};
 use pitr_cluster::tls::{Security, TlsError};
-use pitr_format::{Class, Ts};
+use pitr_format::{Class, EncodedRange, Ts};
 use pitr_proto::metapb;
 use tokio::time::timeout;
 
@@ -64,6 +65,20 @@ impl Cluster {
     /// PD's time.
     pub async fn now(&self) -> Result<Ts, Failure> {
         Ok(self.pd.tso().await?)
+    }
+
+    /// A client for reads and transactions.
+    pub fn kv(&self) -> KvClient {
+        KvClient::new(self.pd.clone())
+    }
+
+    /// The regions that PD knows in these ranges.
+    pub(crate) async fn regions_in(&self, ranges: &[EncodedRange]) -> Result<Vec<Region>, PdError> {
+        let mut regions = Vec::new();
+        for range in ranges {
+            regions.extend(self.pd.regions_in(range).await?.0);
+        }
+        Ok(regions)
     }
 
     /// Stores that hold data of TiKV: neither removed ones nor TiFlash.

@@ -15,8 +15,10 @@ use hyper_util::rt::TokioExecutor;
 use pitr_cluster::net::normalize;
 use pitr_cluster::tls::Security;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::time::timeout;
 
+use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::{self, Failure};
 
@@ -50,23 +52,35 @@ pub async fn store_metrics(security: &Security, address: &str) -> Result<Bytes, 
     get_up_to(LARGEST_METRICS, security, address, "/metrics").await
 }
 
-/// Sends a JSON document to the page at `path`.
-pub async fn post(
-    security: &Security,
-    address: &str,
-    path: &str,
-    document: String,
-) -> Result<Bytes, String> {
-    let request = Request::post(path)
-        .header(CONTENT_TYPE, "application/json")
-        .body(Body::from(document));
-    limited(exchange(LARGEST, security, address, request)).await
+/// A JSON page of PD's API; `None` if PD does not give it.
+pub(crate) async fn get_from_pd<T: DeserializeOwned>(cluster: &Cluster, path: &str) -> Option<T> {
+    let address = cluster.pd.urls().into_iter().next()?;
+    let page = get(cluster.pd.security(), &address, path).await.ok()?;
+    serde_json::from_slice(&page).ok()
 }
 
-/// Deletes what is at `path`.
-pub async fn delete(security: &Security, address: &str, path: &str) -> Result<Bytes, String> {
-    let request = Request::delete(path).body(Body::empty());
-    limited(exchange(LARGEST, security, address, request)).await
+/// Sends a JSON document to PD's API.
+pub(crate) async fn post_to_pd(
+    cluster: &Cluster,
+    path: &str,
+    document: &Value,
+) -> Result<Bytes, String> {
+    let request = Request::post(path).header(CONTENT_TYPE, "application/json");
+    send_to_pd(cluster, request.body(document.to_string().into())).await
+}
+
+/// Deletes what is at `path` of PD's API.
+pub(crate) async fn delete_in_pd(cluster: &Cluster, path: &str) -> Result<Bytes, String> {
+    send_to_pd(cluster, Request::delete(path).body(Body::empty())).await
+}
+
+/// Any member of PD passes a request on to the leader.
+async fn send_to_pd(
+    cluster: &Cluster,
+    request: axum::http::Result<Request<Body>>,
+) -> Result<Bytes, String> {
+    let address = cluster.pd.urls().into_iter().next().unwrap_or_default();
+    limited(exchange(LARGEST, cluster.pd.security(), &address, request)).await
 }
 
 async fn get_up_to(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::stream::iter;
-use pitr_cluster::kv::{KvClient, KvError};
+use pitr_cluster::kv::KvError;
 use pitr_cluster::stores::StoreError;
 use pitr_format::digest::ScanDigest;
 use pitr_format::{EncodedRange, Ts};
@@ -25,7 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Whether no key is visible in any of the ranges at `ts`.
 pub async fn is_empty(cluster: &Cluster, ranges: &[RawRange], ts: Ts) -> Result<bool, Failure> {
-    let client = KvClient::new(cluster.pd.clone());
+    let client = cluster.kv();
     for range in EncodedRange::of_user_keys(ranges) {
         let mut next = Some(range.start.clone());
         while let Some(start) = next {
@@ -61,7 +61,7 @@ pub async fn is_empty(cluster: &Cluster, ranges: &[RawRange], ts: Ts) -> Result<
 
 /// Refuses a TiKV that does not know these keys as those of transactions: its answer to a backup would be an empty one.
 pub async fn refuse_other_api(cluster: &Cluster, ranges: &[RawRange]) -> Result<(), Failure> {
-    let client = KvClient::new(cluster.pd.clone());
+    let client = cluster.kv();
     let now = cluster.now().await?;
     let look = async {
         for (start, _) in ranges {
@@ -84,7 +84,7 @@ pub async fn digest(
     ts: Ts,
     mut seen: impl FnMut(&[(Bytes, Bytes)]),
 ) -> Result<ScanDigest, Failure> {
-    let client = KvClient::new(cluster.pd.clone());
+    let client = cluster.kv();
     let mut digest = ScanDigest::default();
     for (start, end) in ranges {
         let mut scan = client.scan(start.clone(), end.clone(), ts);

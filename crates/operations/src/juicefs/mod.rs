@@ -246,7 +246,7 @@ pub async fn volumes(
     ranges: &[RawRange],
     now: Ts,
 ) -> Result<BTreeSet<String>, Failure> {
-    let client = KvClient::new(cluster.pd.clone());
+    let client = cluster.kv();
     let mut found = BTreeSet::new();
     let ranges = &ranges[..ranges.len().min(RANGES)];
     let search = async {
@@ -316,7 +316,7 @@ async fn search_range(
 /// The paths of all volumes of the cluster, for callers that must not miss one. Keys of other applications are read too, unless
 /// their beginning rules out a volume, as that of TiDB's tables does.
 pub async fn all_volumes(cluster: &Cluster, now: Ts) -> Result<BTreeSet<String>, Failure> {
-    let client = KvClient::new(cluster.pd.clone());
+    let client = cluster.kv();
     let (all, mut found) = (RawRange::default(), BTreeSet::new());
     search_range(&client, &all, now, Depth::AllKeys, &mut found).await?;
     Ok(found)
@@ -355,7 +355,7 @@ pub async fn setting_value(
 ) -> Result<Option<Bytes>, Failure> {
     let key = setting_key(volume);
     let end = [&key[..], &[0]].concat();
-    let client = KvClient::new(cluster.pd.clone());
+    let client = cluster.kv();
     let mut scan = client.scan(key, end, now);
     let Ok(page) = timeout(SETTING_LIMIT, scan.next_page()).await else {
         let what = format!("the settings of the JuiceFS volume {volume:?} cannot be read now");

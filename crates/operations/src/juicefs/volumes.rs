@@ -9,7 +9,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::{StreamExt as _, iter};
 use parking_lot::Mutex;
-use pitr_cluster::kv::KvClient;
 use pitr_cluster::tasks::Task;
 use pitr_format::{EncodedRange, Ts};
 use pitr_restore_worker::Progress;
@@ -275,7 +274,7 @@ async fn measure(
     on_keys: &impl Fn(u64),
 ) -> Result<(u64, u64), Failure> {
     let (start, end) = juicefs::range_of(path);
-    let mut scan = KvClient::new(cluster.pd.clone()).scan(start, end, now);
+    let mut scan = cluster.kv().scan(start, end, now);
     let (mut keys, mut bytes) = (0, 0);
     while let Some(page) = scan.next_page().await? {
         keys += page.len() as u64;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::stream::{StreamExt, TryStreamExt, iter};
 use pitr_authority::history::FORK_CODE;
-use pitr_cluster::kv::{KvClient, KvError};
+use pitr_cluster::kv::KvError;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
@@ -420,7 +420,7 @@ async fn describe(
 /// Whether any key is visible in the ranges. Where no store answers soon nothing is known: the status of the tasks
 /// is PD's to tell, and must not wait for one.
 pub(super) async fn holds_keys(cluster: &Cluster, ranges: &[RawRange], now: Ts) -> Option<bool> {
-    let client = KvClient::new(cluster.pd.clone());
+    let client = cluster.kv();
     let look = async {
         for (start, end) in ranges {
             let keys = client.first_keys(start.clone(), end.clone(), now, 1);

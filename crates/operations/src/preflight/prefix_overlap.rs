@@ -31,7 +31,7 @@ async fn note(cluster: &Cluster, prefix: &str, now: Ts) -> Result<Option<String>
     if !prefix.ends_with(|last: char| last.is_ascii_alphanumeric()) {
         return Ok(None);
     }
-    let client = KvClient::new(cluster.pd.clone());
+    let client = cluster.kv();
     let (longer, ended) = split(prefix.as_bytes());
     let Some(other) = first_key(&client, &longer, now).await? else {
         return Ok(None);

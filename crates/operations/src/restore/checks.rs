@@ -3,7 +3,7 @@
 //! behind every read), without a log, which would not have what is ingested, and truly empty: a
 //! delete that is newer than the restored ts would hide what is put under it.
 
-use pitr_cluster::kv::{KvClient, Leftover, LeftoverKind};
+use pitr_cluster::kv::{Leftover, LeftoverKind};
 use pitr_cluster::tasks::imports;
 use pitr_format::write_cf::WriteType;
 use pitr_format::{EncodedRange, Ts};
@@ -74,7 +74,7 @@ async fn ahead_of(cluster: &Cluster, restored: Ts) -> Result<(), Failure> {
 
 /// Refuses a target in which transactions left anything, whether a read shows it or not.
 pub async fn empty(cluster: &Cluster, ranges: &[EncodedRange]) -> Result<(), Failure> {
-    let client = KvClient::new(cluster.pd.clone());
+    let client = cluster.kv();
     for range in ranges {
         let (start, end) = decode(range)?;
         if let Some(leftover) = client.leftover(start, end).await? {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::stores::StoreChannels;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;
 use crate::failure::chain;
@@ -23,7 +23,8 @@ const LEAVE_WITHIN: Duration = Duration::from_secs(5);
 /// Stores in import mode, until [`ImportMode::leave`].
 pub struct ImportMode {
     stores: Arc<Stores>,
-    renewal: JoinHandle<()>,
+    /// Its task ends when this is dropped.
+    renewal: JoinSet<()>,
 }
 
 struct Stores {
@@ -47,7 +48,8 @@ impl ImportMode {
         });
         stores.switch(true).await;
         let renewed = Arc::clone(&stores);
-        let renewal = tokio::spawn(async move {
+        let mut renewal = JoinSet::new();
+        renewal.spawn(async move {
             loop {
                 tokio::time::sleep(RENEW_EVERY).await;
                 renewed.switch(true).await;
@@ -58,7 +60,7 @@ impl ImportMode {
 
     /// Back to normal, after success as after failure.
     pub async fn leave(self) {
-        self.renewal.abort();
+        drop(self.renewal);
         if tokio::time::timeout(LEAVE_WITHIN, self.stores.switch(false))
             .await
             .is_err()
@@ -68,15 +70,9 @@ impl ImportMode {
     }
 }
 
-impl Drop for ImportMode {
-    fn drop(&mut self) {
-        self.renewal.abort();
-    }
-}
-
 impl Stores {
     async fn switch(&self, import: bool) {
-        let mut calls = tokio::task::JoinSet::new();
+        let mut calls = JoinSet::new();
         for id in self.ids.iter().copied() {
             let client = self.client.clone();
             calls.spawn(async move { client.switch_mode(id, import).await });

@@ -10,7 +10,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use pitr_cluster::kv::KvClient;
 use pitr_format::digest::ScanDigest;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 
@@ -28,7 +27,7 @@ pub async fn set_next_chunk(
     volumes: &BTreeSet<String>,
     restored_at: Ts,
 ) -> Result<(), Failure> {
-    let client = KvClient::new(cluster.pd.clone());
+    let client = cluster.kv();
     let value = Bytes::copy_from_slice(&next_chunk(restored_at).to_le_bytes());
     for volume in volumes {
         client.put(&juicefs::next_chunk_key(volume), &value).await?;

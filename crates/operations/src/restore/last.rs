@@ -8,7 +8,6 @@
 
 use std::time::Duration;
 
-use pitr_cluster::kv::KvClient;
 use pitr_cluster::tasks::import_events::Import;
 use pitr_cluster::tasks::imports;
 use pitr_format::Ts;
@@ -95,7 +94,7 @@ impl LastRestore {
             .as_deref()
             .map(juicefs::range_of)
             .unwrap_or_default();
-        let client = KvClient::new(cluster.pd.clone());
+        let client = cluster.kv();
         if let Ok(Ok(None)) = timeout(LOOK, client.leftover(start, end)).await {
             return None;
         }

@@ -18,11 +18,10 @@
 //! ```
 
 pub mod archived_volumes;
+mod balance;
 pub mod checks;
 pub mod directory;
 pub mod estimate;
-mod even_leaders;
-mod even_replicas;
 pub mod identity;
 pub mod import_mode;
 pub mod juicefs_counters;

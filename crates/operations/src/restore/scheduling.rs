@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use pitr_format::EncodedRange;
-use serde_json::json;
-use tokio::task::JoinHandle;
+use serde_json::{Value, json};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
@@ -26,7 +26,8 @@ const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 pub(super) struct PausedScheduling {
     cluster: Cluster,
     id: String,
-    renewal: JoinHandle<()>,
+    /// Its task ends when this is dropped.
+    renewal: JoinSet<()>,
 }
 
 impl PausedScheduling {
@@ -41,11 +42,11 @@ impl PausedScheduling {
             "labels": [{ "key": "schedule", "value": "deny", "ttl": TTL }],
             "rule_type": "key-range",
             "data": ranges.collect::<Vec<_>>(),
-        })
-        .to_string();
+        });
         set(cluster, &rule).await;
         let renewed = cluster.clone();
-        let renewal = tokio::spawn(async move {
+        let mut renewal = JoinSet::new();
+        renewal.spawn(async move {
             loop {
                 sleep(RENEW_EVERY).await;
                 set(&renewed, &rule).await;
@@ -60,31 +61,17 @@ impl PausedScheduling {
 
     /// Lets PD move them again.
     pub async fn resume(self) {
-        self.renewal.abort();
+        drop(self.renewal);
         let path = format!("{RULES}/{}", self.id);
-        let address = address(&self.cluster);
-        let removed = pages::delete(self.cluster.pd.security(), &address, &path);
+        let removed = pages::delete_in_pd(&self.cluster, &path);
         if !matches!(timeout(LEAVE_WITHIN, removed).await, Ok(Ok(_))) {
             tracing::info!("PD moves the restored regions again in {TTL}");
         }
     }
 }
 
-impl Drop for PausedScheduling {
-    fn drop(&mut self) {
-        self.renewal.abort();
-    }
-}
-
-async fn set(cluster: &Cluster, rule: &str) {
-    let security = cluster.pd.security();
-    let set = pages::post(security, &address(cluster), RULES, rule.to_owned()).await;
-    if let Err(error) = set {
+async fn set(cluster: &Cluster, rule: &Value) {
+    if let Err(error) = pages::post_to_pd(cluster, RULES, rule).await {
         tracing::info!(error, "PD may move regions during the restore");
     }
-}
-
-/// Any member of PD passes the request on to the leader.
-pub(super) fn address(cluster: &Cluster) -> String {
-    cluster.pd.urls().into_iter().next().unwrap_or_default()
 }

@@ -1,6 +1,5 @@
 //! The stores of a target fetch the files of a snapshot themselves, so that this process sends only what the log adds.
 
-use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use pitr_cluster::import::ImportClient;
@@ -10,9 +9,8 @@ use pitr_proto::backup::File;
 use pitr_proto::import_sstpb::{Range, SstMeta};
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::target::TargetError;
-use uuid::Uuid;
 
-use super::store_access::{Probe, StoreAccess};
+use super::store_access::{Probe, StoreAccess, sst_meta};
 use crate::cluster::Cluster;
 
 /// Files that the stores of a region fetch at a time.
@@ -89,30 +87,21 @@ impl SnapshotFetch<'_> {
     ) -> Result<Option<SstMeta>, TargetError> {
         let name = snapshot.path_of(file);
         let meta = SstMeta {
-            uuid: Bytes::copy_from_slice(Uuid::new_v4().as_bytes()),
             range: Some(Range {
                 start: keys.start.clone(),
                 end: keys.end.clone(),
             }),
             end_key_exclusive: true,
-            length: file.size,
-            cf_name: file.cf.clone(),
-            region_id: region.meta.id,
-            region_epoch: region.meta.region_epoch,
             cipher_iv: file.cipher_iv.clone(),
-            ..SstMeta::default()
+            ..sst_meta(&region.meta, &file.cf, file.size)
         };
         let peers = region.meta.peers.iter().map(|peer| {
             let request = self.access.request(&name, meta.clone(), snapshot.ts);
-            let taking = self.import.download(peer.store_id, request);
-            async {
-                taking.await.map_err(|error| {
-                    TargetError::new(error.class(), self.access.describe(&error))
-                        .after(error.wait())
-                })
-            }
+            self.import.download(peer.store_id, request)
         });
-        let taken = try_join_all(peers).await?;
+        let taken = try_join_all(peers)
+            .await
+            .map_err(|error| self.access.refused(&error))?;
         let range = taken.first().cloned().flatten();
         if taken.iter().any(|other| *other != range) {
             let what = format!(

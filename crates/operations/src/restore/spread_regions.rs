@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use pitr_cluster::kv::KvClient;
 use pitr_format::{EncodedKey, EncodedRange};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::{even_leaders, even_replicas};
+use super::balance;
 use crate::cluster::Cluster;
 use crate::cluster::pages;
 use crate::failure::Failure;
@@ -47,7 +46,7 @@ async fn spread(
         (!key.is_empty()).then(|| Bytes::from(key))
     });
     let keys: Vec<_> = keys.collect();
-    let regions = KvClient::new(cluster.pd.clone()).split(&keys).await?;
+    let regions = cluster.kv().split(&keys).await?;
     let stores: Vec<_> = cluster
         .tikv_stores()
         .await?
@@ -66,9 +65,9 @@ async fn spread(
         }
     }
     wait_until_placed(cluster, regions, began + limit).await;
-    let moving = even_replicas::even_out(cluster, starts, even_ranges, &stores).await?;
+    let moving = balance::replicas(cluster, starts, even_ranges, &stores).await?;
     wait_until_placed(cluster, moving, began + limit).await;
-    let moving = even_leaders::even_out(cluster, even_ranges).await?;
+    let moving = balance::leaders(cluster, even_ranges).await?;
     wait_until_placed(cluster, moving, began + limit).await;
     tracing::info!(
         regions = count,

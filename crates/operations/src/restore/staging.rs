@@ -205,10 +205,9 @@ impl<'a> Staged<'a> {
         meta: &SstMeta,
     ) -> Result<(), TargetError> {
         let name = self.name(&Uuid::new_v4());
-        let payload = payload_of(file).await.map_err(|error| {
-            let what = format!("cannot read the SST file {}: {error}", file.path.display());
-            TargetError::new(Class::Permanent, what)
-        })?;
+        let payload = payload_of(file)
+            .await
+            .map_err(|error| unreadable(&file.path, &error))?;
         let is_over = self.is_over.clone();
         let payload = payload.only_while(move || !is_over.load(Relaxed));
         let brought = async {
@@ -230,9 +229,7 @@ impl<'a> Staged<'a> {
         let access = &self.staging.access;
         let request = access.request(name, meta.clone(), self.restored);
         let taken = self.import.download(store_id, request).await;
-        let taken = taken.map_err(|error| {
-            TargetError::new(error.class(), access.describe(&error)).after(error.wait())
-        })?;
+        let taken = taken.map_err(|error| access.refused(&error))?;
         if taken == meta.range {
             return Ok(());
         }
@@ -343,6 +340,11 @@ async fn payload_of(file: &SstFile) -> std::io::Result<Payload> {
 
 fn not_put(error: &StorageError) -> TargetError {
     TargetError::new(error.class(), format!("staging: {}", chain(error)))
+}
+
+pub(super) fn unreadable(path: &Path, error: &std::io::Error) -> TargetError {
+    let what = format!("cannot read the SST file {}: {error}", path.display());
+    TargetError::new(Class::Permanent, what)
 }
 
 #[cfg(test)]

@@ -9,7 +9,9 @@ use pitr_cluster::import::{ImportClient, ImportError};
 use pitr_format::{Cf, EncodedRange, Ts};
 use pitr_proto::backup::{CipherInfo, StorageBackend};
 use pitr_proto::import_sstpb::{DownloadRequest, RewriteRule, SstMeta};
+use pitr_proto::metapb::Region;
 use pitr_restore_worker::service::cipher::CipherKey;
+use pitr_restore_worker::target::TargetError;
 use pitr_storage::Location;
 use pitr_storage::cloud::CloudAccess;
 use tokio::time::timeout;
@@ -67,8 +69,13 @@ impl StoreAccess {
     }
 
     /// What a store answered, without credentials.
-    pub(super) fn describe(&self, error: &ImportError) -> String {
+    fn describe(&self, error: &ImportError) -> String {
         self.location.scrub(&chain(error))
+    }
+
+    /// The same as the error of a restore.
+    pub(super) fn refused(&self, error: &ImportError) -> TargetError {
+        TargetError::new(error.class(), self.describe(error)).after(error.wait())
     }
 
     /// Asks for the records of an object up to `until`.
@@ -96,22 +103,15 @@ impl StoreAccess {
         probe: Probe<'_>,
     ) -> Result<Option<String>, Failure> {
         let mut regions = BTreeMap::new();
-        for range in ranges {
-            for region in cluster.pd.regions_in(range).await?.0 {
-                for peer in &region.meta.peers {
-                    regions.entry(peer.store_id).or_insert(region.meta.clone());
-                }
+        for region in cluster.regions_in(ranges).await? {
+            for peer in &region.meta.peers {
+                regions.entry(peer.store_id).or_insert(region.meta.clone());
             }
         }
         let asked = regions.into_iter().map(async |(store_id, region)| {
             let meta = SstMeta {
-                uuid: Bytes::copy_from_slice(Uuid::new_v4().as_bytes()),
-                length: probe.length,
-                cf_name: probe.cf.as_str().to_owned(),
-                region_id: region.id,
-                region_epoch: region.region_epoch,
                 cipher_iv: probe.iv.clone(),
-                ..SstMeta::default()
+                ..sst_meta(&region, probe.cf.as_str(), probe.length)
             };
             // No record is so old.
             let request = self.request(probe.name, meta, Ts::new(1));
@@ -125,5 +125,17 @@ impl StoreAccess {
             }
         });
         Ok(join_all(asked).await.into_iter().flatten().next())
+    }
+}
+
+/// Describes a file for the stores of a region, under a new name.
+pub(super) fn sst_meta(region: &Region, cf: &str, length: u64) -> SstMeta {
+    SstMeta {
+        uuid: Bytes::copy_from_slice(Uuid::new_v4().as_bytes()),
+        length,
+        cf_name: cf.to_owned(),
+        region_id: region.id,
+        region_epoch: region.region_epoch,
+        ..SstMeta::default()
     }
 }

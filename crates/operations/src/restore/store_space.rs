@@ -108,10 +108,7 @@ impl StoreSpace {
 }
 
 async fn replicas(cluster: &Cluster) -> Option<u64> {
-    let address = cluster.pd.urls().into_iter().next()?;
-    let path = "/pd/api/v1/config/replicate";
-    let page = pages::get(cluster.pd.security(), &address, path).await;
-    let config: Value = serde_json::from_slice(&page.ok()?).ok()?;
+    let config: Value = pages::get_from_pd(cluster, "/pd/api/v1/config/replicate").await?;
     config.get("max-replicas")?.as_u64().filter(|n| *n > 0)
 }
 

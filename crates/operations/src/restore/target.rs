@@ -12,7 +12,7 @@ use std::path::Path;
 use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_cluster::import::{ImportClient, ImportError};
-use pitr_cluster::pd::{PdClient, Region};
+use pitr_cluster::pd::Region;
 use pitr_format::{Class, EncodedRange};
 use pitr_proto::backup::File;
 use pitr_proto::import_sstpb::{Range, SstMeta};
@@ -24,15 +24,15 @@ use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
-use uuid::Uuid;
 
+use super::balance;
 use super::checks;
-use super::even_leaders::even_out;
 use super::registration::Registration;
 use super::scheduling::PausedScheduling;
 use super::snapshot_fetch::SnapshotFetch;
 use super::spread_regions;
-use super::staging::Staged;
+use super::staging::{Staged, unreadable};
+use super::store_access::sst_meta;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, chain};
 use crate::foundation::failures::target_error;
@@ -55,7 +55,6 @@ pub struct FileSources<'a> {
 /// Restores into a cluster.
 pub struct ClusterTarget<'a> {
     cluster: &'a Cluster,
-    pd: Arc<PdClient>,
     import: ImportClient,
     registration: &'a Registration,
     sources: FileSources<'a>,
@@ -74,7 +73,6 @@ impl<'a> ClusterTarget<'a> {
     ) -> Self {
         ClusterTarget {
             cluster,
-            pd: cluster.pd.clone(),
             import,
             registration,
             sources,
@@ -93,7 +91,7 @@ impl<'a> ClusterTarget<'a> {
     /// divided later have added regions.
     pub async fn end(self, is_complete: bool) {
         if is_complete && self.scheduling.initialized() {
-            let moved = even_out(self.cluster, self.registration.ranges());
+            let moved = balance::leaders(self.cluster, self.registration.ranges());
             if !matches!(timeout(SPREAD_LEADERS_WITHIN, moved).await, Ok(Ok(_))) {
                 tracing::debug!("PD spreads the leaders of the restored regions by itself");
             }
@@ -130,7 +128,7 @@ impl<'a> ClusterTarget<'a> {
                 "a region of another target",
             ));
         };
-        if let Ok(now) = self.pd.region_of(&region.meta.start_key).await
+        if let Ok(now) = self.cluster.pd.region_of(&region.meta.start_key).await
             && now.meta.region_epoch != region.meta.region_epoch
         {
             let what = format!("region {} has changed", region.meta.id);
@@ -187,7 +185,7 @@ impl Target for ClusterTarget<'_> {
 
     async fn regions(&self, range: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
         self.look().await.map_err(|failure| self.stopped(failure))?;
-        let found = self.pd.regions_in(range).await;
+        let found = self.cluster.pd.regions_in(range).await;
         let (regions, missing) =
             found.map_err(|error| TargetError::new(error.class(), chain(&error)))?;
         if let Some(missing) = missing {
@@ -248,19 +246,14 @@ async fn describe(region: &Region, file: &SstFile) -> Result<SstMeta, TargetErro
         .await
         .map_err(|e| unreadable(&file.path, &e))?;
     Ok(SstMeta {
-        uuid: Bytes::copy_from_slice(Uuid::new_v4().as_bytes()),
         range: Some(Range {
             start: file.first.clone(),
             end: file.last.clone(),
         }),
         crc32,
-        length: file.file_size,
-        cf_name: file.cf.as_str().to_owned(),
-        region_id: region.meta.id,
-        region_epoch: region.meta.region_epoch,
         total_kvs: file.entries,
         total_bytes: file.raw_bytes,
-        ..SstMeta::default()
+        ..sst_meta(&region.meta, file.cf.as_str(), file.file_size)
     })
 }
 
@@ -278,11 +271,6 @@ async fn checksum(path: &Path) -> std::io::Result<u32> {
 
 fn refused(error: ImportError) -> TargetError {
     TargetError::new(error.class(), chain(&error)).after(error.wait())
-}
-
-fn unreadable(path: &Path, error: &std::io::Error) -> TargetError {
-    let what = format!("cannot read the SST file {}: {error}", path.display());
-    TargetError::new(Class::Permanent, what)
 }
 
 #[cfg(test)]

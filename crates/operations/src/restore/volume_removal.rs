@@ -4,7 +4,6 @@
 //! is one that was written to since it was restored, unless the changes may be lost. Files in the bucket stay: they belong to
 //! the living volume too.
 
-use pitr_cluster::kv::KvClient;
 use pitr_format::{EncodedRange, Ts};
 use pitr_storage::cloud::CloudAccess;
 use schemars::JsonSchema;
@@ -122,7 +121,7 @@ async fn remove_registered(
         return Err(changed(volume, &written));
     }
     let (start, end) = juicefs::range_of(volume);
-    let client = KvClient::new(cluster.pd.clone());
+    let client = cluster.kv();
     let removing = async { client.delete_range(start, end).await.map_err(Failure::from) };
     registration.remove_volume(removing).await
 }

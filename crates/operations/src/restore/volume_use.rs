@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use pitr_cluster::kv::KvClient;
 use pitr_format::Ts;
 
 use crate::cluster::Cluster;
@@ -21,7 +20,7 @@ pub(super) async fn refuse_sessions(
     volume: &str,
     restored: Ts,
 ) -> Result<(), Failure> {
-    let client = KvClient::new(cluster.pd.clone());
+    let client = cluster.kv();
     let now = cluster.now().await?;
     let (start, end) = juicefs::session_range(volume);
     let mut sessions = client.scan(start, end, now);
@@ -72,7 +71,7 @@ async fn first_write(
     (start, end): RawRange,
     restored: Ts,
 ) -> Result<Option<String>, Failure> {
-    let client = KvClient::new(cluster.pd.clone());
+    let client = cluster.kv();
     let next_chunk = juicefs::next_chunk_key(volume);
     let found = client.written_since(start, end, restored, &next_chunk);
     Ok(found.await?.map(|newer| {

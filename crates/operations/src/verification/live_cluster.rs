@@ -37,7 +37,7 @@ type Found = Option<(Bytes, u64)>;
 impl LiveCluster {
     pub fn new(cluster: &Cluster, at: Ts) -> Self {
         LiveCluster {
-            client: KvClient::new(cluster.pd.clone()),
+            client: cluster.kv(),
             at,
         }
     }

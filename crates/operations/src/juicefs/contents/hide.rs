@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 
 use futures::TryStreamExt as _;
-use pitr_cluster::kv::KvClient;
 use pitr_storage::cloud::CloudAccess;
 
 use super::blocks;
@@ -116,7 +115,7 @@ async fn used_slices(
     let now = cluster.now().await?;
     let mut volumes = juicefs::all_volumes(cluster, now).await?;
     volumes.insert(volume.to_owned());
-    let (client, mut used) = (KvClient::new(cluster.pd.clone()), BTreeSet::new());
+    let (client, mut used) = (cluster.kv(), BTreeSet::new());
     for volume in volumes {
         let (start, end) = juicefs::range_of(&volume);
         let mut scan = client.scan(start, end, now);

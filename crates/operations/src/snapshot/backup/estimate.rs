@@ -32,7 +32,6 @@ struct Stats {
 impl Estimate {
     /// Asks PD; `None` if it does not say.
     pub async fn of(cluster: &Cluster, ranges: &[EncodedRange]) -> Option<Estimate> {
-        let address = cluster.pd.urls().into_iter().next()?;
         let mut all = Estimate::default();
         let mut by_store = BTreeMap::<String, u64>::new();
         for range in ranges {
@@ -41,10 +40,7 @@ impl Estimate {
                 escape(&range.start),
                 escape(&range.end)
             );
-            let page = pages::get(cluster.pd.security(), &address, &path)
-                .await
-                .ok()?;
-            let stats: Stats = serde_json::from_slice(&page).ok()?;
+            let stats: Stats = pages::get_from_pd(cluster, &path).await?;
             all.regions += stats.count;
             all.bytes += stats.storage_size << 20;
             for (store, size) in stats.store_leader_size {
