@@ -2,6 +2,7 @@
 //! them (encoded keys). Pure; used by `log start` and `serve`.
 
 use bytes::Bytes;
+use pitr_format::key::prefix_end;
 use pitr_format::{EncodedKey, EncodedRange, VersionedKey};
 
 /// A half-open range of raw keys `[start, end)`.
@@ -39,14 +40,7 @@ pub fn parse_range(text: &str) -> Result<RawRange, RangeError> {
 
 /// All keys that begin with `prefix`.
 pub fn prefix_range(prefix: &[u8]) -> RawRange {
-    let mut end = prefix.to_vec();
-    while end.last() == Some(&0xFF) {
-        end.pop();
-    }
-    match end.last_mut() {
-        Some(last) => *last += 1,
-        None => end = EVERYTHING_END.to_vec(),
-    }
+    let end = prefix_end(prefix).unwrap_or_else(|| EVERYTHING_END.to_vec());
     (Bytes::copy_from_slice(prefix), end.into())
 }
 
@@ -65,16 +59,20 @@ pub(crate) fn user_key(versioned: &[u8]) -> Option<Vec<u8>> {
 /// for RawKV, whatever wrote them, and leaves their transactions out.
 /// Source: tikv/tikv `components/cdc/src/delegate.rs` (`sink_put`).
 pub fn unproven(ranges: &[RawRange]) -> Vec<RawRange> {
-    let (first, end) = prefix_range(b"r");
-    let part = |range: &RawRange| {
-        let start = range.0.clone().max(first.clone());
-        let end = match range.1.is_empty() {
-            true => end.clone(),
-            false => range.1.clone().min(end.clone()),
-        };
-        (start < end).then_some((start, end))
-    };
-    ranges.iter().filter_map(part).collect()
+    within(ranges, &prefix_range(b"r"))
+}
+
+/// The parts of `ranges` that lie in another range. Here an empty end is no bound.
+pub(crate) fn within(ranges: &[RawRange], (start, end): &RawRange) -> Vec<RawRange> {
+    // Raw keys have the same order as encoded ones.
+    let bounds = EncodedRange::new(start.clone(), end.clone());
+    let part =
+        |(from, to): &RawRange| bounds.intersect(&EncodedRange::new(from.clone(), to.clone()));
+    ranges
+        .iter()
+        .filter_map(part)
+        .map(|part| (part.start, part.end))
+        .collect()
 }
 
 /// Whether a key lies in one of `ranges` and in `range`. Here an empty end is no bound.

@@ -45,6 +45,11 @@ pub struct Shown {
 }
 
 impl Shown {
+    /// The point itself.
+    pub fn ts(&self) -> Ts {
+        Ts::new(self.tso)
+    }
+
     /// The local wall clock to the second.
     pub fn to_second(&self) -> String {
         let Some((seconds, fraction)) = self.local.split_once('.') else {
@@ -85,6 +90,12 @@ impl fmt::Display for Shown {
         }
         write!(f, "{} ({}; {})", self.tso, self.local, self.utc)
     }
+}
+
+/// The physical part of a ts; the end of the calendar if it lies beyond that.
+pub(crate) fn timestamp(ts: Ts) -> Timestamp {
+    let ms = i64::try_from(ts.physical_ms()).unwrap_or(i64::MAX);
+    Timestamp::from_millisecond(ms).unwrap_or(Timestamp::MAX)
 }
 
 /// Seconds since 1970 as UTC (RFC 3339).

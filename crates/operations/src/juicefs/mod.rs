@@ -353,8 +353,7 @@ pub async fn setting_value(
     volume: &str,
     now: Ts,
 ) -> Result<Option<Bytes>, Failure> {
-    let key = setting_key(volume);
-    let end = [&key[..], &[0]].concat();
+    let (key, end) = ranges::of_key(&setting_key(volume));
     let client = cluster.kv();
     let mut scan = client.scan(key, end, now);
     let Ok(page) = timeout(SETTING_LIMIT, scan.next_page()).await else {

@@ -12,23 +12,21 @@ use pitr_format::{EncodedRange, Ts, tidb_keys};
 use pitr_storage::SharedStorage;
 
 use crate::failure::Failure;
-use crate::ranges::RawRange;
 use crate::timeline::ingest_notes;
-
-/// What these tools write.
-fn written_ranges() -> [RawRange; 2] {
-    [tidb_keys::all_databases(), tidb_keys::all_tables()]
-}
 
 /// Returns whether a log of these ranges has keys that these tools write.
 pub fn is_affected(logged: &[EncodedRange]) -> bool {
-    let written = EncodedRange::of_user_keys(&written_ranges());
-    let is_written = |logged: &EncodedRange| {
-        written
-            .iter()
-            .any(|range| range.intersect(logged).is_some())
-    };
-    logged.iter().any(is_written)
+    !written_parts(logged).is_empty()
+}
+
+/// The parts of the ranges of a log that these tools write.
+fn written_parts(logged: &[EncodedRange]) -> Vec<EncodedRange> {
+    let written =
+        EncodedRange::of_user_keys(&[tidb_keys::all_databases(), tidb_keys::all_tables()]);
+    logged
+        .iter()
+        .flat_map(|logged| written.iter().filter_map(|range| range.intersect(logged)))
+        .collect()
 }
 
 /// Notes in the archive of a task that an import has been writing since `begin`. A note that is there stays as it is.
@@ -38,15 +36,11 @@ pub async fn note(
     import: &Import,
     begin: Ts,
 ) -> Result<(), Failure> {
-    let written = EncodedRange::of_user_keys(&written_ranges());
-    let logged = task.encoded_ranges();
-    let shared = logged
-        .iter()
-        .flat_map(|logged| written.iter().filter_map(|range| range.intersect(logged)));
+    let shared = written_parts(&task.encoded_ranges());
     let note = Ingested {
         begin,
         end: None,
-        ranges: shared.filter_map(|range| range.user_keys()).collect(),
+        ranges: shared.iter().filter_map(EncodedRange::user_keys).collect(),
         restore: import.name().to_owned(),
     };
     ingest_notes::note_once(archive, note).await

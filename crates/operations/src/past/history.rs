@@ -8,6 +8,7 @@ use pitr_restore_worker::restore::Versions;
 use super::scan::{Found, read_engine};
 use super::{Options, PastData};
 use crate::failure::Failure;
+use crate::time::Shown;
 use crate::timeline::recovery_window::ArchiveFacts;
 use crate::timeline::{Begin, KeySelection, LogSource, Timeline, Warning, When};
 
@@ -101,11 +102,7 @@ async fn oldest_snapshot(timeline: &Timeline) -> Result<Option<Ts>, Failure> {
     }
     let facts = ArchiveFacts::read(timeline).await?;
     let damaged = facts.damaged_snapshots.first().map(|snapshot| &snapshot.at);
-    Ok(facts
-        .snapshots
-        .first()
-        .or(damaged)
-        .map(|at| Ts::new(at.tso)))
+    Ok(facts.snapshots.first().or(damaged).map(Shown::ts))
 }
 
 /// Some versions up to a moment, and the newest that is left.

@@ -17,6 +17,7 @@ use crate::cluster::Cluster;
 use crate::cluster::scan;
 use crate::failure::Failure;
 use crate::juicefs;
+use crate::ranges;
 
 /// Log2 of the names for each millisecond between two restores.
 const NAMES_PER_MS_BITS: u32 = 20;
@@ -49,10 +50,9 @@ pub(super) async fn digest(
             .any(|range| range.contains(encoded.as_bytes()))
     };
     let counters = volumes.iter().map(|volume| juicefs::next_chunk_key(volume));
-    let keys = counters.filter(|key| is_inside(key)).map(|key| {
-        let next = [&key[..], &[0]].concat();
-        (Bytes::copy_from_slice(&key), Bytes::from(next))
-    });
+    let keys = counters
+        .filter(|key| is_inside(key))
+        .map(|key| ranges::of_key(&key));
     scan::digest(cluster, &keys.collect::<Vec<_>>(), at, |_| ()).await
 }
 

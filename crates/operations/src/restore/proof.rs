@@ -105,25 +105,11 @@ fn cut(restored: &ProvenRanges<'_>) -> Vec<Vec<RawRange>> {
     let mut parts = Vec::with_capacity(restored.parts.len() + 1);
     for part in restored.parts {
         let behind = Bytes::from([&part.last_key[..], &[0]].concat());
-        parts.push(within(&restored.ranges, &start, &behind));
+        parts.push(ranges::within(&restored.ranges, &(start, behind.clone())));
         start = behind;
     }
-    parts.push(within(&restored.ranges, &start, &Bytes::new()));
+    parts.push(ranges::within(&restored.ranges, &(start, Bytes::new())));
     parts
-}
-
-/// What of the ranges lies in `[start, end)`.
-fn within(ranges: &[RawRange], start: &Bytes, end: &Bytes) -> Vec<RawRange> {
-    let shared = ranges.iter().filter_map(|(from, to)| {
-        let from = from.max(start);
-        let to = match (to.is_empty(), end.is_empty()) {
-            (true, _) => end,
-            (_, true) => to,
-            _ => to.min(end),
-        };
-        (to.is_empty() || from < to).then(|| (from.clone(), to.clone()))
-    });
-    shared.collect()
 }
 
 /// Refuses a target that does not show what the archive holds.

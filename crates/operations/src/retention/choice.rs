@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use jiff::civil::Date;
 use pitr_archive::open::Recoverable;
 use pitr_format::Ts;
@@ -55,7 +54,7 @@ impl History {
         };
         let mut promised_from = retained_from;
         if let Some(hold) = self.holds.first() {
-            let held_from = Ts::new(hold.at.tso);
+            let held_from = hold.at.ts();
             promised_from = promised_from.min(held_from);
             // Without a snapshot before it, the time of the full copy that it needs is not known.
             let needed = self.snapshot_for(held_from);
@@ -194,9 +193,7 @@ impl Choice {
 
 /// The day on this machine.
 fn day(ts: Ts) -> Date {
-    let ms = i64::try_from(ts.physical_ms()).unwrap_or(i64::MAX);
-    let at = Timestamp::from_millisecond(ms).unwrap_or(Timestamp::MAX);
-    at.to_zoned(time::shown_zone()).date()
+    time::timestamp(ts).to_zoned(time::shown_zone()).date()
 }
 
 #[cfg(test)]

@@ -401,7 +401,7 @@ fn of_history(report: &mut Report, task: &TaskReport, safe_point: Ts) {
 
 /// Whether a restore of a task has all that it needs.
 fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
-    let seconds = |shown: &time::Shown| Ts::new(shown.tso).physical_ms() / 1000;
+    let seconds = |shown: &time::Shown| shown.ts().physical_ms() / 1000;
     if let Some(problem) = &task.snapshot_problem {
         let action = "mend that; the snapshot is tried again by itself";
         report.mend(

@@ -102,11 +102,8 @@ pub struct CompletenessReport {
 impl CompletenessReport {
     /// When changes are missing, those of damaged objects too. Where nobody knows their time it is all of it.
     pub fn holes(&self) -> Vec<(Ts, Ts)> {
-        let start = self
-            .start
-            .as_ref()
-            .map_or(Ts::ZERO, |start| Ts::new(start.tso));
-        let until = Ts::new(self.until.tso);
+        let start = self.start.as_ref().map_or(Ts::ZERO, time::Shown::ts);
+        let until = self.until.ts();
         let damaged = self
             .damage_times
             .iter()
@@ -340,11 +337,11 @@ impl CompletenessReport {
             .as_ref()
             .filter(|found| !found.needs_full_copy)
         {
-            self = self.since(Ts::new(whole.from.tso));
+            self = self.since(whole.from.ts());
         }
-        let until = Ts::new(self.until.tso);
+        let until = self.until.ts();
         for gap in &mut self.gaps {
-            let next = window.snapshot_after(Ts::new(gap.to.tso));
+            let next = window.snapshot_after(gap.to.ts());
             gap.ends_at = next.map(time::show);
         }
         self.needed_after = window.snapshot_for(until).unwrap_or_default();
@@ -494,7 +491,7 @@ impl CompletenessReport {
 impl Gap {
     /// Changes are missing after the first and up to the second moment.
     fn times(&self) -> (Ts, Ts) {
-        (Ts::new(self.from.tso), Ts::new(self.to.tso))
+        (self.from.ts(), self.to.ts())
     }
 
     fn line(&self) -> String {

@@ -70,6 +70,15 @@ pub struct Hole {
     pub to: time::Shown,
 }
 
+impl From<(u64, u64)> for Hole {
+    fn from((from, to): (u64, u64)) -> Self {
+        Hole {
+            from: time::show(Ts::new(from)),
+            to: time::show(Ts::new(to)),
+        }
+    }
+}
+
 /// What is said of a check that found a loss.
 pub const LOSS: &str = "The last check found that a part of the archive is missing or damaged.";
 
@@ -249,10 +258,6 @@ pub async fn read(timeline: &Timeline) -> Result<LastCheck, StorageError> {
         (Some(stored), None) => stored,
         (None, None) => return Ok(LastCheck::default()),
     };
-    let hole = |(from, to): (u64, u64)| Hole {
-        from: time::show(Ts::new(from)),
-        to: time::show(Ts::new(to)),
-    };
     let is_damaged = stored.outcome == DAMAGED;
     let damaged_time = stored
         .damaged_time
@@ -264,7 +269,7 @@ pub async fn read(timeline: &Timeline) -> Result<LastCheck, StorageError> {
             at: time::show(Ts::new(stored.at)),
             until: time::show(Ts::new(stored.until)),
             outcome: stored.outcome,
-            holes: stored.holes.into_iter().map(hole).collect(),
+            holes: stored.holes.into_iter().map(Hole::from).collect(),
         }),
         damaged_snapshots: stored.damaged_snapshots.into_iter().map(Ts::new).collect(),
     })

@@ -6,15 +6,14 @@
 use pitr_archive::coverage::PastLog;
 use pitr_cluster::tasks::imports;
 use pitr_env::SystemClock;
+use pitr_format::EncodedRange;
 use pitr_format::ingested::Ingested;
 use pitr_format::ingested_ssts::is_of_br;
-use pitr_format::{EncodedRange, Ts};
 use pitr_storage::SharedStorage;
 
 use super::{Timeline, ingest_notes};
 use crate::cluster::Cluster;
 use crate::failure::Failure;
-use crate::time;
 use crate::timeline::last_proof::{Hole, joined};
 
 /// Reads the notes of an archive.
@@ -33,13 +32,8 @@ pub fn bypasses(past_log: &PastLog, timeline: &Timeline) -> Vec<Hole> {
     });
     let times = concerned.map(|stretch| (stretch.from.get(), stretch.to.get()));
     let unread = past_log.damage.first().map(|_| (0, u64::MAX));
-    let holes = joined(times.chain(unread))
-        .into_iter()
-        .map(|(from, to)| Hole {
-            from: time::show(Ts::new(from)),
-            to: time::show(Ts::new(to)),
-        });
-    holes.collect()
+    let holes = joined(times.chain(unread));
+    holes.into_iter().map(Hole::from).collect()
 }
 
 /// Notes the end of restores by BR that were cut off, once nothing is restored any more. Where sidecars write the log, the notes of
@@ -64,6 +58,7 @@ pub async fn end_cut_off(cluster: &Cluster, archive: &SharedStorage) -> Result<(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use pitr_format::Ts;
     use pitr_format::object_name::{MIGRATION_DIR, checkpoint_path};
     use pitr_format::start_probe::StartProbe;
 

@@ -121,7 +121,7 @@ pub async fn check(
             .snapshots
             .iter()
             .filter(|snapshot| !snapshot.is_whole);
-        let damaged_snapshots = damaged.map(|snapshot| Ts::new(snapshot.at.tso)).collect();
+        let damaged_snapshots = damaged.map(|snapshot| snapshot.at.ts()).collect();
         checked.completeness =
             Some(assess(&timeline, until, is_log_sound, damaged_snapshots).await?);
     }

@@ -221,7 +221,7 @@ pub async fn random_moment(timeline: &Timeline) -> Result<Ts, Failure> {
     let stretches: Vec<_> = facts.window().restorable();
     let times = stretches
         .iter()
-        .map(|stretch| (Ts::new(stretch.from.tso), Ts::new(stretch.to.tso)));
+        .map(|stretch| (stretch.from.ts(), stretch.to.ts()));
     let number = Uuid::new_v4().as_u128();
     if let Some(at) = choose(&times.collect::<Vec<_>>(), number) {
         return Ok(at);

@@ -1,13 +1,14 @@
 //! How much the log has grown since the last snapshot: decides when a new one is worth its work.
 
+use jiff::Span;
 use jiff::tz::Offset;
-use jiff::{Span, Timestamp};
 use pitr_format::Ts;
 use pitr_format::object_name::ROOT_DIR;
 use pitr_storage::SharedStorage;
 
 use crate::failure::Failure;
 use crate::storage::if_exists;
+use crate::time;
 use crate::timeline::Timeline;
 use crate::timeline::archive::oldest_change;
 use crate::timeline::recovery_window::ArchiveFacts;
@@ -47,11 +48,7 @@ impl Growth {
 
 /// Size of the log files with changes after `since` only. Their folders are named after the day of their newest change.
 async fn changes_between(archive: &SharedStorage, since: Ts, until: Ts) -> Result<u64, Failure> {
-    let day = |ts: Ts| {
-        let ms = i64::try_from(ts.physical_ms()).unwrap_or(i64::MAX);
-        let at = Timestamp::from_millisecond(ms).unwrap_or(Timestamp::MAX);
-        Offset::UTC.to_datetime(at).date()
-    };
+    let day = |ts: Ts| Offset::UTC.to_datetime(time::timestamp(ts)).date();
     let mut bytes = 0;
     let days = day(since).series(Span::new().days(1));
     for day in days.take_while(|at| *at <= day(until)) {

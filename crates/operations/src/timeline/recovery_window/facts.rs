@@ -207,7 +207,7 @@ fn restore_seconds(state: &ArchiveState, newest_bytes: u64) -> Option<u64> {
     let last = state.verifications.iter().find(measured)?;
     let window = state.recoverable.as_ref()?;
     let begin = state.snapshots.last().unwrap_or(&window.from).tso;
-    let log_lasts = time::lag(Ts::new(window.to.tso), Ts::new(begin));
+    let log_lasts = time::lag(window.to.ts(), Ts::new(begin));
     let took = Duration::from_millis(last.milliseconds);
     let takes = last.read?.extrapolate(took, newest_bytes, log_lasts)?;
     Some(takes.as_secs_f64().ceil() as u64)

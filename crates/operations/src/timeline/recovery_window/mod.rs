@@ -111,6 +111,16 @@ struct Gap {
     is_loss: bool,
 }
 
+impl Gap {
+    fn loss((after, up_to): (Ts, Ts)) -> Self {
+        Gap {
+            after,
+            up_to,
+            is_loss: true,
+        }
+    }
+}
+
 /// Which moments of an archive can be restored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryWindow {
@@ -140,24 +150,13 @@ impl RecoveryWindow {
             cost: _,
         } = archive;
         let (recoverable, last_proof) = (recoverable.as_ref(), last_proof.as_ref());
-        let ts = |shown: &Shown| Ts::new(shown.tso);
-        let times = |hole: &Hole| (ts(&hole.from), ts(&hole.to));
+        let times = |hole: &Hole| (hole.from.ts(), hole.to.ts());
         let bypasses: Vec<_> = bypasses.iter().map(times).collect();
         let holes = last_proof.iter().flat_map(|proof| &proof.holes).map(times);
         let losses = holes.flat_map(|hole| without(hole, &bypasses));
-        let mut gaps: Vec<_> = losses
-            .map(|(after, up_to)| Gap {
-                after,
-                up_to,
-                is_loss: true,
-            })
-            .collect();
+        let mut gaps: Vec<_> = losses.map(Gap::loss).collect();
         let unknown = last_proof.filter(|proof| proof.found_a_loss() && proof.holes.is_empty());
-        gaps.extend(unknown.map(|proof| Gap {
-            after: Ts::ZERO,
-            up_to: ts(&proof.until),
-            is_loss: true,
-        }));
+        gaps.extend(unknown.map(|proof| Gap::loss((Ts::ZERO, proof.until.ts()))));
         gaps.extend(bypasses.iter().map(|(after, up_to)| Gap {
             after: *after,
             up_to: *up_to,
@@ -166,10 +165,10 @@ impl RecoveryWindow {
         }));
         let needs_full_copy = recoverable.is_some_and(|window| window.needs_full_copy);
         RecoveryWindow {
-            log: recoverable.map(|window| (ts(&window.from), ts(&window.to))),
+            log: recoverable.map(|window| (window.from.ts(), window.to.ts())),
             needs_full_copy,
             has_lost_all_snapshots: needs_full_copy && !damaged_snapshots.is_empty(),
-            snapshots: snapshots.iter().map(ts).collect(),
+            snapshots: snapshots.iter().map(Shown::ts).collect(),
             gaps,
             has_loss_of_unknown_time: unknown.is_some(),
         }
@@ -181,11 +180,7 @@ impl RecoveryWindow {
         for gap in &mut self.gaps {
             gap.after = gap.after.max(until);
         }
-        self.gaps.extend(gaps.into_iter().map(|(after, up_to)| Gap {
-            after,
-            up_to,
-            is_loss: true,
-        }));
+        self.gaps.extend(gaps.into_iter().map(Gap::loss));
         self.has_loss_of_unknown_time = false;
         self
     }
