@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use pitr_format::EncodedRange;
 
 /// About how many keys stay when neighbors are joined.
 const KEPT_KEYS: usize = 1 << 15;
@@ -31,6 +32,17 @@ pub struct Partition {
     pub start: Bytes,
     /// About how many bytes of records there are.
     pub bytes: u64,
+}
+
+impl Partition {
+    /// The encoded keys of one of all partitions: from its start to that of the next one.
+    pub fn keys(all: &[Partition], number: usize) -> EncodedRange {
+        let start = |number: usize| {
+            all.get(number)
+                .map_or_else(Bytes::new, |it| it.start.clone())
+        };
+        EncodedRange::new(start(number), start(number + 1))
+    }
 }
 
 impl KeyHistogram {

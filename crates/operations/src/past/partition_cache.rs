@@ -133,11 +133,7 @@ impl PartitionCache {
     }
 
     fn keys(&self, partition: usize) -> EncodedRange {
-        let start = |partition: usize| {
-            let partition = self.partitions.get(partition);
-            partition.map_or(Bytes::new(), |partition| partition.start.clone())
-        };
-        EncodedRange::new(start(partition), start(partition + 1))
+        Partition::keys(&self.partitions, partition)
     }
 }
 

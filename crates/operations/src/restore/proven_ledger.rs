@@ -118,13 +118,9 @@ impl ProvenLedger<'_> {
             let partitions = done.len();
             tracing::info!(partitions, "reading back what is already restored");
         }
-        let start = |number: usize| {
-            let partition = partitions.get(number);
-            partition.map_or_else(Default::default, |partition| partition.start.clone())
-        };
         let check = |mut done: RestoredPartition| async move {
             let partition = done.partition;
-            let keys = EncodedRange::new(start(partition), start(partition + 1));
+            let keys = Partition::keys(partitions, partition);
             let ranges = self.ranges.iter();
             done.ranges = ranges.filter_map(|range| range.intersect(&keys)).collect();
             let is_intact = self.is_intact(&done).await;

@@ -138,8 +138,7 @@ impl Registration {
 
     /// Notes in PD that the volume is not whole, so that its restore can be resumed, and its removal repeated.
     async fn mark_incomplete(&self, volume: &VolumeRestore) -> Result<(), Failure> {
-        let (key, value) = self.volume_origin(volume, None);
-        self.write_if_alone(vec![op::put(key, value)]).await
+        self.write_origin(volume, None).await
     }
 
     async fn inform_logs(
@@ -232,13 +231,17 @@ impl Registration {
         if let Some(volume) = &self.restore.volume {
             let now = self.cluster.now().await?;
             end_notes_of(logs, &volume.rename.target(), now).await?;
-            let (key, value) = self.volume_origin(volume, Some(volume_id.unwrap_or_default()));
-            self.write_if_alone(vec![op::put(key, value)]).await?;
+            let whole = Some(volume_id.unwrap_or_default());
+            self.write_origin(volume, whole).await?;
         }
         Ok(())
     }
 
-    fn volume_origin(&self, volume: &VolumeRestore, whole: Option<String>) -> (String, Vec<u8>) {
+    async fn write_origin(
+        &self,
+        volume: &VolumeRestore,
+        whole: Option<String>,
+    ) -> Result<(), Failure> {
         let origin = VolumeOrigin {
             archive: self.restore.archive.clone(),
             from: volume.rename.from.clone(),
@@ -248,7 +251,8 @@ impl Registration {
             whole,
             identity: volume.identity.clone(),
         };
-        origin.entry(&volume.rename.to)
+        self.write_if_alone(vec![origin.put(&volume.rename.to)])
+            .await
     }
 
     async fn publish(&self, last: &LastRestore) -> Result<(), Failure> {

@@ -4,8 +4,10 @@
 //! ([`VolumeOrigin`]), so that the same command resumes a restore that was interrupted, and `--abort` removes a copy
 //! ([`super::volume_removal`]). Logs that cover the keys are informed first ([`super::ingest_notes`]).
 
+use pitr_cluster::etcd::op;
 use pitr_cluster::tasks::imports;
 use pitr_format::Ts;
+use pitr_proto::etcdserverpb::RequestOp;
 use pitr_storage::cloud::CloudAccess;
 use serde::{Deserialize, Serialize};
 
@@ -132,9 +134,9 @@ impl VolumeOrigin {
         Ok(())
     }
 
-    /// Its key and value in PD.
-    pub(super) fn entry(&self, volume: &str) -> (String, Vec<u8>) {
-        (key_of(volume), json::encode(self))
+    /// The operation that stores it in PD.
+    pub(super) fn put(&self, volume: &str) -> RequestOp {
+        op::put(key_of(volume), json::encode(self))
     }
 
     /// Removes the registration of the restore if its process is known to be dead; otherwise its lease has to end first.

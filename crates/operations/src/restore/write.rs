@@ -108,21 +108,17 @@ pub async fn write(
     if let Some(mode) = mode {
         mode.leave().await;
     }
+    let (touched, (_, records)) = (progress.target_touched(), progress.ingested_amount());
     let outcome = ended.map_err(|failure| match shared.failure() {
         Some(reason) if reason.code == Code::RestoreAborted => reason,
-        Some(reason) => stopped(
-            reason,
-            progress.target_touched(),
-            progress.ingested_amount().1,
-        ),
+        Some(reason) => stopped(reason, touched, records),
         None => failure,
     })?;
     if let Err(refusal) = registration.confirm().await
         && matches!(refusal.code, Code::TargetIsLogged | Code::ImportRunning)
     {
         // A log that began during the last ingest lacks it.
-        let (_, records) = progress.ingested_amount();
-        return Err(stopped(refusal, progress.target_touched(), records));
+        return Err(stopped(refusal, touched, records));
     }
     let mut restored = volumes.restored();
     let proof = ledger.into_proof();

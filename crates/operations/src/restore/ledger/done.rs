@@ -28,10 +28,12 @@ pub(super) struct Done {
     requests: u64,
     slices: u64,
     stored_bytes: u64,
-    plain_bytes: u64,
+    /// Bytes of records that were read.
+    pub plain_bytes: u64,
     files: u64,
     file_bytes: u64,
-    written_bytes: u64,
+    /// Bytes of keys and values that the target has.
+    pub written_bytes: u64,
     recuts: u64,
     /// The paths of its JuiceFS volumes. Absent if the target could not be read, or if an older version restored it.
     pub volumes: Option<BTreeSet<String>>,
@@ -65,14 +67,6 @@ impl Done {
             recuts: report.recuts,
             volumes,
             planned_records: None,
-        }
-    }
-
-    /// The same, read from a log of so many records.
-    pub fn read_from(self, planned_records: u64) -> Self {
-        Done {
-            planned_records: Some(planned_records),
-            ..self
         }
     }
 
@@ -110,16 +104,6 @@ impl Done {
             },
             parts: Vec::new(),
         })
-    }
-
-    /// Bytes of keys and values that the target has.
-    pub fn written_bytes(&self) -> u64 {
-        self.written_bytes
-    }
-
-    /// Bytes of records that were read.
-    pub fn read_bytes(&self) -> u64 {
-        self.plain_bytes
     }
 }
 

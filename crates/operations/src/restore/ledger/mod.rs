@@ -31,6 +31,8 @@ pub(super) use pd_ledger::PdLedger;
 
 /// What all keys begin with.
 const PREFIX: &str = "/tikv-pitr/v1/resumable/";
+/// The key of the [`Plan`].
+const PLAN: &str = "/tikv-pitr/v1/resumable/plan";
 /// Partitions that are written and not proven: whoever resumes the restore writes them again.
 const UNPROVEN: &str = "unproven/";
 /// The version of these forms. A newer one cannot be resumed.
@@ -55,15 +57,14 @@ pub(crate) struct Plan {
 impl Plan {
     /// Reads the plan of the last restore; `None` if there was none.
     pub async fn read(cluster: &Cluster) -> Result<Option<Self>, Failure> {
-        let key = format!("{PREFIX}plan");
-        let Some(found) = cluster.etcd.get(key.as_bytes()).await? else {
+        let Some(found) = cluster.etcd.get(PLAN.as_bytes()).await? else {
             return Ok(None);
         };
         match serde_json::from_slice::<Plan>(&found.value) {
             Ok(plan) if plan.version == VERSION => Ok(Some(plan)),
             _ => {
                 let what = "a restore was begun by another version, which has to resume it";
-                Err(Failure::new(Code::OtherRestoreBegun, what).at(key))
+                Err(Failure::new(Code::OtherRestoreBegun, what).at(PLAN))
             }
         }
     }
@@ -119,10 +120,8 @@ pub(super) async fn complete(cluster: &Cluster, identity: &Identity) {
 }
 
 async fn forget(cluster: &Cluster, identity: &Identity) -> Result<(), Failure> {
-    let Some(plan) = Plan::read(cluster)
-        .await?
-        .filter(|plan| plan.is_of(identity))
-    else {
+    let plan = Plan::read(cluster).await?;
+    let Some(plan) = plan.filter(|plan| plan.is_of(identity)) else {
         return Ok(());
     };
     let mut folders = vec!["bounds/", "taken/", "finishing"];
@@ -138,7 +137,7 @@ async fn forget(cluster: &Cluster, identity: &Identity) -> Result<(), Failure> {
     let mut operations: Vec<_> = folders
         .map(|folder| op::delete_prefix(format!("{PREFIX}{folder}")))
         .collect();
-    operations.push(op::put(format!("{PREFIX}plan"), text));
+    operations.push(op::put(PLAN, text));
     cluster.etcd.txn(Vec::new(), operations).await?;
     Ok(())
 }

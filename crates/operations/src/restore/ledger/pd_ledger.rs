@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::done::Done;
-use super::{PREFIX, Plan, UNPROVEN, VERSION};
+use super::{PLAN, PREFIX, Plan, UNPROVEN, VERSION};
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
@@ -114,14 +114,8 @@ impl<'a> PdLedger<'a> {
     }
 
     async fn agree(&self, proposed: Vec<Partition>) -> Result<Vec<Partition>, Failure> {
-        let key = format!("{PREFIX}plan");
         loop {
-            let revision = self
-                .cluster
-                .etcd
-                .get(key.as_bytes())
-                .await?
-                .map_or(0, |kv| kv.mod_revision);
+            let revision = self.plan_revision().await?;
             let unfinished = Plan::read_unfinished(self.cluster).await?;
             if let Some(plan) = unfinished
                 .as_ref()
@@ -146,6 +140,12 @@ impl<'a> PdLedger<'a> {
         }
     }
 
+    /// When the plan was written last; 0 if there is none.
+    async fn plan_revision(&self) -> Result<i64, Failure> {
+        let stored = self.cluster.etcd.get(PLAN.as_bytes()).await?;
+        Ok(stored.map_or(0, |kv| kv.mod_revision))
+    }
+
     /// Writes the plan if nobody has written one since `revision`.
     async fn write_plan(&self, partitions: &[Partition], revision: i64) -> Result<bool, Failure> {
         let bounds = Uuid::new_v4().to_string();
@@ -167,12 +167,11 @@ impl<'a> PdLedger<'a> {
             bytes: partitions.iter().map(|partition| partition.bytes).sum(),
             is_complete: false,
         };
-        let key = format!("{PREFIX}plan");
         let folders = ["done/", "taken/", UNPROVEN, "finishing"]
             .into_iter()
             .map(|folder| op::delete_prefix(format!("{PREFIX}{folder}")));
-        let write = op::put(key.clone(), json::encode(&plan));
-        let same = vec![compare::unchanged(key, revision)];
+        let write = op::put(PLAN, json::encode(&plan));
+        let same = vec![compare::unchanged(PLAN, revision)];
         let operations = folders.chain([write]).collect();
         let is_written = self.cluster.etcd.txn(same, operations).await?.succeeded
             || Plan::read(self.cluster).await?.as_ref() == Some(&plan);
@@ -306,12 +305,13 @@ impl<'a> PdLedger<'a> {
             done_key(number)
         };
         let volumes = self.state.lock().volumes.get(&number).cloned();
-        let done = Done::of(partition, volumes).read_from(self.planned_records);
+        let mut done = Done::of(partition, volumes);
+        done.planned_records = Some(self.planned_records);
         let operations = vec![
             op::put(key, json::encode(&done)),
             op::delete(taken_key(number)),
         ];
-        let exists = vec![compare::exists(format!("{PREFIX}plan"))];
+        let exists = vec![compare::exists(PLAN)];
         self.cluster.etcd.txn(exists, operations).await?;
         self.confirm().await?;
         let mut state = self.state.lock();
@@ -358,9 +358,8 @@ impl<'a> PdLedger<'a> {
 
     /// Fails if another process has completed the restore: its target may be in use, so nothing is written there any more.
     async fn forget_done(&self, partition: usize) -> Result<(), Failure> {
-        let (etcd, key) = (&self.cluster.etcd, format!("{PREFIX}plan"));
-        let stored = etcd.get(key.as_bytes()).await?;
-        let same = compare::unchanged(key, stored.map_or(0, |kv| kv.mod_revision));
+        let etcd = &self.cluster.etcd;
+        let same = compare::unchanged(PLAN, self.plan_revision().await?);
         let forget = op::delete(done_key(partition));
         if Plan::read_unfinished(self.cluster).await?.is_some()
             && etcd.txn(vec![same], vec![forget]).await?.succeeded
@@ -391,48 +390,43 @@ impl<'a> PdLedger<'a> {
         Ok(all.into_values().collect())
     }
 
-    fn stopped(&self, failure: Failure) -> TargetError {
-        let error = target_error(&failure);
-        let _ = self.failure.set(failure);
-        error
+    /// Records a failure as the reason why the restore ends.
+    fn or_stop<T>(&self, result: Result<T, Failure>) -> Result<T, TargetError> {
+        result.map_err(|failure| {
+            let error = target_error(&failure);
+            let _ = self.failure.set(failure);
+            error
+        })
     }
 }
 
 #[async_trait]
 impl Ledger for PdLedger<'_> {
     async fn begin(&self, proposed: Vec<Partition>) -> Result<Vec<Partition>, TargetError> {
-        self.agree(proposed)
-            .await
-            .map_err(|failure| self.stopped(failure))
+        self.or_stop(self.agree(proposed).await)
     }
 
     async fn take(&self, most: usize) -> Result<Vec<usize>, TargetError> {
-        self.next(most)
-            .await
-            .map_err(|failure| self.stopped(failure))
+        self.or_stop(self.next(most).await)
     }
 
     async fn written(&self, partition: RestoredPartition) -> Result<(), TargetError> {
-        self.note(&partition)
-            .await
-            .map_err(|failure| self.stopped(failure))
+        self.or_stop(self.note(&partition).await)
     }
 
     async fn restored(&self) -> Result<Vec<RestoredPartition>, TargetError> {
-        self.all().await.map_err(|failure| self.stopped(failure))
+        self.or_stop(self.all().await)
     }
 }
 
 #[async_trait]
 impl KeepsProofs for PdLedger<'_> {
     async fn done_before(&self) -> Result<Vec<RestoredPartition>, TargetError> {
-        let reusable = self.reusable().await;
-        reusable.map_err(|failure| self.stopped(failure))
+        self.or_stop(self.reusable().await)
     }
 
     async fn reopen(&self, partition: usize) -> Result<(), TargetError> {
-        let forgotten = self.forget_done(partition).await;
-        forgotten.map_err(|failure| self.stopped(failure))
+        self.or_stop(self.forget_done(partition).await)
     }
 
     fn is_unproven(&self, partition: usize) {

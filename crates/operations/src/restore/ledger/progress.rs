@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use super::done::Done;
-use super::{PREFIX, Plan};
+use super::{PLAN, PREFIX, Plan};
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
@@ -52,8 +52,8 @@ impl RestoreProgress {
             .filter_map(|kv| serde_json::from_slice::<Done>(&kv.value).ok());
         let (mut read, mut written) = (0, 0);
         for done in parsed {
-            read += done.read_bytes();
-            written += done.written_bytes();
+            read += done.plain_bytes;
+            written += done.written_bytes;
         }
         let done = (read as f64 / plan.bytes.max(1) as f64).min(1.0);
         let began = Ts::new(plan.began_ts);
@@ -78,10 +78,7 @@ pub async fn abort(cluster: &Cluster) -> Result<RestoreProgress, Failure> {
     let plan = Plan::read_unfinished(cluster).await?.ok_or_else(none)?;
     let progress = RestoreProgress::read(cluster).await?;
     // Whoever works on it looks for the plan.
-    cluster
-        .etcd
-        .delete(format!("{PREFIX}plan").as_bytes())
-        .await?;
+    cluster.etcd.delete(PLAN.as_bytes()).await?;
     while plan.workers(cluster).await? > 0 {
         sleep(WORKERS_CHECKED_EVERY).await;
     }
