@@ -88,11 +88,9 @@ pub async fn compact(
         made(part);
         report.add(part);
     });
-    match sorting.await {
-        // What a truncation removed meanwhile is no damage.
-        Err(failure) => Err(watch.explain(failure).await),
-        Ok(()) => Ok(report),
-    }
+    // What a truncation removed meanwhile is no damage.
+    watch.explained(sorting.await).await?;
+    Ok(report)
 }
 
 /// Makes parts until there is nothing left to sort. `made` hears of each.

@@ -10,7 +10,7 @@ use super::diff::Differences;
 use super::folder_paths::FolderPaths;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::past::folder_deletions::{FolderDeletions, LONGEST_PAUSE_MS};
+use crate::past::folder_deletions::{FolderDeletions, is_near};
 
 /// A folder that was deleted with what was in it, or emptied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,14 +83,12 @@ impl Differences {
                 .effect("what is missing there was deleted before, or has never been there")
                 .action("check the path, which begins at the root of the volume, and search from an earlier moment"));
         };
-        let since_begin =
-            first.physical_ms() - self.moments()[0].physical_ms().min(first.physical_ms());
         Ok(DeletedFolder {
             volume,
             first,
             last,
             is_left,
-            may_begin_before: since_begin <= LONGEST_PAUSE_MS,
+            may_begin_before: is_near(self.moments()[0], first),
         })
     }
 

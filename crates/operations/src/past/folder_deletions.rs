@@ -19,7 +19,7 @@ use pitr_format::write_cf::{WriteType, WriteView};
 use crate::foundation::juicefs_keys::{self, Attributes, Key, Kind, TRASH_INODE};
 
 /// Deletions with longer pauses between them are not of the same `rm -rf`.
-pub(crate) const LONGEST_PAUSE_MS: u64 = 60_000;
+const LONGEST_PAUSE_MS: u64 = 60_000;
 /// Facts about folders that are kept in memory, at some 100 bytes each.
 const MAX_FACTS: usize = 1_000_000;
 /// Matching entries that are kept.
@@ -48,7 +48,7 @@ impl DeletedFolder {
 
     /// Whether more of it may have been deleted before `from`, where the search began.
     pub fn may_begin_before(&self, from: Ts) -> bool {
-        self.first.physical_ms().saturating_sub(from.physical_ms()) <= LONGEST_PAUSE_MS
+        is_near(from, self.first)
     }
 }
 
@@ -223,7 +223,7 @@ impl Volume {
         rows.sort_by_key(|(_, last)| std::cmp::Reverse(*last));
         let mut begin = deleted;
         for (first, last) in rows {
-            if begin.physical_ms().saturating_sub(last.physical_ms()) > LONGEST_PAUSE_MS {
+            if !is_near(last, begin) {
                 break;
             }
             begin = begin.min(first);
@@ -248,9 +248,6 @@ impl Volume {
 
 /// Adds a moment to rows that have no long pause.
 fn add_deletion(rows: &mut BTreeMap<Ts, Ts>, at: Ts) {
-    let is_near = |earlier: Ts, later: Ts| {
-        later.physical_ms().saturating_sub(earlier.physical_ms()) <= LONGEST_PAUSE_MS
-    };
     let (mut first, mut last) = (at, at);
     if let Some((begin, end)) = rows
         .range(..=at)
@@ -268,6 +265,11 @@ fn add_deletion(rows: &mut BTreeMap<Ts, Ts>, at: Ts) {
         last = end.max(last);
     }
     rows.insert(first, last);
+}
+
+/// Whether deletions at these times may be of the same `rm -rf`.
+pub(super) fn is_near(earlier: Ts, later: Ts) -> bool {
+    later.physical_ms().saturating_sub(earlier.physical_ms()) <= LONGEST_PAUSE_MS
 }
 
 fn contains(name: &[u8], text: &[u8]) -> bool {

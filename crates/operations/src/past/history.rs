@@ -79,7 +79,7 @@ impl History {
         let read = async {
             let encoded = pitr_format::EncodedKey::encode(&key).into_bytes();
             let _reading = self.data.cache.read(&encoded).await?;
-            read_engine(&self.data.plan.env, move || {
+            read_engine(&self.data.plan().env, move || {
                 read_versions(&engine, &key, until)
             })
             .await

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pitr_archive::fetch::ATTEMPTS;
 use pitr_archive::scratch::Scratch;
 use pitr_format::EncodedKey;
 use pitr_format::key::decode_prefix;
@@ -37,7 +38,6 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::volume_keys::{setting_key, volume_of};
 use crate::ranges;
-use crate::timeline::chosen_log::ChosenLog;
 use crate::timeline::{CheckedState, KeySelection, LogSource, Writing, base};
 use index_cache::IndexCache;
 use partition_cache::PartitionCache;
@@ -47,8 +47,6 @@ pub(crate) use partition_cache::remove_keys;
 const PARTITION_BYTES: u64 = 16 << 20;
 /// Before what failed is fetched again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Attempts of one read from the storage: somebody waits for it.
-const ATTEMPTS: u32 = 5;
 /// Volumes whose settings are fetched before anything else. Those of others are checked when they are read, as clients do first.
 const MAX_CHECKED_VOLUMES: usize = 8;
 
@@ -90,33 +88,22 @@ impl Selection {
         } else {
             Vec::new()
         };
-        let log =
-            ChosenLog::of(&source.timeline, &source.when, &source.keys, &source.policy).await?;
+        let log = source.choose().await?;
         let cache = match options.index_dir.clone() {
             Some(dir) => Some(IndexCache::of(dir, &log).await?),
             None => None,
         };
-        let mut selection = match cache.as_ref().and_then(|cache| cache.open(&log)) {
-            Some((slices, index)) => {
-                Selection::with(
-                    log.with_cached_slices(slices),
-                    versions,
-                    options,
-                    Some(index),
-                )
-                .await?
-            }
-            None => {
-                let selection =
-                    Selection::with(log.check().await?, versions, options, None).await?;
-                // A snapshot in doubt may be another one than that after which the entry is named.
-                let is_reusable = !selection.is_empty && !selection.plan.is_snapshot_in_doubt();
-                if let Some(cache) = cache.filter(|_| is_reusable) {
-                    cache.store(&selection.plan, &selection.index);
-                }
-                selection
-            }
+        let (plan, index) = match cache.as_ref().and_then(|cache| cache.open(&log)) {
+            Some((slices, index)) => (log.with_cached_slices(slices), Some(index)),
+            None => (log.check().await?, None),
         };
+        let is_new = index.is_none();
+        let mut selection = Selection::with(plan, versions, options, index).await?;
+        // A snapshot in doubt may be another one than that after which the entry is named.
+        let is_reusable = !selection.is_empty && !selection.plan.is_snapshot_in_doubt();
+        if let Some(cache) = cache.filter(|_| is_new && is_reusable) {
+            cache.store(&selection.plan, &selection.index);
+        }
         if checks_volumes && !selection.is_empty {
             // A volume has its settings in the same partition as all of its keys, or a partition begins in it.
             let starts = selection
@@ -144,6 +131,7 @@ impl Selection {
         let scratch = Scratch::open(dir, plan.env.random.as_ref())
             .map_err(|error| Failure::of_path(Code::BadTempDir, dir, error))?;
         let mut worker = plan.worker_options(options.temp_dir);
+        // Not as many as for a restore: somebody waits for it.
         worker.attempts = ATTEMPTS;
         // Nothing is kept of an empty one.
         let is_empty = index.is_none() && plan.is_empty();
@@ -183,17 +171,14 @@ impl Selection {
         let partitions = self.index.partitions().to_vec();
         let cache = PartitionCache::new(partitions, engine.clone(), env, self.cache_bytes);
         let data = PastData {
-            plan: self.plan,
-            versions: self.versions,
             engine,
             cache: Arc::new(cache),
-            index: self.index,
-            worker: self.worker,
-            _scratch: self.scratch,
+            selection: self,
         };
-        if !self.checked_keys.is_empty() {
+        let checked_keys = &data.selection.checked_keys;
+        if !checked_keys.is_empty() {
             let checking = async {
-                for key in &self.checked_keys {
+                for key in checked_keys {
                     data.cache.read(key).await?;
                 }
                 Ok::<_, Failure>(())
@@ -206,13 +191,10 @@ impl Selection {
 
 /// Data of the past, of which only what was read is here.
 pub struct PastData {
-    plan: CheckedState,
-    versions: Versions,
     engine: RocksEngine,
     cache: Arc<PartitionCache>,
-    index: PartitionIndex,
-    worker: RestoreOptions,
-    _scratch: Scratch,
+    /// Last, because it removes the directory of the engine.
+    selection: Selection,
 }
 
 impl PastData {
@@ -232,7 +214,7 @@ impl PastData {
 
     /// Everything that is planned.
     pub fn plan(&self) -> &CheckedState {
-        &self.plan
+        &self.selection.plan
     }
 
     /// Runs something that reads. Nothing is fetched otherwise.
@@ -246,21 +228,21 @@ impl PastData {
 
     /// Fetches the partitions that are wanted.
     async fn fetch(&self) -> Infallible {
-        let env = &self.plan.env;
+        let Selection { plan, worker, .. } = &self.selection;
+        let env = &plan.env;
         let target = EngineTarget::new(Arc::new(self.engine.clone()), env.spawner.clone());
         loop {
             let writing = Writing {
                 ledger: Some(self.cache.as_ref()),
-                index: Some(&self.index),
-                ..writing(self.versions)
+                index: Some(&self.selection.index),
+                ..writing(self.selection.versions)
             };
-            let ended = self
-                .plan
-                .write_to(&target, writing, self.worker.clone(), Arc::default())
+            let ended = plan
+                .write_to(&target, writing, worker.clone(), Arc::default())
                 .await;
             let reason = match ended {
                 Ok(_) => Failure::new(Code::Internal, "reading the archive ended early"),
-                Err(failure) => reading_failure(failure, &self.plan),
+                Err(failure) => reading_failure(failure, plan),
             };
             tracing::warn!(reason = reason.what, "a part of the archive cannot be read");
             self.cache.fail(&reason);

@@ -79,15 +79,24 @@ impl PartitionCache {
             cache: self.clone(),
             partition,
         };
-        loop {
-            let mut changed = pin!(self.changed.notified());
-            changed.as_mut().enable();
+        let look = || {
             let access = self.states.lock().access(partition, failures)?;
             if access.adds_work {
                 self.changed.notify_waiters();
             }
-            if access.is_present {
-                return Ok(reading);
+            Ok::<_, Failure>(access.is_present.then_some(()))
+        };
+        self.wait_for(|| look().transpose()).await?;
+        Ok(reading)
+    }
+
+    /// Waits until `ready` has a result. No change between a call and the wait is missed.
+    async fn wait_for<T>(&self, ready: impl Fn() -> Option<T>) -> T {
+        loop {
+            let mut changed = pin!(self.changed.notified());
+            changed.as_mut().enable();
+            if let Some(result) = ready() {
+                return result;
             }
             changed.await;
         }
@@ -101,27 +110,16 @@ impl PartitionCache {
 
     /// Waits for a reader whose partition is not there.
     pub async fn wait_until_wanted(&self) {
-        loop {
-            let mut changed = pin!(self.changed.notified());
-            changed.as_mut().enable();
-            if self.states.lock().is_any_wanted() {
-                return;
-            }
-            changed.await;
-        }
+        self.wait_for(|| self.states.lock().is_any_wanted().then_some(()))
+            .await;
     }
 
     /// Removes what was read longest ago whenever there is more than the limit. It must not end with a restore that fails: a removal
     /// that nobody waits for could reach data that are fetched again.
     pub async fn keep_within_limit(&self) -> Infallible {
         loop {
-            let mut changed = pin!(self.changed.notified());
-            changed.as_mut().enable();
-            let oldest = self.states.lock().take_oldest(self.limit);
-            let Some(partition) = oldest else {
-                changed.await;
-                continue;
-            };
+            let oldest = || self.states.lock().take_oldest(self.limit);
+            let partition = self.wait_for(oldest).await;
             let (engine, keys) = (self.engine.clone(), self.keys(partition));
             let removed = self.env.unblock(move || remove_keys(&engine, &keys)).await;
             if !matches!(removed, Ok(Ok(()))) {
@@ -162,15 +160,8 @@ impl Ledger for PartitionCache {
     }
 
     async fn take(&self, most: usize) -> Result<Vec<usize>, TargetError> {
-        loop {
-            let mut changed = pin!(self.changed.notified());
-            changed.as_mut().enable();
-            let taken = self.states.lock().take(most);
-            if !taken.is_empty() {
-                return Ok(taken);
-            }
-            changed.await;
-        }
+        let taken = || Some(self.states.lock().take(most)).filter(|taken| !taken.is_empty());
+        Ok(self.wait_for(taken).await)
     }
 
     async fn written(&self, restored: RestoredPartition) -> Result<(), TargetError> {

@@ -102,7 +102,7 @@ impl<const N: usize> Scan<'_, N> {
             return Ok(Some(Vec::new()));
         };
         let (engine, moments, is_wanted) = (self.data.engine.clone(), self.moments, self.is_wanted);
-        let env = &self.data.plan.env;
+        let env = &self.data.plan().env;
         let reading = read_engine(env, move || read(&engine, &part, moments, is_wanted));
         let (entries, rest) = reading.await?;
         drop(held);

@@ -92,11 +92,8 @@ impl Export {
     /// Copies it.
     pub async fn run(self, copied: &Copied) -> Result<ExportedSnapshot, Failure> {
         let watch = Watch::begin(self.archive.storage()).await?;
-        match self.run_unwatched(copied).await {
-            // What a truncation removed meanwhile is no damage.
-            Err(failure) => Err(watch.explain(failure).await),
-            exported => exported,
-        }
+        // What a truncation removed meanwhile is no damage.
+        watch.explained(self.run_unwatched(copied).await).await
     }
 
     async fn run_unwatched(&self, copied: &Copied) -> Result<ExportedSnapshot, Failure> {

@@ -62,10 +62,7 @@ impl ChosenLog {
             begin::choose(timeline, &ranges, when, &policy.begin),
         );
         let watch = watch?;
-        let start = match start {
-            Ok(start) => start,
-            Err(failure) => return Err(watch.explain(failure).await),
-        };
+        let start = watch.explained(start).await?;
         let is_narrowed = ranges != logged;
         let base = match &start.base {
             Some(base) => Some(base_of(base, archive, &ranges, is_narrowed).await?),
@@ -143,21 +140,8 @@ impl ChosenLog {
     pub async fn check(mut self) -> Result<CheckedState, Failure> {
         let fallback = self.fallback.take();
         match (self.check_chosen().await, fallback) {
-            (
-                Err(refusal),
-                Some(LogSource {
-                    timeline,
-                    when,
-                    keys,
-                    policy,
-                }),
-            ) => {
-                let checking = async {
-                    ChosenLog::of(&timeline, &when, &keys, &policy)
-                        .await?
-                        .check_chosen()
-                        .await
-                };
+            (Err(refusal), Some(fallback)) => {
+                let checking = async { fallback.choose().await?.check_chosen().await };
                 Box::pin(checking).await.or(Err(refusal))
             }
             (checked, _) => checked,
@@ -165,10 +149,7 @@ impl ChosenLog {
     }
 
     async fn check_chosen(mut self) -> Result<CheckedState, Failure> {
-        let (slices, log) = match self.plan().await {
-            Ok(planned) => planned,
-            Err(failure) => return Err(self.origin.watch.explain(failure).await),
-        };
+        let (slices, log) = self.origin.watch.explained(self.plan().await).await?;
         if let Err(missing) = log.completeness.judge() {
             if !self.accept_gaps {
                 return Err(self.origin.watch.explain(missing).await);

@@ -77,6 +77,14 @@ impl Watch {
         }
     }
 
+    /// [`Watch::explain`] for the failure in a result.
+    pub async fn explained<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {
+        match result {
+            Err(failure) => Err(self.explain(failure).await),
+            done => done,
+        }
+    }
+
     async fn reason(&self, failure: &Failure) -> Result<Option<(String, String)>, Failure> {
         // Only a truncation that has moved the begin of the archive makes a time unavailable.
         let is_of_time = failure.code == Code::OutsideWindow;

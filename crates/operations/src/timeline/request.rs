@@ -5,6 +5,7 @@ use pitr_restore_worker::base::Base;
 use pitr_restore_worker::rewrite::Rewrite;
 use serde::{Deserialize, Serialize};
 
+use super::chosen_log::ChosenLog;
 use super::{CheckedState, Timeline};
 use crate::failure::Failure;
 use crate::foundation::volume_keys::{SEPARATOR, range_of};
@@ -181,6 +182,11 @@ impl LogSource {
     /// Calls [`Timeline::at`].
     pub async fn open(&self) -> Result<CheckedState, Failure> {
         self.timeline.at(&self.when, &self.keys, &self.policy).await
+    }
+
+    /// The first half of [`LogSource::open`], which reads no metadata of the log.
+    pub(crate) async fn choose(&self) -> Result<ChosenLog, Failure> {
+        ChosenLog::of(&self.timeline, &self.when, &self.keys, &self.policy).await
     }
 
     /// After `failed` could not be read: the same state from other objects, if its snapshot was damaged and the archive has another
