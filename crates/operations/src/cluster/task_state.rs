@@ -9,10 +9,11 @@ use serde::{Deserialize, Serialize};
 use crate::time;
 
 /// Where a task stands on this store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum TaskState {
     /// Its storage is being opened and its regions registered.
+    #[default]
     Loading,
     /// Changes are tailed and flushed.
     Running,
@@ -126,7 +127,7 @@ impl fmt::Display for HeldBy {
 }
 
 /// A task at one sidecar.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberTask {
     /// Name of the task.
     pub name: String,

@@ -74,19 +74,23 @@ pub async fn read_all(
 /// Returns whether every store says that its own log backup is on, so that no sidecar can tail it.
 pub async fn is_on_everywhere(cluster: &Cluster, stores: &[Store]) -> bool {
     let answers = read_all(cluster, stores).await;
-    let is_on = |answer: &Result<OwnLogBackup, String>| answer.as_ref().is_ok_and(|own| own.enable);
-    !answers.is_empty() && answers.iter().all(|(_, answer)| is_on(answer))
+    !answers.is_empty() && stores_with(&answers, true).len() == answers.len()
+}
+
+/// The stores which say that their own log backup is on, or that it is off.
+fn stores_with(answers: &[(String, Result<OwnLogBackup, String>)], enable: bool) -> Vec<&str> {
+    answers
+        .iter()
+        .filter(|(_, answer)| answer.as_ref().is_ok_and(|own| own.enable == enable))
+        .map(|(store, _)| store.as_str())
+        .collect()
 }
 
 /// Refuses sidecars for stores whose TiKV writes the same log. Both ways out are open after the start of a log, as the
 /// registration is the same for both.
 pub async fn refuse_second_writer(cluster: &Cluster, stores: &[Store]) -> Result<(), Failure> {
     let answers = read_all(cluster, stores).await;
-    let on: Vec<_> = answers
-        .iter()
-        .filter(|(_, answer)| answer.as_ref().is_ok_and(|own| own.enable))
-        .map(|(store, _)| store.as_str())
-        .collect();
+    let on = stores_with(&answers, true);
     if on.is_empty() {
         return Ok(());
     }
@@ -107,11 +111,7 @@ pub async fn check(
     preflight: &mut Preflight,
 ) -> Result<Vec<String>, Failure> {
     let answers = read_all(cluster, stores).await;
-    let off: Vec<_> = answers
-        .iter()
-        .filter(|(_, answer)| answer.as_ref().is_ok_and(|own| !own.enable))
-        .map(|(store, _)| store.as_str())
-        .collect();
+    let off = stores_with(&answers, false);
     if !off.is_empty() {
         let what = "TiKV's own log backup is off there (`log-backup.enable` is not true, or a sidecar's \
                     status front says so instead of TiKV)";

@@ -25,11 +25,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pitr_format::file_digests::FileDigests;
+use pitr_format::digest::ScanDigest;
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_proto::backup::File;
 use pitr_restore_worker::Progress;
-use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::{KnownFiles, RestoreOptions};
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
 use schemars::JsonSchema;
@@ -136,7 +135,8 @@ async fn make_of(
     };
     if let Some(existing) = existing {
         let digests = read_digests(timeline, plan, &existing, &options).await?;
-        return describe_existing(plan, &existing, &digests);
+        let (files, shown) = (&existing.files, shown_by(&existing.files, &digests)?);
+        return Ok(describe(plan, &existing.folder, files, files, &shown));
     }
     let unchanged = Unchanged::take(timeline, plan, &options).await?;
     let referenced = unchanged.files.files.clone();
@@ -170,7 +170,6 @@ async fn make_of(
     let report = outcome.map_err(unfinished)?.report;
     let written = std::mem::take(&mut *target.written.lock());
     let (mut files, mut digests) = (written.files, unchanged.digests);
-    let stored_bytes = files.iter().map(|file| file.size).sum();
     files.extend(referenced.iter().cloned());
     digests.merge(written.digests);
     // By the list that readers get: a file that is missing there, or is there twice, is noticed.
@@ -194,21 +193,7 @@ async fn make_of(
         }
     });
     close_holes(&mut files, &bounds.collect::<Vec<_>>());
-    let made = MadeSnapshot {
-        archive: plan.slices.uri.clone(),
-        at: time::show(at),
-        began_with: plan.base.as_ref().map(|base| time::show(base.ts)),
-        keys: shown.count(),
-        files: files.len() as u64,
-        stored_bytes,
-        referenced_files: referenced.len() as u64,
-        referenced_bytes: referenced.iter().map(|file| file.size).sum(),
-        scan_digest: shown.to_string(),
-        seconds: 0.0,
-        existed: false,
-        warnings: Vec::new(),
-        folder: folder.clone(),
-    };
+    let made = describe(plan, &folder, &files, &referenced, &shown);
     target.known.retain(&files);
     let mut head = Head::new(logged.cluster_id, at, ranges);
     head.made_from = Some(plan.base.as_ref().map_or(0, |base| base.ts.get()));
@@ -235,28 +220,31 @@ async fn make_of(
     Ok(made)
 }
 
-/// The report of a snapshot that is there already.
-fn describe_existing(
+/// The report of a snapshot with these `files`, of which those that are `referenced` were there before.
+fn describe(
     plan: &RestorePlan,
-    existing: &Base,
-    digests: &FileDigests,
-) -> Result<MadeSnapshot, Failure> {
-    let shown = shown_by(&existing.files, digests)?;
-    Ok(MadeSnapshot {
+    folder: &str,
+    files: &[File],
+    referenced: &[File],
+    shown: &ScanDigest,
+) -> MadeSnapshot {
+    let bytes = |files: &[File]| files.iter().map(|file| file.size).sum::<u64>();
+    let began_with = plan.base.as_ref().map(|base| base.ts);
+    MadeSnapshot {
         archive: plan.slices.uri.clone(),
-        folder: existing.folder.clone(),
-        at: time::show(existing.ts),
-        began_with: Some(time::show(existing.ts)),
+        folder: folder.to_owned(),
+        at: time::show(plan.restored),
+        began_with: began_with.map(time::show),
         keys: shown.count(),
-        files: existing.files.len() as u64,
-        stored_bytes: 0,
-        referenced_files: existing.files.len() as u64,
-        referenced_bytes: existing.bytes(),
+        files: files.len() as u64,
+        stored_bytes: bytes(files) - bytes(referenced),
+        referenced_files: referenced.len() as u64,
+        referenced_bytes: bytes(referenced),
         scan_digest: shown.to_string(),
         seconds: 0.0,
-        existed: true,
+        existed: began_with == Some(plan.restored),
         warnings: Vec::new(),
-    })
+    }
 }
 
 /// Later restores take the snapshot for a full copy of the cluster, so whatever the log lacks would never be missed again.

@@ -15,7 +15,7 @@ use crate::time;
 use crate::timeline::recovery_window::ArchiveState;
 
 /// One task on this store.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskStatus {
     /// Name of the task.
     pub name: String,
@@ -109,27 +109,8 @@ impl TaskStatus {
         TaskStatus {
             name: name.to_owned(),
             state,
-            storage: String::new(),
             start_ts,
-            checkpoint: None,
-            lag_seconds: None,
-            gc_safe_point: None,
-            events: 0,
-            bytes: 0,
-            flushes: 0,
-            buffered_bytes: 0,
-            memory_used_bytes: 0,
-            memory_budget_bytes: 0,
-            events_per_second: 0.0,
-            last_flush: None,
-            held_by: None,
-            tracking: None,
-            archive: ArchiveState::default(),
-            pause: None,
-            loading_seconds: None,
-            next_attempt: None,
-            tikv_logs: Vec::new(),
-            snapshot_problem: None,
+            ..TaskStatus::default()
         }
     }
 

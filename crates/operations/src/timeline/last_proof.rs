@@ -176,18 +176,14 @@ pub async fn keep(archive: &SharedStorage, look: Look<'_>) {
 
 impl Stored {
     fn of(look: Look<'_>) -> Self {
+        let holes = look.holes.into_iter();
         Stored {
             verb: look.verb.to_owned(),
             at: time::local_now().get(),
             until: look.until.get(),
             outcome: look.outcome.to_owned(),
-            holes: joined(
-                look.holes
-                    .into_iter()
-                    .map(|(from, to)| (from.get(), to.get())),
-            ),
-            damaged_snapshots: Vec::new(),
-            damaged_time: None,
+            holes: joined(holes.map(|(from, to)| (from.get(), to.get()))),
+            ..Stored::default()
         }
     }
 }
