@@ -20,6 +20,8 @@
 //! The daemon and the command line are thin faces of it. Nothing here prints or owns a runtime.
 
 pub mod cluster;
+#[cfg(test)]
+mod fixture;
 pub mod foundation;
 pub mod juicefs;
 pub mod log;

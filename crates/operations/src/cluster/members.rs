@@ -243,14 +243,11 @@ pub fn store_taken(store_id: u64, by: &[u8]) -> Failure {
 mod tests {
     use super::*;
     use crate::cluster::task_state::{HeldBy, TikvLog, holds, table};
+    use crate::fixture::on_store;
 
     #[test]
     fn of_all_that_wait_the_store_that_leads_the_region_says_why() {
         let on = |store_id, held_at: Option<u64>, ts, reason: &str| TaskOnStore {
-            store_id,
-            store_address: String::new(),
-            sidecar: None,
-            state: StateOnStore::Known(TaskState::Running),
             held_by: Some(HeldBy {
                 store_id: held_at,
                 region_id: None,
@@ -259,8 +256,7 @@ mod tests {
                 reason: reason.to_owned(),
                 lock: None,
             }),
-            read_from: None,
-            tikv_problem: None,
+            ..on_store(store_id, StateOnStore::Known(TaskState::Running))
         };
         let free = TaskOnStore {
             held_by: None,
@@ -304,10 +300,8 @@ mod tests {
         let reads = |stores: &[u64]| MemberTask {
             name: "t".to_owned(),
             state: TaskState::Running,
-            held_by: None,
             stores: stores.to_vec(),
-            tikv_logs: Vec::new(),
-            snapshot_problem: None,
+            ..MemberTask::default()
         };
         let stores = BTreeMap::from([1, 2, 3].map(|id| (id, format!("tikv-{id}:20160"))));
         let members = BTreeMap::from([(1, member("a:9", vec![reads(&[1, 2])]))]);
@@ -334,13 +328,11 @@ mod tests {
             tasks: vec![MemberTask {
                 name: "t".to_owned(),
                 state: TaskState::Running,
-                held_by: None,
-                stores: Vec::new(),
                 tikv_logs: (1..)
                     .zip(states)
                     .map(|(store_id, state)| TikvLog { store_id, state })
                     .collect(),
-                snapshot_problem: None,
+                ..MemberTask::default()
             }],
             ..Member::default()
         };

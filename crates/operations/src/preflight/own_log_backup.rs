@@ -200,6 +200,7 @@ fn shown(store: &Store) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixture::on_store;
 
     #[test]
     fn a_store_that_cannot_be_asked_is_judged_by_who_coordinates() {
@@ -214,15 +215,7 @@ mod tests {
                 coordinated,
                 has_advancer: coordinated,
             };
-            let on = TaskOnStore {
-                read_from: None,
-                store_id: 1,
-                store_address: String::new(),
-                sidecar: None,
-                state: StateOnStore::NoSidecar,
-                held_by: None,
-                tikv_problem: None,
-            };
+            let on = on_store(1, StateOnStore::NoSidecar);
             own_logs.state("t", Ts::new(5), &on)
         };
         assert_eq!(state(here.clone(), true), StateOnStore::LoggedByTikv);

@@ -449,47 +449,35 @@ async fn remove_snapshot(
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use pitr_archive::Env;
-    use pitr_format::object_name::{BACKUP_META, MetaName, SNAPSHOTS_DIR, checkpoint_path};
+    use pitr_format::object_name::{BACKUP_META, MetaName, SNAPSHOTS_DIR};
     use pitr_format::snapshot_meta::{self, SnapshotMeta};
-    use pitr_format::start_probe::StartProbe;
     use pitr_proto::backup::{File, Metadata};
 
     use super::choice::tests::at;
     use super::*;
-    use crate::timeline::archive;
+    use crate::fixture::{self, open};
 
     /// A log from `at(1, 0)` to `at(3, 0)`. `empty`: there was nothing before it.
     async fn log(empty: bool) -> SharedStorage {
-        let storage = pitr_storage::open_url("memory://").unwrap();
-        let probe = StartProbe {
-            task: "t".to_owned(),
-            start_ts: at(1, 0),
-            empty,
-            ranges: vec![Default::default()],
-        };
-        archive::create(&storage, 7, "8.5.4", &probe).await.unwrap();
-        let checkpoint = at(3, 0).get().to_le_bytes().to_vec();
-        let object = checkpoint_path(1);
-        storage.put(&object, checkpoint.into()).await.unwrap();
+        let storage = fixture::log(at(1, 0), empty, Default::default()).await;
+        fixture::set_checkpoint(&storage, at(3, 0)).await;
         storage
     }
 
-    async fn put_snapshot(storage: &SharedStorage, moment: Ts, files: Vec<File>) {
-        let meta = SnapshotMeta {
+    fn snapshot_meta(ts: Ts, files: Vec<File>) -> SnapshotMeta {
+        SnapshotMeta {
             cluster_id: 7,
             cluster_version: "8.5.4".to_owned(),
-            ts: moment,
+            ts,
             files,
-        };
+        }
+    }
+
+    async fn put_snapshot(storage: &SharedStorage, moment: Ts, files: Vec<File>) {
+        let meta = snapshot_meta(moment, files);
         let path = format!("{SNAPSHOTS_DIR}{moment}/{BACKUP_META}");
         let bytes = snapshot_meta::encode(&meta, "test");
         storage.put(&path, bytes.into()).await.unwrap();
-    }
-
-    async fn open(storage: &SharedStorage) -> Timeline {
-        let opened = Timeline::open(storage.clone(), Env::default()).await;
-        opened.unwrap()
     }
 
     async fn plan(storage: &SharedStorage, since: Ts) -> Retention {
@@ -592,12 +580,7 @@ mod tests {
             size: 1,
             ..File::default()
         };
-        let meta = SnapshotMeta {
-            cluster_id: 7,
-            cluster_version: "8.5.4".to_owned(),
-            ts: moment,
-            files: vec![file],
-        };
+        let meta = snapshot_meta(moment, vec![file]);
         let folder = snapshot_folders::of_referring(moment);
         let published = snapshot_folders::publish(storage, &folder, &meta, "test").await;
         assert_eq!(published, Ok(true));

@@ -270,29 +270,18 @@ mod tests {
     use super::*;
     use crate::cluster::pause_key::Pause;
     use crate::failure::Exit;
+    use crate::fixture::on_store;
     use crate::log::status::fixture::report;
     use crate::time;
     use crate::timeline::last_proof::Hole;
     use crate::timeline::recovery_window::{DamagedSnapshot, RecoverableReport};
 
-    fn at(store_id: u64, state: StateOnStore) -> TaskOnStore {
-        TaskOnStore {
-            store_id,
-            store_address: format!("tikv-{store_id}:20160"),
-            sidecar: None,
-            state,
-            held_by: None,
-            read_from: None,
-            tikv_problem: None,
-        }
-    }
-
     /// A task that runs at two stores, changed.
     fn line(change: impl FnOnce(&mut TaskReport)) -> String {
         let mut tasks = report(5.0, None);
         tasks[0].stores = vec![
-            at(1, StateOnStore::Known(TaskState::Running)),
-            at(2, StateOnStore::LoggedByTikv),
+            on_store(1, StateOnStore::Known(TaskState::Running)),
+            on_store(2, StateOnStore::LoggedByTikv),
         ];
         change(&mut tasks[0]);
         let protection = Protection::of(&tasks, None);
@@ -336,7 +325,7 @@ mod tests {
                 "it waits at store 3 (tikv-3:20160) while BR restores",
                 &|task| {
                     let paused = StateOnStore::Known(TaskState::Paused);
-                    task.stores.push(at(3, paused));
+                    task.stores.push(on_store(3, paused));
                 },
             ),
             ("no TiKV can be reached: store 1", &|task| {
@@ -345,10 +334,10 @@ mod tests {
                 }
             }),
             ("no process coordinates", &|task| {
-                task.stores.push(at(3, StateOnStore::NotCoordinated));
+                task.stores.push(on_store(3, StateOnStore::NotCoordinated));
             }),
             ("no sidecar runs for store 3 (tikv-3:20160)", &|task| {
-                task.stores.push(at(3, StateOnStore::NoSidecar));
+                task.stores.push(on_store(3, StateOnStore::NoSidecar));
             }),
             ("paused by", &|task| {
                 task.extra_pause_information = Some(Pause::by_us(None));
@@ -360,7 +349,7 @@ mod tests {
                 "it fails at store 3 (tikv-3:20160), PITR1205: disk full",
                 &|task| {
                     task.stores
-                        .push(at(3, StateOnStore::Known(failing.clone())));
+                        .push(on_store(3, StateOnStore::Known(failing.clone())));
                 },
             ),
             ("reached the end", &|task| task.end_ts = task.checkpoint),
@@ -412,7 +401,7 @@ mod tests {
     #[test]
     fn a_store_that_another_sidecar_reads_is_protected() {
         let yes = line(|task| {
-            let mut gone = at(3, StateOnStore::NoSidecar);
+            let mut gone = on_store(3, StateOnStore::NoSidecar);
             gone.read_from = Some(1);
             task.stores.push(gone);
         });

@@ -226,11 +226,11 @@ impl Written {
 
 #[cfg(test)]
 mod tests {
-    use pitr_format::object_name::{checkpoint_path, log_path};
-    use pitr_format::start_probe::StartProbe;
+    use pitr_format::object_name::log_path;
     use uuid::Uuid;
 
     use super::*;
+    use crate::fixture;
 
     fn at(hour: u64) -> Ts {
         Ts::compose(hour * 3_600_000, 0)
@@ -282,21 +282,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_archive_is_measured_once_a_day_and_not_before_it_says_something() {
-        let storage = pitr_storage::open_url("memory://").unwrap();
-        let probe = StartProbe {
-            task: "t".to_owned(),
-            start_ts: at(10),
-            empty: true,
-            ranges: vec![("a".into(), "c".into())],
-        };
-        archive::create(&storage, 7, "8.5.4", &probe).await.unwrap();
-        let reach = async |ts: Ts| {
-            let checkpoint = ts.get().to_le_bytes().to_vec();
-            storage
-                .put(&checkpoint_path(1), checkpoint.into())
-                .await
-                .unwrap();
-        };
+        let storage = fixture::log(at(10), true, ("a".into(), "c".into())).await;
+        let reach = async |ts| fixture::set_checkpoint(&storage, ts).await;
         reach(Ts::compose(at(10).physical_ms() + 60_000, 0)).await;
         measure_daily(&storage).await.unwrap();
         assert_eq!(last(&storage).await.unwrap(), None);

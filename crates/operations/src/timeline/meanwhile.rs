@@ -153,10 +153,7 @@ mod tests {
     use pitr_format::object_name::TRUNCATE_SAFEPOINT;
 
     use super::*;
-
-    fn storage() -> SharedStorage {
-        pitr_storage::open_url("memory://").unwrap()
-    }
+    use crate::fixture::storage;
 
     async fn put(storage: &SharedStorage, path: &str, text: &str) {
         let text = text.to_owned().into_bytes();

@@ -59,28 +59,16 @@ pub async fn end_cut_off(cluster: &Cluster, archive: &SharedStorage) -> Result<(
 mod tests {
     use bytes::Bytes;
     use pitr_format::Ts;
-    use pitr_format::object_name::{MIGRATION_DIR, checkpoint_path};
-    use pitr_format::start_probe::StartProbe;
+    use pitr_format::object_name::MIGRATION_DIR;
 
     use super::*;
-    use crate::timeline::archive;
+    use crate::fixture;
 
     #[tokio::test]
     async fn only_restores_of_keys_and_times_of_the_log_bypass_it() {
-        let storage = pitr_storage::open_url("memory://").unwrap();
-        let probe = StartProbe {
-            task: "t".to_owned(),
-            start_ts: Ts::new(10),
-            empty: true,
-            ranges: vec![("a".into(), "c".into())],
-        };
-        archive::create(&storage, 7, "8.5.4", &probe).await.unwrap();
-        let checkpoint = Bytes::copy_from_slice(&100u64.to_le_bytes());
-        let object = checkpoint_path(1);
-        storage.put(&object, checkpoint.into()).await.unwrap();
-        let timeline = Timeline::open(storage.clone(), Default::default())
-            .await
-            .unwrap();
+        let storage = fixture::log(Ts::new(10), true, ("a".into(), "c".into())).await;
+        fixture::set_checkpoint(&storage, Ts::new(100)).await;
+        let timeline = fixture::open(&storage).await;
         let notes = [
             (["b", "d"], 20, Some(30)),
             (["b", "c"], 40, None),

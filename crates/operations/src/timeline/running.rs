@@ -298,12 +298,9 @@ impl Lock {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixture::storage;
 
     const NEWER_BR: &str = "truncating.lock.00112233445566778899aabbccddeeff";
-
-    fn storage() -> SharedStorage {
-        pitr_storage::open_url("memory://").unwrap()
-    }
 
     fn now() -> Timestamp {
         "2026-12-21T07:00:00Z".parse().unwrap()
