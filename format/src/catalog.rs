@@ -9,6 +9,8 @@
 //!
 //! A writer drops fields that it does not know, so a new field needs a new number in the first line.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -58,6 +60,27 @@ pub struct Catalog {
     pub gaps: Vec<Ingested>,
     /// Objects whose content was found to be wrong.
     pub damage: Vec<DamagedObject>,
+    /// Where the history ends, if the archive was [closed](crate::claim::Claim::closed). Later objects may be those of another cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    closed_at: Option<u64>,
+    /// What `log start --take-over` has removed.
+    #[serde(default, skip_serializing_if = "MovedOut::is_empty")]
+    pub moved_out: MovedOut,
+}
+
+/// What another cluster had written. It is recognized if it comes back from a copy of the archive, or if a listing had missed it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MovedOut {
+    /// The [names](crate::claim::short_name) of the claims that its metas carry.
+    pub claims: BTreeSet<u64>,
+    /// The folders of its snapshots.
+    pub snapshots: BTreeSet<String>,
+}
+
+impl MovedOut {
+    fn is_empty(&self) -> bool {
+        self.claims.is_empty() && self.snapshots.is_empty()
+    }
 }
 
 /// How a log began.
@@ -130,6 +153,21 @@ impl Catalog {
             sealed::SealError::Unknown => CatalogError::Newer,
         })?;
         serde_json::from_slice(text).map_err(|error| CatalogError::Damaged(error.to_string()))
+    }
+
+    /// Where the history ends, if the archive was closed.
+    pub fn closed_at(&self) -> Option<Ts> {
+        self.closed_at.map(Ts::new)
+    }
+
+    /// Ends the history at a point in time, unless it has an end already.
+    pub fn close(&mut self, at: Ts) {
+        self.closed_at.get_or_insert(at.get());
+    }
+
+    /// Whether a list of files in this folder is that of another cluster.
+    pub fn is_foreign(&self, folder: &str) -> bool {
+        self.moved_out.snapshots.contains(folder)
     }
 
     /// The entry of the snapshot in a folder.

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pitr_format::catalog::MovedOut;
 use pitr_format::chain::{ChainLink, ChainNote, CoveredRange, EarlierMetas};
 use pitr_format::migration::Compaction;
 use pitr_format::object_name::{META_DIR, MetaName};
@@ -22,6 +23,14 @@ pub(super) struct SeenMeta {
     pub note: Option<ChainNote>,
     /// Records that it refers to are missing: between these ts.
     pub lost: Option<(Ts, Ts)>,
+}
+
+impl SeenMeta {
+    /// Whether another cluster wrote it, from which the archive was taken back.
+    pub fn is_in(&self, moved_out: &MovedOut) -> bool {
+        let claim = self.note.as_ref().map(|note| note.claim);
+        claim.is_some_and(|claim| moved_out.claims.contains(&claim))
+    }
 }
 
 /// Metas that somebody wrote and that are not there.

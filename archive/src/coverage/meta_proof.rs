@@ -1,6 +1,7 @@
 //! Whether the metas that a reader got are all there are, for readers that did not list them. Log objects are only noted.
 
 use pitr_format::Ts;
+use pitr_format::catalog::MovedOut;
 use pitr_storage::ObjectVersion;
 
 use super::chains::Chains;
@@ -8,7 +9,7 @@ use super::map::CoverageMap;
 use super::outline::{Logs, Outline};
 use super::{ProofScope, begin_of, ranges_of};
 use crate::compacted::CompactedLog;
-use crate::open::ArchiveInfo;
+use crate::open::Archive;
 
 /// Takes the metas in the order of their names.
 pub(crate) struct MetaProof {
@@ -18,6 +19,7 @@ pub(crate) struct MetaProof {
     until: Ts,
     /// The metas long before the window are not added.
     is_partial: bool,
+    moved_out: MovedOut,
     chains: Chains,
     map: CoverageMap,
     metas: u64,
@@ -28,7 +30,8 @@ pub(crate) struct MetaProof {
 impl MetaProof {
     /// A proof for the window from `start` to `until`, by the metas that were flushed since `first`, or else by all. `None` if the
     /// begin of the log is unknown.
-    pub fn new(info: &ArchiveInfo, first: Option<Ts>, start: Ts, until: Ts) -> Option<Self> {
+    pub fn new(archive: &Archive, first: Option<Ts>, start: Ts, until: Ts) -> Option<Self> {
+        let info = &archive.info;
         let begin = begin_of(info)?;
         let from = begin.max(first.unwrap_or_default());
         Some(MetaProof {
@@ -36,6 +39,7 @@ impl MetaProof {
             start,
             until,
             is_partial: first.is_some(),
+            moved_out: archive.catalog().moved_out.clone(),
             chains: Chains::new(from, Vec::new()),
             map: CoverageMap::new(ranges_of(info), from),
             metas: 0,
@@ -54,7 +58,8 @@ impl MetaProof {
         // Without a note, nothing says which metas came before it.
         let needs_older_metas = self.is_partial
             && (seen.note.is_none() || self.chains.may_be_by_a_stranger(&seen, self.start));
-        if needs_older_metas || seen.link.is_none() || self.chains.is_by_a_stranger(&seen) {
+        let is_foreign = seen.is_in(&self.moved_out) || self.chains.is_by_a_stranger(&seen);
+        if needs_older_metas || seen.link.is_none() || is_foreign {
             return false;
         }
         self.chains.add(&seen, &mut self.map);

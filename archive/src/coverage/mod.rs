@@ -45,6 +45,7 @@ use crate::open::{Archive, ArchiveError, ArchiveInfo, StandingClaim};
 const AT_A_TIME: usize = 256;
 
 const MISSING: &str = "the object is missing, or cut short";
+const FOREIGN: &str = "another cluster wrote it before `log start --take-over`, so it is no part of this log: delete it";
 const MIXED: &str = "its writer had been replaced when it was written: two clusters wrote into this archive, and \
                      their data is mixed";
 
@@ -219,15 +220,18 @@ async fn look(
         read += u64::from(is_new);
         let seen = outline.and_then(|outline| {
             let mut seen = outline.seen(from, &compacted)?;
+            if seen.is_in(&archive.catalog().moved_out) {
+                return Err(Damage::new(&path, FOREIGN));
+            }
             let missing = outline.missing_logs(&logs, from);
             for (log, (after, up_to)) in missing.filter(|(log, _)| !compacted.has_log(log)) {
                 // One that was written later is not needed.
                 if after < until {
                     damage.push(Damage::new(log, MISSING));
                     damage_times.push((after, up_to));
+                    let (first, last) = seen.lost.unwrap_or((after, up_to));
+                    seen.lost = Some((first.min(after), last.max(up_to)));
                 }
-                let (first, last) = seen.lost.unwrap_or((after, up_to));
-                seen.lost = Some((first.min(after), last.max(up_to)));
             }
             room = room.saturating_sub(outline.kept_size());
             match kept {

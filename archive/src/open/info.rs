@@ -82,9 +82,8 @@ impl ArchiveInfo {
             let claimed = || Some((claim.as_ref()?.cluster_id, start_probe.as_ref()?.start_ts));
             recorded.or_else(claimed).map(head_of)
         });
-        if let Some(closed) = claim.as_ref().filter(|claim| claim.closed) {
-            // What lies behind is not to be restored.
-            log_max = log_max.min(Some(closed.checkpoint));
+        if let Some(end) = closed_at(&catalog, claim.as_ref()) {
+            log_max = log_max.min(Some(end));
         }
         // No tool writes the other spelling, and the catalog has what was there when it was made.
         let spellings = if start.is_some() {
@@ -166,6 +165,12 @@ impl ArchiveInfo {
         out.extend(self.bad_checkpoints.iter().map(ignored));
         out
     }
+}
+
+/// See [`super::Archive::closed_at`]. Older versions record it only in the claim, which has no checksum.
+pub(super) fn closed_at(catalog: &Catalog, claim: Option<&Claim>) -> Option<Ts> {
+    let closed = claim.filter(|claim| claim.closed);
+    catalog.closed_at().or(closed.map(|claim| claim.checkpoint))
 }
 
 /// What a lost `backupmeta` said, as far as other objects have it.

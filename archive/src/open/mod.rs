@@ -97,6 +97,11 @@ impl Archive {
         self.claim.as_deref()
     }
 
+    /// Where its history ends, if it was closed: nothing later is restored, and no log continues it.
+    pub fn closed_at(&self) -> Option<Ts> {
+        info::closed_at(&self.catalog, self.claim())
+    }
+
     /// Where it lies.
     pub fn storage(&self) -> &SharedStorage {
         &self.storage

@@ -112,7 +112,7 @@ impl Planner<'_> {
                 Some(first) => Metas::since(self.archive, first).await?,
                 None => Metas::trusting(self.archive).await?,
             };
-            let proof = MetaProof::new(info, first, self.start, self.window.restored);
+            let proof = MetaProof::new(self.archive, first, self.start, self.window.restored);
             let Some((metas, mut proof)) = metas.zip(proof) else {
                 break;
             };

@@ -4,7 +4,10 @@
 //! another process has written the same one. A process whose version is not the newest has lost: versions are removed only once a
 //! newer one exists.
 
+use pitr_archive::catalog;
 use pitr_archive::open::StandingClaim;
+use pitr_env::SystemClock;
+use pitr_format::Ts;
 use pitr_format::claim::{self, Claim};
 use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
 
@@ -44,6 +47,29 @@ pub async fn change(
     Ok(true)
 }
 
+/// Ends the history of an archive at a point in time: nothing later is restored, and no log continues it.
+pub async fn close(
+    storage: &SharedStorage,
+    standing: &StandingClaim,
+    at: Ts,
+) -> Result<(), AuthorityError> {
+    let closed = Claim {
+        checkpoint: at,
+        closed: true,
+        released: true,
+        ..standing.claim.clone()
+    };
+    if change(storage, Some(standing), &closed).await? {
+        let clock = SystemClock::new();
+        let recorded = catalog::update(storage.as_ref(), &clock, |catalog| catalog.close(at));
+        // The claim suffices as long as it is intact, and the next change of the catalog adopts it.
+        if let Err(error) = recorded.await {
+            tracing::warn!(%error, "the end of the archive is not in its catalog");
+        }
+    }
+    Ok(())
+}
+
 /// A write that failed may have succeeded, if its answer was lost.
 async fn settle(
     storage: &SharedStorage,
@@ -75,7 +101,6 @@ async fn remove_below(storage: &SharedStorage, version: u64) {
 
 #[cfg(test)]
 mod tests {
-    use pitr_format::Ts;
     use pitr_storage::fault::{FaultPlan, FaultyStorage, When};
     use pitr_storage::open_url;
 

@@ -121,7 +121,7 @@ impl ClaimRenewal {
             if let (true, Some(standing), true) =
                 (error.is_other_history(), &standing, renewed.is_some())
             {
-                close(archive, standing).await?;
+                object::close(archive, standing, history::checkpoint(archive).await?).await?;
             }
             return Err(error);
         }
@@ -180,18 +180,6 @@ impl ClaimRenewal {
         self.is_ours = true;
         Ok(())
     }
-}
-
-/// Notes in the archive that its history was given up. It can be restored up to where it has come.
-async fn close(archive: &SharedStorage, standing: &StandingClaim) -> Result<(), AuthorityError> {
-    let next = Claim {
-        checkpoint: history::checkpoint(archive).await?,
-        closed: true,
-        released: true,
-        ..standing.claim.clone()
-    };
-    object::change(archive, Some(standing), &next).await?;
-    Ok(())
 }
 
 /// Gives up a claim that this process renewed, so that a successor need not wait.

@@ -13,8 +13,7 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::preflight::storage_rights;
 use crate::restore::last::LastRestore;
-use crate::timeline::archive;
-use crate::timeline::ingest_notes;
+use crate::timeline::{archive, catalog, ingest_notes};
 use crate::{ranges, time};
 
 /// Makes sure that the archive can be continued, and moves the begin of the task to its end.
@@ -26,6 +25,10 @@ pub(super) async fn resume(
     mut info: ArchiveInfo,
     started: &mut Started,
 ) -> Result<(), Failure> {
+    if let Some(reached) = catalog::open(storage).await?.closed_at() {
+        let uri = info.uri;
+        return Err(AuthorityError::Closed { uri, reached }.into());
+    }
     inspection.preflight.continue_log();
     begin_at_end(cluster, request, &info, started)?;
     for restore in LastRestore::read_all(cluster).await? {

@@ -5,7 +5,7 @@ pub mod compact;
 mod continued_archive;
 pub mod foreign_imports;
 pub mod lost_history;
-mod move_out;
+pub mod move_out;
 mod new_archive;
 mod new_credentials;
 pub mod notes;

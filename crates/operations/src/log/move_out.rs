@@ -6,45 +6,107 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use pitr_archive::open::meta_paths;
+use pitr_archive::open::{StandingClaim, meta_paths};
 use pitr_archive::{ArchiveError, catalog, meta_index};
+use pitr_authority::AuthorityError;
+use pitr_authority::claim::object;
 use pitr_env::SystemClock;
 use pitr_format::catalog::Catalog;
-use pitr_format::chain::ChainNote;
+use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::claim::Term;
 use pitr_format::object_name::{self, META_DIR, MOVED_OUT_DIR, MetaName, SNAPSHOT_HEAD};
-use pitr_format::{Ts, checkpoint_ts};
-use pitr_storage::{SharedStorage, StorageError};
+use pitr_format::{Class, Ts, checkpoint_ts};
+use pitr_storage::{ObjectVersion, SharedStorage, StorageError};
 
+use crate::codes::Code;
+use crate::failure::Failure;
 use crate::timeline::snapshot_folders::{self, folder_of, list_path};
+use crate::{time, timeline};
 
 /// Metas that are read at a time.
 const AT_A_TIME: usize = 16;
 
-/// Moves the metas of these claims, which began where the archive had reached their first `from`, and sets the
-/// checkpoints to what the own cluster had proved. How many were moved. Can be repeated after any failure.
-pub async fn move_out(
+/// Takes out what the claims `others` wrote, and returns the number of their metas. `proved`: the end of the own cluster's log. If that
+/// is not possible, it closes the archive where they began, because both histories are the same until then. Can be repeated.
+pub async fn move_out_or_close(
+    archive: &SharedStorage,
+    standing: &StandingClaim,
+    others: &[Term],
+    proved: Ts,
+) -> Result<usize, Failure> {
+    let begin = others.first().map_or(Ts::ZERO, |term| term.from);
+    let log_min = timeline::archive::info(archive.as_ref()).await?.log_min();
+    if log_min > begin {
+        let what = "another cluster has truncated the archive past the end of this cluster's log";
+        return Err(Failure::new(Code::HistoryGone, what)
+            .at(format!(
+                "{}, which begins at {}",
+                archive.uri(),
+                time::line(log_min)
+            ))
+            .effect("nothing was changed; the archive holds only the history of the other cluster")
+            .action("start a new log into an empty storage, with `--with-base`"));
+    }
+    let later = metas_since(archive, begin).await?;
+    let obstacle = match later.iter().find(|path| ChainLink::of(path).is_none()) {
+        // TiKV's own log backup knows no claims.
+        Some(path) => format!("{path} does not name the cluster that wrote it"),
+        None => match move_out(archive, others, proved).await {
+            Ok(metas) => return Ok(metas),
+            Err(error) if error.class() == Class::Retry => return Err(error.into()),
+            // Nothing may be deleted here.
+            Err(error) => error.to_string(),
+        },
+    };
+    object::close(archive, standing, begin).await?;
+    let (uri, reached) = (archive.uri(), begin);
+    let effect = format!("what another cluster wrote cannot be taken out: {obstacle}");
+    Err(Failure::from(AuthorityError::Closed { uri, reached }).effect(effect))
+}
+
+/// The metas that may have been written after the archive had reached `begin`: a flush is later than all that was durable before it.
+async fn metas_since(archive: &SharedStorage, begin: Ts) -> Result<Vec<String>, StorageError> {
+    let mut paths = meta_paths(archive).await?;
+    paths.retain(|path| MetaName::parse(path).map_or(true, |name| name.flush_ts >= begin));
+    Ok(paths)
+}
+
+/// Moves the metas of these claims, which began where the archive had reached their first `from`, and lowers the checkpoints to `proved`.
+async fn move_out(
     archive: &SharedStorage,
     claims: &[Term],
     proved: Ts,
 ) -> Result<usize, StorageError> {
     // First, so that nobody restores to a time of which a part is gone.
     lower_checkpoints(archive, proved).await?;
-    let begin = claims.iter().map(|term| term.from).min();
+    let begin = claims.first().map_or(Ts::ZERO, |term| term.from);
     let names: BTreeSet<_> = claims.iter().map(|term| term.name).collect();
-    let forget = |catalog: &mut Catalog| catalog.snapshots.retain(|entry| Some(entry.at) < begin);
-    match catalog::update(archive.as_ref(), &SystemClock::new(), forget).await {
+    let listed = snapshot_folders::objects(archive).await?;
+    let folders = listed.iter().filter_map(|it| folder_of(&it.object.path));
+    let record = |catalog: &mut Catalog| {
+        let recorded = catalog
+            .snapshots
+            .iter()
+            .map(|it| (it.at, it.folder.clone()));
+        let later = folders
+            .clone()
+            .chain(recorded)
+            .filter(|(at, _)| *at > begin);
+        catalog
+            .moved_out
+            .snapshots
+            .extend(later.map(|(_, folder)| folder));
+        catalog.moved_out.claims.extend(&names);
+        catalog.snapshots.retain(|entry| entry.at <= begin);
+    };
+    match catalog::update(archive.as_ref(), &SystemClock::new(), record).await {
         Err(ArchiveError::Storage(error)) => return Err(error),
         // A catalog that cannot be read is made again of the lists that are left.
-        _ => move_snapshots(archive, begin.unwrap_or(Ts::ZERO)).await?,
+        _ => move_snapshots(archive, &listed, begin).await?,
     }
-    // A flush is later than everything that was durable before it.
-    let is_later =
-        |path: &String| MetaName::parse(path).map_or(true, |name| Some(name.flush_ts) >= begin);
     // Readers would find their copies there.
-    meta_index::forget(archive, begin.unwrap_or(Ts::ZERO)).await?;
-    let paths = meta_paths(archive).await?.into_iter().filter(is_later);
-    let moved = futures::stream::iter(paths)
+    meta_index::forget(archive, begin).await?;
+    let moved = futures::stream::iter(metas_since(archive, begin).await?)
         .map(|path| move_if(archive, path, &names))
         .buffer_unordered(AT_A_TIME)
         .try_fold(0, |moved, is_moved| async move {
@@ -54,12 +116,16 @@ pub async fn move_out(
 }
 
 /// Nobody can tell whose the snapshots are that were begun since, so none of them counts any more.
-async fn move_snapshots(archive: &SharedStorage, since: Ts) -> Result<(), StorageError> {
-    for object in snapshot_folders::objects(archive).await? {
-        let path = object.object.path;
+async fn move_snapshots(
+    archive: &SharedStorage,
+    listed: &[ObjectVersion],
+    since: Ts,
+) -> Result<(), StorageError> {
+    for object in listed {
+        let path = object.object.path.clone();
         let is_later = folder_of(&path).filter(|(ts, folder)| {
             let is_mark = path == list_path(folder) || path == format!("{folder}{SNAPSHOT_HEAD}");
-            *ts >= since && is_mark
+            *ts > since && is_mark
         });
         if is_later.is_none() {
             continue;
@@ -109,7 +175,7 @@ async fn lower_checkpoints(archive: &SharedStorage, proved: Ts) -> Result<(), St
 
 #[cfg(test)]
 mod tests {
-    use pitr_format::chain::{ChainLink, EarlierMetas};
+    use pitr_format::chain::EarlierMetas;
     use pitr_format::meta::{build_metadata, encode_metadata};
     use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
     use pitr_storage::{StorageErrorKind, open_url};

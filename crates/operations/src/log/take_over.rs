@@ -6,13 +6,13 @@ use pitr_archive::open::StandingClaim;
 use pitr_authority::claim::{ClaimObserver, ClaimState, object, terms};
 use pitr_authority::{AuthorityError, history};
 use pitr_cluster::pd::is_history_lost;
+use pitr_format::Ts;
 use pitr_format::claim::{Claim, Term};
 use pitr_format::object_name::MOVED_OUT_DIR;
-use pitr_format::{Class, Ts};
 use pitr_storage::SharedStorage;
 use tokio::time::{Instant, sleep};
 
-use super::move_out::move_out;
+use super::move_out::move_out_or_close;
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
@@ -119,26 +119,9 @@ async fn take_out(
             .effect("nothing was changed; a log from there would have a hole")
             .action("start a new log into an empty storage, with `--with-base`"));
     }
-    match move_out(storage, others, proved).await {
-        Ok(metas) => {
-            history::continue_from(&cluster.tasks, &uri, proved).await?;
-            Ok((metas, proved))
-        }
-        Err(error) if error.class() == Class::Retry => Err(error.into()),
-        // Nothing may be deleted here. Until they came, both histories are the same.
-        Err(error) => {
-            let closed = Claim {
-                checkpoint: begin,
-                released: true,
-                closed: true,
-                ..stands.claim.clone()
-            };
-            object::change(storage, Some(stands), &closed).await?;
-            let why = format!("what another cluster wrote cannot be taken out: {error}");
-            let reached = begin;
-            Err(Failure::from(AuthorityError::Closed { uri, reached }).effect(why))
-        }
-    }
+    let metas = move_out_or_close(storage, stands, others, proved).await?;
+    history::continue_from(&cluster.tasks, &uri, proved).await?;
+    Ok((metas, proved))
 }
 
 fn written_by_others(uri: String, others: &[Term]) -> AuthorityError {

@@ -88,7 +88,9 @@ impl IndexCache {
                 files.collect::<Vec<_>>(),
             )
         });
-        let history = (head, info.log_min(), writers, objects);
+        // A take-over may also end the archive earlier.
+        let reach = (info.log_min(), info.log_max.min(Some(until)));
+        let history = (head, reach, writers, objects);
         let changes = (
             &info.migrations,
             bypasses,

@@ -116,7 +116,7 @@ impl History {
             (None, note)
         } else if let Some(damaged) = self.damaged.iter().rfind(|at| **at <= ts) {
             let note = format!(
-                "the snapshot of {} is damaged, and no other one can take its place yet: it stays, with the log",
+                "the snapshot of {} is damaged or does not fit the log, and no other one can take its place yet: it stays, with the log",
                 time::line(*damaged)
             );
             (None, note)

@@ -128,8 +128,11 @@ impl Retention {
             match snapshot.state {
                 SnapshotState::Usable if assessed.distorted.contains(&snapshot.at) => {}
                 SnapshotState::Usable => usable.push(snapshot),
-                SnapshotState::InDoubt(_) | SnapshotState::Damaged(_) => damaged.push(snapshot.at),
-                SnapshotState::Unsuited(_) | SnapshotState::Vanished => {}
+                // The keys and the cluster of a snapshot have no checksum, so one that does not suit may be damaged too.
+                SnapshotState::InDoubt(_)
+                | SnapshotState::Damaged(_)
+                | SnapshotState::Unsuited(_) => damaged.push(snapshot.at),
+                SnapshotState::Vanished => {}
             }
         }
         // The safepoint has no checksum, and may hide these.

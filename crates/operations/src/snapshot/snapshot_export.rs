@@ -150,7 +150,9 @@ impl Export {
 
     /// The folder of the snapshot.
     async fn choose(&self) -> Result<String, Failure> {
-        let mut all = base::list(self.archive.storage()).await?;
+        let listed = snapshot_folders::objects(self.archive.storage()).await?;
+        let mut all = base::expected(&self.archive, &listed);
+        all.retain(|(at, _)| self.archive.closed_at().is_none_or(|end| *at <= end));
         // Of two of one time, the first needs no other folder.
         all.dedup_by_key(|(at, _)| *at);
         all.retain(|(at, _)| self.at.is_none_or(|wanted| *at <= wanted));

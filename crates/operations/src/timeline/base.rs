@@ -123,6 +123,7 @@ pub fn expected(archive: &Archive, listed: &[ObjectVersion]) -> Vec<(Ts, String)
             .filter_map(|listed| snapshot_folders::folder_of(&listed.object.path));
         all.extend(folders.filter(|(at, _)| *at == start));
     }
+    all.retain(|(_, folder)| !archive.catalog().is_foreign(folder));
     all.into_iter().collect()
 }
 

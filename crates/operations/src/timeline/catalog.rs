@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_archive::truncation::Truncation;
+use pitr_archive::truncation::{Truncation, delete};
 use pitr_archive::{Archive, Env, coverage};
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, LogStart, SnapshotEntry, digest};
@@ -17,8 +17,10 @@ use pitr_format::start_probe::StartProbe;
 use pitr_storage::{SharedStorage, StorageError};
 use tokio::time::timeout;
 
+use super::archive::refuse_lost_ranges;
 use super::snapshot_folders::{self, folder_of, list_path};
 use super::{base, holds};
+use crate::codes::Code;
 use crate::failure::Failure;
 use crate::ranges::RawRange;
 
@@ -99,7 +101,7 @@ pub(crate) async fn reconcile_with(
         let is_known = known
             .snapshot(folder)
             .is_some_and(|entry| entry.list_digest.is_some());
-        if !is_known && *at >= archive.info.log_min() {
+        if !is_known && !known.is_foreign(folder) && *at >= archive.info.log_min() {
             snapshots.extend(describe_snapshot(storage, folder).await?);
         }
     }
@@ -115,6 +117,9 @@ pub(crate) async fn reconcile_with(
             }
         }
         notes.iter().for_each(|note| catalog.put_gap(note));
+        if let Some(end) = archive.closed_at() {
+            catalog.close(end);
+        }
         snapshots
             .iter()
             .for_each(|entry| adopt_snapshot(catalog, entry, false));
@@ -133,13 +138,25 @@ pub(super) async fn has_objects_before(
         || !Truncation::plan(archive, until).await?.metas.is_empty())
 }
 
-/// Records the ranges of a running task for an archive that has lost `tikv-pitr/start.json` before it had a catalog. Whether they were
-/// empty is not known any more.
-pub async fn adopt_ranges(
-    archive: &Archive,
+/// What the coordinator of a running task does: [`reconcile`], and it records the `ranges` of the task if the archive has lost them.
+pub async fn maintain(
+    storage: &SharedStorage,
     task: &str,
     ranges: &[RawRange],
 ) -> Result<(), Failure> {
+    let archive = open(storage).await?;
+    reconcile(&archive).await?;
+    match refuse_lost_ranges(&archive).await {
+        Err(lost) if lost.code == Code::ArchiveDamaged => {
+            adopt_ranges(&archive, task, ranges).await
+        }
+        checked => checked,
+    }
+}
+
+/// Records the ranges of a running task for an archive that has lost `tikv-pitr/start.json` before it had a catalog. Whether they were
+/// empty is not known any more.
+async fn adopt_ranges(archive: &Archive, task: &str, ranges: &[RawRange]) -> Result<(), Failure> {
     let adopt = |catalog: &mut Catalog| {
         if let Some(start) = &mut catalog.start {
             start.probe.get_or_insert(StartProbe {
@@ -159,6 +176,8 @@ pub(crate) fn truncate(catalog: &mut Catalog, until: Ts) {
     let until = until.max(catalog.truncated_to);
     catalog.truncated_to = until;
     catalog.snapshots.retain(|entry| entry.at >= until);
+    let is_retained = |folder: &String| folder_of(folder).is_some_and(|(at, _)| at >= until);
+    catalog.moved_out.snapshots.retain(is_retained);
     let snapshots = &catalog.snapshots;
     catalog
         .damage
@@ -179,15 +198,19 @@ pub async fn publish_snapshot(
     read_until: Ts,
     written_by: &str,
 ) -> Result<bool, Failure> {
+    let storage = archive.storage();
+    if archive.catalog().is_foreign(folder) {
+        delete(storage, &list_path(folder)).await?;
+    }
     // First, so that no reader finds the list without it.
     record(archive, |catalog| {
+        catalog.moved_out.snapshots.remove(folder);
         let mut entry = catalog.snapshot(folder).cloned().unwrap_or_default();
         (entry.at, entry.folder) = (meta.ts, folder.to_owned());
         entry.read_until = entry.read_until.max(read_until);
         catalog.put_snapshot(entry);
     })
     .await?;
-    let storage = archive.storage();
     let is_own = snapshot_folders::publish(storage, folder, meta, written_by).await?;
     if let Some(entry) = describe_snapshot(storage, folder).await? {
         record(archive, |catalog| adopt_snapshot(catalog, &entry, is_own)).await?;

@@ -110,7 +110,8 @@ impl Watch {
             return Ok(Some((reason, again(""))));
         }
         let text = format!("{} {}", failure.what, failure.place);
-        let Some((at, folder)) = snapshot_in(&text) else {
+        // Only a truncation that moves the begin of the archive removes the snapshot there.
+        let Some((at, folder)) = snapshot_in(&text).filter(|(at, _)| *at != now) else {
             return Ok(None);
         };
         // A truncation removes the entry in the catalog first.

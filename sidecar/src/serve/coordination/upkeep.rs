@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 use pitr_archive::{Env, meta_index};
 use pitr_cluster::tasks::Task;
 use pitr_coordinator::leadership::Beside;
-use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::timeline::archive_cost::measure_daily;
-use pitr_operations::timeline::{archive, catalog};
+use pitr_operations::timeline::catalog;
 use pitr_storage::SharedStorage;
 use tokio::time::sleep;
 
@@ -85,7 +84,7 @@ impl Upkeep {
         if asks_for_cost {
             let task = task.clone();
             on_own_thread(async move || {
-                update_catalog(&storage, &task).await?;
+                catalog::maintain(&storage, &task.name, &task.ranges).await?;
                 measure_daily(&storage).await
             })
             .await?;
@@ -102,15 +101,4 @@ async fn index_metas(storage: SharedStorage) -> Result<(), Failure> {
         }
     }
     Ok(())
-}
-
-async fn update_catalog(storage: &SharedStorage, task: &Task) -> Result<(), Failure> {
-    let archive = catalog::open(storage).await?;
-    catalog::reconcile(&archive).await?;
-    match archive::refuse_lost_ranges(&archive).await {
-        Err(lost) if lost.code == Code::ArchiveDamaged => {
-            catalog::adopt_ranges(&archive, &task.name, &task.ranges).await
-        }
-        checked => checked,
-    }
 }

@@ -110,8 +110,7 @@ impl ArchiveFacts {
     ) -> Result<Self, Failure> {
         let (archive, info) = (timeline.archive(), timeline.info());
         // A log that was truncated past a snapshot does not lead on from it, and nothing after the end of a closed history is restored.
-        let closed = archive.claim().filter(|claim| claim.closed);
-        let times = info.log_min()..=closed.map_or(Ts::MAX, |claim| claim.checkpoint);
+        let times = info.log_min()..=archive.closed_at().unwrap_or(Ts::MAX);
         let (examined, past_log) = tokio::join!(
             base::examine(timeline, ranges, listed, |at| times.contains(&at)
                 && is_wanted(at)),
