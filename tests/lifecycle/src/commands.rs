@@ -9,6 +9,7 @@ use pitr_format::lock::TRUNCATING;
 use pitr_format::object_name::HOLDS_DIR;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::compact::compact;
+use pitr_operations::ranges;
 use pitr_operations::retention::{Keep, Retention};
 use pitr_operations::snapshot::derived_snapshot;
 use pitr_operations::timeline::{Begin, LogSource, When, base, catalog, holds};
@@ -16,6 +17,7 @@ use pitr_operations::verification::data;
 use pitr_storage::SharedStorage;
 use serde_json::{Value, json};
 
+use crate::copy::LogState;
 use crate::readers::require_cause;
 use crate::steps::{Command, Step, Time};
 use crate::storage::{Kill, ModelStorage};
@@ -49,7 +51,8 @@ impl World {
             Err(failure) => require_cause(&failure)?,
             Ok(()) => {}
         }
-        self.check_promises(before, promised_from).await
+        self.check_promises(before, promised_from, self.checkpoint)
+            .await
     }
 
     pub(crate) async fn run_command_with_lag(&mut self, command: Command) -> Result<(), Violation> {
@@ -62,7 +65,8 @@ impl World {
         self.has_silent_damage = has_silent_damage;
         self.end_lag();
         ended.or_else(|failure| require_cause(&failure))?;
-        self.check_promises(before, promised_from).await
+        self.check_promises(before, promised_from, self.checkpoint)
+            .await
     }
 
     pub(crate) async fn interrupt_command(
@@ -83,7 +87,8 @@ impl World {
         if self.bug != Some(Bug::LockNeverExpires) {
             expire_locks(&storage);
         }
-        self.check_promises(before, promised_from).await
+        self.check_promises(before, promised_from, self.checkpoint)
+            .await
     }
 
     pub(crate) fn keep_as_released(&mut self, name: u8, time: Time) {
@@ -100,7 +105,12 @@ impl World {
 
     /// With every object back, `verify data`, a new snapshot and a truncation must lead to an archive that restores the present.
     pub(crate) async fn check_recovery(&mut self) -> Result<(), Violation> {
-        self.repair();
+        let has_lost_history = self.has_copy_truncated_the_original().await;
+        self.take_over(None).await?;
+        if self.log_state == LogState::Closed || has_lost_history {
+            // The advice is to begin another archive.
+            return self.check_gaps().await;
+        }
         // The first flush ends an open transaction.
         for step in [Step::Snapshot, Step::Flush, Step::Flush] {
             self.step(step).await?;
@@ -124,11 +134,8 @@ impl World {
         match command {
             Command::MakeBase(time) => {
                 *promised_from = Some(Ts::ZERO);
-                let when = if time == Time::End {
-                    When::default()
-                } else {
-                    When::at(self.resolve(time))
-                };
+                let at = Some(self.resolve(time)).filter(|_| time != Time::End);
+                let when = at.map_or(When::default(), When::at);
                 let source = LogSource::at(self.timeline(storage).await?, when);
                 derived_snapshot::make(source, self.temp_dir(), Arc::default()).await?;
             }
@@ -169,13 +176,19 @@ impl World {
             }
             Command::Upkeep => {
                 meta_index::extend(&storage, &env).await?;
-                catalog::reconcile(&catalog::open(&storage).await?).await?;
+                catalog::maintain(&storage, "model", &[ranges::everything()]).await?;
             }
         }
         Ok(())
     }
 
-    async fn truncate(&self, keep: Keep, promised_from: &mut Option<Ts>) -> Result<(), Failure> {
+    async fn truncate(
+        &mut self,
+        keep: Keep,
+        promised_from: &mut Option<Ts>,
+    ) -> Result<(), Failure> {
+        // It may remove the snapshot of an interrupted restore.
+        self.target.may_refuse = true;
         let planned = Retention::plan(self.timeline(self.shared()).await?, keep).await?;
         let days_logged = (self.checkpoint.physical_ms() - self.start.physical_ms()) / DAY_MS;
         *promised_from = Some(match keep {
@@ -196,11 +209,12 @@ impl World {
         Ok(())
     }
 
-    /// Restores some of the promised times. One that is refused must have been refused `before` too.
-    async fn check_promises(
+    /// Restores some of the promised times up to `until`. One that is refused must have been refused `before` too.
+    pub(crate) async fn check_promises(
         &mut self,
         before: Arc<ModelStorage>,
         promised_from: Option<Ts>,
+        until: Ts,
     ) -> Result<(), Violation> {
         let is_removed = |path: &String| !self.storage.contents().objects.contains_key(path);
         let is_changed = before.contents().objects.keys().any(is_removed)
@@ -214,12 +228,13 @@ impl World {
             .times
             .iter()
             .copied()
-            .filter(|at| (from..=self.checkpoint).contains(at))
+            .filter(|at| (from..=until).contains(at))
             .collect();
         let mut samples: Vec<_> = (0..3)
             .filter_map(|third| times.get(times.len() * third / 3).copied())
             .collect();
-        samples.extend(self.model.holds.values().chain([&self.checkpoint]));
+        samples.extend(self.model.holds.values().chain([&until]));
+        samples.retain(|at| *at <= until);
         samples.sort();
         samples.dedup();
         for at in samples {

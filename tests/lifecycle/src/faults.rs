@@ -55,6 +55,7 @@ impl World {
             }
         };
         contents.harm(&path, wrong);
+        (self.was_harmed, self.target.may_refuse) = (true, true);
         self.has_silent_damage |= harm != Harm::Lost;
     }
 

@@ -1,13 +1,16 @@
 //! The life of an archive against an independent model: random sequences of real operations, interruptions and damaged objects.
 //!
 //! The observer writes the log, and the commands are those of `pitr-operations`. They run in one process with simulated time, on a storage
-//! in memory. The [`model`] knows only the keys by time, and which times were promised. See [`Invariant`] for what must hold.
+//! in memory. Only a cluster, as the target of some restores, runs in real time. The [`model`] knows only the keys by time, and which times were promised. See [`Invariant`] for what must hold.
 //!
 //! A new command gets a [`Step`]. A new kind of object is damaged like all others without being named here.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod cluster;
 mod commands;
+mod copy;
 mod faults;
+mod generate;
 pub mod model;
 mod process;
 mod readers;
@@ -15,6 +18,7 @@ mod snapshot;
 pub mod steps;
 pub mod storage;
 mod tables;
+mod targets;
 mod world;
 mod writer;
 

@@ -1,7 +1,6 @@
 //! Reads the archive in each way, and compares the answer with the model.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,7 +13,6 @@ use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::past::{self, PastData};
-use pitr_operations::restore::{self, directory};
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_operations::timeline::{Begin, KeySelection, LogSource, When, Writing, completeness};
 use pitr_operations::{ranges, verification};
@@ -26,7 +24,6 @@ use pitr_storage::SharedStorage;
 
 use crate::model::State;
 use crate::steps::{Reader, Time};
-use crate::storage::Kill;
 use crate::{Bug, Invariant, Violation, World};
 
 /// What a restore of some keys only reads: none of those that bypass the log.
@@ -47,7 +44,7 @@ impl World {
                 begin,
             )
             .await;
-        self.judge(Some(at), restored, |state| state)
+        self.judge(Some(at), restored, text_of)
     }
 
     pub(crate) async fn check_reader(
@@ -55,34 +52,21 @@ impl World {
         reader: Reader,
         time: Time,
     ) -> Result<(), Violation> {
-        let asked = (time != Time::End).then(|| self.resolve(time));
+        let asked = Some(self.resolve(time)).filter(|_| time != Time::End);
         let when = asked.map_or(When::default(), When::at);
-        let digest = |state: State| {
-            let mut digest = ScanDigest::default();
-            state.iter().for_each(|(key, value)| digest.add(key, value));
-            digest.to_string()
-        };
         let judged = match reader {
             Reader::Restore => {
                 let restored = self
                     .restore(self.shared(), when, KeySelection::Logged, Begin::Newest)
                     .await;
-                self.judge(asked, restored, |state| state)
+                self.judge(asked, restored, text_of)
             }
             Reader::RestorePart => {
-                let keys = KeySelection::of(vec![(PART.0.into(), PART.1.into())]);
-                let restored = self.restore(self.shared(), when, keys, Begin::Newest).await;
-                let part = |state: State| {
-                    state
-                        .into_iter()
-                        .filter(|(key, _)| key[..] < *PART.1)
-                        .collect()
-                };
-                self.judge(asked, restored, part)
+                let restored = self.restore(self.shared(), when, part_selection(), Begin::Newest);
+                self.judge(asked, restored.await, |state| text_of(part_of(state)))
             }
-            Reader::Verify => self.judge(asked, self.verify(when).await, digest),
-            Reader::Scan => self.judge(asked, self.scan(when).await, |state| state),
-            Reader::Directory => self.judge(asked, self.restore_directory(when).await, digest),
+            Reader::Verify => self.judge(asked, self.verify(when).await, |state| digest_of(&state)),
+            Reader::Scan => self.judge(asked, self.scan(when).await, text_of),
         };
         judged.map(drop)
     }
@@ -92,21 +76,6 @@ impl World {
         let checked = self.check_reader(Reader::Restore, time).await;
         self.end_lag();
         checked
-    }
-
-    pub(crate) async fn interrupt_restore(&mut self, time: Time, reads: u8) {
-        let when = if time == Time::End {
-            When::default()
-        } else {
-            When::at(self.resolve(time))
-        };
-        self.storage.contents().kill = Some(Kill::AfterRangeReads(reads));
-        tokio::select! {
-            biased;
-            () = self.storage.killed() => {}
-            _ = self.restore_directory(when) => {}
-        }
-        self.storage.contents().kill = None;
     }
 
     /// Restores the first and the last time of each stretch that `gaps` names, and `status` after it.
@@ -149,11 +118,11 @@ impl World {
     }
 
     /// Compares an answer, which states its time, with what `shown` makes of the model's state.
-    fn judge<T: PartialEq + std::fmt::Debug>(
+    fn judge(
         &self,
         asked: Option<Ts>,
-        answer: Result<(Ts, T), Failure>,
-        shown: impl Fn(State) -> T,
+        answer: Result<(Ts, String), Failure>,
+        shown: impl Fn(State) -> String,
     ) -> Result<Result<(), Failure>, Violation> {
         let (at, answer) = match answer {
             Ok(answer) => answer,
@@ -162,7 +131,7 @@ impl World {
         let expected = shown(self.model.at(asked.unwrap_or(at)));
         if answer != expected || asked.is_some_and(|asked| asked != at) {
             return Invariant::RightOrRefused.violated(format!(
-                "asked for {asked:?}, got {at} with {answer:?} instead of {expected:?}"
+                "asked for {asked:?}, got {at} with {answer} instead of {expected}"
             ));
         }
         Ok(Ok(()))
@@ -174,7 +143,7 @@ impl World {
         when: When,
         keys: KeySelection,
         begin: Begin,
-    ) -> Result<(Ts, State), Failure> {
+    ) -> Result<(Ts, String), Failure> {
         let mut source = LogSource::at(self.timeline(storage).await?, when);
         (source.keys, source.policy.begin) = (keys, begin);
         let mut state = source.open().await?;
@@ -189,7 +158,7 @@ impl World {
                 .write_to(&target, Writing::default(), options, Arc::default())
                 .await
             {
-                Ok(_) => return Ok((state.restored, target.visible())),
+                Ok(_) => return Ok((state.restored, text_of(visible(&target.families.lock())))),
                 Err(failure) => state = source.reopen(state, failure).await?,
             }
         }
@@ -201,7 +170,7 @@ impl World {
         Ok((Ts::new(verified.moment.tso), verified.scan_digest))
     }
 
-    async fn scan(&self, when: When) -> Result<(Ts, State), Failure> {
+    async fn scan(&self, when: When) -> Result<(Ts, String), Failure> {
         let options = past::Options {
             temp_dir: self.temp_dir(),
             cache_bytes: 1 << 30,
@@ -221,22 +190,33 @@ impl World {
             Ok::<_, Failure>(())
         };
         data.while_read(reading).await?;
-        Ok((at, state))
+        Ok((at, text_of(state)))
     }
+}
 
-    async fn restore_directory(&self, when: When) -> Result<(Ts, String), Failure> {
-        let options = restore::Options {
-            temp_dir: self.temp_dir(),
-            ..restore::Options::default()
-        };
-        let (source, dir) = (
-            LogSource::at(self.timeline(self.shared()).await?, when),
-            self.folder("restored"),
-        );
-        let restored = directory::restore(source, &dir, &options, Arc::default()).await?;
-        fs::remove_dir_all(dir).unwrap();
-        Ok((Ts::new(restored.restored.tso), restored.scan_digest))
-    }
+/// Selects [`PART`].
+pub(crate) fn part_selection() -> KeySelection {
+    KeySelection::of(vec![(PART.0.into(), PART.1.into())])
+}
+
+pub(crate) fn part_of(mut state: State) -> State {
+    state.retain(|key, _| key[..] < *PART.1);
+    state
+}
+
+/// The keys and the beginnings of their values for a report, and a digest of everything.
+pub(crate) fn text_of(state: State) -> String {
+    let pairs = state.iter().map(|(key, value)| {
+        let beginning = &value[..value.len().min(20)];
+        format!("{}={} ", key.escape_ascii(), beginning.escape_ascii())
+    });
+    pairs.chain([digest_of(&state)]).collect()
+}
+
+fn digest_of(state: &State) -> String {
+    let mut digest = ScanDigest::default();
+    state.iter().for_each(|(key, value)| digest.add(key, value));
+    digest.to_string()
 }
 
 /// A failure must be about the archive or the request, and say what to do.
@@ -261,25 +241,21 @@ struct MapTarget {
     families: Arc<Mutex<[Pairs; 2]>>,
 }
 
-impl MapTarget {
-    /// The newest version of each key.
-    fn visible(&self) -> State {
-        let [values, writes] = &*self.families.lock();
-        let mut newest = BTreeMap::new();
-        for (versioned, record) in writes {
-            let (key, _) = decode_prefix(split_versioned(versioned).unwrap().0).unwrap();
-            let write = WriteView::parse(record).unwrap();
-            let long =
-                || values[&EncodedKey::encode(&key).at(write.start_ts).into_bytes()[..]].clone();
-            let value = (write.kind == WriteType::Put)
-                .then(|| write.short_value.map_or_else(long, <[u8]>::to_vec));
-            newest.entry(key).or_insert(value);
-        }
-        newest
-            .into_iter()
-            .filter_map(|(key, value)| Some((key, value?)))
-            .collect()
+/// The newest version of each key in the column families `default` and `write`.
+pub(crate) fn visible([values, writes]: &[Pairs; 2]) -> State {
+    let mut newest = BTreeMap::new();
+    for (versioned, record) in writes {
+        let (key, _) = decode_prefix(split_versioned(versioned).unwrap().0).unwrap();
+        let write = WriteView::parse(record).unwrap();
+        let long = || values[&EncodedKey::encode(&key).at(write.start_ts).into_bytes()[..]].clone();
+        let value = (write.kind == WriteType::Put)
+            .then(|| write.short_value.map_or_else(long, <[u8]>::to_vec));
+        newest.entry(key).or_insert(value);
     }
+    newest
+        .into_iter()
+        .filter_map(|(key, value)| Some((key, value?)))
+        .collect()
 }
 
 struct MapFile<'a> {

@@ -11,8 +11,7 @@ use pitr_format::{Cf, Ts};
 use pitr_operations::ranges;
 use pitr_operations::timeline::snapshot_head::Head;
 use pitr_proto::backup::File;
-use pitr_restore_worker::sst::SstWriter;
-use pitr_restore_worker::sst::rocks::RocksSstFactory;
+use pitr_restore_worker::sst::{SstFactory, SstWriter};
 use sha2::{Digest as _, Sha256};
 
 use crate::storage::ModelStorage;
@@ -27,6 +26,7 @@ pub type Version = (Vec<u8>, Ts, Vec<u8>);
 
 /// Writes everything but the list of the files, and returns that.
 pub fn write_files(
+    factory: &dyn SstFactory,
     storage: &ModelStorage,
     folder: &str,
     at: Ts,
@@ -38,7 +38,7 @@ pub fn write_files(
     storage
         .contents()
         .set(&format!("{folder}{SNAPSHOT_HEAD}"), head.into());
-    let (factory, mut files) = (RocksSstFactory::default(), Vec::new());
+    let mut files = Vec::new();
     for (region, (start, end)) in REGIONS.into_iter().enumerate() {
         for cf in [Cf::Default, Cf::Write] {
             let (mut file, mut sum, mut entries) =
@@ -58,7 +58,7 @@ pub fn write_files(
             if entries.is_empty() {
                 continue;
             }
-            let mut writer = SstWriter::create(&factory, random, temp_dir, cf).unwrap();
+            let mut writer = SstWriter::create(factory, random, temp_dir, cf).unwrap();
             for entry in entries {
                 writer.put(&entry.key, &entry.value).unwrap();
             }

@@ -1,8 +1,5 @@
 //! The steps of a sequence. Their numbers are resolved against the world when they run, so any step can be left out.
 
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
-
 /// How the archive begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Setup {
@@ -12,6 +9,8 @@ pub struct Setup {
     pub is_begun_by_released: bool,
     /// The metas are those of TiKV's own log backup, which do not prove that none is missing.
     pub is_written_by_tikv: bool,
+    /// The target of restores is a cluster instead of a directory.
+    pub has_target_cluster: bool,
 }
 
 /// One of the times at which something has happened.
@@ -21,6 +20,37 @@ pub enum Time {
     End,
     /// So many steps back among those times, beginning again at the newest one after the oldest.
     Back(u8),
+    /// The one that the last step asked for.
+    Again,
+}
+
+/// The time of a restore, as its user gives it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestedTime {
+    /// A TSO, or none for [`Time::End`].
+    At(Time),
+    /// `-8s`.
+    SecondsAgo(u8),
+}
+
+/// The arguments of `restore point`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Request {
+    /// The point in time.
+    pub time: RequestedTime,
+    /// Only some keys.
+    pub is_part: bool,
+    /// From the archive of another task of the same cluster.
+    pub is_other_archive: bool,
+}
+
+/// What happens to the target of an interrupted restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Restored keys are removed.
+    Remove,
+    /// A key is written.
+    Add,
 }
 
 /// A command that changes the archive.
@@ -55,8 +85,6 @@ pub enum Reader {
     Verify,
     /// `scan`, with the caches of earlier ones.
     Scan,
-    /// `restore point --to rocksdb:`, into the directory of an interrupted one if there is one.
-    Directory,
 }
 
 /// What happens to an object.
@@ -107,8 +135,18 @@ pub enum Step {
     Read(Reader, Time),
     /// A restore while listings lack the objects of the last steps.
     ReadWithLag(Time),
-    /// A restore into a directory is killed at one of its requests.
-    InterruptRestore(Time, u8),
+    /// `restore point` into the target, which may hold an interrupted restore.
+    Restore(Request),
+    /// The same is interrupted at one of its reads.
+    InterruptRestore(Request, u8),
+    /// The target of an interrupted restore is changed.
+    ChangeTarget(Change),
+    /// A copy of the cluster continues the log, with changes of its own.
+    BeginCopy,
+    /// The copy ends, and the original runs `log start --take-over`.
+    TakeOver,
+    /// The same is killed at one of its changes of the archive.
+    InterruptTakeOver(u8),
     /// An object is harmed: the number of its kind among those that there are, of the object, and of the place in it.
     Damage(Harm, u8, u8, u16),
     /// A bit changes in a cache on this machine.
@@ -124,118 +162,4 @@ pub struct Sequence {
     pub setup: Setup,
     /// What happens then.
     pub steps: Vec<Step>,
-}
-
-impl Sequence {
-    /// The same seed gives the same sequence.
-    pub fn of_seed(seed: u64) -> Self {
-        let rng = &mut StdRng::seed_from_u64(seed);
-        let setup = Setup {
-            has_older_data: rng.random_bool(0.6),
-            is_begun_by_released: rng.random_bool(0.25),
-            is_written_by_tikv: seed % 8 >= 6,
-        };
-        let mut steps = Vec::new();
-        if setup.has_older_data && rng.random_bool(0.8) {
-            steps.push(Step::Snapshot);
-        }
-        // First a history, and then mostly trouble: commands and faults mean little in an empty archive.
-        for _ in 0..rng.random_range(2..6) {
-            steps.extend([Step::Write(rng.random()), grow(rng), Step::Flush]);
-        }
-        for _ in 0..rng.random_range(4..12) {
-            let step = any(rng);
-            steps.push(step);
-            // What the damage does to the next truncation or reader is what matters most.
-            if matches!(step, Step::Damage(..)) {
-                let next = [
-                    Step::Run(truncation(rng)),
-                    Step::Read(Reader::Restore, time(rng)),
-                    Step::Gaps,
-                ];
-                steps.push(next[rng.random_range(0..next.len())]);
-            }
-        }
-        Sequence { setup, steps }
-    }
-}
-
-fn grow(rng: &mut StdRng) -> Step {
-    match rng.random_range(0..20) {
-        0..5 => Step::Snapshot,
-        5..7 => Step::Run(Command::MakeBase(Time::End)),
-        7..9 => Step::Bypass,
-        9 => Step::SnapshotDuringBypass,
-        10 => Step::SnapshotElsewhere,
-        11..13 => Step::Days(rng.random_range(1..4)),
-        13..15 => Step::BeginLongTransaction(rng.random()),
-        15 => Step::Restart,
-        16 => Step::Run(Command::Keep(rng.random_range(0..2), time(rng))),
-        _ => Step::Write(rng.random()),
-    }
-}
-
-fn any(rng: &mut StdRng) -> Step {
-    match rng.random_range(0..100) {
-        0..12 => grow(rng),
-        12..20 => Step::Flush,
-        20..44 => Step::Run(command(rng)),
-        44..52 => Step::Interrupt(command(rng), rng.random_range(0..16)),
-        52..55 => Step::RunWithLag(command(rng)),
-        55..57 => Step::ReleasedKeep(rng.random_range(0..2), time(rng)),
-        57..61 => Step::Gaps,
-        61..66 => Step::Read(Reader::Restore, time(rng)),
-        66..68 => Step::Read(Reader::RestorePart, time(rng)),
-        68 => Step::Read(Reader::Verify, time(rng)),
-        69..72 => Step::Read(Reader::Scan, Time::End),
-        72 => Step::Read(Reader::Directory, time(rng)),
-        73 => Step::InterruptRestore(time(rng), rng.random_range(0..4)),
-        74..76 => Step::ReadWithLag(time(rng)),
-        76..78 => Step::DamageCache(rng.random()),
-        78..80 => Step::Repair,
-        _ => {
-            let harms = [
-                Harm::Lost,
-                Harm::Lost,
-                Harm::Cut,
-                Harm::Changed,
-                Harm::Changed,
-                Harm::Outdated,
-            ];
-            Step::Damage(
-                harms[rng.random_range(0..harms.len())],
-                rng.random(),
-                rng.random(),
-                rng.random(),
-            )
-        }
-    }
-}
-
-fn command(rng: &mut StdRng) -> Command {
-    match rng.random_range(0..16) {
-        0..3 => Command::MakeBase(time(rng)),
-        3 => Command::Compact,
-        4..10 => truncation(rng),
-        10..12 => Command::Keep(rng.random_range(0..2), time(rng)),
-        12 => Command::Release(rng.random_range(0..2)),
-        13..15 => Command::VerifyData,
-        _ => Command::Upkeep,
-    }
-}
-
-fn truncation(rng: &mut StdRng) -> Command {
-    if rng.random() {
-        Command::TruncateUntil(time(rng))
-    } else {
-        Command::KeepDaily([1, 1, 2, 7][rng.random_range(0..4)])
-    }
-}
-
-fn time(rng: &mut StdRng) -> Time {
-    if rng.random_bool(0.4) {
-        Time::End
-    } else {
-        Time::Back(rng.random())
-    }
 }

@@ -1,38 +1,81 @@
-//! Reads each distinct file of a snapshot through RocksDB only once. Opening a database for it takes longer than all the rest of a step.
+//! RocksDB's files, with a cache of their pairs. Opening a database to read one takes longer than all the rest of a step, so only files
+//! that were not written here, or were changed since, are read by RocksDB.
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use pitr_format::Cf;
 use pitr_restore_worker::engine::Pair;
-use pitr_restore_worker::sst::{SstError, SstReader, SstTable, Tables};
+use pitr_restore_worker::sst::{SstBuilder, SstError, SstFactory, SstReader, SstTable, Tables};
 
-/// RocksDB's writer, and its reader with a cache.
+/// See the module.
 pub fn cached() -> Tables {
+    let cache = Arc::new(Cache {
+        rocks: Tables::rocks(),
+        by_content: Mutex::default(),
+    });
     Tables {
-        reader: Arc::new(CachingReader::default()),
-        ..Tables::rocks()
+        writer: cache.clone(),
+        reader: cache,
     }
 }
 
-/// By the content of the file.
-#[derive(Default)]
-struct CachingReader(Mutex<HashMap<Vec<u8>, CachedTable>>);
+struct Cache {
+    rocks: Tables,
+    by_content: Mutex<HashMap<Vec<u8>, CachedTable>>,
+}
 
 #[derive(Clone)]
 struct CachedTable(Arc<[Pair]>);
 
-impl SstReader for CachingReader {
+struct CachingBuilder<'a> {
+    cache: &'a Cache,
+    rocks: Box<dyn SstBuilder + 'a>,
+    path: PathBuf,
+    pairs: Vec<Pair>,
+}
+
+impl SstFactory for Cache {
+    fn create<'a>(&'a self, path: &Path) -> Result<Box<dyn SstBuilder + 'a>, SstError> {
+        self.rocks.writer.create(path)
+    }
+
+    fn create_for<'a>(&'a self, cf: Cf, path: &Path) -> Result<Box<dyn SstBuilder + 'a>, SstError> {
+        Ok(Box::new(CachingBuilder {
+            cache: self,
+            rocks: self.rocks.writer.create_for(cf, path)?,
+            path: path.to_owned(),
+            pairs: Vec::new(),
+        }))
+    }
+}
+
+impl SstBuilder for CachingBuilder<'_> {
+    fn put(&mut self, data_key: &[u8], value: &[u8]) -> Result<(), SstError> {
+        self.pairs.push((data_key.into(), value.into()));
+        self.rocks.put(data_key, value)
+    }
+
+    fn finish(self: Box<Self>) -> Result<u64, SstError> {
+        let size = self.rocks.finish()?;
+        let (content, table) = (
+            std::fs::read(self.path).unwrap(),
+            CachedTable(self.pairs.into()),
+        );
+        self.cache.by_content.lock().insert(content, table);
+        Ok(size)
+    }
+}
+
+impl SstReader for Cache {
     fn open(&self, path: &Path, scratch: &Path) -> Result<Box<dyn SstTable>, SstError> {
         let content = std::fs::read(path).unwrap();
-        if let Some(table) = self.0.lock().get(&content) {
-            return Ok(Box::new(table.clone()));
+        match self.by_content.lock().get(&content) {
+            Some(table) => Ok(Box::new(table.clone())),
+            None => self.rocks.reader.open(path, scratch),
         }
-        let opened = Tables::rocks().reader.open(path, scratch)?;
-        let table = CachedTable(opened.scan().collect::<Result<_, _>>()?);
-        self.0.lock().insert(content, table.clone());
-        Ok(Box::new(table))
     }
 }
 

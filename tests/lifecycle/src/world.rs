@@ -1,11 +1,14 @@
 //! A cluster, its archive and the model of both, step by step.
 
+use std::cell::Cell;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
+use pitr_authority::history;
 use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::ingested::Ingested;
 use pitr_format::start_probe::StartProbe;
@@ -15,15 +18,17 @@ use pitr_operations::ranges;
 use pitr_operations::timeline::{Timeline, archive, catalog, ingest_notes, snapshot_folders};
 use pitr_restore_worker::sst::Tables;
 use pitr_storage::SharedStorage;
-use serde_json::json;
 use tempfile::TempDir;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
+use crate::cluster::ClusterTarget;
+use crate::copy::{LogState, Original, claim_of};
 use crate::model::Model;
 use crate::process::Process;
 use crate::snapshot::write_files;
 use crate::steps::{Setup, Step, Time};
 use crate::storage::ModelStorage;
+use crate::targets::Target;
 use crate::writer::{Writer, records_of, remove_chain};
 use crate::{Bug, Invariant, Violation};
 
@@ -33,16 +38,25 @@ pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const START_MS: u64 = 1_735_732_800_000;
 /// No step waits for so long on purpose.
 const HANG: Duration = Duration::from_secs(24 * 60 * 60);
+const HANG_IN_REAL_TIME: Duration = Duration::from_secs(200);
 /// Transactions write keys inside of BR's ranges, and outside.
 const KEYS: [&str; 8] = ["a1", "a2", "m1", "m2", "p1", "t1", "t2", "z1"];
 /// The keys of the volume that is restored and removed past the log.
 const BYPASSED_KEYS: [&str; 2] = ["w1", "w2"];
 
 /// A transaction that has written its value, and has not committed.
+#[derive(Clone)]
 struct OpenTransaction {
     key: Vec<u8>,
     value: Vec<u8>,
     start: Ts,
+}
+
+/// What the cluster has, and the log does not have yet.
+#[derive(Clone, Default)]
+pub(crate) struct Unflushed {
+    records: Vec<KvRecord>,
+    open_transaction: Option<OpenTransaction>,
 }
 
 /// See the module.
@@ -65,10 +79,24 @@ pub struct World {
     pub(crate) is_ahead_of_catalog: bool,
     /// The content of an object was changed, and `verify data` has not run since.
     pub(crate) has_silent_damage: bool,
-    now_ms: u64,
-    writer: Option<Writer>,
-    unflushed: Vec<KvRecord>,
-    open_transaction: Option<OpenTransaction>,
+    /// An object was harmed at some time.
+    pub(crate) was_harmed: bool,
+    pub(crate) now_ms: u64,
+    pub(crate) writer: Option<Writer>,
+    /// What the metas of the writer call its claim.
+    pub(crate) claim: u64,
+    pub(crate) unflushed: Unflushed,
+    pub(crate) log_state: LogState,
+    /// Set while a copy of the cluster has the archive.
+    pub(crate) original: Option<Original>,
+    pub(crate) target: Target,
+    /// They are stopped outside of a runtime.
+    pub(crate) used_clusters: Vec<ClusterTarget>,
+    /// Another task of the cluster, once a step needs it.
+    pub(crate) other: Option<Box<World>>,
+    /// The last time that a step asked for.
+    last_asked: Cell<Ts>,
+    has_target_cluster: bool,
     tables: Tables,
     pub(crate) is_written_by_tikv: bool,
     dir: TempDir,
@@ -82,11 +110,15 @@ impl World {
     }
 
     pub(crate) fn with_bug(setup: Setup, bug: Option<Bug>) -> Self {
-        let runtime = tokio::runtime::Builder::new_current_thread()
+        World::starting_at(START_MS, setup, bug)
+    }
+
+    fn starting_at(start_ms: u64, setup: Setup, bug: Option<Bug>) -> Self {
+        let runtime = Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
             .build();
-        let start = Ts::compose(START_MS, 0);
+        let start = Ts::compose(start_ms, 0);
         let mut world = World {
             model: Model::default(),
             storage: ModelStorage::new(),
@@ -98,10 +130,18 @@ impl World {
             times: vec![start],
             is_ahead_of_catalog: setup.is_begun_by_released,
             has_silent_damage: false,
-            now_ms: START_MS,
+            was_harmed: false,
+            now_ms: start_ms,
             writer: None,
-            unflushed: Vec::new(),
-            open_transaction: None,
+            claim: 0,
+            unflushed: Unflushed::default(),
+            log_state: LogState::Running,
+            original: None,
+            target: Target::default(),
+            used_clusters: Vec::new(),
+            other: None,
+            last_asked: Cell::new(start),
+            has_target_cluster: setup.has_target_cluster,
             tables: crate::tables::cached(),
             is_written_by_tikv: setup.is_written_by_tikv,
             // In memory if possible: RocksDB synchronizes its files, which would take most of the time.
@@ -113,7 +153,7 @@ impl World {
         for key in KEYS.iter().step_by(2).filter(|_| setup.has_older_data) {
             world.model.set(
                 key.as_bytes(),
-                Ts::compose(START_MS - 1000, 0),
+                Ts::compose(start_ms - 1000, 0),
                 Some(b"old".to_vec()),
             );
         }
@@ -131,11 +171,8 @@ impl World {
         });
         let mut contents = world.storage.contents();
         if setup.is_written_by_tikv {
-            let by_stores = json!({
-                "cluster_id": CLUSTER_ID, "task": "model", "pd": [], "number": "1", "renewal": 1, "patience_ms": 0,
-                "checkpoint": start.get(), "by_stores": true,
-            });
-            contents.set(&claim::path(1), by_stores.to_string().into());
+            let by_stores = claim::encode(&claim_of(start, true)).unwrap();
+            contents.set(&claim::path(1), by_stores);
         }
         contents.drops_catalog = bug == Some(Bug::NoCatalog);
         contents.hangs_on_lost = bug == Some(Bug::ReadWaitsForever);
@@ -150,16 +187,65 @@ impl World {
 
     /// Runs steps up to the first violation.
     pub fn run(&mut self, steps: &[Step]) -> Result<(), Violation> {
-        let runtime = self.runtime.clone();
-        steps
-            .iter()
-            .try_for_each(|step| runtime.block_on(in_time(format!("{step:?}"), self.step(*step))))
+        steps.iter().try_for_each(|step| {
+            let (request, uses_target) = match *step {
+                Step::Restore(request) | Step::InterruptRestore(request, _) => {
+                    (Some(request), true)
+                }
+                _ => (None, matches!(step, Step::ChangeTarget(_))),
+            };
+            if request.is_some_and(|request| request.is_other_archive) {
+                self.other.get_or_insert_with(World::other_task);
+            }
+            let (runtime, limit) = self.runtime_for(uses_target);
+            runtime.block_on(in_time(
+                format!("{step:?}"),
+                limit,
+                Box::pin(self.step(*step)),
+            ))
+        })
     }
 
     /// Checks that the archive works again once all faults have ended.
     pub fn recover(&mut self) -> Result<(), Violation> {
-        let runtime = self.runtime.clone();
-        runtime.block_on(in_time("the recovery".to_owned(), self.check_recovery()))
+        self.repair();
+        let (runtime, limit) = self.runtime_for(self.target.cluster.is_some());
+        runtime.block_on(in_time(
+            "the last restore".to_owned(),
+            limit,
+            Box::pin(self.finish_restore()),
+        ))?;
+        let (runtime, limit) = self.runtime_for(false);
+        runtime.block_on(in_time(
+            "the recovery".to_owned(),
+            limit,
+            Box::pin(self.check_recovery()),
+        ))
+    }
+
+    /// The runtime of a step, and after how long it hangs. Starts the target cluster if the step needs one.
+    fn runtime_for(&mut self, uses_target: bool) -> (Rc<Runtime>, Duration) {
+        self.used_clusters.clear();
+        if !(uses_target && self.has_target_cluster) {
+            return (self.runtime.clone(), HANG);
+        }
+        let start = || ClusterTarget::start(self.dir.path());
+        self.target.cluster.get_or_insert_with(start);
+        let runtime = Builder::new_current_thread().enable_all().build();
+        (Rc::new(runtime.unwrap()), HANG_IN_REAL_TIME)
+    }
+
+    /// An archive that has other data at every time of the first one.
+    fn other_task() -> Box<World> {
+        let mut other = World::starting_at(START_MS - 10_500, Setup::default(), None);
+        let steps = [
+            Step::Write(64),
+            Step::Write(69),
+            Step::Days(u8::MAX),
+            Step::Flush,
+        ];
+        other.run(&steps).unwrap();
+        Box::new(other)
     }
 
     /// Runs a future with the simulated clock.
@@ -171,7 +257,9 @@ impl World {
     pub fn commit(&mut self, key: &[u8], value: Option<&[u8]>) -> Ts {
         let commit = self.tick();
         let (long, write) = records_of(key, value, commit.prev(), commit);
-        self.unflushed.extend(long.into_iter().chain([write]));
+        self.unflushed
+            .records
+            .extend(long.into_iter().chain([write]));
         self.model.set(key, commit, value.map(<[u8]>::to_vec));
         commit
     }
@@ -209,14 +297,22 @@ impl World {
 
     pub(crate) fn resolve(&self, time: Time) -> Ts {
         let logged = self.times.partition_point(|at| *at <= self.checkpoint);
-        match time {
+        self.last_asked.set(match time {
             Time::End => self.checkpoint,
             Time::Back(steps) => self.times[logged - 1 - usize::from(steps) % logged],
-        }
+            Time::Again => self.last_asked.get(),
+        });
+        self.last_asked.get()
     }
 
     pub(crate) async fn step(&mut self, step: Step) -> Result<(), Violation> {
         match step {
+            Step::Flush
+            | Step::Snapshot
+            | Step::SnapshotDuringBypass
+            | Step::SnapshotElsewhere
+            | Step::Bypass
+                if self.log_state != LogState::Running => {}
             Step::Write(number) => self.write(number),
             Step::BeginLongTransaction(number) => self.begin_transaction(number),
             Step::Flush => self.flush().await,
@@ -235,7 +331,14 @@ impl World {
             Step::Gaps => return self.check_gaps().await,
             Step::Read(reader, time) => return self.check_reader(reader, time).await,
             Step::ReadWithLag(time) => return self.check_reader_with_lag(time).await,
-            Step::InterruptRestore(time, reads) => self.interrupt_restore(time, reads).await,
+            Step::Restore(request) => return self.restore_target(request, None).await,
+            Step::InterruptRestore(request, reads) => {
+                return self.restore_target(request, Some(reads)).await;
+            }
+            Step::ChangeTarget(change) => self.change_target(change).await,
+            Step::BeginCopy => self.begin_copy().await,
+            Step::TakeOver => return self.take_over(None).await,
+            Step::InterruptTakeOver(changes) => return self.take_over(Some(changes)).await,
             Step::Damage(harm, kind, object, place) => self.damage(harm, kind, object, place).await,
             Step::DamageCache(place) => self.damage_cache(place),
             Step::Repair => self.repair(),
@@ -243,7 +346,7 @@ impl World {
         Ok(())
     }
 
-    fn tick(&mut self) -> Ts {
+    pub(crate) fn tick(&mut self) -> Ts {
         self.now_ms += 1000;
         let now = Ts::compose(self.now_ms, 0);
         self.times.push(now);
@@ -253,6 +356,7 @@ impl World {
     fn write(&mut self, number: u8) {
         let key = KEYS[usize::from(number) % KEYS.len()].as_bytes();
         if self
+            .unflushed
             .open_transaction
             .as_ref()
             .is_some_and(|open| open.key == key)
@@ -269,23 +373,29 @@ impl World {
     }
 
     fn begin_transaction(&mut self, number: u8) {
-        if self.open_transaction.is_none() {
+        if self.unflushed.open_transaction.is_none() {
             let (key, start) = (KEYS[usize::from(number) % KEYS.len()].into(), self.tick());
             let value = start.to_string().repeat(20).into_bytes();
-            self.open_transaction = Some(OpenTransaction { key, value, start });
-            self.unflushed.extend(self.open_value());
+            self.unflushed.open_transaction = Some(OpenTransaction { key, value, start });
+            self.unflushed.records.extend(self.open_value());
         }
     }
 
     /// The record that the open transaction has written.
     fn open_value(&self) -> Option<KvRecord> {
-        let open = self.open_transaction.as_ref()?;
+        let open = self.unflushed.open_transaction.as_ref()?;
         records_of(&open.key, Some(&open.value), open.start, Ts::MAX).0
     }
 
     async fn flush(&mut self) {
+        // A daemon does not begin to write into an archive that seems to be ahead of its cluster.
+        let reached = history::checkpoint(&self.shared()).await;
+        if self.writer.is_none() && !reached.is_ok_and(|reached| reached <= self.checkpoint) {
+            return;
+        }
         let now = self.tick();
         let resolved = self
+            .unflushed
             .open_transaction
             .as_ref()
             .map_or(now, |open| open.start.prev());
@@ -296,10 +406,12 @@ impl World {
         let flushing = async {
             let mut writer = match self.writer.take() {
                 Some(writer) => writer,
-                None => Writer::start(&process, self.shared(), all, self.checkpoint).await?,
+                None => {
+                    Writer::start(&process, self.shared(), all, self.checkpoint, self.claim).await?
+                }
             };
             writer
-                .flush(&self.unflushed, resolved, now)
+                .flush(&self.unflushed.records, resolved, now)
                 .await
                 .map(|()| writer)
         };
@@ -307,11 +419,12 @@ impl World {
         if self.is_written_by_tikv {
             remove_chain(&self.storage);
         }
-        self.unflushed.clear();
+        self.unflushed.records.clear();
         self.checkpoint = resolved.max(self.checkpoint);
-        if let Some(open) = self.open_transaction.take() {
+        if let Some(open) = self.unflushed.open_transaction.take() {
             let commit = self.tick();
             self.unflushed
+                .records
                 .push(records_of(&open.key, Some(&open.value), open.start, commit).1);
             self.model.set(&open.key, commit, Some(open.value));
         }
@@ -341,6 +454,7 @@ impl World {
         };
         let folder = snapshot_folders::of_whole(at);
         let meta = write_files(
+            self.tables.writer.as_ref(),
             &self.storage,
             &folder,
             at,
@@ -356,7 +470,15 @@ impl World {
     async fn snapshot_elsewhere(&mut self) {
         let (at, storage) = (self.tick(), ModelStorage::new());
         let versions: Vec<_> = self.model.versions_at(at).collect();
-        let meta = write_files(&storage, "", at, &versions, &*self.process, self.dir.path());
+        let meta = write_files(
+            self.tables.writer.as_ref(),
+            &storage,
+            "",
+            at,
+            &versions,
+            &*self.process,
+            self.dir.path(),
+        );
         let shared: SharedStorage = storage.clone();
         snapshot_folders::publish(&shared, "", &meta, "model")
             .await
@@ -395,9 +517,10 @@ impl World {
 
 async fn in_time(
     what: String,
-    work: impl Future<Output = Result<(), Violation>>,
+    limit: Duration,
+    work: LocalBoxFuture<'_, Result<(), Violation>>,
 ) -> Result<(), Violation> {
-    match tokio::time::timeout(HANG, Box::pin(work)).await {
+    match tokio::time::timeout(limit, work).await {
         Ok(ended) => ended.map_err(|violation| Violation {
             what: format!("{what}: {}", violation.what),
             ..violation

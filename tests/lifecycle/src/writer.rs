@@ -87,6 +87,7 @@ impl Writer {
         storage: SharedStorage,
         ranges: Vec<EncodedRange>,
         checkpoint: Ts,
+        claim: u64,
     ) -> Result<Self, Box<dyn Error>> {
         let mut env = Env::with_registry(&prometheus::Registry::new(), 64 << 20)?;
         (env.spawner, env.random) = (process.clone(), process.clone());
@@ -99,7 +100,8 @@ impl Writer {
             global_checkpoint: None,
         };
         let publisher = Publisher::open(config, storage.clone(), Arc::new(OnlyStore), &env).await?;
-        let flusher = Flusher::open(storage, FlusherConfig::new(1), &env).await?;
+        let mut flusher = Flusher::open(storage, FlusherConfig::new(1), &env).await?;
+        flusher.set_claim(claim);
         let one_of_each = ObserverConfig {
             shards: 1,
             encoders: 1,

@@ -4,9 +4,12 @@ use pitr_archive::catalog::{read, update};
 use pitr_archive::{Archive, Env};
 use pitr_format::Ts;
 use pitr_format::catalog::{CATALOG_DIR, CURRENT, Catalog, GENERATIONS_DIR, HoldEntry, path};
+use pitr_format::object_name::START_PROBE;
 use pitr_lifecycle::steps::{Command, Reader, Time};
 use pitr_lifecycle::storage::{Kill, ModelStorage};
 use pitr_lifecycle::{Setup, Step, World};
+use pitr_operations::ranges;
+use pitr_operations::timeline::Timeline;
 
 async fn add_hold(storage: &ModelStorage, number: u64) {
     let hold = HoldEntry {
@@ -174,4 +177,26 @@ fn an_archive_is_opened_in_nine_requests_however_much_its_catalog_has() {
         open(&world);
         assert_eq!(world.storage.contents().requests, 9);
     }
+}
+
+#[test]
+fn the_coordinator_records_the_ranges_that_an_archive_without_a_catalog_has_lost() {
+    let mut world = World::new(Setup {
+        is_begun_by_released: true,
+        ..Setup::default()
+    });
+    world.run(&[Step::Write(64), Step::Flush]).unwrap();
+    world
+        .storage
+        .contents()
+        .objects
+        .remove(START_PROBE)
+        .unwrap();
+    let open = |world: &World| world.block_on(Timeline::open(world.shared(), Env::default()));
+    assert!(open(&world).is_err());
+
+    world.run(&[Step::Run(Command::Upkeep)]).unwrap();
+    let timeline = open(&world).unwrap();
+    assert_eq!(timeline.ranges(), [ranges::everything()]);
+    assert!(!timeline.info().proven_empty());
 }

@@ -3,3 +3,4 @@
 
 mod catalog;
 mod sequences;
+mod take_overs;

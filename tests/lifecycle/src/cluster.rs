@@ -1,0 +1,119 @@
+//! A playground cluster as the target of restores. It answers over sockets, so its steps run in real time.
+
+use std::cell::OnceCell;
+use std::future::pending;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use pitr_cluster::kv::KvClient;
+use pitr_cluster::tls::Security;
+use pitr_format::Ts;
+use pitr_operations::cluster::Cluster;
+use pitr_operations::failure::Failure;
+use pitr_operations::restore::{self, Event, Job, Options, Source, TargetCluster};
+use pitr_operations::timeline::LogSource;
+use pitr_playground::{Playground, PlaygroundConfig};
+use pitr_restore_worker::Progress;
+use tempfile::TempDir;
+use tokio::sync::oneshot;
+
+use futures::FutureExt;
+
+use crate::model::State;
+use crate::steps::Change;
+use crate::targets::FOREIGN_KEY;
+
+/// See the module.
+pub(crate) struct ClusterTarget {
+    playground: Playground,
+    _dir: TempDir,
+}
+
+impl ClusterTarget {
+    pub fn start(parent: &Path) -> Self {
+        let dir = tempfile::tempdir_in(parent).unwrap();
+        ClusterTarget {
+            playground: Playground::start(PlaygroundConfig::new(dir.path())).unwrap(),
+            _dir: dir,
+        }
+    }
+
+    /// Restores as `restore point` does. It gets a stop signal when `stop` completes, and at its first ingest if `stops_at_ingest`.
+    pub async fn restore(
+        &self,
+        source: LogSource,
+        options: Options,
+        stop: impl Future<Output = ()>,
+        stops_at_ingest: bool,
+    ) -> Result<Ts, Failure> {
+        let (signal, signalled) = oneshot::channel();
+        let job = Job {
+            source: Source::Log(Box::new(source)),
+            target: TargetCluster {
+                endpoints: self.endpoints(),
+                security: Security::default(),
+                metadata_urls: Default::default(),
+                clouds: Default::default(),
+            },
+            options,
+            stop: signalled.map(drop).boxed().shared(),
+        };
+        let progress = OnceCell::<Arc<Progress>>::new();
+        let watch = |event: Event<'_>| {
+            if let Event::Writing { progress: own, .. } = event {
+                progress.get_or_init(|| own.clone());
+            }
+        };
+        let ingested = async {
+            while progress
+                .get()
+                .is_none_or(|own| own.ingested_amount().1 == 0)
+            {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let signalling = async {
+            tokio::select! {
+                () = stop => {}
+                () = ingested, if stops_at_ingest => {}
+            }
+            let _ = signal.send(());
+            pending().await
+        };
+        let restored = tokio::select! {
+            restored = Box::pin(restore::run(job, &watch)) => restored?,
+            never = signalling => never,
+        };
+        restored.problem.map_or(Ok(restored.plan.restored), Err)
+    }
+
+    /// What a client reads now.
+    pub async fn read(&self) -> State {
+        let (client, mut state) = (self.client().await, State::new());
+        let mut scan = client.scan("", "", self.playground.timestamp().unwrap());
+        while let Some(page) = scan.next_page().await.unwrap() {
+            state.extend(page.into_iter().map(|(k, v)| (k.into(), v.into())));
+        }
+        state
+    }
+
+    pub async fn change(&self, change: Change) {
+        let client = self.client().await;
+        match change {
+            Change::Remove => client.delete_range("a".into(), "n".into()).await,
+            Change::Add => client.put(&Bytes::from(FOREIGN_KEY), &"x".into()).await,
+        }
+        .unwrap();
+    }
+
+    async fn client(&self) -> KvClient {
+        let cluster = Cluster::connect(&self.endpoints(), &Security::default()).await;
+        KvClient::new(cluster.unwrap().pd)
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        vec![self.playground.pd_addr().to_string()]
+    }
+}

@@ -1,0 +1,140 @@
+//! A copy of the cluster writes into the archive, until the original takes the archive back with `log start --take-over`.
+
+use pitr_authority::claim::object;
+use pitr_format::Ts;
+use pitr_format::claim::{Claim, short_name};
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
+use pitr_operations::log::move_out::move_out_or_close;
+use pitr_operations::timeline::archive;
+
+use crate::readers::require_cause;
+use crate::storage::Kill;
+use crate::world::{CLUSTER_ID, Unflushed};
+use crate::{Violation, World, model::Model};
+
+/// The cluster whose archive a copy has. Meanwhile, the model describes the copy, as the archive does.
+pub(crate) struct Original {
+    model: Model,
+    unflushed: Unflushed,
+    checkpoint: Ts,
+    snapshots_elsewhere: usize,
+    /// The claim of the copy.
+    claim: Claim,
+}
+
+/// Whether anything writes the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LogState {
+    Running,
+    /// The copy has ended, and the take-over has not.
+    Stopped,
+    /// The archive was closed.
+    Closed,
+}
+
+impl World {
+    pub(crate) async fn begin_copy(&mut self) {
+        let (storage, now) = (self.shared(), self.tick());
+        let Ok(standing) = object::read(&storage).await else {
+            return;
+        };
+        if self.original.is_some() || self.log_state != LogState::Running {
+            return;
+        }
+        let mut claim = claim_of(now, self.is_written_by_tikv);
+        claim.begin_term(self.checkpoint);
+        object::change(&storage, standing.as_ref(), &claim)
+            .await
+            .unwrap();
+        (self.writer, self.claim) = (None, short_name(&claim.number));
+        self.original = Some(Original {
+            model: self.model.clone(),
+            unflushed: self.unflushed.clone(),
+            checkpoint: self.checkpoint,
+            snapshots_elsewhere: self.elsewhere.len(),
+            claim,
+        });
+    }
+
+    /// The process is killed after so many `changes` of the archive, if it makes more.
+    pub(crate) async fn take_over(&mut self, changes: Option<u8>) -> Result<(), Violation> {
+        let Some(original) = self.original.take() else {
+            return Ok(());
+        };
+        let (before, storage) = (self.storage.fork(), self.storage.clone());
+        storage.contents().kill = changes.map(Kill::AfterChanges);
+        let ended = tokio::select! {
+            biased;
+            () = storage.killed() => None,
+            ended = self.move_out(&original) => Some(ended),
+        };
+        storage.contents().kill = None;
+        let common_until = original.checkpoint;
+        (self.writer, self.checkpoint) = (None, common_until);
+        self.target.may_refuse = true;
+        self.is_ahead_of_catalog = true;
+        match ended {
+            Some(Ok(true)) => self.return_to(original, LogState::Running),
+            Some(Err(failure)) if failure.code == Code::HistoryForked => {
+                self.return_to(original, LogState::Closed);
+            }
+            unfinished => {
+                if let Some(Err(failure)) = unfinished {
+                    require_cause(&failure)?;
+                }
+                (self.original, self.log_state) = (Some(original), LogState::Stopped);
+            }
+        }
+        self.check_promises(before, Some(Ts::ZERO), common_until)
+            .await
+    }
+
+    /// Returns false if the claim is lost, without which `log start` refuses the archive.
+    async fn move_out(&self, original: &Original) -> Result<bool, Failure> {
+        let storage = self.shared();
+        let Some(standing) = object::read(&storage).await? else {
+            return Ok(false);
+        };
+        let others = &original.claim.terms;
+        move_out_or_close(&storage, &standing, others, original.checkpoint).await?;
+        Ok(true)
+    }
+
+    /// Then nothing of the original's history is left to be continued.
+    pub(crate) async fn has_copy_truncated_the_original(&self) -> bool {
+        let info = archive::info(self.storage.as_ref()).await;
+        let (Some(original), Ok(info)) = (&self.original, info) else {
+            return false;
+        };
+        info.log_min() > original.checkpoint
+    }
+
+    fn return_to(&mut self, original: Original, log_state: LogState) {
+        // Holds are those of the archive.
+        let holds = std::mem::take(&mut self.model.holds);
+        self.model = original.model;
+        self.model.holds = holds;
+        self.unflushed = original.unflushed;
+        self.elsewhere.truncate(original.snapshots_elsewhere);
+        (self.claim, self.log_state) = (0, log_state);
+    }
+}
+
+/// A claim that is taken at `now`, which makes its number unique.
+pub(crate) fn claim_of(now: Ts, by_stores: bool) -> Claim {
+    Claim {
+        cluster_id: CLUSTER_ID,
+        task: "model".to_owned(),
+        pd: Vec::new(),
+        number: format!("{:016x}", now.get()),
+        renewal: 1,
+        patience_ms: 0,
+        checkpoint: Ts::ZERO,
+        holder: String::new(),
+        released: false,
+        closed: false,
+        by_stores,
+        terms: Vec::new(),
+    }
+}

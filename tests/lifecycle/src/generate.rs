@@ -1,0 +1,197 @@
+//! Draws the sequence of a seed.
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use crate::steps::{
+    Change, Command, Harm, Reader, Request, RequestedTime, Sequence, Setup, Step, Time,
+};
+
+/// One of so many seeds restores into a cluster, which costs as much as many other sequences.
+const SEEDS_PER_CLUSTER: u64 = 51;
+
+impl Sequence {
+    /// The same seed gives the same sequence.
+    pub fn of_seed(seed: u64) -> Self {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let setup = Setup {
+            has_older_data: rng.random_bool(0.6),
+            is_begun_by_released: rng.random_bool(0.25),
+            is_written_by_tikv: seed % 8 >= 6,
+            has_target_cluster: seed % SEEDS_PER_CLUSTER == 1,
+        };
+        let mut steps = Vec::new();
+        if setup.has_older_data && rng.random_bool(0.8) {
+            steps.push(Step::Snapshot);
+        }
+        // First a history, and then mostly trouble: commands and faults mean little in an empty archive.
+        for _ in 0..rng.random_range(2..6) {
+            steps.extend([Step::Write(rng.random()), grow(rng), Step::Flush]);
+        }
+        let (first, last) = (rng.random_range(1..6), rng.random_range(1..6));
+        steps.extend(trouble(rng, first));
+        if setup.has_target_cluster || rng.random_bool(0.1) {
+            steps.extend(interrupted_restore(rng));
+        } else if rng.random_bool(0.25) {
+            steps.extend(copy_episode(rng));
+        }
+        steps.extend(trouble(rng, last));
+        Sequence { setup, steps }
+    }
+}
+
+/// About `count` steps of any kind.
+fn trouble(rng: &mut StdRng, count: usize) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for _ in 0..count {
+        let step = any(rng);
+        steps.push(step);
+        // What the damage does to the next truncation or reader is what matters most.
+        if matches!(step, Step::Damage(..)) {
+            let next = [
+                Step::Run(truncation(rng)),
+                Step::Read(Reader::Restore, time(rng)),
+                Step::Gaps,
+            ];
+            steps.push(next[rng.random_range(0..next.len())]);
+        }
+    }
+    steps
+}
+
+/// A restore is interrupted, something happens, and it is repeated with at most one other argument.
+fn interrupted_restore(rng: &mut StdRng) -> Vec<Step> {
+    let (first, other) = (request(rng), request(rng));
+    let mut steps = vec![Step::InterruptRestore(first, rng.random_range(0..8))];
+    match rng.random_range(0..6) {
+        0 => steps.push(Step::ChangeTarget(Change::Remove)),
+        1 => steps.push(Step::ChangeTarget(Change::Add)),
+        2..4 => steps.extend([Step::Write(rng.random()), grow(rng), Step::Flush]),
+        4 => steps.push(Step::Run(command(rng))),
+        _ => steps.extend(trouble(rng, 2)),
+    }
+    let mut second = first;
+    match rng.random_range(0..6) {
+        0 => second.time = other.time,
+        1 => second.is_part ^= true,
+        2 => second.is_other_archive ^= true,
+        _ => {}
+    }
+    steps.push(Step::Restore(second));
+    steps
+}
+
+/// A copy writes, its times are used, and they are used again after the take-over.
+fn copy_episode(rng: &mut StdRng) -> Vec<Step> {
+    let mut steps = vec![Step::BeginCopy, Step::Write(rng.random())];
+    steps.extend([grow(rng), Step::Flush]);
+    let count = rng.random_range(0..3);
+    steps.extend(trouble(rng, count));
+    let uses = [
+        |time| Step::Read(Reader::Scan, time),
+        |time| Step::Read(Reader::Restore, time),
+        |time| Step::Run(Command::MakeBase(time)),
+        |_| Step::Run(Command::Compact),
+        |_| Step::Run(Command::Upkeep),
+    ];
+    let using: fn(Time) -> Step = uses[rng.random_range(0..uses.len())];
+    steps.push(using(Time::Back(0)));
+    if rng.random_bool(0.3) {
+        steps.push(Step::InterruptTakeOver(rng.random_range(0..10)));
+        steps.push(any(rng));
+    }
+    steps.extend([Step::TakeOver, Step::Write(rng.random()), Step::Flush]);
+    steps.extend([using(Time::Again), Step::Read(Reader::Restore, Time::Again)]);
+    steps
+}
+
+fn request(rng: &mut StdRng) -> Request {
+    Request {
+        time: if rng.random_bool(0.3) {
+            RequestedTime::SecondsAgo(rng.random_range(2..10))
+        } else {
+            RequestedTime::At(time(rng))
+        },
+        is_part: rng.random_bool(0.2),
+        is_other_archive: rng.random_bool(0.1),
+    }
+}
+
+fn grow(rng: &mut StdRng) -> Step {
+    match rng.random_range(0..20) {
+        0..5 => Step::Snapshot,
+        5..7 => Step::Run(Command::MakeBase(Time::End)),
+        7..9 => Step::Bypass,
+        9 => Step::SnapshotDuringBypass,
+        10 => Step::SnapshotElsewhere,
+        11..13 => Step::Days(rng.random_range(1..4)),
+        13..15 => Step::BeginLongTransaction(rng.random()),
+        15 => Step::Restart,
+        16 => Step::Run(Command::Keep(rng.random_range(0..2), time(rng))),
+        _ => Step::Write(rng.random()),
+    }
+}
+
+fn any(rng: &mut StdRng) -> Step {
+    match rng.random_range(0..100) {
+        0..12 => grow(rng),
+        12..20 => Step::Flush,
+        20..44 => Step::Run(command(rng)),
+        44..52 => Step::Interrupt(command(rng), rng.random_range(0..16)),
+        52..55 => Step::RunWithLag(command(rng)),
+        55..57 => Step::ReleasedKeep(rng.random_range(0..2), time(rng)),
+        57..61 => Step::Gaps,
+        61..66 => Step::Read(Reader::Restore, time(rng)),
+        66..68 => Step::Read(Reader::RestorePart, time(rng)),
+        68 => Step::Read(Reader::Verify, time(rng)),
+        69..72 => Step::Read(Reader::Scan, Time::End),
+        72 => Step::Restore(request(rng)),
+        73..76 => Step::ReadWithLag(time(rng)),
+        76..78 => Step::DamageCache(rng.random()),
+        78..80 => Step::Repair,
+        _ => {
+            let harms = [
+                Harm::Lost,
+                Harm::Lost,
+                Harm::Cut,
+                Harm::Changed,
+                Harm::Changed,
+                Harm::Outdated,
+            ];
+            Step::Damage(
+                harms[rng.random_range(0..harms.len())],
+                rng.random(),
+                rng.random(),
+                rng.random(),
+            )
+        }
+    }
+}
+
+fn command(rng: &mut StdRng) -> Command {
+    match rng.random_range(0..16) {
+        0..3 => Command::MakeBase(time(rng)),
+        3 => Command::Compact,
+        4..10 => truncation(rng),
+        10..12 => Command::Keep(rng.random_range(0..2), time(rng)),
+        12 => Command::Release(rng.random_range(0..2)),
+        13..15 => Command::VerifyData,
+        _ => Command::Upkeep,
+    }
+}
+
+fn truncation(rng: &mut StdRng) -> Command {
+    if rng.random() {
+        Command::TruncateUntil(time(rng))
+    } else {
+        Command::KeepDaily([1, 1, 2, 7][rng.random_range(0..4)])
+    }
+}
+
+fn time(rng: &mut StdRng) -> Time {
+    if rng.random_bool(0.4) {
+        Time::End
+    } else {
+        Time::Back(rng.random())
+    }
+}

@@ -1,0 +1,67 @@
+//! What a take-over leaves of an archive into which a copy of the cluster has written.
+
+use pitr_archive::{Archive, Env};
+use pitr_format::claim::CLAIM_DIR;
+use pitr_lifecycle::steps::{Command, Reader, Time};
+use pitr_lifecycle::{Setup, Step, World};
+
+const OWN_LOG: [Step; 2] = [Step::Write(64), Step::Flush];
+const LOG_OF_COPY: [Step; 3] = [Step::BeginCopy, Step::Write(65), Step::Flush];
+
+fn open(world: &World) -> Archive {
+    let opening = Archive::open(world.shared(), Env::default());
+    world.block_on(opening).unwrap()
+}
+
+#[test]
+fn a_log_of_tikv_ends_where_the_copy_began_also_if_the_claim_is_lost() {
+    let mut world = World::new(Setup {
+        is_written_by_tikv: true,
+        ..Setup::default()
+    });
+    world.run(&OWN_LOG).unwrap();
+    let own_end = Some(world.checkpoint);
+    world.run(&LOG_OF_COPY).unwrap();
+    world.run(&[Step::TakeOver]).unwrap();
+    assert_eq!(open(&world).closed_at(), own_end);
+
+    let is_claim = |path: &String| path.starts_with(CLAIM_DIR);
+    world
+        .storage
+        .contents()
+        .objects
+        .retain(|path, _| !is_claim(path));
+    assert_eq!(open(&world).info.log_max, own_end);
+}
+
+#[test]
+fn the_snapshot_at_the_end_of_the_own_log_stays() {
+    let mut world = World::new(Setup::default());
+    world.run(&OWN_LOG).unwrap();
+    let only_a_snapshot = [Command::MakeBase(Time::End), Command::KeepDaily(1)];
+    world.run(&only_a_snapshot.map(Step::Run)).unwrap();
+    world.run(&LOG_OF_COPY).unwrap();
+    let restore = Step::Read(Reader::Restore, Time::End);
+    world.run(&[Step::TakeOver, restore]).unwrap();
+    let archive = open(&world);
+    assert_eq!(archive.catalog().snapshots[0].at, world.checkpoint);
+    assert_eq!(archive.closed_at(), None);
+}
+
+#[test]
+fn an_archive_that_the_copy_has_truncated_past_the_own_log_is_not_changed() {
+    let mut world = World::new(Setup::default());
+    world.run(&OWN_LOG).unwrap();
+    world.run(&LOG_OF_COPY).unwrap();
+    let truncation = Step::Run(Command::KeepDaily(1));
+    world
+        .run(&[Step::Snapshot, Step::Flush, truncation])
+        .unwrap();
+    let versions = |world: &World| {
+        let contents = world.storage.contents();
+        Vec::from_iter(contents.objects.values().map(|object| object.version))
+    };
+    let before = versions(&world);
+    world.run(&[Step::TakeOver]).unwrap();
+    assert_eq!(versions(&world), before);
+}
