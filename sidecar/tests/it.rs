@@ -148,6 +148,8 @@ mod times;
 mod tls;
 #[path = "it/troubles.rs"]
 mod troubles;
+#[path = "it/truncations.rs"]
+mod truncations;
 #[path = "it/unmounted.rs"]
 mod unmounted;
 #[path = "it/unread_log.rs"]

@@ -3,92 +3,14 @@
 use std::fs;
 
 use pitr_format::Ts;
-use pitr_format::ingested::Ingested;
 use pitr_lifecycle::{Setup, Step, World};
-use pitr_operations::ranges::prefix_range;
 use sha2::{Digest as _, Sha256};
 
 use crate::command::{cache_home, tikv_pitr};
 use crate::modelled::{CATALOG, Modelled, flip_bit};
-use crate::system::{Client, Cluster, Sidecar, Storage, copy_dir};
+use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
-const SAFEPOINT: &str = "v1_stream_trancate_safepoint.txt";
 const START_PROBE: &str = "tikv-pitr/start.json";
-
-#[test]
-fn keep_daily_does_not_shorten_a_younger_history_nor_remove_a_held_time() {
-    for (days, is_held) in [("7", false), ("7", true), ("1", true)] {
-        let mut archive = Modelled::with_older_data();
-        archive.steps(&[Step::Snapshot]);
-        let early = archive.put(b"a1", b"early");
-        archive.put(b"a1", b"late");
-        archive.steps(&[Step::Snapshot, Step::Flush]);
-        if is_held {
-            archive
-                .run(&["keep", "audit", "--at", &early.to_string()])
-                .json();
-        }
-        archive
-            .run(&["log", "truncate", "--keep-daily", days, "--yes"])
-            .json();
-        archive.assert_restores(early);
-    }
-}
-
-#[test]
-fn a_hold_protects_the_log_since_a_snapshot_that_lies_elsewhere() {
-    let (mut archive, snapshot) = (Modelled::with_older_data(), Storage::new());
-    archive.steps(&[Step::SnapshotElsewhere]);
-    World::export(&archive.world.elsewhere[0].1, snapshot.dir());
-    archive.put(b"a2", b"before the hold");
-    let held = archive.put(b"m2", b"held").to_string();
-    let end = archive.put(b"m2", b"later").to_string();
-    archive.run(&["keep", "audit", "--at", &held]).json();
-    archive
-        .run(&["log", "truncate", "--until", &end, "--yes"])
-        .json();
-    let read = archive.run(&["scan", "--at", &held, "--base", &snapshot.url()]);
-    assert!(
-        read.stdout.contains(&hex::encode("before the hold")),
-        "{}",
-        read.stderr
-    );
-}
-
-#[test]
-fn the_log_stays_until_a_snapshot_without_damage_can_take_its_place() {
-    for (is_verified, is_referenced_before) in
-        [(false, false), (true, false), (false, true), (true, true)]
-    {
-        let mut archive = Modelled::from_empty();
-        archive.put(b"a1", b"only in the first file");
-        archive.steps(&[Step::Snapshot]);
-        let middle = archive.put(b"z1", b"1");
-        archive.put(b"z1", b"2");
-        let end = archive.world.checkpoint;
-        if is_referenced_before {
-            let made = archive
-                .run(&["base", "make", "--at", &middle.to_string()])
-                .json();
-            assert_eq!(made["referenced_files"], 1);
-        }
-        flip_bit(&archive.files("bases/", "0_write.sst")[0]);
-        if is_verified {
-            archive
-                .run(&["verify", "data"])
-                .fails_with(20, &["0_write.sst"]);
-        }
-        archive.run(&["base", "make"]).json();
-        let truncate = ["log", "truncate", "--keep-daily", "1", "--yes"];
-        if is_referenced_before && !is_verified {
-            archive.run(&truncate).fails_with(20, &["0_write.sst"]);
-            archive.assert_restores(end);
-            archive.run(&["base", "make"]).json();
-        }
-        assert_ne!(archive.run(&truncate).json()["flushes"], 0);
-        archive.assert_restores(end);
-    }
-}
 
 #[test]
 fn an_archive_that_lost_its_ranges_is_restored_completely_or_refused() {
@@ -243,14 +165,46 @@ fn the_loss_of_the_only_snapshot_is_damage() {
         .run(&["log", "truncate", "--keep-daily", "1", "--yes"])
         .json();
     fs::remove_file(&archive.files("bases/", "/backupmeta")[0]).unwrap();
-    for verb in [&["gaps"][..], &["verify", "data"], &["verify", "restore"]] {
-        let ran = archive.run(verb);
-        let said = format!("{}{}", ran.stdout, ran.stderr);
-        assert!(
-            ran.code != 0 && said.contains("backupmeta"),
-            "{verb:?}: {said}"
-        );
+    for has_catalog in [true, false] {
+        for verb in [
+            &["gaps"][..],
+            &["verify", "restore"],
+            &["base", "make"],
+            &["verify", "data"],
+        ] {
+            if !has_catalog {
+                let _ = fs::remove_dir_all(archive.path(CATALOG));
+            }
+            let ran = archive.run(verb);
+            let said = format!("{}{}", ran.stdout, ran.stderr);
+            let is_named = said.contains("backupmeta") && !said.contains("meanwhile");
+            assert!(ran.code != 0 && is_named, "{verb:?}: {said}");
+        }
     }
+}
+
+#[test]
+fn status_reports_the_loss_of_the_only_snapshot_and_a_new_one_follows() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    let (client, url) = (Client::of(&cluster), archive.url());
+    client.put(b"older", b"1");
+    cluster.log_start_with(&url, &["--with-base"]).json();
+    let sidecar = Sidecar::start(&cluster);
+    cluster.wait_checkpoint(client.now());
+    cluster.run(&["status", "--json"]).json();
+    let snapshot = fs::read_dir(archive.dir().join("bases")).unwrap().next();
+    fs::remove_file(snapshot.unwrap().unwrap().path().join("backupmeta")).unwrap();
+    let status = cluster.run(&["status"]);
+    let said = status.stdout + &status.stderr;
+    assert!(status.code != 0 && said.contains("backupmeta"), "{said}");
+    sidecar.stop();
+
+    let sidecar = Sidecar::start_with(&cluster, "snapshot-interval = \"1h\"\n");
+    wait_until("a new snapshot restores the older key", || {
+        let read = tikv_pitr(&["get", "older", "--raw", "-s", &url]);
+        read.stdout == "1"
+    });
+    sidecar.stop();
 }
 
 #[test]
@@ -317,98 +271,6 @@ fn base_make_succeeds_when_nothing_has_changed() {
         assert_eq!(made["existed"], existed);
         assert_eq!(made["scan_digest"], archive.digest(end));
     }
-}
-
-/// Two snapshots, and the time of a write between them.
-fn with_two_snapshots() -> (Modelled, Ts) {
-    let mut archive = Modelled::with_older_data();
-    archive.steps(&[Step::Snapshot]);
-    let early = archive.put(b"a1", b"early");
-    archive.steps(&[Step::Snapshot]);
-    archive.put(b"a1", b"late");
-    (archive, early)
-}
-
-fn keep_daily(archive: &Modelled, days: &str) {
-    archive
-        .run(&["log", "truncate", "--keep-daily", days, "--yes"])
-        .json();
-}
-
-#[test]
-fn a_damaged_safepoint_does_not_remove_the_snapshot_that_it_hides() {
-    for has_catalog in [true, false] {
-        let (archive, _) = with_two_snapshots();
-        keep_daily(&archive, "1");
-        let right = fs::read_to_string(archive.path(SAFEPOINT)).unwrap();
-        fs::write(
-            archive.path(SAFEPOINT),
-            (right.parse::<u64>().unwrap() + 10).to_string(),
-        )
-        .unwrap();
-        if !has_catalog {
-            fs::remove_dir_all(archive.path(CATALOG)).unwrap();
-        }
-        keep_daily(&archive, "7");
-        keep_daily(&archive, "7");
-        archive
-            .run(&["log", "truncate", "--until", "latest", "--yes"])
-            .json();
-        fs::write(archive.path(SAFEPOINT), right).unwrap();
-        if !has_catalog {
-            let checked = archive.run(&["verify", "data"]);
-            assert!((checked.stdout + &checked.stderr).contains("delete `tikv-pitr/catalog/`"));
-            fs::remove_dir_all(archive.path(CATALOG)).unwrap();
-        }
-        archive.assert_restores(archive.world.checkpoint);
-    }
-}
-
-#[test]
-fn objects_that_come_back_from_a_copy_after_a_truncation_are_not_removed_again() {
-    let ((archive, early), copy) = (with_two_snapshots(), Storage::new());
-    copy_dir(archive.storage.dir(), copy.dir());
-    keep_daily(&archive, "1");
-    copy_dir(copy.dir(), archive.storage.dir());
-    fs::remove_file(archive.path(SAFEPOINT)).unwrap();
-    keep_daily(&archive, "7");
-    let checked = archive.run(&["verify", "data"]);
-    assert!((checked.stdout + &checked.stderr).contains("delete `tikv-pitr/catalog/`"));
-    fs::remove_dir_all(archive.path(CATALOG)).unwrap();
-    archive.assert_restores(early);
-}
-
-#[test]
-fn the_archive_does_not_begin_at_a_snapshot_that_was_taken_during_a_restore() {
-    let (archive, early) = with_two_snapshots();
-    let open = Ingested {
-        begin: Ts::new(early.get() + 1),
-        end: None,
-        ranges: vec![prefix_range(b"w")],
-        restore: "running".to_owned(),
-    };
-    fs::create_dir_all(archive.path("tikv-pitr/ingested")).unwrap();
-    fs::write(archive.path(&open.path()), open.encode()).unwrap();
-    keep_daily(&archive, "1");
-    archive.assert_restores(early);
-}
-
-#[test]
-fn a_snapshot_that_was_taken_during_a_restore_stays_for_the_other_keys() {
-    let mut archive = Modelled::with_older_data();
-    archive.steps(&[Step::SnapshotDuringBypass]);
-    archive.put(b"a2", b"1");
-    archive
-        .run(&["log", "truncate", "--until", "latest", "--yes"])
-        .json();
-    assert_eq!(
-        archive
-            .run(&["scan", "--prefix", "a"])
-            .stdout
-            .lines()
-            .count(),
-        2
-    );
 }
 
 #[test]

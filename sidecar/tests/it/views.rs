@@ -265,15 +265,15 @@ fn a_view_whose_time_was_truncated_names_the_truncation() {
     let early = archive.put(b"a1", b"1").to_string();
     archive.steps(&[Step::Snapshot]);
     archive.put(b"a1", b"2");
-    let view = View::start(&archive.storage, &["--at", &early]);
+    // Without the check for destroyed volumes, it reads no records before a client asks.
+    let view = View::start(&archive.storage, &["--at", &early, "--accept-destroyed"]);
     archive
         .run(&["log", "truncate", "--keep-daily", "1", "--yes"])
         .json();
     let ran = view.scan(&[]);
-    // It may have read the log before.
-    assert!(
-        ran.code == 0 || ran.stderr.contains("truncat"),
-        "{}",
-        ran.stderr
-    );
+    let logged = std::fs::read_to_string(&view.stderr).unwrap();
+    assert_ne!(ran.code, 0, "{}", ran.stdout);
+    for message in [ran.stderr, logged] {
+        assert!(message.contains("was truncated meanwhile"), "{message}");
+    }
 }
