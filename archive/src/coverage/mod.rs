@@ -45,7 +45,7 @@ use crate::open::{Archive, ArchiveError, ArchiveInfo, StandingClaim};
 const AT_A_TIME: usize = 256;
 
 const MISSING: &str = "the object is missing, or cut short";
-const FOREIGN: &str = "another cluster wrote it before `log start --take-over`, so it is no part of this log: delete it";
+const FOREIGN: &str = "another cluster wrote it before `log start --take-over`, and it must be deleted rather than restored";
 const MIXED: &str = "its writer had been replaced when it was written: two clusters wrote into this archive, and \
                      their data is mixed";
 
@@ -221,7 +221,12 @@ async fn look(
         let seen = outline.and_then(|outline| {
             let mut seen = outline.seen(from, &compacted)?;
             if seen.is_in(&archive.catalog().moved_out) {
-                return Err(Damage::new(&path, FOREIGN));
+                // Without records it does no harm, as long as it proves nothing.
+                return if outline.has_records() {
+                    Err(Damage::new(&path, FOREIGN))
+                } else {
+                    Ok(None)
+                };
             }
             let missing = outline.missing_logs(&logs, from);
             for (log, (after, up_to)) in missing.filter(|(log, _)| !compacted.has_log(log)) {
@@ -238,11 +243,12 @@ async fn look(
                 Some(_) if room > 0 => outlines.push(outline),
                 _ => outlines = Vec::new(),
             }
-            Ok(seen)
+            Ok(Some(seen))
         });
         match seen {
-            Ok(seen) if is_trusting && seen.link.is_none() => return Ok(None),
-            Ok(seen) => {
+            Ok(None) => {}
+            Ok(Some(seen)) if is_trusting && seen.link.is_none() => return Ok(None),
+            Ok(Some(seen)) => {
                 if chains.is_by_a_stranger(&seen) {
                     damage_times.push(times_of(&path));
                     damage.push(Damage::new(path, MIXED));

@@ -176,6 +176,10 @@ impl Outline {
         })
     }
 
+    pub fn has_records(&self) -> bool {
+        !self.logs.is_empty()
+    }
+
     /// What it takes of [`MAX_KEPT`].
     pub fn kept_size(&self) -> u64 {
         self.encoded_len() as u64
