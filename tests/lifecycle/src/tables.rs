@@ -1,5 +1,5 @@
 //! RocksDB's files, with a cache of their pairs. Opening a database to read one takes longer than all the rest of a step, so only files
-//! that were not written here, or were changed since, are read by RocksDB.
+//! that were not written here, or were changed since, are read by RocksDB, once.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -72,10 +72,13 @@ impl SstBuilder for CachingBuilder<'_> {
 impl SstReader for Cache {
     fn open(&self, path: &Path, scratch: &Path) -> Result<Box<dyn SstTable>, SstError> {
         let content = std::fs::read(path).unwrap();
-        match self.by_content.lock().get(&content) {
-            Some(table) => Ok(Box::new(table.clone())),
-            None => self.rocks.reader.open(path, scratch),
+        if let Some(table) = self.by_content.lock().get(&content) {
+            return Ok(Box::new(table.clone()));
         }
+        let opened = self.rocks.reader.open(path, scratch)?;
+        let table = CachedTable(opened.scan().collect::<Result<_, _>>()?);
+        self.by_content.lock().insert(content, table.clone());
+        Ok(Box::new(table))
     }
 }
 
