@@ -4,7 +4,7 @@ use std::process::Command;
 
 /// Crates whose sources are in the binary. A commit alone compiles nothing anew: a binary that was built just before it says
 /// `-dirty`.
-const SOURCES: [&str; 16] = [
+const SOURCES: [&str; 18] = [
     "archive",
     "budget",
     "crates/allocator",
@@ -12,8 +12,10 @@ const SOURCES: [&str; 16] = [
     "crates/cluster",
     "crates/coordinator",
     "crates/endpoint",
+    "crates/juicefs",
     "crates/operations",
     "crates/operator",
+    "crates/time",
     "env",
     "format",
     "observer",

@@ -7,8 +7,8 @@
 //! | [`foundation`] | errors and exit codes; times, ranges and storages as people give them; the keys of JuiceFS |
 //! | [`cluster`] | the connection to a cluster, and what its PD and stores report |
 //! | [`timeline`] | what an archive can restore, and the only way to read it at a point in time |
-//! | [`past`] | reads without a restore: `view`, `get`, `scan`, `history`, `diff` |
-//! | [`juicefs`] | the volumes of a cluster or an archive, and the contents of their files |
+//! | [`past`] | reads without a restore: `view`, `get`, `scan`, `history` |
+//! | [`juicefs`] | the volumes of a cluster or an archive, and their buckets |
 //! | [`snapshot`] | takes a snapshot of a cluster, makes one of an archive, exports one |
 //! | [`restore`] | an archive into a cluster or a directory |
 //! | [`verification`] | `verify data`, `verify restore` and `verify live` |

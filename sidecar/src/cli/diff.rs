@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use pitr_juicefs::diff::{Change, Difference, Differences};
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::foundation::juicefs_keys::{Attributes, Kind, Part};
-use pitr_operations::past::diff::{Change, Difference, Differences};
 use pitr_operations::time;
 use pitr_operations::timeline::KeySelection;
 use schemars::JsonSchema;

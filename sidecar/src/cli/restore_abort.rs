@@ -1,9 +1,9 @@
 //! `restore point --abort`: removes a volume that was restored next to live data.
 
+use pitr_juicefs::contents::hide::hide;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::juicefs::contents::hide::hide;
 use pitr_operations::restore::volume_removal::{self, RemovalPlan};
 use pitr_storage::cloud::CloudAccess;
 use schemars::JsonSchema;

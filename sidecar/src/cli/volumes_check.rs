@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use pitr_juicefs::contents::check::{CheckedFile, ContentCheck, State};
+use pitr_juicefs::diff::Differences;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::juicefs;
-use pitr_operations::juicefs::contents::check::{CheckedFile, ContentCheck, State};
-use pitr_operations::past::diff::Differences;
 use pitr_operations::time;
 use pitr_operations::timeline::KeySelection;
 use pitr_storage::cloud::Retention;

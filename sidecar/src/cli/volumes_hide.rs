@@ -1,7 +1,7 @@
 //! `volumes hide`: hides contents again that `volumes undelete` showed.
 
+use pitr_juicefs::contents::hide::{HiddenAgain, hide};
 use pitr_operations::failure::Exit;
-use pitr_operations::juicefs::contents::hide::{HiddenAgain, hide};
 use schemars::JsonSchema;
 use serde::Serialize;
 

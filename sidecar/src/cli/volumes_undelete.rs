@@ -1,12 +1,12 @@
 //! `volumes undelete`: shows contents again that were deleted, in a bucket that keeps them.
 
 use pitr_format::Ts;
+use pitr_juicefs::contents::check::State;
+use pitr_juicefs::contents::trial::can_undelete;
+use pitr_juicefs::contents::undelete::{Undeleted, undelete};
+use pitr_juicefs::diff::Differences;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::juicefs::contents::check::State;
-use pitr_operations::juicefs::contents::trial::can_undelete;
-use pitr_operations::juicefs::contents::undelete::{Undeleted, undelete};
-use pitr_operations::past::diff::Differences;
 use pitr_operations::restore::volume_restore::VolumeOrigin;
 use pitr_operations::restore::{Job, Options, Source};
 use pitr_operations::time::Point;

@@ -5,7 +5,7 @@ pub mod codes;
 pub mod encrypted;
 pub mod failure;
 pub mod failures;
-pub(crate) mod json;
+pub mod json;
 pub mod juicefs_keys;
 pub mod ranges;
 pub mod source;

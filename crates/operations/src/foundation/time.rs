@@ -1,10 +1,5 @@
 //! Points in time: how people write them, and how we show them.
 
-mod point;
-mod schedule;
-mod wall_clock;
-mod zone;
-
 use std::fmt;
 use std::time::Duration;
 
@@ -17,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use crate::codes::Code;
 use crate::failure::Failure;
 
-pub use point::{Point, TimeError};
-pub use schedule::{Schedule, ScheduleError};
-pub use zone::{UnknownZone, local_clock, local_zone, shown_zone};
+pub use pitr_time::{
+    Point, Schedule, ScheduleError, TimeError, UnknownZone, local_clock, local_zone, shown_zone,
+};
 
 impl From<TimeError> for Failure {
     fn from(error: TimeError) -> Self {

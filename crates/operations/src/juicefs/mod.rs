@@ -8,7 +8,9 @@
 //! their `gc-interval`, whatever holds it (up to 1.4.1; later ones do not run GC there at all), so
 //! that only that setting keeps history. Source: juicedata/juicefs `pkg/meta/tkv_tikv.go`.
 
-pub mod contents;
+pub mod blocks;
+pub mod bucket;
+pub mod kept;
 pub mod volumes;
 
 use std::collections::BTreeSet;
@@ -29,7 +31,7 @@ pub use crate::foundation::volume_keys::{
     Mark, SEPARATOR, Setting, counter_range, mark_of, next_chunk_key, range_of, session_end,
     session_range, setting_key, volume_of,
 };
-use crate::juicefs::contents::kept::KeptContents;
+use crate::juicefs::kept::KeptContents;
 use crate::ranges::{self, RawRange};
 use crate::time;
 

@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use crate::cluster::Cluster;
 use crate::failure::Failure;
-use crate::juicefs::contents::kept::KeptContents;
+use crate::juicefs::kept::KeptContents;
 use crate::juicefs::{self, Setting};
 use crate::ranges::{self, RawRange};
 use crate::time;

@@ -6,12 +6,7 @@
 //! | [`view`] | a read-only cluster of a moment, for clients of TiKV |
 //! | [`scan`] | keys and values of one moment or two |
 //! | [`history`] | every version of a key |
-//! | [`diff`], [`deleted_folder`] | what changed between two moments, and when a folder of JuiceFS was last complete |
 
-pub mod deleted_folder;
-pub mod diff;
-pub mod folder_deletions;
-pub mod folder_paths;
 pub mod history;
 mod index_cache;
 mod partition_cache;

@@ -11,8 +11,8 @@ use super::checked_state::Origin;
 use super::meanwhile::Watch;
 use super::plan::{LogState, RestorePlan};
 use super::{
-    Begin, CheckedState, KeySelection, LogSource, Policy, RequestedTime, Timeline, VolumeRename,
-    Warning, When, base, begin, completeness, rounded,
+    Begin, CheckedState, Choice, KeySelection, LogSource, Policy, RequestedTime, Timeline,
+    VolumeRename, Warning, When, base, begin, completeness, rounded,
 };
 use crate::cluster::raw_keys;
 use crate::codes::Code;
@@ -126,9 +126,13 @@ impl ChosenLog {
         self.base.as_ref()
     }
 
-    /// What is known so far that its user has to know.
-    pub fn warnings(&self) -> &[Warning] {
-        &self.origin.warnings
+    /// What was chosen, without anything that could be read.
+    pub(super) fn into_choice(self) -> Choice {
+        Choice {
+            restored: self.window.restored,
+            base: self.base,
+            warnings: self.origin.warnings,
+        }
     }
 
     /// The times and keys.

@@ -45,6 +45,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use pitr_archive::open::ArchiveInfo;
 use pitr_archive::{Archive, Env};
+use pitr_format::Ts;
 use pitr_format::catalog::DamagedObject;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::sst::Tables;
@@ -74,6 +75,16 @@ pub struct Timeline {
     pub tables: Tables,
 }
 
+/// See [`Timeline::choice_for`].
+pub struct Choice {
+    /// The point in time.
+    pub restored: Ts,
+    /// The snapshot; `None` for the log alone.
+    pub base: Option<Base>,
+    /// What its user has to know.
+    pub warnings: Vec<Warning>,
+}
+
 impl Timeline {
     /// Opens an archive.
     pub async fn open(storage: SharedStorage, env: Env) -> Result<Self, Failure> {
@@ -101,6 +112,16 @@ impl Timeline {
         policy: &Policy,
     ) -> Result<CheckedState, Failure> {
         ChosenLog::of(self, when, keys, policy).await?.check().await
+    }
+
+    /// What [`Timeline::at`] would begin with. Nothing is proven by this.
+    pub async fn choice_for(
+        &self,
+        when: &When,
+        keys: &KeySelection,
+        policy: &Policy,
+    ) -> Result<Choice, Failure> {
+        Ok(ChosenLog::of(self, when, keys, policy).await?.into_choice())
     }
 
     /// The snapshot in a folder of the archive.

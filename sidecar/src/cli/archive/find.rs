@@ -6,9 +6,9 @@ use std::time::Duration;
 use pitr_archive::Env;
 use pitr_archive::inspect::{self, Keys, Wanted};
 use pitr_format::Ts;
+use pitr_juicefs::folder_deletions::FolderDeletions;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::past::folder_deletions::FolderDeletions;
 use pitr_operations::time;
 use pitr_operations::timeline::archive;
 

@@ -8,9 +8,9 @@ use pitr_format::Ts;
 
 use super::diff::Differences;
 use super::folder_paths::FolderPaths;
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::past::folder_deletions::{FolderDeletions, is_near};
+use crate::folder_deletions::{FolderDeletions, is_near};
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
 
 /// A folder that was deleted with what was in it, or emptied.
 #[derive(Clone, Debug, PartialEq, Eq)]

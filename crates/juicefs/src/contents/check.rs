@@ -8,16 +8,16 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use pitr_format::Ts;
 use pitr_storage::cloud::{CloudAccess, Visibility};
 
-use super::blocks::{self, Slice};
-use super::bucket::Bucket;
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::foundation::juicefs_keys::{Attributes, Key, Kind, Part, TRASH_INODE};
-use crate::juicefs::{self, SEPARATOR};
-use crate::past::PastData;
-use crate::past::folder_paths::FolderPaths;
-use crate::past::scan::{Entry, Found, Scan};
-use crate::ranges::prefix_range;
+use crate::folder_paths::FolderPaths;
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
+use pitr_operations::foundation::juicefs_keys::{Attributes, Key, Kind, Part, TRASH_INODE};
+use pitr_operations::juicefs::blocks::{self, Slice};
+use pitr_operations::juicefs::bucket::Bucket;
+use pitr_operations::juicefs::{self, SEPARATOR};
+use pitr_operations::past::PastData;
+use pitr_operations::past::scan::{Entry, Found, Scan};
+use pitr_operations::ranges::prefix_range;
 
 /// Slices, or files, that are compared with the bucket at a time, in about 100 MB. Files come in the order of the last byte of their inodes, so that
 /// neighbors have their contents in different folders: the more wait for a listing, the fewer listings there are.

@@ -9,8 +9,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use pitr_format::Ts;
 
-use crate::time::wall_clock::{self, Here, to_paste};
-use crate::time::zone::{UnknownZone, local_clock};
+use crate::wall_clock::{self, Here, to_paste};
+use crate::zone::{UnknownZone, local_clock};
 
 /// A point as it was written; [`Point::resolve`] makes a ts of it.
 #[derive(Clone, Debug, PartialEq, Eq)]

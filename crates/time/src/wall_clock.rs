@@ -7,8 +7,8 @@ use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use jiff::{Timestamp, Zoned};
 
-use crate::time::point::{TimeError, unknown};
-use crate::time::zone::{UnknownZone, by_name, local_zone};
+use crate::point::{TimeError, unknown};
+use crate::zone::{UnknownZone, by_name, local_zone};
 
 /// The present on this machine.
 pub(super) struct Here {

@@ -4,8 +4,8 @@
 use pitr_storage::cloud::Visibility;
 use uuid::Uuid;
 
-use super::bucket::Bucket;
-use crate::failure::Failure;
+use pitr_operations::failure::Failure;
+use pitr_operations::juicefs::bucket::Bucket;
 
 /// Where the object is written.
 const FOLDER: &str = "tikv-pitr/trial/";

@@ -5,10 +5,10 @@
 
 use futures::TryStreamExt as _;
 
-use super::bucket::Bucket;
 use super::check::{ContentCheck, HiddenObject};
 use super::records::{self, MAX_OBJECTS};
-use crate::failure::Failure;
+use pitr_operations::failure::Failure;
+use pitr_operations::juicefs::bucket::Bucket;
 
 /// Objects that are shown at a time.
 const AT_ONCE: usize = 32;

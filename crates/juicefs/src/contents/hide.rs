@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 use futures::TryStreamExt as _;
 use pitr_storage::cloud::CloudAccess;
 
-use super::blocks;
-use super::bucket::Bucket;
 use super::{records, trial};
-use crate::cluster::Cluster;
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::foundation::juicefs_keys::{Key, Part};
-use crate::juicefs;
+use pitr_operations::cluster::Cluster;
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
+use pitr_operations::foundation::juicefs_keys::{Key, Part};
+use pitr_operations::juicefs;
+use pitr_operations::juicefs::blocks;
+use pitr_operations::juicefs::bucket::Bucket;
 
 /// Objects that are hidden at a time.
 const AT_ONCE: usize = 32;

@@ -10,7 +10,7 @@ use jiff::tz::TimeZone;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::time::zone::by_name;
+use crate::zone::by_name;
 
 /// Minute, hour, day of the month, month and day of the week.
 const FIELDS: usize = 5;

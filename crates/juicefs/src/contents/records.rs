@@ -5,10 +5,10 @@ use pitr_storage::cloud::Visibility;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::bucket::Bucket;
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::foundation::json;
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
+use pitr_operations::foundation::json;
+use pitr_operations::juicefs::bucket::Bucket;
 
 /// Where they are, below the folder of the volume. JuiceFS lists the contents of files elsewhere.
 const FOLDER: &str = "tikv-pitr/shown/";

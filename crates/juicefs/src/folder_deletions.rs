@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use pitr_format::Ts;
 use pitr_format::write_cf::{WriteType, WriteView};
 
-use crate::foundation::juicefs_keys::{self, Attributes, Key, Kind, TRASH_INODE};
+use pitr_operations::foundation::juicefs_keys::{self, Attributes, Key, Kind, TRASH_INODE};
 
 /// Deletions with longer pauses between them are not of the same `rm -rf`.
 const LONGEST_PAUSE_MS: u64 = 60_000;
@@ -282,7 +282,7 @@ mod tests {
     use pitr_format::write_cf::WriteRecord;
 
     use super::*;
-    use crate::foundation::juicefs_keys::ROOT_INODE as ROOT;
+    use pitr_operations::foundation::juicefs_keys::ROOT_INODE as ROOT;
 
     const FOLDER: u8 = 2;
     const TRASH_HOUR: u64 = TRASH_INODE + 9;

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use pitr_format::Ts;
 
-use super::PastData;
-use crate::failure::Failure;
-use crate::foundation::juicefs_keys::{
+use pitr_operations::failure::Failure;
+use pitr_operations::foundation::juicefs_keys::{
     self, Attributes, Key, Kind, ROOT_INODE, TRASH_INODE, raw_key,
 };
-use crate::ranges::prefix_range;
+use pitr_operations::past::PastData;
+use pitr_operations::ranges::prefix_range;
 
 /// Names that are kept, at some 100 bytes each.
 const MAX_NAMES: usize = 200_000;

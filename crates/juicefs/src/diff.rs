@@ -9,16 +9,15 @@ use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
 use pitr_restore_worker::restore::Versions;
 
 use super::folder_paths::FolderPaths;
-use super::scan::{Entry, Found, Scan};
-use super::{Options, PastData};
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::foundation::failures::plan_failure;
-use crate::foundation::juicefs_keys::{self, Attributes, Key, Kind, Part, TRASH_INODE};
-use crate::time::Point;
-use crate::timeline::chosen_log::ChosenLog;
-use crate::timeline::completeness;
-use crate::timeline::{Begin, KeySelection, LogSource, Warning, When};
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
+use pitr_operations::foundation::failures::plan_failure;
+use pitr_operations::foundation::juicefs_keys::{self, Attributes, Key, Kind, Part, TRASH_INODE};
+use pitr_operations::past::scan::{Entry, Found, Scan};
+use pitr_operations::past::{Options, PastData};
+use pitr_operations::time::Point;
+use pitr_operations::timeline::completeness;
+use pitr_operations::timeline::{Begin, KeySelection, LogSource, Warning, When};
 
 /// Ranges with changes are joined if there are more.
 const MAX_RANGES: usize = 4_096;
@@ -106,10 +105,12 @@ impl Differences {
             point: Some(from.clone()),
             now: source.when.now,
         };
-        let first = ChosenLog::of(&timeline, &when, &source.keys, &source.policy).await?;
-        let from = first.window().restored;
+        let first = timeline
+            .choice_for(&when, &source.keys, &source.policy)
+            .await?;
+        let from = first.restored;
         // Without a snapshot the log has everything, or only the changes were asked for.
-        source.policy.begin = Begin::of(first.base().cloned(), true);
+        source.policy.begin = Begin::of(first.base, true);
         let (temp_dir, accept_gaps) = (options.temp_dir.clone(), source.policy.accept_gaps);
         let data = PastData::open(source, Versions::All, options).await?;
         let to = data.plan().restored;
@@ -134,7 +135,7 @@ impl Differences {
             report.since(from).judge()?;
         }
         let keys = narrowed.as_deref().unwrap_or(timeline.ranges());
-        let mut warnings = first.warnings().to_vec();
+        let mut warnings = first.warnings;
         warnings.retain(|warning| !data.plan().warnings().contains(warning));
         warnings.extend_from_slice(data.plan().warnings());
         Ok(Differences {
