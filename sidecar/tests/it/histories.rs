@@ -5,6 +5,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use pitr_format::Ts;
+use pitr_format::claim::CLAIM_DIR;
 use serde_json::json;
 
 use crate::command::tikv_pitr;
@@ -212,12 +213,67 @@ fn what_a_copy_wrote_while_the_cluster_was_down_is_taken_out_and_the_log_goes_on
     let copied = Cluster::clone_from(&copy);
     take_over(&copied, &archive);
     log(&copied, 7);
-    drop(copied);
 
     let sidecar = Sidecar::start(&cluster);
     sidecar.wait_status("PITR141");
     sidecar.stop();
     assert_goes_on_without_the_other(&cluster, &archive);
+    assert_take_over_changes_nothing(&copied, &archive, "moved out");
+}
+
+#[track_caller]
+fn assert_take_over_changes_nothing(cluster: &Cluster, archive: &Storage, reason: &str) {
+    let before = (visible(archive), claim_of(archive));
+    let stop = ["log", "stop", "--task-name", "t", "--json"];
+    cluster.run(&stop).json();
+    let refused = cluster.log_start_with(&archive.url(), &["--take-over"]);
+    refused.fails_with(11, &[reason]);
+    assert!((visible(archive), claim_of(archive)) == before);
+}
+
+/// The newest version.
+fn claim_of(archive: &Storage) -> serde_json::Value {
+    let versions = archive.dir().join(CLAIM_DIR).read_dir().unwrap();
+    let newest = versions.map(|version| version.unwrap().path()).max();
+    serde_json::from_slice(&std::fs::read(newest.unwrap()).unwrap()).unwrap()
+}
+
+#[test]
+fn a_copy_that_lacks_the_last_changes_takes_the_archive_from_nobody() {
+    let archive = Storage::new();
+    let (cluster, early) = logged(&archive);
+    let written = log(&cluster, 2);
+    let (_cluster, late) = cluster.copied();
+    let stale = Cluster::clone_from(&early);
+    assert_take_over_changes_nothing(&stale, &archive, "PITR1412");
+
+    // The claim's own checkpoint is as old as its last renewal.
+    take_over(&Cluster::clone_from(&late), &archive);
+    let claim = claim_of(&archive);
+    let term = claim["terms"].as_array().unwrap().last().unwrap();
+    assert!(term["from"].as_u64() >= Some(written.get()), "{claim}");
+}
+
+#[test]
+fn a_cluster_knows_the_log_that_it_wrote_under_another_url() {
+    let (archive, links) = (Storage::new(), tempfile::tempdir().unwrap());
+    let (cluster, _) = logged(&archive);
+    let link = links.path().join("archive");
+    std::os::unix::fs::symlink(archive.dir(), &link).unwrap();
+    let stop = ["log", "stop", "--task-name", "t", "--json"];
+    cluster.run(&stop).json();
+    cluster
+        .log_start(&format!("local://{}", link.display()))
+        .json();
+    log(&cluster, 2);
+    cluster.run(&stop).json();
+    let before = visible(&archive);
+    let refused = cluster.log_start_with(&archive.url(), &["--take-over"]);
+    refused.fails_with(11, &["--same-history"]);
+    assert!(visible(&archive) == before);
+    cluster
+        .log_start_with(&archive.url(), &["--same-history"])
+        .json();
 }
 
 #[test]

@@ -199,7 +199,7 @@ fn status_reports_the_loss_of_the_only_snapshot_and_a_new_one_follows() {
     assert!(status.code != 0 && said.contains("backupmeta"), "{said}");
     sidecar.stop();
 
-    let sidecar = Sidecar::start_with(&cluster, "snapshot-interval = \"1h\"\n");
+    let sidecar = Sidecar::start_with(&cluster, "snapshot-interval = \"40s\"\n");
     wait_until("a new snapshot restores the older key", || {
         let read = tikv_pitr(&["get", "older", "--raw", "-s", &url]);
         read.stdout == "1"

@@ -59,13 +59,17 @@ pub async fn close(
         released: true,
         ..standing.claim.clone()
     };
-    if change(storage, Some(standing), &closed).await? {
-        let clock = SystemClock::new();
-        let recorded = catalog::update(storage.as_ref(), &clock, |catalog| catalog.close(at));
-        // The claim suffices as long as it is intact, and the next change of the catalog adopts it.
-        if let Err(error) = recorded.await {
-            tracing::warn!(%error, "the end of the archive is not in its catalog");
-        }
+    if !change(storage, Some(standing), &closed).await? {
+        return Err(AuthorityError::Contended {
+            uri: storage.uri(),
+            what: "the claim on the archive was changed meanwhile",
+        });
+    }
+    let clock = SystemClock::new();
+    let recorded = catalog::update(storage.as_ref(), &clock, |catalog| catalog.close(at));
+    // The claim suffices as long as it is intact, and the next change of the catalog adopts it.
+    if let Err(error) = recorded.await {
+        tracing::warn!(%error, "the end of the archive is not in its catalog");
     }
     Ok(())
 }

@@ -53,10 +53,19 @@ pub async fn of_others(
     uri: &str,
     claim: &Claim,
 ) -> Result<Vec<Term>, AuthorityError> {
-    let Some((own, _)) = read(etcd, uri).await? else {
+    if read(etcd, uri).await?.is_none() {
         return Ok(Vec::new());
-    };
-    Ok(since_last(&claim.terms, &own).to_vec())
+    }
+    Ok(since_last(&claim.terms, &own(etcd).await?).to_vec())
+}
+
+/// The claims of this cluster on any archive. Their names are random, and one archive may have been opened by several URLs.
+pub async fn own(etcd: &EtcdClient) -> Result<Vec<u64>, AuthorityError> {
+    let (found, _) = etcd.get_prefix(OWN.as_bytes()).await?;
+    let lists = found
+        .iter()
+        .filter_map(|kv| serde_json::from_slice::<Vec<u64>>(&kv.value).ok());
+    Ok(lists.flatten().collect())
 }
 
 /// Fails if another cluster has the archive, or has written into it since this one did.

@@ -841,7 +841,7 @@ mod tests {
     #[test]
     fn every_code_of_the_table_is_used_by_some_failure() {
         let mut text = String::new();
-        for dir in ["src", "../../sidecar/src"] {
+        for dir in ["src", "../juicefs/src", "../../sidecar/src"] {
             sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), &mut text);
         }
         let used = |code: &Code| {

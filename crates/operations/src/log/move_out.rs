@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use pitr_archive::open::{StandingClaim, meta_paths};
+use pitr_archive::truncation::delete;
 use pitr_archive::{ArchiveError, catalog, meta_index};
 use pitr_authority::AuthorityError;
 use pitr_authority::claim::object;
@@ -20,6 +21,7 @@ use pitr_storage::{ObjectVersion, SharedStorage, StorageError};
 
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::storage::if_exists;
 use crate::timeline::snapshot_folders::{self, folder_of, list_path};
 use crate::{time, timeline};
 
@@ -35,8 +37,10 @@ pub async fn move_out_or_close(
     proved: Ts,
 ) -> Result<usize, Failure> {
     let begin = others.first().map_or(Ts::ZERO, |term| term.from);
-    let log_min = timeline::archive::info(archive.as_ref()).await?.log_min();
-    if log_min > begin {
+    let log_min = timeline::archive::info(archive.as_ref())
+        .await?
+        .truncate_safepoint;
+    if log_min > proved {
         let what = "another cluster has truncated the archive past the end of this cluster's log";
         return Err(Failure::new(Code::HistoryGone, what)
             .at(format!(
@@ -48,7 +52,9 @@ pub async fn move_out_or_close(
             .action("start a new log into an empty storage, with `--with-base`"));
     }
     let later = metas_since(archive, begin).await?;
-    let obstacle = match later.iter().find(|path| ChainLink::of(path).is_none()) {
+    let is_anonymous =
+        |path: &&String| MetaName::parse(path).is_ok() && ChainLink::of(path).is_none();
+    let obstacle = match later.iter().find(is_anonymous) {
         // TiKV's own log backup knows no claims.
         Some(path) => format!("{path} does not name the cluster that wrote it"),
         None => match move_out(archive, others, proved).await {
@@ -130,11 +136,9 @@ async fn move_snapshots(
         if is_later.is_none() {
             continue;
         }
-        let bytes = archive.get(&path).await?;
-        archive
-            .put(&format!("{MOVED_OUT_DIR}{path}"), bytes.into())
-            .await?;
-        archive.delete(&path).await?;
+        if let Some(bytes) = if_exists(archive.get(&path).await)? {
+            move_object(archive, &path, bytes).await?;
+        }
     }
     Ok(())
 }
@@ -144,18 +148,29 @@ async fn move_if(
     path: String,
     claims: &BTreeSet<u64>,
 ) -> Result<bool, StorageError> {
-    let bytes = archive.get(&path).await?;
+    let Some(bytes) = if_exists(archive.get(&path).await)? else {
+        return Ok(false);
+    };
     // What is damaged names no claim, and readers say so.
     let note = ChainNote::find(&bytes).ok().flatten();
     if !note.is_some_and(|note| claims.contains(&note.claim)) {
         return Ok(false);
     }
-    let name = path.strip_prefix(META_DIR).unwrap_or(&path);
+    move_object(archive, &path, bytes).await?;
+    Ok(true)
+}
+
+/// The same command may be moving it at the same time.
+async fn move_object(
+    archive: &SharedStorage,
+    path: &str,
+    bytes: Bytes,
+) -> Result<(), StorageError> {
+    let name = path.strip_prefix(META_DIR).unwrap_or(path);
     archive
         .put(&format!("{MOVED_OUT_DIR}{name}"), bytes.into())
         .await?;
-    archive.delete(&path).await?;
-    Ok(true)
+    delete(archive, path).await
 }
 
 async fn lower_checkpoints(archive: &SharedStorage, proved: Ts) -> Result<(), StorageError> {

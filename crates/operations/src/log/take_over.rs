@@ -17,6 +17,7 @@ use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::time;
+use crate::timeline::catalog;
 
 /// How often the claim is read while nobody may renew it.
 const CLAIM_READS: u32 = 24;
@@ -53,6 +54,11 @@ pub async fn settle(
         }
         return Err(written_by_others(uri, &others).into());
     }
+    refuse_moved_out(cluster, storage).await?;
+    if others.is_empty() {
+        // A cluster that cannot continue the log must not take the claim from one that can.
+        history::refuse_to_continue(&cluster.tasks, storage, same_history).await?;
+    }
     let left = left_alone(storage, stands).await?;
     let mut next = Claim {
         cluster_id: cluster.pd.cluster_id(),
@@ -72,6 +78,9 @@ pub async fn settle(
     if let Some((_, proved)) = moved {
         next.checkpoint = proved;
         next.terms.truncate(next.terms.len() - others.len());
+    } else {
+        // That of the claim is as old as its last renewal.
+        next.checkpoint = history::checkpoint(storage).await?;
     }
     let from = next.checkpoint;
     next.begin_term(from);
@@ -86,6 +95,25 @@ pub async fn settle(
             time::line(proved)
         )
     }))
+}
+
+/// Fails if an earlier take-over has moved out the log of this cluster: it would continue after a gap, in place of a complete log.
+async fn refuse_moved_out(cluster: &Cluster, storage: &SharedStorage) -> Result<(), Failure> {
+    let (archive, own) = (
+        catalog::open(storage).await?,
+        terms::own(&cluster.etcd).await?,
+    );
+    if !own
+        .iter()
+        .any(|claim| archive.catalog().moved_out.claims.contains(claim))
+    {
+        return Ok(());
+    }
+    let what = "another cluster has taken the archive over, and has moved out the log of this one";
+    Err(Failure::new(Code::HistoryForked, what)
+        .at(storage.uri())
+        .effect("nothing was changed")
+        .action("start a new log into an empty storage, with `--with-base`"))
 }
 
 /// Takes out what others wrote since the last claim of this cluster: how many metas, and up to where its own log

@@ -198,12 +198,17 @@ pub async fn publish_snapshot(
     read_until: Ts,
     written_by: &str,
 ) -> Result<bool, Failure> {
-    let storage = archive.storage();
-    if archive.catalog().is_foreign(folder) {
+    let (storage, opened) = (archive.storage(), archive.catalog());
+    if opened.is_foreign(folder) {
         delete(storage, &list_path(folder)).await?;
     }
+    // The snapshot may be of the history that a take-over has removed since. One that comes later finds the entry.
+    let is_taken_over = |catalog: &Catalog| catalog.moved_out.claims != opened.moved_out.claims;
     // First, so that no reader finds the list without it.
-    record(archive, |catalog| {
+    let recorded = record(archive, |catalog| {
+        if is_taken_over(catalog) {
+            return;
+        }
         catalog.moved_out.snapshots.remove(folder);
         let mut entry = catalog.snapshot(folder).cloned().unwrap_or_default();
         (entry.at, entry.folder) = (meta.ts, folder.to_owned());
@@ -211,6 +216,13 @@ pub async fn publish_snapshot(
         catalog.put_snapshot(entry);
     })
     .await?;
+    if is_taken_over(&recorded) {
+        let what = "`log start --take-over` has changed the history of the archive meanwhile";
+        return Err(Failure::new(Code::SnapshotNotTaken, what)
+            .at(storage.uri())
+            .effect("the snapshot was not published")
+            .action("give the same command again"));
+    }
     let is_own = snapshot_folders::publish(storage, folder, meta, written_by).await?;
     if let Some(entry) = describe_snapshot(storage, folder).await? {
         record(archive, |catalog| adopt_snapshot(catalog, &entry, is_own)).await?;

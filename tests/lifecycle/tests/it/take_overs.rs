@@ -2,8 +2,11 @@
 
 use pitr_archive::{Archive, Env};
 use pitr_format::claim::CLAIM_DIR;
+use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_lifecycle::steps::{Command, Reader, Time};
 use pitr_lifecycle::{Setup, Step, World};
+use pitr_operations::codes::Code;
+use pitr_operations::timeline::{catalog, snapshot_folders};
 
 const OWN_LOG: [Step; 2] = [Step::Write(64), Step::Flush];
 const LOG_OF_COPY: [Step; 3] = [Step::BeginCopy, Step::Write(65), Step::Flush];
@@ -64,4 +67,36 @@ fn an_archive_that_the_copy_has_truncated_past_the_own_log_is_not_changed() {
     let before = versions(&world);
     world.run(&[Step::TakeOver]).unwrap();
     assert_eq!(versions(&world), before);
+}
+
+#[test]
+fn a_snapshot_that_was_begun_before_a_take_over_is_not_published() {
+    let mut world = World::new(Setup::default());
+    world.run(&OWN_LOG).unwrap();
+    world.run(&LOG_OF_COPY).unwrap();
+    let (of_copy, at) = (open(&world), world.checkpoint);
+    world.run(&[Step::TakeOver]).unwrap();
+    let meta = SnapshotMeta {
+        cluster_id: 7,
+        cluster_version: String::new(),
+        ts: at,
+        files: Vec::new(),
+    };
+    let folder = snapshot_folders::of_whole(at);
+    let published = world.block_on(catalog::publish_snapshot(&of_copy, &folder, &meta, at, ""));
+    assert_eq!(published.unwrap_err().code, Code::SnapshotNotTaken);
+    assert_eq!(open(&world).catalog().snapshots, []);
+}
+
+#[test]
+fn a_stray_object_among_the_metas_does_not_close_the_archive() {
+    let mut world = World::new(Setup::default());
+    world.run(&OWN_LOG).unwrap();
+    world.run(&LOG_OF_COPY).unwrap();
+    world
+        .storage
+        .contents()
+        .set("v1/backupmeta/notes.meta", "".into());
+    world.run(&[Step::TakeOver]).unwrap();
+    assert_eq!(open(&world).closed_at(), None);
 }
