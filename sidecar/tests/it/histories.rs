@@ -4,8 +4,9 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use pitr_format::Ts;
 use pitr_format::claim::CLAIM_DIR;
+use pitr_format::object_name::checkpoint_path;
+use pitr_format::{Ts, checkpoint_ts};
 use serde_json::json;
 
 use crate::command::tikv_pitr;
@@ -241,17 +242,20 @@ fn claim_of(archive: &Storage) -> serde_json::Value {
 #[test]
 fn a_copy_that_lacks_the_last_changes_takes_the_archive_from_nobody() {
     let archive = Storage::new();
-    let (cluster, early) = logged(&archive);
-    let written = log(&cluster, 2);
-    let (_cluster, late) = cluster.copied();
-    let stale = Cluster::clone_from(&early);
-    assert_take_over_changes_nothing(&stale, &archive, "PITR1412");
+    let (cluster, copy) = logged(&archive);
+    let checkpoint = |store| archive.dir().join(checkpoint_path(store));
+    // As if the cluster had continued under the same claim.
+    let later = Client::of(&cluster).now();
+    std::fs::write(checkpoint(77), later.get().to_le_bytes()).unwrap();
+    assert_take_over_changes_nothing(&Cluster::clone_from(&copy), &archive, "PITR1412");
 
-    // The claim's own checkpoint is as old as its last renewal.
-    take_over(&Cluster::clone_from(&late), &archive);
+    std::fs::remove_file(checkpoint(77)).unwrap();
+    take_over(&Cluster::clone_from(&copy), &archive);
+    // The checkpoint in a claim is as old as its last renewal.
+    let reached = checkpoint_ts::decode(&std::fs::read(checkpoint(1)).unwrap()).unwrap();
     let claim = claim_of(&archive);
     let term = claim["terms"].as_array().unwrap().last().unwrap();
-    assert!(term["from"].as_u64() >= Some(written.get()), "{claim}");
+    assert_eq!(term["from"], reached.get(), "{claim}");
 }
 
 #[test]
