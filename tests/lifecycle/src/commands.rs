@@ -234,7 +234,7 @@ impl World {
             .filter_map(|third| times.get(times.len() * third / 3).copied())
             .collect();
         samples.extend(self.model.holds.values().chain([&until]));
-        samples.retain(|at| *at <= until);
+        samples.retain(|at| (from..=until).contains(at));
         samples.sort();
         samples.dedup();
         for at in samples {
