@@ -1,5 +1,6 @@
 """The released version beside this one, on one store: a sidecar is upgraded under load, and set back again."""
 
+import contextlib
 import json
 import os
 import shutil
@@ -91,9 +92,12 @@ class WithReleased(unittest.TestCase):
         older = Cluster(self.place, "older").start()
         self.place.run(self.released, "restore", "point", "-u", older.pd, "-s", archive, "--restored-ts", ts)
         self.assertEqual(older.scan_digest(ts), expected)
+        # From 0.2.0 on it knows shared files, and truncates beside the catalog. Earlier versions must refuse.
+        must_refuse = "0.1.0" in self.place.run(self.released, "--version")
         for keep in (("--until", ts), ("--keep-daily", 1)):
-            with self.assertRaisesRegex(Failure, "snapshot="):
+            with self.assertRaisesRegex(Failure, "snapshot=") if must_refuse else contextlib.nullcontext():
                 self.place.run(self.released, "log", "truncate", "-s", archive, *keep, "--yes")
+        self.assertEqual(json.loads(self.place.tikv_pitr("gaps", "-s", archive, "--json"))["gaps"], [])
         target = Cluster(self.place, "target").start()
         target.restore(archive, ts)
         self.assertEqual(target.scan_digest(ts), expected)
