@@ -19,11 +19,15 @@
 //! writer before too, and names their metas with their largest timestamps: one that held nothing above the
 //! truncation bound is not missed.
 //!
+//! The note also has a checksum of the metadata before it, because a changed time or key of a slice would make a plan skip the slice.
+//! A meta that BR has rewritten has the entry first, and is not checked.
+//!
 //! Written by the observer's flush, read by whoever proves that an archive is complete.
 
 use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::object_name::META_SUFFIX;
 use crate::{Class, EncodedRange, Ts, varint};
@@ -195,6 +199,9 @@ struct StoredNote {
     claim: u64,
     #[prost(message, repeated, tag = "4")]
     inherited: Vec<StoredInherited>,
+    /// Of the bytes before the entry. Released versions write none.
+    #[prost(fixed64, optional, tag = "5")]
+    metadata_checksum: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -227,6 +234,7 @@ impl ChainNote {
             covered: pack(&self.covered).into(),
             claim: self.claim,
             inherited: inherited.collect(),
+            metadata_checksum: Some(xxh3_64(metadata)),
         };
         let note = Bytes::from(note.encode_to_vec());
         let entry = Entry {
@@ -243,15 +251,14 @@ impl ChainNote {
 
     /// Finds the note in the bytes of a meta; `None` if there is none.
     pub fn find(meta: &[u8]) -> Result<Option<ChainNote>, ChainError> {
-        let damaged = |error: prost::DecodeError| ChainError(error.to_string());
-        let entries = Entries::decode(meta).map_err(damaged)?.files;
-        let Some(entry) = entries.into_iter().find(|entry| entry.cf == MARK) else {
+        let Some((note, metadata)) = stored_note(meta)? else {
             return Ok(None);
         };
-        if Sha256::digest(&entry.start_key)[..] != entry.sha256 {
-            return Err(ChainError("its checksum differs".to_owned()));
+        if note.contradicts(metadata) {
+            return Err(ChainError(
+                "it has the checksum of other metadata".to_owned(),
+            ));
         }
-        let note = StoredNote::decode(entry.start_key).map_err(damaged)?;
         let inherited = note.inherited.into_iter().map(|note| {
             Ok(InheritedNote {
                 link: ChainLink {
@@ -290,6 +297,35 @@ impl ChainNote {
         });
         [next].into_iter().chain(older).collect()
     }
+}
+
+impl StoredNote {
+    fn contradicts(&self, metadata: Option<&[u8]>) -> bool {
+        let both = self.metadata_checksum.zip(metadata);
+        both.is_some_and(|(checksum, metadata)| checksum != xxh3_64(metadata))
+    }
+}
+
+/// Whether a meta has an intact note with the checksum of other metadata.
+pub(crate) fn has_changed_metadata(meta: &[u8]) -> bool {
+    matches!(stored_note(meta), Ok(Some((note, metadata))) if note.contradicts(metadata))
+}
+
+/// A note, and the bytes before it unless the meta was rewritten.
+type PlacedNote<'a> = (StoredNote, Option<&'a [u8]>);
+
+fn stored_note(meta: &[u8]) -> Result<Option<PlacedNote<'_>>, ChainError> {
+    let damaged = |error: prost::DecodeError| ChainError(error.to_string());
+    let entries = Entries::decode(meta).map_err(damaged)?.files;
+    let Some(entry) = entries.into_iter().find(|entry| entry.cf == MARK) else {
+        return Ok(None);
+    };
+    if Sha256::digest(&entry.start_key)[..] != entry.sha256 {
+        return Err(ChainError("its checksum differs".to_owned()));
+    }
+    let note = StoredNote::decode(entry.start_key.clone()).map_err(damaged)?;
+    let appended = Entries { files: vec![entry] }.encode_to_vec();
+    Ok(Some((note, meta.strip_suffix(&appended[..]))))
 }
 
 fn pack_earlier(earlier: &[EarlierMetas]) -> Vec<u64> {
@@ -381,10 +417,13 @@ fn unzigzag(number: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use pitr_proto::backup::DataFileInfo;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::meta::{build_metadata, decode_metadata, encode_metadata, file_groups, outline};
+    use crate::meta::{
+        build_group, build_metadata, decode_metadata, encode_metadata, file_groups, outline,
+    };
     use crate::object_name::MetaName;
 
     fn note(covered: Vec<CoveredRange>) -> ChainNote {
@@ -440,6 +479,32 @@ mod tests {
         for cut in plain.len() + 1..bytes.len() {
             assert!(ChainNote::find(&bytes[..cut]).is_err(), "{cut}");
         }
+    }
+
+    #[test]
+    fn no_changed_bit_gives_other_metadata_and_a_rewritten_meta_is_accepted() {
+        let slice = DataFileInfo {
+            sha256: vec![7; 32].into(),
+            cf: "write".to_owned(),
+            min_ts: 20,
+            max_ts: 30,
+            ..DataFileInfo::default()
+        };
+        let group = build_group("v1/x.log".to_owned(), vec![slice.clone(), slice]);
+        let plain = encode_metadata(&build_metadata(3, Ts::new(50), vec![group]));
+        let bytes = note(Vec::new()).append_to(&plain, "v1/x.log");
+        for bit in 0..plain.len() * 8 {
+            let mut changed = bytes.to_vec();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            // A meta whose note cannot be found is refused by its name.
+            let has_note = matches!(ChainNote::find(&changed), Ok(Some(_)));
+            assert!(!has_note, "{bit}");
+        }
+        let mut rewritten = decode_metadata(&bytes).unwrap();
+        rewritten.file_groups[0].data_files_info.pop();
+        let rewritten = encode_metadata(&rewritten);
+        assert!(decode_metadata(&rewritten).is_ok());
+        assert_eq!(ChainNote::find(&rewritten), Ok(Some(note(Vec::new()))));
     }
 
     #[test]

@@ -9,8 +9,7 @@ use bytes::Bytes;
 use pitr_proto::backup::{CompressionType, DataFileGroup, DataFileInfo, MetaVersion, Metadata};
 use prost::Message;
 
-use crate::varint;
-use crate::{Class, Ts};
+use crate::{Class, Ts, chain, varint};
 
 /// Largest object that is decoded; a flush of a million slices stays far below.
 pub const MAX_METADATA_LEN: usize = 1 << 30;
@@ -50,6 +49,9 @@ pub fn decode_metadata(bytes: &[u8]) -> Result<Metadata, MetaError> {
         return Err(MetaError::TooLarge(bytes.len()));
     }
     check_density(bytes).map_err(|reason| MetaError::Damaged(reason.to_owned()))?;
+    if chain::has_changed_metadata(bytes) {
+        return Err(MetaError::Damaged("its checksum differs".to_owned()));
+    }
     // A copy that the decoded byte fields share, instead of one allocation each.
     let metadata = Metadata::decode(Bytes::copy_from_slice(bytes))
         .map_err(|e| MetaError::Damaged(e.to_string()))?;

@@ -128,6 +128,14 @@ fn check_message(
             _ => Ok(()),
         };
     };
+    // Metas of TiKV and of released versions have no checksum.
+    let mut slices = groups.iter().flat_map(|group| &group.data_files_info);
+    if let Some(slice) = slices.find(|slice| slice.min_ts > slice.max_ts) {
+        let (first, last) = (slice.min_ts, slice.max_ts);
+        return Err(format!(
+            "it has a slice with records from {first} back to {last}"
+        ));
+    }
     // BR leaves the bounds of a group as they were when it takes slices out that were compacted.
     if told != (0, 0) && told != held && Some(told) != group_bounds(groups) {
         return Err(format!(
