@@ -3,12 +3,11 @@
 use pitr_format::Class;
 use pitr_storage::{StorageError, StorageErrorKind};
 
+const FOREIGN: &str = "another cluster wrote it before `log start --take-over`";
+
 /// An object of the archive is missing, cut, or does not hold what its metadata says.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-#[error(
-    "damaged archive: {object}: {what}; restore this object from a copy of the archive, or restore \
-     to a time before it was written"
-)]
+#[error("damaged archive: {object}: {what}; {}", self.advice())]
 pub struct Damage {
     /// Name of the object, relative to the archive.
     pub object: String,
@@ -23,6 +22,23 @@ impl Damage {
             object: object.into(),
             what: what.to_string(),
         }
+    }
+
+    /// An object that a take-over had removed is back.
+    pub(crate) fn foreign(object: &str) -> Self {
+        Damage::new(object, FOREIGN)
+    }
+
+    fn advice(&self) -> &'static str {
+        if self.is_foreign() {
+            return "delete this object";
+        }
+        "restore this object from a copy of the archive, or restore to a time before it was written"
+    }
+
+    /// Whether the object does not belong into the archive, so that a copy of it would not help.
+    pub fn is_foreign(&self) -> bool {
+        self.what == FOREIGN
     }
 
     /// Damage does not go away.

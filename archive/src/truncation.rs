@@ -8,6 +8,7 @@
 //! follow one another on one archive.
 
 use futures::{StreamExt, TryStreamExt};
+use pitr_format::chain::ChainLink;
 use pitr_format::meta::{LogObject, outline};
 use pitr_format::object_name::{FLAG_EMPTY, MetaName, TRUNCATE_SAFEPOINT};
 use pitr_format::{Cf, Ts, truncate_safepoint};
@@ -47,6 +48,7 @@ impl Truncation {
     /// Finds what nobody needs who restores to `until` or later, and has everything before from elsewhere.
     pub async fn plan(archive: &Archive, until: Ts) -> Result<Truncation, ArchiveError> {
         let listed = list(archive.storage()).await?;
+        let count = listed.len();
         let mut reaches = futures::stream::iter(listed)
             .map(|object| reach(archive, object.path, until))
             .buffer_unordered(AT_A_TIME);
@@ -59,6 +61,12 @@ impl Truncation {
         }
         old.retain(|(_, newest)| *newest < needed);
         old.sort();
+        // TiKV writes no meta while nothing changes. Only its last one, or the claim, shows that such a log is not lost.
+        let is_claimed = archive.claim().is_some_and(|claim| claim.by_stores);
+        let is_of_tikv = |(path, _): &(String, Ts)| ChainLink::of(path).is_none();
+        if old.len() == count && !is_claimed && old.last().is_some_and(is_of_tikv) {
+            old.pop();
+        }
         let metas: Vec<_> = old.into_iter().map(|(path, _)| path).collect();
         let (mut logs, mut bytes) = (0, 0);
         let mut outlines = futures::stream::iter(&metas)

@@ -78,6 +78,8 @@ pub(super) struct Chains {
     stores: BTreeMap<i64, Store>,
     last_was_silent: bool,
     pub missing: Vec<MissingMetas>,
+    /// The newest record of the metas that are gone, and had none after `start`.
+    pub removed_until: Ts,
     /// Parts of the log that were taken out of it.
     compactions: Vec<Compaction>,
     /// When the metas of such parts were flushed, and by which store, as long as the map does not know it.
@@ -94,6 +96,7 @@ impl Chains {
             stores: BTreeMap::new(),
             last_was_silent: false,
             missing: Vec::new(),
+            removed_until: Ts::ZERO,
         }
     }
 
@@ -182,7 +185,7 @@ impl Chains {
         }
         if let Some((_, until)) = meta.lost {
             let writer = self.writers.entry(link.writer).or_default();
-            writer.lost_until = writer.lost_until.max(until.max(flush_ts));
+            writer.lost_until = writer.lost_until.max(until);
         }
         self.cover(link.writer, &note.covered, map);
     }
@@ -219,6 +222,8 @@ impl Chains {
                         flush_ts,
                     });
                 }
+            } else if count > 0 && !is_compacted(metas.max_ts) {
+                self.removed_until = self.removed_until.max(metas.max_ts);
             }
             next = from;
         }

@@ -6,10 +6,12 @@
 //! them end in one.
 //!
 //! `chains` reads the metas as their writers wrote them, `map` puts together what they cover, `outline` reads
-//! one meta and remembers it, `past_log` reads the notes of what restores and other tools did. `meta_proof` is the part of it that
+//! one meta and remembers it, `past_log` reads the notes of what restores and other tools did. `late_commits` finds the
+//! transactions that were open during a loss. `meta_proof` is the part of it that
 //! needs metas alone, for plans that did not list all of them. `scope` ties a proof to the plan of a restore.
 
 mod chains;
+mod late_commits;
 mod map;
 mod meta_proof;
 mod outline;
@@ -28,6 +30,7 @@ use pitr_storage::Storage;
 
 use self::chains::Chains;
 pub use self::chains::MissingMetas;
+use self::late_commits::LateCommits;
 use self::map::CoverageMap;
 pub use self::map::Stretch;
 pub(crate) use self::meta_proof::MetaProof;
@@ -45,7 +48,6 @@ use crate::open::{Archive, ArchiveError, ArchiveInfo, StandingClaim};
 const AT_A_TIME: usize = 256;
 
 const MISSING: &str = "the object is missing, or cut short";
-const FOREIGN: &str = "another cluster wrote it before `log start --take-over`, and it must be deleted rather than restored";
 const MIXED: &str = "its writer had been replaced when it was written: two clusters wrote into this archive, and \
                      their data is mixed";
 
@@ -196,6 +198,7 @@ async fn look(
     let (mut outlines, mut read) = (Vec::new(), 0);
     let mut room = MAX_KEPT;
     let mut count = 0;
+    let mut late = LateCommits::new(from);
     let budget = &archive.env().budget;
     let most = budget.limit() / 4;
     let outline = |found: FoundMeta| {
@@ -218,20 +221,24 @@ async fn look(
     while let Some((path, is_new, outline)) = metas.try_next().await? {
         count += 1;
         read += u64::from(is_new);
+        late.add_meta(&path);
         let seen = outline.and_then(|outline| {
             let mut seen = outline.seen(from, &compacted)?;
             if seen.is_in(&archive.catalog().moved_out) {
                 // Without records it does no harm, as long as it proves nothing.
                 return if outline.has_records() {
-                    Err(Damage::new(&path, FOREIGN))
+                    Err(Damage::foreign(&path))
                 } else {
                     Ok(None)
                 };
             }
-            let missing = outline.missing_logs(&logs, from);
+            let missing = outline.missing_logs(&logs);
             for (log, (after, up_to)) in missing.filter(|(log, _)| !compacted.has_log(log)) {
-                // One that was written later is not needed.
+                // One that was written later is not needed. A truncation may end before it takes an older one out of its meta.
                 if after < until {
+                    late.add_loss(up_to);
+                }
+                if after < until && from < up_to {
                     damage.push(Damage::new(log, MISSING));
                     damage_times.push((after, up_to));
                     let (first, last) = seen.lost.unwrap_or((after, up_to));
@@ -256,11 +263,12 @@ async fn look(
                 chains.add(&seen, &mut map);
             }
             // A truncation is removing it just now.
-            Err(_) if is_below(&path, from) => {}
+            Err(_) if is_below(&path, from) => late.add_loss(newest_record(&path)),
             Err(found) => {
                 let (after, up_to) = times_of(&path);
                 // One that was written later is not needed.
                 if after < until {
+                    late.add_loss(up_to);
                     damage.push(found);
                     damage_times.push((after, up_to));
                 }
@@ -268,7 +276,14 @@ async fn look(
         }
     }
     drop(metas);
+    late.add_loss(chains.removed_until);
     let missing = chains.finish(until, &mut map);
+    for metas in &missing {
+        late.add_loss(metas.flush_ts);
+    }
+    for stretch in late.stretches(archive).await? {
+        map.lose(&stretch);
+    }
     if is_trusting && !(missing.is_empty() && damage.is_empty() && map.is_proven(until)) {
         return Ok(None);
     }
@@ -357,8 +372,13 @@ async fn ingested_with(
 
 /// Whether the meta holds nothing after `start`, by its name.
 fn is_below(path: &str, start: Ts) -> bool {
-    let newest = MetaName::parse(path).map_or(Ts::ZERO, |name| name.max_ts);
+    let newest = newest_record(path);
     !newest.is_zero() && newest <= start
+}
+
+/// By the name of a meta; zero if that does not say it.
+fn newest_record(path: &str) -> Ts {
+    MetaName::parse(path).map_or(Ts::ZERO, |name| name.max_ts)
 }
 
 /// When the records of a meta were committed, by its name alone: any time, if that does not say it.

@@ -209,13 +209,11 @@ impl Outline {
         })
     }
 
-    /// Log objects that it refers to and that are not there as a whole, with the time of their records. Those without a record
-    /// after `start` are not missed: a truncation removes them, and may end before it says so in the meta.
-    pub fn missing_logs(&self, logs: &Logs, start: Ts) -> impl Iterator<Item = (&str, (Ts, Ts))> {
+    /// Log objects that it refers to and that are not there as a whole, with the time of their records.
+    pub fn missing_logs(&self, logs: &Logs) -> impl Iterator<Item = (&str, (Ts, Ts))> {
         let missing = self.logs.iter().filter(move |log| {
-            let is_needed = log.max_ts > start.get();
             let there = logs.0.get(&checksum(log.path.as_bytes()));
-            is_needed && there.is_none_or(|size| *size < log.size)
+            there.is_none_or(|size| *size < log.size)
         });
         missing.map(|log| {
             let times = (Ts::new(log.min_ts).prev(), Ts::new(log.max_ts));

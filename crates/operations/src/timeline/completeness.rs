@@ -79,6 +79,9 @@ pub struct CompletenessReport {
     /// When the records were committed that the damaged objects hold.
     #[serde(skip)]
     damage_times: Vec<(Ts, Ts)>,
+    /// Those of `damaged` that another cluster wrote.
+    #[serde(skip)]
+    foreign: Vec<String>,
     /// Snapshots in the archive that no restore can begin with.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub damaged_snapshots: Vec<DamagedSnapshot>,
@@ -280,6 +283,7 @@ async fn volumes_around(archive: &Archive, gap: &Stretch) -> Result<BTreeSet<Str
 
 impl CompletenessReport {
     fn new(uri: &str, coverage: &Coverage) -> Self {
+        let foreign = coverage.damage.iter().filter(|damage| damage.is_foreign());
         CompletenessReport {
             archive: uri.to_owned(),
             completeness: match coverage.completeness() {
@@ -295,6 +299,7 @@ impl CompletenessReport {
             unproven: gaps(&coverage.unproven, coverage),
             damaged: coverage.damage.iter().map(ToString::to_string).collect(),
             damage_times: coverage.damage_times.clone(),
+            foreign: foreign.map(ToString::to_string).collect(),
             damaged_snapshots: Vec::new(),
             made_snapshots: Vec::new(),
             restorable: None,
@@ -442,7 +447,11 @@ impl CompletenessReport {
         }
         let mut damaged = self.damaged.iter().zip(&self.damage_times);
         if let Some((first, _)) = damaged.find(|(_, times)| self.is_needed(**times)) {
-            return Err(Failure::new(Code::ArchiveDamaged, first).at(&self.archive));
+            let failure = Failure::new(Code::ArchiveDamaged, first).at(&self.archive);
+            if self.foreign.contains(first) {
+                return Err(failure.action("delete the object, and run the command again"));
+            }
+            return Err(failure);
         }
         let is_open = |gap: &&Gap| self.is_needed(gap.times());
         let open: Vec<_> = self.gaps.iter().filter(is_open).collect();
