@@ -269,7 +269,7 @@ mod notes {
 mod tests {
     use super::*;
 
-    const TEXT: &str = r#"{"generation":3,"start":{"cluster_id":7,"start_ts":10,"probe":{"task":"t","start_ts":10,"ranges":[{"start":"61","end":"ff"}],"empty":true}},"truncated_to":20,"snapshots":[{"at":20,"folder":"bases/20/","read_until":21,"list_digest":"ab","uses":[]}],"holds":[{"name":"audit","at":25,"made":26}],"gaps":[{"begin":30,"end":null,"ranges":[{"start":"62","end":"63"}],"restore":"r"}],"damage":[{"object":"bases/20/1.sst","what":"wrong","log_until":0}]}"#;
+    const TEXT: &str = r#"{"generation":3,"start":{"cluster_id":7,"start_ts":10,"probe":{"task":"t","start_ts":10,"ranges":[{"start":"61","end":"ff"}],"empty":true}},"truncated_to":20,"snapshots":[{"at":20,"folder":"bases/20/","read_until":21,"list_digest":"ab","uses":[]}],"holds":[{"name":"audit","at":25,"made":26}],"gaps":[{"begin":30,"end":null,"ranges":[{"start":"62","end":"63"}],"restore":"r"}],"damage":[{"object":"bases/20/1.sst","what":"wrong","log_until":0}],"closed_at":40,"moved_out":{"claims":[9],"snapshots":["bases/50/"]}}"#;
 
     #[test]
     fn the_stored_form_is_read_and_written_unchanged() {
@@ -277,6 +277,8 @@ mod tests {
         let catalog = Catalog::decode(&stored).unwrap();
         assert_eq!(catalog.holds[0].at, Ts::new(25));
         assert_eq!(catalog.gaps[0].ranges, [("b".into(), "c".into())]);
+        assert_eq!(catalog.closed_at(), Some(Ts::new(40)));
+        assert!(catalog.is_foreign("bases/50/"));
         assert_eq!(catalog.encode(), stored);
     }
 

@@ -98,7 +98,7 @@ pub async fn snapshot_due(
     let Some((due, revision)) = read(cluster, uri).await? else {
         return Ok(None);
     };
-    let newest = base::list(archive).await?.last().map(|(ts, _)| ts.get());
+    let newest = base::newest(archive).await?.map(Ts::get);
     if newest.is_none_or(|newest| newest < due.after) {
         return Ok(Some(due));
     }

@@ -59,9 +59,13 @@ pub async fn move_out_or_close(
         Some(path) => format!("{path} does not name the cluster that wrote it"),
         None => match move_out(archive, others, proved).await {
             Ok(metas) => return Ok(metas),
-            Err(error) if error.class() == Class::Retry => return Err(error.into()),
             // Nothing may be deleted here.
-            Err(error) => error.to_string(),
+            Err(ArchiveError::Storage(error))
+                if error.action == "delete" && error.class() != Class::Retry =>
+            {
+                error.to_string()
+            }
+            Err(error) => return Err(error.into()),
         },
     };
     object::close(archive, standing, begin).await?;
@@ -82,7 +86,7 @@ async fn move_out(
     archive: &SharedStorage,
     claims: &[Term],
     proved: Ts,
-) -> Result<usize, StorageError> {
+) -> Result<usize, ArchiveError> {
     // First, so that nobody restores to a time of which a part is gone.
     lower_checkpoints(archive, proved).await?;
     let begin = claims.first().map_or(Ts::ZERO, |term| term.from);
@@ -105,11 +109,8 @@ async fn move_out(
         catalog.moved_out.claims.extend(&names);
         catalog.snapshots.retain(|entry| entry.at <= begin);
     };
-    match catalog::update(archive.as_ref(), &SystemClock::new(), record).await {
-        Err(ArchiveError::Storage(error)) => return Err(error),
-        // A catalog that cannot be read is made again of the lists that are left.
-        _ => move_snapshots(archive, &listed, begin).await?,
-    }
+    catalog::update(archive.as_ref(), &SystemClock::new(), record).await?;
+    move_snapshots(archive, &listed, begin).await?;
     // Readers would find their copies there.
     meta_index::forget(archive, begin).await?;
     let moved = futures::stream::iter(metas_since(archive, begin).await?)
@@ -118,7 +119,7 @@ async fn move_out(
         .try_fold(0, |moved, is_moved| async move {
             Ok(moved + usize::from(is_moved))
         });
-    moved.await
+    Ok(moved.await?)
 }
 
 /// Nobody can tell whose the snapshots are that were begun since, so none of them counts any more.
@@ -286,10 +287,7 @@ mod tests {
         let plan = FaultPlan::none().with(Rule::always(Call::Delete, denied));
         let archive: SharedStorage = FaultyStorage::new(inner.clone(), plan);
         let refused = move_out(&archive, &[term(4, 380)], Ts::new(260)).await;
-        assert_eq!(
-            refused.unwrap_err().kind,
-            StorageErrorKind::PermissionDenied
-        );
+        assert!(matches!(refused, Err(ArchiveError::Storage(error)) if error.action == "delete"));
         assert_eq!(claims(&inner, META_DIR).await, [1, 2, 3, 4]);
     }
 }

@@ -106,6 +106,13 @@ pub async fn list(archive: &SharedStorage) -> Result<Vec<(Ts, String)>, Failure>
     ))
 }
 
+/// The time of the newest finished snapshot that a take-over has not disowned.
+pub(crate) async fn newest(archive: &SharedStorage) -> Result<Option<Ts>, Failure> {
+    let (opened, listed) = (super::catalog::open(archive).await?, list(archive).await?);
+    let is_own = |(_, folder): &&(Ts, String)| !opened.catalog().is_foreign(folder);
+    Ok(listed.iter().rfind(is_own).map(|(at, _)| *at))
+}
+
 /// The snapshots that an archive should have, by time, with their folders: those that are `listed` as finished, and those that were
 /// finished by the catalog.
 pub fn expected(archive: &Archive, listed: &[ObjectVersion]) -> Vec<(Ts, String)> {

@@ -159,6 +159,6 @@ pub async fn snapshot_wanted(
         return Ok(None);
     }
     let last = notes.iter().filter_map(|note| note.end).max();
-    let newest = base::list(archive).await?.last().map(|(ts, _)| *ts);
+    let newest = base::newest(archive).await?;
     Ok(last.filter(|last| newest.is_none_or(|newest| newest < *last)))
 }
