@@ -208,6 +208,22 @@ fn status_reports_the_loss_of_the_only_snapshot_and_a_new_one_follows() {
 }
 
 #[test]
+fn a_snapshot_that_has_lost_its_list_does_not_count_as_the_newest_one() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    let url = archive.url();
+    Client::of(&cluster).put(b"older", b"1");
+    let snapshots_after_start = || {
+        cluster.log_start_with(&url, &["--with-base"]).json();
+        let folders = fs::read_dir(archive.dir().join("bases")).unwrap();
+        Vec::from_iter(folders.map(|folder| folder.unwrap().path()))
+    };
+    let first = snapshots_after_start();
+    assert_eq!(snapshots_after_start(), first);
+    fs::remove_file(first[0].join("backupmeta")).unwrap();
+    assert_eq!(snapshots_after_start().len(), 2);
+}
+
+#[test]
 fn a_check_of_nothing_does_not_pass() {
     let (cluster, archive) = (Cluster::start(), Storage::new());
     let url = archive.url();

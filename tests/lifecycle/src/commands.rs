@@ -7,6 +7,7 @@ use pitr_archive::sorted::pace::Limits;
 use pitr_format::Ts;
 use pitr_format::lock::TRUNCATING;
 use pitr_format::object_name::HOLDS_DIR;
+use pitr_format::sorted_part::SORTED_DIR;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::compact::compact;
 use pitr_operations::ranges;
@@ -106,7 +107,7 @@ impl World {
     /// With every object back, `verify data`, a new snapshot and a truncation must lead to an archive that restores the present.
     pub(crate) async fn check_recovery(&mut self) -> Result<(), Violation> {
         let has_lost_history = self.has_copy_truncated_the_original().await;
-        self.take_over(None).await?;
+        self.take_over(None, false).await?;
         if self.log_state == LogState::Closed || has_lost_history {
             // The advice is to begin another archive.
             return self.check_gaps().await;
@@ -259,7 +260,8 @@ impl World {
                 versions.push((repaired(&before), repaired(&after)));
             }
             for (before, after) in versions {
-                if let Err(refusal) = self.probe_any(after, at, &begins).await?
+                if let Err(refusal) = self.probe_any(after.clone(), at, &begins).await?
+                    && !was_read_from_sorted_part(&refusal, &before, &after)
                     && self.probe_any(before, at, &begins).await?.is_ok()
                 {
                     return Invariant::NothingPromisedIsDeleted
@@ -287,6 +289,22 @@ impl World {
         self.storage = own;
         restored
     }
+}
+
+/// A sorted part hides a damaged log file only from the restores that read the part. With a new snapshot or after a take-over, they
+/// may read the log instead. Nothing was deleted then, and they work again with the file back.
+fn was_read_from_sorted_part(
+    refusal: &Failure,
+    before: &ModelStorage,
+    after: &ModelStorage,
+) -> bool {
+    let (before, after) = (before.contents().clone(), after.contents());
+    let paths = before.objects.keys();
+    let parts: Vec<_> = paths.filter(|path| path.starts_with(SORTED_DIR)).collect();
+    let is_named = |path: &String| path.ends_with(".log") && refusal.what.contains(path);
+    !parts.is_empty()
+        && parts.iter().all(|part| after.objects.contains_key(*part))
+        && before.harmed.keys().any(is_named)
 }
 
 /// The lease of a lock runs by the clock of the machine, so the time that passes until its end is written into it.

@@ -9,8 +9,9 @@ use pitr_operations::log::move_out::move_out_or_close;
 use pitr_operations::timeline::archive;
 
 use crate::readers::require_cause;
+use crate::source::Unflushed;
 use crate::storage::Kill;
-use crate::world::{CLUSTER_ID, Unflushed};
+use crate::world::CLUSTER_ID;
 use crate::{Violation, World, model::Model};
 
 /// The cluster whose archive a copy has. Meanwhile, the model describes the copy, as the archive does.
@@ -58,18 +59,36 @@ impl World {
     }
 
     /// The process is killed after so many `changes` of the archive, if it makes more.
-    pub(crate) async fn take_over(&mut self, changes: Option<u8>) -> Result<(), Violation> {
+    pub(crate) async fn take_over(
+        &mut self,
+        changes: Option<u8>,
+        is_twice: bool,
+    ) -> Result<(), Violation> {
         let Some(original) = self.original.take() else {
             return Ok(());
         };
         let (before, storage) = (self.storage.fork(), self.storage.clone());
         storage.contents().kill = changes.map(Kill::AfterChanges);
+        storage.contents().yields = is_twice;
+        let moving = async {
+            if !is_twice {
+                return self.move_out(&original).await;
+            }
+            let (one, other) = tokio::join!(self.move_out(&original), self.move_out(&original));
+            let is_closed = |ended: &Result<_, Failure>| matches!(ended, Err(failure) if failure.code == Code::HistoryForked);
+            if is_closed(&other) || (other.is_ok() && !is_closed(&one)) {
+                other
+            } else {
+                one
+            }
+        };
         let ended = tokio::select! {
             biased;
             () = storage.killed() => None,
-            ended = self.move_out(&original) => Some(ended),
+            ended = moving => Some(ended),
         };
         storage.contents().kill = None;
+        storage.contents().yields = false;
         let common_until = original.checkpoint;
         (self.writer, self.checkpoint) = (None, common_until);
         self.target.may_refuse = true;

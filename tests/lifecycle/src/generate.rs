@@ -100,7 +100,8 @@ fn copy_episode(rng: &mut StdRng) -> Vec<Step> {
         steps.push(Step::InterruptTakeOver(rng.random_range(0..10)));
         steps.push(any(rng));
     }
-    steps.extend([Step::TakeOver, Step::Write(rng.random()), Step::Flush]);
+    let take_over = [Step::TakeOver, Step::TwoTakeOvers][usize::from(count == 1)];
+    steps.extend([take_over, Step::Write(rng.random()), Step::Flush]);
     steps.extend([using(Time::Again), Step::Read(Reader::Restore, Time::Again)]);
     steps
 }

@@ -15,6 +15,7 @@ pub mod model;
 mod process;
 mod readers;
 mod snapshot;
+mod source;
 pub mod steps;
 pub mod storage;
 mod tables;
@@ -69,6 +70,8 @@ pub enum Bug {
     TruncationRemovesTooMuch,
     /// The lock of a process that died never expires.
     LockNeverExpires,
+    /// An interrupted restore leaves no record of what it was.
+    TargetLosesIdentity,
     /// The read of a lost object is never answered.
     ReadWaitsForever,
 }

@@ -145,7 +145,9 @@ pub enum Step {
     BeginCopy,
     /// The copy ends, and the original runs `log start --take-over`.
     TakeOver,
-    /// The same is killed at one of its changes of the archive.
+    /// The same command runs twice at the same time.
+    TwoTakeOvers,
+    /// It is killed at one of its changes of the archive.
     InterruptTakeOver(u8),
     /// An object is harmed: the number of its kind among those that there are, of the object, and of the place in it.
     Damage(Harm, u8, u8, u16),

@@ -2,7 +2,7 @@
 //! may have other arguments or another archive.
 
 use std::fs;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,11 +23,13 @@ use crate::readers::{part_of, part_selection, require_cause, text_of, visible};
 use crate::steps::{Change, Request, RequestedTime, Time};
 use crate::storage::Kill;
 use crate::writer::records_of;
-use crate::{Invariant, Violation, World};
+use crate::{Bug, Invariant, Violation, World};
 
 /// Inside of the keys of every restore, and in no archive.
 pub(crate) const FOREIGN_KEY: &str = "b-foreign";
-/// An interruption after more reads than this comes after the first ingest into a cluster.
+/// Marks a directory whose restore is not finished.
+const NOTE: &str = "unfinished-restore.json";
+/// An interruption after more reads than this comes after the first ingest.
 const LAST_INTERRUPTED_READ: u8 = 3;
 
 /// What is known about the target.
@@ -73,25 +75,28 @@ impl World {
         };
         let now = Ts::compose(self.now_ms, 0);
         let when = When { point, now };
-        self.attempt(Attempt { request, when, at }, reads)
-            .await
-            .map(drop)
+        self.attempt(Attempt { request, when, at }, reads).await
     }
 
-    /// Repeats the only restore that was interrupted: it must finish if its time can be restored.
+    /// Repeats the only restore that was interrupted.
     pub(crate) async fn finish_restore(&mut self) -> Result<(), Violation> {
-        let [attempt] = &self.target.unfinished[..] else {
-            return Ok(());
-        };
-        let (attempt, may_refuse) = (attempt.clone(), self.target.may_refuse);
-        let (world, at) = (self.world_of(attempt.request), attempt.at);
-        let is_restorable = world.probe(at, Begin::Newest).await?.is_ok();
-        match self.attempt(attempt, None).await? {
-            Err(failure) if is_restorable && !may_refuse => {
-                Invariant::AdviceWorks.violated(format!("the restore does not resume: {failure}"))
-            }
+        match &self.target.unfinished[..] {
+            [attempt] => self.attempt(attempt.clone(), None).await,
             _ => Ok(()),
         }
+    }
+
+    /// Whether this repeats the only restore that was interrupted, and nothing stands in its way.
+    async fn must_resume(&self, attempt: &Attempt) -> Result<bool, Violation> {
+        let [first] = &self.target.unfinished[..] else {
+            return Ok(false);
+        };
+        let mut must = !self.target.may_refuse && first.is_same_command(attempt);
+        let world = self.world_of(attempt.request);
+        for at in [first.at, attempt.at] {
+            must = must && world.probe(at, Begin::Newest).await?.is_ok();
+        }
+        Ok(must)
     }
 
     pub(crate) async fn change_target(&mut self, change: Change) {
@@ -131,28 +136,36 @@ impl World {
         engine.write(change.as_slice()).unwrap();
     }
 
-    /// The inner error is a refusal or an interruption.
-    async fn attempt(
-        &mut self,
-        attempt: Attempt,
-        reads: Option<u8>,
-    ) -> Result<Result<(), Failure>, Violation> {
+    async fn attempt(&mut self, attempt: Attempt, reads: Option<u8>) -> Result<(), Violation> {
+        let must_resume = reads.is_none() && self.must_resume(&attempt).await?;
         let (at, found) = match Box::pin(self.write_target(&attempt, reads)).await {
             Ok(restored) => restored,
+            Err(failure) if must_resume => {
+                return Invariant::AdviceWorks
+                    .violated(format!("the restore does not resume: {failure}"));
+            }
             Err(failure) => {
-                require_cause(&failure)?;
-                self.target.may_refuse |= failure.code != Code::Interrupted;
-                self.target.unfinished.push(attempt);
-                return Ok(Err(failure));
+                // Any other refusal must leave the target as it was.
+                if failure.code == Code::Interrupted || self.target.may_refuse {
+                    self.target.unfinished.push(attempt);
+                }
+                if self.bug == Some(Bug::TargetLosesIdentity) {
+                    let _ = fs::remove_file(self.directory().join(NOTE));
+                }
+                return require_cause(&failure);
             }
         };
         // The same command keeps its time, although "the end" and "some seconds ago" have moved on.
-        let is_meant = (self.target.unfinished.iter().chain([&attempt]))
-            .any(|other| other.is_same_command(&attempt) && other.at == at);
+        let same_commands = || {
+            let attempts = self.target.unfinished.iter().chain([&attempt]);
+            attempts.filter(|other| other.is_same_command(&attempt))
+        };
+        let is_meant = same_commands().any(|other| other.at == at);
         let world = self.world_of(attempt.request);
         // A snapshot may be later than the log, and damage may make the log end earlier.
-        let is_other_end =
-            attempt.when.point.is_none() && (at > world.checkpoint || world.was_harmed);
+        let was_later = at > world.checkpoint
+            || same_commands().any(|other| other.at < at && at <= other.when.now);
+        let is_other_end = attempt.when.point.is_none() && (was_later || world.was_harmed);
         let mut expected = world.model.at(at);
         if attempt.request.is_part {
             expected = part_of(expected);
@@ -168,7 +181,7 @@ impl World {
         let _ = fs::remove_dir_all(self.directory());
         self.used_clusters.extend(self.target.cluster.take());
         self.target = Target::default();
-        Ok(Ok(()))
+        Ok(())
     }
 
     /// Returns the restored time, and what the target holds.
@@ -194,8 +207,8 @@ impl World {
                 None => pending().await,
             }
         };
+        let stops_at_ingest = reads > Some(LAST_INTERRUPTED_READ);
         let restored = if let Some(cluster) = &self.target.cluster {
-            let stops_at_ingest = reads > Some(LAST_INTERRUPTED_READ);
             match cluster
                 .restore(source, options, killed, stops_at_ingest)
                 .await
@@ -204,14 +217,7 @@ impl World {
                 Err(failure) => Err(failure),
             }
         } else {
-            let directory = self.directory();
-            tokio::select! {
-                biased;
-                () = killed => Err(Failure::new(Code::Interrupted, "killed")),
-                restored = Box::pin(directory::restore(source, &directory, &options, Arc::default())) => {
-                    restored.map(|restored| (Ts::new(restored.restored.tso), read_directory(&directory)))
-                }
-            }
+            restore_directory(source, &self.directory(), &options, killed, stops_at_ingest).await
         };
         world.storage.contents().kill = None;
         restored
@@ -225,6 +231,41 @@ impl World {
     fn directory(&self) -> PathBuf {
         self.folder("restored")
     }
+}
+
+/// Restores into a directory until `killed` completes. With `stops_at_end`, it leaves what a process leaves that is killed before its
+/// last step: all data, and the note.
+async fn restore_directory(
+    source: LogSource,
+    directory: &Path,
+    options: &restore::Options,
+    killed: impl Future<Output = ()>,
+    stops_at_end: bool,
+) -> Result<(Ts, State), Failure> {
+    let interrupted = || Failure::new(Code::Interrupted, "killed");
+    let mut restoring = Box::pin(directory::restore(
+        source,
+        directory,
+        options,
+        Arc::default(),
+    ));
+    let mut note = None;
+    let watched = poll_fn(|context| {
+        if stops_at_end && let Ok(bytes) = fs::read(directory.join(NOTE)) {
+            note = Some(bytes);
+        }
+        restoring.as_mut().poll(context)
+    });
+    let restored = tokio::select! {
+        biased;
+        () = killed => return Err(interrupted()),
+        restored = watched => restored?,
+    };
+    if let Some(note) = note {
+        fs::write(directory.join(NOTE), note).unwrap();
+        return Err(interrupted());
+    }
+    Ok((Ts::new(restored.restored.tso), read_directory(directory)))
 }
 
 fn read_directory(directory: &Path) -> State {

@@ -2,5 +2,6 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod catalog;
+mod losses;
 mod sequences;
 mod take_overs;

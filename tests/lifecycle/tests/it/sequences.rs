@@ -53,6 +53,7 @@ fn each_invariant_finds_an_injected_bug_within_the_quick_seeds() {
             Invariant::NothingPromisedIsDeleted,
         ),
         (Bug::LockNeverExpires, Invariant::AdviceWorks),
+        (Bug::TargetLosesIdentity, Invariant::AdviceWorks),
         (Bug::ReadWaitsForever, Invariant::NothingHangs),
     ] {
         let finds_it = |seed: &u64| {

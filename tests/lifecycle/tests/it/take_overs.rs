@@ -2,11 +2,13 @@
 
 use pitr_archive::{Archive, Env};
 use pitr_format::claim::CLAIM_DIR;
+use pitr_format::object_name::META_DIR;
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_lifecycle::steps::{Command, Reader, Time};
 use pitr_lifecycle::{Setup, Step, World};
 use pitr_operations::codes::Code;
-use pitr_operations::timeline::{catalog, snapshot_folders};
+use pitr_operations::timeline::completeness::find_gaps;
+use pitr_operations::timeline::{Timeline, When, catalog, snapshot_folders};
 
 const OWN_LOG: [Step; 2] = [Step::Write(64), Step::Flush];
 const LOG_OF_COPY: [Step; 3] = [Step::BeginCopy, Step::Write(65), Step::Flush];
@@ -99,4 +101,31 @@ fn a_stray_object_among_the_metas_does_not_close_the_archive() {
         .set("v1/backupmeta/notes.meta", "".into());
     world.run(&[Step::TakeOver]).unwrap();
     assert_eq!(open(&world).closed_at(), None);
+}
+
+#[test]
+fn a_meta_of_the_copy_that_comes_back_is_refused_until_it_is_deleted() {
+    let mut world = World::new(Setup::default());
+    world.run(&OWN_LOG).unwrap();
+    world.run(&LOG_OF_COPY).unwrap();
+    let replica = world.storage.fork();
+    world.run(&[Step::TwoTakeOvers]).unwrap();
+    world.run(&OWN_LOG).unwrap();
+    let mut moved = replica.contents().objects.clone();
+    moved.retain(|path, _| {
+        path.starts_with(META_DIR) && !world.storage.contents().objects.contains_key(path)
+    });
+    let (path, object) = moved.pop_first().unwrap();
+    let gaps = || {
+        world.block_on(async {
+            let timeline = Timeline::open(world.shared(), Env::default()).await?;
+            find_gaps(&timeline, &When::default()).await?.judge()
+        })
+    };
+    world.storage.contents().set(&path, object.bytes);
+    let refusal = gaps().unwrap_err();
+    assert!(refusal.what.contains(&path), "{refusal}");
+    assert!(!refusal.to_string().contains("from a copy"), "{refusal}");
+    world.storage.contents().objects.remove(&path);
+    gaps().unwrap();
 }

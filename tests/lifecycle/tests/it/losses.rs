@@ -1,0 +1,74 @@
+//! Damage to the log that random sequences rarely hit.
+
+use pitr_format::claim::CLAIM_DIR;
+use pitr_format::object_name::{LOG_SUFFIX, META_DIR};
+use pitr_lifecycle::steps::{Command, Reader, Time};
+use pitr_lifecycle::{Setup, Step, World};
+
+const TRUNCATE: Step = Step::Run(Command::TruncateUntil(Time::End));
+
+fn paths(world: &World, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+    let contents = world.storage.contents();
+    let paths = contents.objects.keys();
+    paths.filter(|path| is_wanted(path)).cloned().collect()
+}
+
+#[test]
+fn no_changed_byte_of_a_meta_leads_to_wrong_data() {
+    let mut world = World::new(Setup::default());
+    let log = [Step::Write(64), Step::Write(66), Step::Write(69)];
+    world.run(&log).unwrap();
+    world.run(&[Step::Flush]).unwrap();
+    let meta = paths(&world, |path| path.starts_with(META_DIR)).remove(0);
+    let intact = world.storage.contents().objects[&meta].bytes.clone();
+    for position in 0..intact.len() {
+        let mut changed = intact.to_vec();
+        changed[position] ^= 2;
+        world.storage.contents().harm(&meta, Some(changed.into()));
+        let reads = [Reader::Restore, Reader::RestorePart];
+        let read = world.run(&reads.map(|reader| Step::Read(reader, Time::Back(2))));
+        assert!(read.is_ok(), "{position}: {read:?}");
+    }
+}
+
+#[test]
+fn gaps_knows_that_a_transaction_which_was_open_at_a_snapshot_needs_older_objects() {
+    for is_truncated in [false, true] {
+        for is_meta in [false, true] {
+            let mut world = World::new(Setup::default());
+            let begin = [Step::BeginLongTransaction(0), Step::Write(65), Step::Flush];
+            world.run(&begin).unwrap();
+            let is_lost = |path: &str| {
+                if is_meta {
+                    path.starts_with(META_DIR)
+                } else {
+                    path.ends_with(LOG_SUFFIX)
+                }
+            };
+            let lost = paths(&world, is_lost).remove(0);
+            // The time of the flush: the commit follows it.
+            let snapshot = Step::Run(Command::MakeBase(Time::Back(2)));
+            world.run(&[Step::Flush, snapshot]).unwrap();
+            if is_truncated {
+                world.run(&[TRUNCATE]).unwrap();
+            }
+            world.storage.contents().harm(&lost, None);
+            let checked = world.run(&[Step::Gaps]);
+            assert!(checked.is_ok(), "{is_truncated} {is_meta}: {checked:?}");
+        }
+    }
+}
+
+#[test]
+fn the_truncation_of_an_idle_log_of_tikv_without_a_claim_leaves_its_end_restorable() {
+    let mut world = World::new(Setup {
+        is_written_by_tikv: true,
+        ..Setup::default()
+    });
+    let log = [Step::Write(64), Step::Flush, Step::Snapshot, Step::Flush];
+    world.run(&log).unwrap();
+    let claim = paths(&world, |path| path.starts_with(CLAIM_DIR)).remove(0);
+    world.storage.contents().harm(&claim, None);
+    assert!(world.run(&[TRUNCATE]).is_ok());
+    assert_eq!(paths(&world, |path| path.starts_with(META_DIR)).len(), 1);
+}
