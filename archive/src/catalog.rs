@@ -135,7 +135,7 @@ async fn generations(storage: &dyn Storage) -> Result<Vec<u64>, StorageError> {
     Ok(paths.filter_map(generation_of).collect())
 }
 
-fn contended(storage: &dyn Storage, action: &'static str) -> StorageError {
+pub(crate) fn contended(storage: &dyn Storage, action: &'static str) -> StorageError {
     StorageError {
         kind: StorageErrorKind::Transient,
         action,

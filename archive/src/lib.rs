@@ -14,6 +14,8 @@
 //! | [`table_file`] | reads blocks of a RocksDB table, without RocksDB |
 //! | [`verify`] | checks an archive without restoring it |
 //! | [`coverage`] | whether the log is complete: what its metas cover of the task's keys and time |
+//! | [`seals`] | compares the counters of stores that write the log themselves with their metas, and records these |
+//! | [`strays`] | objects that suggest a loss where nothing proves one |
 //! | [`truncation`] | removes what no restore needs any more |
 //! | [`inspect`] | lists, sums up, shows and searches |
 //! | [`migrations`] | what other tools did to an archive, and what they brought into the cluster past its log |
@@ -39,7 +41,9 @@ pub mod open;
 pub mod plan;
 pub mod records;
 pub mod scratch;
+pub mod seals;
 pub mod sorted;
+pub mod strays;
 pub mod table_file;
 pub mod truncation;
 pub mod verify;

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::ingested::Ingested;
+use crate::seal::Seals;
 use crate::start_probe::StartProbe;
 use crate::{Ts, sealed};
 
@@ -27,6 +28,8 @@ pub const CURRENT: &str = "tikv-pitr/catalog/current";
 pub const CATALOG_DIR: &str = "tikv-pitr/catalog/";
 /// Damaged objects that are recorded at most.
 pub const MAX_DAMAGED_OBJECTS: usize = 1_000;
+/// Unlogged changes that are recorded at most.
+const MAX_UNLOGGED_CHANGES: usize = 256;
 
 const HEADER: &[u8] = b"tikv-pitr catalog 1\n";
 
@@ -66,6 +69,35 @@ pub struct Catalog {
     /// What `log start --take-over` has removed.
     #[serde(default, skip_serializing_if = "MovedOut::is_empty")]
     pub moved_out: MovedOut,
+    /// The proof of the log, where TiKV writes it.
+    #[serde(default, skip_serializing_if = "Seals::is_empty")]
+    pub seals: Seals,
+    /// Changes of unknown keys that no log contains, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unlogged: Vec<UnloggedChange>,
+}
+
+/// A change that only the counters of a store have shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnloggedChange {
+    /// What it was.
+    pub kind: UnloggedKind,
+    /// It was made after this.
+    #[serde(with = "TsNumber")]
+    pub from: Ts,
+    /// It was noticed at this time.
+    #[serde(with = "TsNumber")]
+    pub to: Ts,
+}
+
+/// See [`UnloggedChange`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UnloggedKind {
+    /// `DeleteRange` or `UnsafeDestroyRange`.
+    RangeDelete,
+    /// SST files were ingested.
+    Ingest,
 }
 
 /// What another cluster had written. It is recognized if it comes back from a copy of the archive, or if a listing had missed it.
@@ -197,6 +229,28 @@ impl Catalog {
         }
     }
 
+    /// Adds an unlogged change. If there are too many, the two closest ones of a kind are joined.
+    pub fn put_unlogged(&mut self, change: UnloggedChange) {
+        if !self.unlogged.contains(&change) {
+            self.unlogged.push(change);
+        }
+        if self.unlogged.len() <= MAX_UNLOGGED_CHANGES {
+            return;
+        }
+        let changes = &self.unlogged;
+        let pairs = (0..changes.len()).filter_map(|first| {
+            let is_alike = |next: &usize| changes[*next].kind == changes[first].kind;
+            Some((first, (first + 1..changes.len()).find(is_alike)?))
+        });
+        let span = |(first, next): &(usize, usize)| {
+            changes[*next].to.get().abs_diff(changes[*first].from.get())
+        };
+        if let Some((first, next)) = pairs.min_by_key(span) {
+            self.unlogged[next].from = self.unlogged[first].from.min(self.unlogged[next].from);
+            self.unlogged.remove(first);
+        }
+    }
+
     /// Whether an object is known to be damaged.
     pub fn is_damaged(&self, object: &str) -> bool {
         self.damage.iter().any(|known| known.object == object)
@@ -219,14 +273,14 @@ pub fn generation_of(path: &str) -> Option<u64> {
 }
 
 /// Stores a [`Ts`] as a number.
-struct TsNumber;
+pub(crate) struct TsNumber;
 
 impl TsNumber {
-    fn serialize<S: serde::Serializer>(ts: &Ts, serializer: S) -> Result<S::Ok, S::Error> {
+    pub fn serialize<S: serde::Serializer>(ts: &Ts, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_u64(ts.get())
     }
 
-    fn deserialize<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Ts, D::Error> {
+    pub fn deserialize<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Ts, D::Error> {
         u64::deserialize(deserializer).map(Ts::new)
     }
 }
@@ -269,7 +323,7 @@ mod notes {
 mod tests {
     use super::*;
 
-    const TEXT: &str = r#"{"generation":3,"start":{"cluster_id":7,"start_ts":10,"probe":{"task":"t","start_ts":10,"ranges":[{"start":"61","end":"ff"}],"empty":true}},"truncated_to":20,"snapshots":[{"at":20,"folder":"bases/20/","read_until":21,"list_digest":"ab","uses":[]}],"holds":[{"name":"audit","at":25,"made":26}],"gaps":[{"begin":30,"end":null,"ranges":[{"start":"62","end":"63"}],"restore":"r"}],"damage":[{"object":"bases/20/1.sst","what":"wrong","log_until":0}],"closed_at":40,"moved_out":{"claims":[9],"snapshots":["bases/50/"]}}"#;
+    const TEXT: &str = r#"{"generation":3,"start":{"cluster_id":7,"start_ts":10,"probe":{"task":"t","start_ts":10,"ranges":[{"start":"61","end":"ff"}],"empty":true}},"truncated_to":20,"snapshots":[{"at":20,"folder":"bases/20/","read_until":21,"list_digest":"ab","uses":[]}],"holds":[{"name":"audit","at":25,"made":26}],"gaps":[{"begin":30,"end":null,"ranges":[{"start":"62","end":"63"}],"restore":"r"}],"damage":[{"object":"bases/20/1.sst","what":"wrong","log_until":0}],"closed_at":40,"moved_out":{"claims":[9],"snapshots":["bases/50/"]},"seals":{"from":10,"until":40,"registration":5,"stores":[{"store":1,"counters":{"started":2,"files":3,"bytes":4,"errors":0},"is_down":false,"pending":[{"flush_ts":41,"listed":42,"bytes":9}]}],"parts":[{"created":30,"digest":"cd","metas":32,"min_ts":11,"max_ts":29,"listed":30}],"recent":[],"uncounted":[{"from":10,"to":12,"reason":"why"}],"losses":[{"store":1,"files":1,"bytes":7,"from":31,"to":33}]},"unlogged":[{"kind":"range_delete","from":34,"to":35}]}"#;
 
     #[test]
     fn the_stored_form_is_read_and_written_unchanged() {
@@ -280,6 +334,24 @@ mod tests {
         assert_eq!(catalog.closed_at(), Some(Ts::new(40)));
         assert!(catalog.is_foreign("bases/50/"));
         assert_eq!(catalog.encode(), stored);
+    }
+
+    #[test]
+    fn the_list_of_unlogged_changes_is_bounded_and_covers_all_of_them() {
+        let mut catalog = Catalog::default();
+        let times = || (0..300).map(|number| (Ts::new(10 * number), Ts::new(10 * number + 1)));
+        for (from, to) in times() {
+            let kind = UnloggedKind::Ingest;
+            catalog.put_unlogged(UnloggedChange { kind, from, to });
+        }
+        assert_eq!(catalog.unlogged.len(), MAX_UNLOGGED_CHANGES);
+        let is_covered = |(from, to)| {
+            catalog
+                .unlogged
+                .iter()
+                .any(|it| it.from <= from && to <= it.to)
+        };
+        assert!(times().all(is_covered));
     }
 
     #[test]

@@ -28,6 +28,7 @@ pub mod pd_value;
 pub mod place;
 pub mod range;
 pub mod record;
+pub mod seal;
 mod sealed;
 pub mod slice;
 pub mod snapshot_files;

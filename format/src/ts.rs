@@ -53,6 +53,29 @@ impl Ts {
     pub const fn prev(self) -> Self {
         Ts(self.0.saturating_sub(1))
     }
+
+    /// The first ts of the millisecond that is so many before this one; stays at zero.
+    pub const fn earlier(self, ms: u64) -> Self {
+        Ts::compose(self.physical_ms().saturating_sub(ms), 0)
+    }
+}
+
+/// The parts of a time that lie in none of these, which are sorted.
+pub fn without((mut after, up_to): (Ts, Ts), times: &[(Ts, Ts)]) -> Vec<(Ts, Ts)> {
+    let mut parts = Vec::new();
+    for (from, to) in times {
+        if *to <= after || up_to <= *from {
+            continue;
+        }
+        if after < *from {
+            parts.push((after, *from));
+        }
+        after = *to;
+    }
+    if after < up_to {
+        parts.push((after, up_to));
+    }
+    parts
 }
 
 impl fmt::Display for Ts {

@@ -150,6 +150,8 @@ mod tls;
 mod troubles;
 #[path = "it/truncations.rs"]
 mod truncations;
+#[path = "it/unlogged_changes.rs"]
+mod unlogged_changes;
 #[path = "it/unmounted.rs"]
 mod unmounted;
 #[path = "it/unread_log.rs"]

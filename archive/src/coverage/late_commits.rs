@@ -36,6 +36,11 @@ impl LateCommits {
         }
     }
 
+    /// No record up to this ts is needed.
+    pub fn needed_after(&self) -> Ts {
+        self.start.min(self.oldest_begin.prev())
+    }
+
     /// Records up to this ts are missing.
     pub fn add_loss(&mut self, until: Ts) {
         self.losses.insert(until);

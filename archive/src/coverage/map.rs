@@ -178,6 +178,15 @@ impl CoverageMap {
         self.reached.raise(&range, to);
     }
 
+    /// Seals prove the metas of a time. What is known to be missing there stays so.
+    pub fn prove(&mut self, from: Ts, to: Ts) {
+        let known = std::mem::take(&mut self.holes);
+        for range in self.ranges.clone() {
+            self.cover(&Stretch { range, from, to }, true);
+        }
+        self.holes.0.extend(known.0);
+    }
+
     /// Records of the stretch are missing, whoever covers it.
     pub fn lose(&mut self, stretch: &Stretch) {
         self.holes.push(stretch.clone());

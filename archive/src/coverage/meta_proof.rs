@@ -2,11 +2,12 @@
 
 use pitr_format::Ts;
 use pitr_format::catalog::MovedOut;
-use pitr_storage::ObjectVersion;
+use pitr_storage::{ObjectVersion, StorageError};
 
 use super::chains::Chains;
 use super::map::CoverageMap;
 use super::outline::{Logs, Outline};
+use super::seal_check::SealCheck;
 use super::{ProofScope, begin_of, ranges_of};
 use crate::compacted::CompactedLog;
 use crate::open::Archive;
@@ -20,6 +21,10 @@ pub(crate) struct MetaProof {
     /// The metas long before the window are not added.
     is_partial: bool,
     moved_out: MovedOut,
+    /// Where the metas begin that are added.
+    first: Ts,
+    /// Takes the place of the chains if the window is sealed.
+    seals: Option<SealCheck>,
     chains: Chains,
     map: CoverageMap,
     metas: u64,
@@ -40,6 +45,8 @@ impl MetaProof {
             until,
             is_partial: first.is_some(),
             moved_out: archive.catalog().moved_out.clone(),
+            first: from,
+            seals: SealCheck::new(archive).filter(|_| archive.catalog().seals.proves(start, until)),
             chains: Chains::new(from, Vec::new()),
             map: CoverageMap::new(ranges_of(info), from),
             metas: 0,
@@ -55,28 +62,36 @@ impl MetaProof {
         let Ok(seen) = outline.seen(self.begin, &CompactedLog::default()) else {
             return false;
         };
-        // Without a note, nothing says which metas came before it.
-        let needs_older_metas = self.is_partial
-            && (seen.note.is_none() || self.chains.may_be_by_a_stranger(&seen, self.start));
-        let is_foreign = seen.is_in(&self.moved_out) || self.chains.is_by_a_stranger(&seen);
-        if needs_older_metas || seen.link.is_none() || is_foreign {
+        if seen.is_in(&self.moved_out) {
             return false;
         }
-        self.chains.add(&seen, &mut self.map);
+        if let Some(seals) = &mut self.seals {
+            seals.add(&outline);
+        } else {
+            // Without a note, nothing says which metas came before it.
+            let needs_older_metas = self.is_partial
+                && (seen.note.is_none() || self.chains.may_be_by_a_stranger(&seen, self.start));
+            if needs_older_metas || seen.link.is_none() || self.chains.is_by_a_stranger(&seen) {
+                return false;
+            }
+            self.chains.add(&seen, &mut self.map);
+        }
         self.metas += 1;
         self.logs.add_needed(&outline, self.start, self.until);
         true
     }
 
     /// What is left to prove, if no meta is missing that has records after `needed`.
-    pub fn finish(mut self, needed: Ts) -> Option<ProofScope> {
-        let missing = self.chains.finish(self.until, &mut self.map);
-        let (holes, unproven) = self.map.finish(self.until);
-        let holds = missing.iter().all(|metas| metas.flush_ts <= needed)
-            && holes
-                .iter()
-                .chain(&unproven)
-                .all(|stretch| stretch.to <= needed);
-        holds.then(|| ProofScope::of_proven(self.start, self.until, self.metas, self.logs))
+    pub async fn finish(mut self, needed: Ts) -> Result<Option<ProofScope>, StorageError> {
+        let holds = if let Some(seals) = self.seals {
+            seals.proves(needed.max(self.first), self.until).await?
+        } else {
+            let missing = self.chains.finish(self.until, &mut self.map);
+            let (holes, unproven) = self.map.finish(self.until);
+            let mut stretches = holes.iter().chain(&unproven);
+            missing.iter().all(|metas| metas.flush_ts <= needed)
+                && stretches.all(|stretch| stretch.to <= needed)
+        };
+        Ok(holds.then(|| ProofScope::of_proven(self.start, self.until, self.metas, self.logs)))
     }
 }

@@ -6,7 +6,8 @@
 //! them end in one.
 //!
 //! `chains` reads the metas as their writers wrote them, `map` puts together what they cover, `outline` reads
-//! one meta and remembers it, `past_log` reads the notes of what restores and other tools did. `late_commits` finds the
+//! one meta and remembers it, `past_log` reads the notes of what restores and other tools did. `seal_check` compares those of TiKV with their seals,
+//! `late_commits` finds the
 //! transactions that were open during a loss. `meta_proof` is the part of it that
 //! needs metas alone, for plans that did not list all of them. `scope` ties a proof to the plan of a restore.
 
@@ -17,6 +18,7 @@ mod meta_proof;
 mod outline;
 mod past_log;
 mod scope;
+mod seal_check;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,7 +27,7 @@ use futures::TryStreamExt;
 use pitr_env::Clock;
 use pitr_format::ingested::{INGESTED_DIR, Ingested};
 use pitr_format::object_name::MetaName;
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::{EncodedRange, Ts, ts};
 use pitr_storage::Storage;
 
 use self::chains::Chains;
@@ -37,6 +39,7 @@ pub(crate) use self::meta_proof::MetaProof;
 use self::outline::{KeptOutlines, Logs, MAX_KEPT, Outline};
 pub use self::past_log::PastLog;
 pub use self::scope::ProofScope;
+use self::seal_check::SealCheck;
 use crate::catalog;
 use crate::compacted::CompactedLog;
 use crate::damage::Damage;
@@ -145,8 +148,12 @@ async fn look_twice(
     scope: &ProofScope,
     kept: Option<&Path>,
 ) -> Result<Coverage, ArchiveError> {
+    let seals = &archive.catalog().seals;
+    let is_sealed = begin_of(&archive.info).is_some_and(|begin| seals.proves(begin, scope.until));
+    // A plan has read the metas anew, and a changed one may still have its version.
+    let kept = kept.filter(|_| seals.is_empty() || !scope.is_limited());
     if !scope.is_limited()
-        && let Some(metas) = Metas::trusting(archive).await?
+        && let Some(metas) = Metas::trusting(archive, is_sealed).await?
         && let Some(coverage) = look(archive, metas, scope.until, kept).await?
     {
         return Ok(coverage);
@@ -199,6 +206,7 @@ async fn look(
     let mut room = MAX_KEPT;
     let mut count = 0;
     let mut late = LateCommits::new(from);
+    let mut sealed = SealCheck::new(archive);
     let budget = &archive.env().budget;
     let most = budget.limit() / 4;
     let outline = |found: FoundMeta| {
@@ -222,6 +230,11 @@ async fn look(
         count += 1;
         read += u64::from(is_new);
         late.add_meta(&path);
+        match (&mut sealed, &outline) {
+            (Some(sealed), Ok(outline)) => sealed.add(outline),
+            (Some(sealed), Err(_)) => sealed.add_damaged(&path),
+            (None, _) => {}
+        }
         let seen = outline.and_then(|outline| {
             let mut seen = outline.seen(from, &compacted)?;
             if seen.is_in(&archive.catalog().moved_out) {
@@ -254,7 +267,9 @@ async fn look(
         });
         match seen {
             Ok(None) => {}
-            Ok(Some(seen)) if is_trusting && seen.link.is_none() => return Ok(None),
+            Ok(Some(seen)) if is_trusting && seen.link.is_none() && sealed.is_none() => {
+                return Ok(None);
+            }
             Ok(Some(seen)) => {
                 if chains.is_by_a_stranger(&seen) {
                     damage_times.push(times_of(&path));
@@ -278,6 +293,31 @@ async fn look(
     drop(metas);
     late.add_loss(chains.removed_until);
     let missing = chains.finish(until, &mut map);
+    // Stores that write the log themselves raise the checkpoint before there is a change, and write no meta then.
+    if count == 0
+        && let Some(found) = StandingClaim::read(storage).await?
+        && found.claim.by_stores
+    {
+        let (range, to) = (EncodedRange::ALL, until);
+        map.cover(&Stretch { range, from, to }, false);
+    }
+    if let Some(sealed) = sealed {
+        let found = sealed
+            .finish((late.needed_after(), until), from, &compacted)
+            .await?;
+        let counted = archive.catalog().seals.counted().into_iter();
+        for (from, to) in counted.flat_map(|times| ts::without(times, &found.unchecked)) {
+            map.prove(from, to);
+        }
+        late.add_loss(found.removed_until);
+        for (lost, mut stretch) in found.lost {
+            stretch.from = stretch.from.max(from);
+            late.add_loss(stretch.to);
+            map.lose(&stretch);
+            damage_times.push((stretch.from, stretch.to));
+            damage.push(lost);
+        }
+    }
     for metas in &missing {
         late.add_loss(metas.flush_ts);
     }
@@ -291,14 +331,6 @@ async fn look(
     let past_log = PastLog::of(archive).await?;
     if past_log.compactions != compacted.compactions {
         return Ok(None);
-    }
-    // Stores that write the log themselves raise the checkpoint before there is a change, and write no meta then.
-    if count == 0
-        && let Some(found) = StandingClaim::read(storage).await?
-        && found.claim.by_stores
-    {
-        let (range, to) = (EncodedRange::ALL, until);
-        map.cover(&Stretch { range, from, to }, false);
     }
     for stretch in past_log.stretches(from) {
         map.lose(&stretch);

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use pitr_env::Clock;
 use pitr_format::Ts;
 use pitr_format::chain::{ChainLink, ChainNote};
-use pitr_format::meta;
 use pitr_format::object_name::{LOG_SUFFIX, MetaName, ROOT_DIR, log_folder};
+use pitr_format::{meta, seal};
 use pitr_storage::{ObjectInfo, ObjectVersion, Storage, StorageError};
 use prost::Message;
 
@@ -42,6 +42,9 @@ pub(super) struct Outline {
     /// The version in the listing; absent if the storage has none.
     #[prost(string, optional, tag = "6")]
     version: Option<String>,
+    /// What a seal has of its content; absent in the files of older versions.
+    #[prost(fixed64, optional, tag = "7")]
+    checksum: Option<u64>,
 }
 
 /// A log object that it refers to.
@@ -172,8 +175,26 @@ impl Outline {
             note: note.map(|note| note.append_to(&[], "")),
             logs: logs.collect(),
             version: listed.version,
+            checksum: Some(seal::checksum(bytes)),
             path,
         })
+    }
+
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Size and checksum of the meta.
+    pub fn fingerprint(&self) -> (u64, u64) {
+        (self.size, self.checksum.unwrap_or_default())
+    }
+
+    /// Its store, and the sizes of its log files.
+    pub fn files(&self) -> (u64, Vec<u64>) {
+        (
+            self.store_id.unsigned_abs(),
+            self.logs.iter().map(|log| log.size).collect(),
+        )
     }
 
     pub fn has_records(&self) -> bool {
@@ -245,7 +266,7 @@ impl KeptOutlines {
     pub fn take(&mut self, listed: &ObjectVersion) -> Option<Outline> {
         let kept = self.0.remove(&listed.object.path)?;
         let is_same = kept.version.is_some() && kept.version == listed.version;
-        (is_same && kept.size == listed.object.size).then_some(kept)
+        (is_same && kept.checksum.is_some() && kept.size == listed.object.size).then_some(kept)
     }
 
     /// Keeps `metas` for the next run, unless they are too many to be read at once.

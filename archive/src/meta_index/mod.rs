@@ -10,8 +10,8 @@
 //!   size. This is always right, and takes one request for 1,000 metas.
 //! - *Trusting*: it lists what is newer than an hour before the end of the index, and takes the names before that from the index. A meta
 //!   that came later than that, or that somebody brought back, would be missed. So the result counts only if the chain of the metas
-//!   ([`pitr_format::chain`]) proves that nothing is missing; otherwise the reader begins again and lists. Logs of TiKV's own log backup
-//!   prove nothing, and are always listed.
+//!   ([`pitr_format::chain`]) proves that nothing is missing; otherwise the reader begins again and lists. For logs that TiKV writes,
+//!   their [seals](crate::seals) prove it; without those they are always listed.
 //! - *Since a moment*: either of the two, without what was flushed before. This is how a restore that begins with a snapshot costs
 //!   the same however old the log is. Here too the result counts only if the chain proves it, and the chain also says that the older
 //!   metas hold nothing newer.

@@ -2,14 +2,39 @@
 
 use std::collections::VecDeque;
 
+use pitr_format::Ts;
 use pitr_format::chain::ChainLink;
-use pitr_format::object_name::{META_DIR, META_SUFFIX};
+use pitr_format::meta_index::position;
+use pitr_format::object_name::{META_DIR, META_SUFFIX, MetaName};
 use pitr_storage::{ObjectVersion, SharedStorage, StorageError};
 
 /// Names that are asked for at first: as many as a page of a cloud has.
 const FIRST_PAGE: usize = 1000;
 /// Most that are asked for later. A directory looks at all of its files for each page.
 const LARGEST_PAGE: usize = 64_000;
+
+/// The paths of the metas whose names have this ts or a later one, in the order of these.
+pub(crate) async fn flushed_since(
+    storage: &SharedStorage,
+    since: Ts,
+) -> Result<Vec<String>, StorageError> {
+    // Names begin with the ts in hex, which has a leading zero; those of TiKV 8.5.2 and older with the decimal one, which has none.
+    let decimal = format!("{META_DIR}1");
+    let (newer, older) = tokio::try_join!(
+        Names::between(storage, position(since), Some(decimal.clone())).collect(),
+        Names::between(storage, decimal.max(format!("{META_DIR}{since}")), None).collect(),
+    )?;
+    let paths = newer
+        .into_iter()
+        .chain(older)
+        .map(|listed| listed.object.path);
+    let mut named: Vec<_> = paths
+        .filter_map(|path| Some((MetaName::parse(&path).ok()?.flush_ts, path)))
+        .collect();
+    named.retain(|(flush_ts, _)| *flush_ts >= since);
+    named.sort();
+    Ok(named.into_iter().map(|(_, path)| path).collect())
+}
 
 pub(crate) struct Names<'a> {
     storage: &'a SharedStorage,
@@ -75,12 +100,22 @@ impl<'a> Names<'a> {
         Ok(names)
     }
 
-    /// All that are left; `None` as soon as one shows that its writer keeps no chain.
-    pub async fn collect_chained(mut self) -> Result<Option<Vec<ObjectVersion>>, StorageError> {
+    /// All that are left. `None` as soon as one shows that its writer keeps no chain, unless the log [is sealed](crate::seals) since a
+    /// time; then those without a chain are left out that were flushed before.
+    pub async fn collect_provable(
+        mut self,
+        sealed_since: Option<Ts>,
+    ) -> Result<Option<Vec<ObjectVersion>>, StorageError> {
         let mut names = Vec::new();
         while let Some(name) = self.next().await? {
             if ChainLink::of(&name.object.path).is_none() {
-                return Ok(None);
+                let Some(since) = sealed_since else {
+                    return Ok(None);
+                };
+                // Names of TiKV 8.5.2 and older sort behind all others.
+                if MetaName::parse(&name.object.path).is_ok_and(|name| name.flush_ts < since) {
+                    continue;
+                }
             }
             names.push(name);
         }

@@ -81,15 +81,22 @@ impl Metas {
     }
 
     /// The metas that the index has, and newer ones: some may be missing, which the caller has to find out. `None` if that saves
-    /// little.
-    pub async fn trusting(archive: &Archive) -> Result<Option<Metas>, StorageError> {
+    /// little. `is_sealed`: seals can show that, for metas without a chain.
+    pub async fn trusting(
+        archive: &Archive,
+        is_sealed: bool,
+    ) -> Result<Option<Metas>, StorageError> {
         let mut metas = Metas::open(archive).await;
-        Ok(metas.trust(Ts::ZERO).await?.then_some(metas))
+        Ok(metas.trust(Ts::ZERO, is_sealed).await?.then_some(metas))
     }
 
     /// The metas that were flushed at `first` or later. The caller has to find out whether it needs others. `None` if it could not:
-    /// they have no chain, or only older metas would show which keys the log has to cover.
-    pub async fn since(archive: &Archive, first: Ts) -> Result<Option<Metas>, StorageError> {
+    /// they have neither a chain nor a seal, or only older metas would show which keys the log has to cover.
+    pub async fn since(
+        archive: &Archive,
+        first: Ts,
+        is_sealed: bool,
+    ) -> Result<Option<Metas>, StorageError> {
         if archive.info.start_probe.is_none() {
             return Ok(None);
         }
@@ -98,9 +105,9 @@ impl Metas {
         if let Some(oldest) = metas.parts.front_mut() {
             oldest.from = oldest.from.max(first);
         }
-        if !metas.trust(first).await? {
+        if !metas.trust(first, is_sealed).await? {
             let names = Names::between(archive.storage(), position(first), None);
-            let Some(listed) = names.collect_chained().await? else {
+            let Some(listed) = names.collect_provable(is_sealed.then_some(first)).await? else {
                 return Ok(None);
             };
             metas.listed = listed.into();
@@ -110,7 +117,7 @@ impl Metas {
 
     /// Takes the names from `first` on from the index, and lists only those that it cannot know. Changes nothing, and returns false,
     /// if that saves little.
-    async fn trust(&mut self, first: Ts) -> Result<bool, StorageError> {
+    async fn trust(&mut self, first: Ts, is_sealed: bool) -> Result<bool, StorageError> {
         let Some(end) = self.parts.back().map(|last| last.part.name.to) else {
             return Ok(false);
         };
@@ -143,7 +150,7 @@ impl Metas {
         let mut listed = Vec::new();
         for (after, before) in gaps {
             let names = Names::between(self.archive.storage(), after, before);
-            let Some(names) = names.collect_chained().await? else {
+            let Some(names) = names.collect_provable(is_sealed.then_some(first)).await? else {
                 return Ok(false);
             };
             listed.extend(names);

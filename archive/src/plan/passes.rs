@@ -2,8 +2,8 @@
 //!
 //! | Pass | Its plan counts |
 //! |---|---|
-//! | the metas since shortly before the window | if their chain proves that no other one has a record that is needed |
-//! | all metas that the index has, and newer ones | if their chain proves the same |
+//! | the metas since shortly before the window | if their chain or their seals prove that no other one has a record that is needed |
+//! | all metas that the index has, and newer ones | if these prove the same |
 //! | all metas that a listing has | always. Whether it lacks something, a proof over the same names has to find out |
 
 use std::path::Path;
@@ -69,7 +69,7 @@ impl Planner<'_> {
 
     /// Where the first pass begins. A short log is treated like a long one: it looks back at most half way to its begin.
     fn first_guess(&self) -> Ts {
-        let earlier = Ts::compose(self.start.physical_ms().saturating_sub(LOOK_BACK_MS), 0);
+        let earlier = self.start.earlier(LOOK_BACK_MS);
         earlier.max(Ts::new(
             self.archive.info.log_min().get().midpoint(self.start.get()),
         ))
@@ -106,11 +106,16 @@ impl Planner<'_> {
         sorted: &mut Candidates,
     ) -> Result<Option<(Choice, ProofScope)>, PlanError> {
         let info = &self.archive.info;
+        let is_sealed = self
+            .archive
+            .catalog()
+            .seals
+            .proves(self.start, self.window.restored);
         for _ in 0..MAX_PASSES {
             let metas = match first {
                 Some(first) if first <= info.log_min() => None,
-                Some(first) => Metas::since(self.archive, first).await?,
-                None => Metas::trusting(self.archive).await?,
+                Some(first) => Metas::since(self.archive, first, is_sealed).await?,
+                None => Metas::trusting(self.archive, is_sealed).await?,
             };
             let proof = MetaProof::new(self.archive, first, self.start, self.window.restored);
             let Some((metas, mut proof)) = metas.zip(proof) else {
@@ -120,7 +125,7 @@ impl Planner<'_> {
                 break;
             };
             let needed = choice.needed_after();
-            let Some(scope) = proof.finish(needed) else {
+            let Some(scope) = proof.finish(needed).await? else {
                 break;
             };
             if !sorted.have_all_added() {

@@ -131,7 +131,20 @@ pub async fn status_address(store: &Store) -> String {
     if hidden && own_address(&store.address).await.is_none() {
         return String::new();
     }
-    store.status_address.clone()
+    // Under TiDB Operator a store registers the address on which it listens. BR takes the host of the store then, too.
+    let (status, own) = (
+        store.status_address.rsplit_once(':'),
+        store.address.rsplit_once(':'),
+    );
+    let is_wildcard = |host: &str| {
+        host.trim_matches(['[', ']'])
+            .parse()
+            .is_ok_and(|ip: IpAddr| ip.is_unspecified())
+    };
+    match status.zip(own) {
+        Some(((host, port), (own_host, _))) if is_wildcard(host) => format!("{own_host}:{port}"),
+        _ => store.status_address.clone(),
+    }
 }
 
 /// Whether `host:port` is an address for one machine only.
@@ -190,6 +203,8 @@ mod tests {
             ("192.0.2.1:20160", "[::1]:20180", ""),
             ("192.0.2.1:20160", "192.0.2.1:20180", "192.0.2.1:20180"),
             ("192.0.2.1:20160", "", ""),
+            ("tikv-0.peer:20160", "0.0.0.0:20180", "tikv-0.peer:20180"),
+            ("[2001:db8::1]:20160", "[::]:20180", "[2001:db8::1]:20180"),
         ] {
             let told = status_address(&store(address, status)).await;
             assert_eq!(told, found, "{address} {status}");

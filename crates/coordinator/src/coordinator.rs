@@ -26,6 +26,7 @@ use crate::own_log::MetricsPage;
 use crate::policy::{Need, Policy, SafePoint, safe_point};
 use crate::status::CoordinatorStatus;
 use crate::task_coordinator;
+use crate::witness::Sealers;
 
 /// Service id of the coordinator's safepoint, that of the stock advancer.
 pub const SERVICE: &str = "log-backup-coordinator";
@@ -56,6 +57,8 @@ pub struct Options {
     /// Whether those who tail the stores cannot tell when they read history that GC had removed: then
     /// no checkpoint is raised once GC has passed it.
     pub history_unwatched: bool,
+    /// What seals the archives, where the stores write the log themselves. Their progress is checked against their counters then.
+    pub sealers: Option<Sealers>,
     /// How it drives GC; nothing where others do.
     pub gc_driver: Option<GcDriver>,
 }
@@ -196,6 +199,7 @@ impl Coordinator {
             metrics: self.options.metrics.clone(),
             beside: self.options.beside.clone(),
             history_unwatched: self.options.history_unwatched,
+            sealers: self.options.sealers.clone(),
             condition: candidate.condition(),
             authority,
             endpoints,

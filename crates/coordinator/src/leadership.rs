@@ -19,6 +19,7 @@ use crate::directory::Endpoint;
 use crate::own_log::MetricsPage;
 use crate::policy::{Need, Policy};
 use crate::status::CoordinatorStatus;
+use crate::witness::Sealers;
 
 /// Why a task is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,6 +101,8 @@ pub(crate) struct Leadership {
     pub beside: Option<Beside>,
     /// Whether nobody tells when history was read that GC had removed.
     pub history_unwatched: bool,
+    /// What seals the archives, where the stores write the log themselves.
+    pub sealers: Option<Sealers>,
     /// Holds in a transaction only while this process leads.
     pub condition: pb::Compare,
     pub endpoints: watch::Receiver<Arc<Vec<Endpoint>>>,

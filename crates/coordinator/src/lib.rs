@@ -19,6 +19,7 @@ pub mod advancers;
 pub mod claims;
 pub mod coordinator;
 pub mod directory;
+pub mod flush_guard;
 pub mod gc_driver;
 pub mod leadership;
 pub mod own_log;
@@ -30,6 +31,7 @@ pub mod status;
 pub mod streams;
 pub mod task_checkpoint;
 pub mod task_coordinator;
+pub mod witness;
 
 use pitr_cluster::etcd::EtcdError;
 use pitr_cluster::pd::PdError;

@@ -20,7 +20,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use pitr_cluster::pd::PdClient;
 use pitr_format::Ts;
+use pitr_format::seal::Counters;
 use tokio::time::Instant;
+
+use crate::flush_guard::Reading;
 
 /// Reads `/metrics` at the status address of a store; else says why there is none.
 pub type MetricsPage = Arc<
@@ -102,6 +105,40 @@ impl FlushCounts {
         }
         counts
     }
+}
+
+/// The metric that shows a restart.
+pub const PROCESS_START: &str = "process_start_time_seconds";
+/// The kinds of errors that a flush can end with.
+const FLUSH_ERRORS: [&str; 4] = ["Io", "Unknown", "Proto", "Encryption"];
+
+/// Reads what a store has uploaded.
+pub fn read_counters(page: &[u8]) -> Reading {
+    let page = String::from_utf8_lossy(page);
+    let errors = |kind| sum_of(&page, "tikv_log_backup_errors", &format!(":{kind}\""));
+    Reading {
+        counters: Counters {
+            started: sum_of(&page, PROCESS_START, ""),
+            files: sum_of(&page, "tikv_log_backup_flush_file_size_count", ""),
+            bytes: sum_of(&page, "tikv_log_backup_flush_file_size_sum", ""),
+            errors: FLUSH_ERRORS.into_iter().map(errors).sum(),
+        },
+        flushes: sum_of(
+            &page,
+            "tikv_log_backup_flush_duration_sec_count",
+            "\"clear_temp_files\"",
+        ),
+    }
+}
+
+/// The sum over the series of a metric whose labels contain `label`.
+pub fn sum_of(page: &str, metric: &str, label: &str) -> u64 {
+    let values = page.lines().filter_map(|line| {
+        let (labels, value) = line.strip_prefix(metric)?.trim_end().rsplit_once(' ')?;
+        let is_wanted = (labels.is_empty() || labels.starts_with('{')) && labels.contains(label);
+        value.parse::<f64>().ok().filter(|_| is_wanted)
+    });
+    values.sum::<f64>() as u64
 }
 
 /// The label and the value of a series with one label.

@@ -3,7 +3,7 @@
 //! An answer counts only for the very region and version that was asked for; a region that its
 //! store does not know, or knows in another version, is asked again with the next poll.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pitr_cluster::pd::{PdClient, Region};
@@ -30,6 +30,8 @@ const CALL: Duration = Duration::from_secs(8);
 pub struct Polled {
     /// Ranges and up to where they are durable.
     pub told: Vec<(EncodedRange, Ts)>,
+    /// The stores that answered these.
+    pub stores: BTreeSet<u64>,
     /// The first region without an answer: id, leader (0 = none), why.
     pub failed: Option<(u64, u64, String)>,
     /// Regions without an answer.
@@ -164,6 +166,7 @@ fn read(
             None => {
                 let ts = Ts::new(checkpoint.checkpoint);
                 polled.told.push((region.range(), ts));
+                polled.stores.insert(region.leader_store());
             }
         }
     }

@@ -32,6 +32,11 @@ impl SpanMap {
         }
     }
 
+    /// Forgets every report above the checkpoint that PD holds.
+    pub fn reset(&mut self, stored: Option<Ts>) {
+        self.map = FrontierMap::new(stored.unwrap_or(Ts::ZERO));
+    }
+
     /// The checkpoint of the whole task; zero while some part was never told, and for a task
     /// without ranges.
     pub fn global(&self) -> Ts {

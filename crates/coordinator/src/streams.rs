@@ -38,8 +38,8 @@ const MAX_MESSAGE: usize = 64 << 20;
 /// What a store says.
 #[derive(Debug)]
 pub enum Heard {
-    /// Ranges and up to where they are durable there.
-    Flushed(Vec<(EncodedRange, Ts)>),
+    /// The store, and ranges and up to where they are durable there.
+    Flushed(u64, Vec<(EncodedRange, Ts)>),
     /// Whether a stock store speaks of this registration ([`crate::own_log`]).
     Speaks {
         /// The store.
@@ -203,7 +203,7 @@ impl Follower {
             .into_iter()
             .filter_map(|event| told_by(event, store_id));
         let counts = |(_, ts): &(EncodedRange, Ts)| self.since.is_some_and(|since| *ts > since);
-        Heard::Flushed(told.filter(counts).collect())
+        Heard::Flushed(store_id, told.filter(counts).collect())
     }
 
     /// Asks a stock store whether it logs this registration.

@@ -105,6 +105,11 @@ impl TaskCheckpoint {
         self.spans.told(range, ts);
     }
 
+    /// Some of the reports above the checkpoint may be wrong, so the stores have to report again.
+    pub fn forget_reports(&mut self) {
+        self.spans.reset(self.stored);
+    }
+
     /// PD's clock was read. `elapsed` is the time since this value was made.
     ///
     /// The clock is read many times a minute. If it has advanced by hours since it was read last, the cluster or this

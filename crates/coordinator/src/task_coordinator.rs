@@ -6,6 +6,7 @@
 //!
 //! - above PD's clock, which nothing durable can have passed;
 //! - by what a stock TiKV reports of an earlier task ([`crate::own_log`]);
+//! - by what a stock TiKV may not have flushed ([`crate::flush_guard`]);
 //! - after GC has passed it, where only the coordinator would notice;
 //! - while whoever runs beside it holds it ([`Coordinated::hold`]).
 //!
@@ -30,6 +31,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, tim
 
 use crate::CoordinatorError;
 use crate::directory::Endpoint;
+use crate::flush_guard::Verdict;
 use crate::leadership::{Coordinated, Leadership, LostHistory, PauseCause};
 use crate::own_log::{NO_LOG, NOT_KNOWN_YET, Registration, SpeaksSince};
 use crate::policy::{LAG_MESSAGE, LagStage};
@@ -37,6 +39,7 @@ use crate::poll::{Polled, poll};
 use crate::status::{StoreHealth, StoreProgress, TaskProgress};
 use crate::streams::{Heard, client, follow};
 use crate::task_checkpoint::{Action, NextCheckpoint, TaskCheckpoint};
+use crate::witness::Witness;
 
 /// Messages of stores that wait; a full queue holds the streams back.
 const QUEUE: usize = 1024;
@@ -101,6 +104,10 @@ pub(crate) struct TaskCoordinator {
     skip_trouble: String,
     /// Why the checkpoint must not rise now; empty if it may.
     hold: watch::Receiver<String>,
+    /// Where the stores write the log themselves.
+    witness: Option<Witness>,
+    /// The poll that is running began before the reports were forgotten.
+    is_poll_outdated: bool,
     page: TaskProgress,
 }
 
@@ -140,6 +147,13 @@ impl TaskCoordinator {
             stored,
             now,
         );
+        let witness = match &shared.sealers {
+            Some(sealers) => {
+                let (begin, seal) = (checkpoint.current(), sealers(task));
+                Some(Witness::begin(shared.clone(), task.clone(), registered, begin, seal).await)
+            }
+            None => None,
+        };
         let (hold, held) = watch::channel(String::new());
         let mut following = JoinSet::new();
         if let Some(beside) = &shared.beside {
@@ -167,6 +181,8 @@ impl TaskCoordinator {
             retry: None,
             skip_trouble: String::new(),
             hold: held,
+            witness,
+            is_poll_outdated: false,
             page: TaskProgress::default(),
         };
         coordinator.publish_gc_need();
@@ -222,7 +238,10 @@ impl TaskCoordinator {
 
     fn take(&mut self, heard: Heard) {
         match heard {
-            Heard::Flushed(told) => {
+            Heard::Flushed(store, told) => {
+                if let Some(witness) = self.witness.as_mut().filter(|_| !told.is_empty()) {
+                    witness.add_report(store);
+                }
                 for (range, ts) in told {
                     self.checkpoint.report(&range, ts);
                 }
@@ -328,6 +347,7 @@ impl TaskCoordinator {
         if self.shared.history_unwatched {
             self.check_history().await?;
         }
+        let next = self.witnessed(next).await?;
         let raised = match self.permit().await {
             Ok(permit) => permit.raise_global(&self.shared.tasks, next).await,
             Err(error) => Err(error),
@@ -349,6 +369,39 @@ impl TaskCoordinator {
                 Err(CoordinatorError::Task(error).into())
             }
         }
+    }
+
+    /// What may become the checkpoint, by the counters of stores that write the log themselves.
+    async fn witnessed(&mut self, candidate: Ts) -> Result<Ts, RaiseError> {
+        let Some(witness) = &mut self.witness else {
+            return Ok(candidate);
+        };
+        let reason = match witness.check(candidate).await? {
+            Some(Verdict::Raise(ts)) => return Ok(ts),
+            Some(Verdict::Wait(store)) => {
+                format!(
+                    "a flush of store {store} may have failed, so its progress counts only after its next flush"
+                )
+            }
+            Some(Verdict::Forget(store)) => {
+                self.forget_reports();
+                format!(
+                    "store {store} has restarted or does not show its metrics, so its last progress does not count"
+                )
+            }
+            None => self.page.trouble.clone(),
+        };
+        Err(RaiseError::Held(reason))
+    }
+
+    fn forget_reports(&mut self) {
+        while let Ok(message) = self.heard.1.try_recv() {
+            if !matches!(message, Heard::Flushed(..)) {
+                self.take(message);
+            }
+        }
+        self.is_poll_outdated = self.is_polling;
+        self.checkpoint.forget_reports();
     }
 
     /// Checks that GC has not passed the checkpoint. Sidecars notice that themselves; a stock TiKV
@@ -398,6 +451,9 @@ impl TaskCoordinator {
     async fn done(&mut self, done: Done) {
         if matches!(done, Done::Clock(_) | Done::Polled(_)) {
             self.is_polling = false;
+            if std::mem::take(&mut self.is_poll_outdated) {
+                return;
+            }
         }
         match done {
             Done::Clock(Ok(now)) => {
@@ -470,6 +526,12 @@ impl TaskCoordinator {
     }
 
     fn polled(&mut self, polled: Polled) {
+        if let Some(witness) = &mut self.witness {
+            polled
+                .stores
+                .iter()
+                .for_each(|store| witness.add_report(*store));
+        }
         for (range, ts) in &polled.told {
             self.checkpoint.report(range, *ts);
         }

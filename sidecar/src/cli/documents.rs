@@ -82,6 +82,7 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         ("scan", schema::<scan::Entry>()),
         ("serve", schema::<logs::Line>()),
         ("sidecar-status", schema::<SidecarStatus>()),
+        ("snapshot-create", schema::<SnapshotReport>()),
         ("speed-test", schema::<speed_test::Report>()),
         ("status", schema::<status::Printed>()),
         ("verify-data", schema::<verify_data::Report<'static>>()),

@@ -49,6 +49,7 @@ mod restore_txn;
 mod result_file;
 mod scan;
 mod serve;
+mod snapshot_create;
 mod speed_test;
 mod status;
 mod verify_data;
@@ -110,6 +111,9 @@ enum Verb {
     /// Copy a living cluster.
     #[command(subcommand)]
     Backup(BackupVerb),
+    /// Take snapshots of a running cluster into its archive.
+    #[command(subcommand)]
+    Snapshot(SnapshotVerb),
     /// Make snapshots of an archive, without its cluster.
     #[command(subcommand)]
     Base(BaseVerb),
@@ -211,6 +215,12 @@ enum BackupVerb {
     Txn(backup_txn::Args),
     /// Change how fast the stores write snapshots that are being taken.
     Ratelimit(backup_ratelimit::Args),
+}
+
+#[derive(Debug, Subcommand)]
+enum SnapshotVerb {
+    /// Take a snapshot of the cluster now, into the archive of a running log.
+    Create(snapshot_create::Args),
 }
 
 #[derive(Debug, Subcommand)]
@@ -319,6 +329,9 @@ async fn dispatch(verb: Verb) -> Outcome {
         Verb::Backup(BackupVerb::Txn(args)) => interruptible(|| backup_txn::run(args)).await,
         Verb::Backup(BackupVerb::Ratelimit(args)) => {
             interruptible(|| backup_ratelimit::run(args)).await
+        }
+        Verb::Snapshot(SnapshotVerb::Create(args)) => {
+            interruptible(|| snapshot_create::run(args)).await
         }
         Verb::Base(BaseVerb::Make(args)) => interruptible(|| base_make::run(args)).await,
         Verb::Base(BaseVerb::Export(args)) => interruptible(|| base_export::run(args)).await,

@@ -22,8 +22,8 @@ use pitr_operations::restore::{Preview, preview};
 use pitr_operations::time::{self, Point};
 use pitr_operations::timeline::LogSource;
 use pitr_operations::timeline::VolumeRename;
+use pitr_operations::timeline::Warning;
 use pitr_operations::timeline::base;
-use pitr_operations::timeline::completeness::Verdict;
 use pitr_operations::timeline::plan::RestorePlan;
 use pitr_operations::timeline::{Begin, KeySelection, Policy, When};
 use pitr_restore_worker::restore::Versions;
@@ -425,6 +425,8 @@ fn estimate_text(estimate: &Estimate) -> String {
     text
 }
 
+const IN_DOUBT: &str = "against the archive, whose completeness is unknown: see the warning";
+
 fn print_directory(args: &Args, restored: RestoredDirectory) -> Outcome {
     let text = format!(
         "restored:    {} records, {:.1} MB in {:.1} s\nrestored to: {}\nscan digest: {} over {} keys\nverified:    {}",
@@ -434,10 +436,10 @@ fn print_directory(args: &Args, restored: RestoredDirectory) -> Outcome {
         restored.restored.local,
         restored.scan_digest,
         restored.keys,
-        if restored.verified {
-            "yes"
-        } else {
-            "no, changes are missing from the archive"
+        match (restored.verified, restored.has_doubts) {
+            (true, false) => "yes",
+            (true, true) => IN_DOUBT,
+            (false, _) => "no, changes are missing from the archive",
         },
     );
     let (is_whole, warnings) = (restored.verified, restored.warnings.clone());
@@ -448,9 +450,10 @@ fn print_directory(args: &Args, restored: RestoredDirectory) -> Outcome {
 
 fn print(args: &Args, restored: &Restored, report: RestoreReport) -> Result<(), Failure> {
     let verified = match (report.verified, report.changes_only) {
-        (true, false) => "yes",
         (true, true) => "yes, the changes; older data is missing",
-        (false, _) if report.completeness == Verdict::Gaps => {
+        (true, false) if restored.plan.warnings().iter().any(Warning::is_doubt) => IN_DOUBT,
+        (true, false) => "yes",
+        (false, _) if restored.plan.missing_changes().is_some() => {
             "no, changes are missing from the archive"
         }
         (false, _) => "no",

@@ -139,6 +139,12 @@ pub const KEYS: &[KeyDoc] = &[
         doc: "With `source = \"builtin\"`: how long a checkpoint stands still before the coordinator resolves the locks that hold it, those whose transactions are dead.",
     },
     KeyDoc {
+        key: "unlogged-check-interval",
+        unit: "duration",
+        default: Some("15s"),
+        doc: "How often the coordinator reads the metrics of the stores to notice range deletes and ingested files, which no log contains. It then records the time and takes a snapshot; 0s: never.",
+    },
+    KeyDoc {
         key: "lag-limit",
         unit: "duration",
         default: Some("10m"),

@@ -72,6 +72,9 @@ pub struct Config {
     /// How long a checkpoint stands still before the coordinator looks for locks.
     #[serde(default = "Config::default_lock_standstill")]
     pub lock_standstill: Span,
+    /// How often the coordinator checks for range deletes and ingested files; 0: never.
+    #[serde(default = "Config::default_unlogged_check_interval")]
+    pub unlogged_check_interval: Span,
     /// How often the coordinator renews the claims on the archives.
     #[serde(default = "Config::default_claim_renewal")]
     pub claim_renewal: Span,
@@ -297,6 +300,10 @@ impl Config {
 
     fn default_pause_lag_limit() -> Span {
         Span::from_secs(48 * 3600)
+    }
+
+    fn default_unlogged_check_interval() -> Span {
+        Span::from_secs(15)
     }
 
     fn default_lock_standstill() -> Span {

@@ -61,10 +61,14 @@ struct Living {
 
 /// A cluster with a volume that has changed since, and whose log runs.
 fn living() -> Living {
+    living_with("")
+}
+
+fn living_with(lines: &str) -> Living {
     let (source, archive) = (Cluster::start(), Storage::new());
     let client = Client::of(&source);
     source.log_start(&archive.url()).json();
-    let sidecar = Sidecar::start_with(&source, "snapshot-interval = \"1h\"\n");
+    let sidecar = Sidecar::start_with(&source, &format!("snapshot-interval = \"1h\"\n{lines}"));
     write(&client, "a", &volume(1));
     client.put(b"other", b"1");
     let at = client.now();
@@ -303,7 +307,8 @@ fn a_volume_that_came_back_in_part_is_finished_by_the_same_command_or_taken_back
 
 #[test]
 fn a_volume_that_was_destroyed_and_formatted_anew_needs_a_word_from_the_operator() {
-    let living = living();
+    // Otherwise a snapshot follows the range delete.
+    let living = living_with("unlogged-check-interval = \"0s\"\n");
     let (start, end) = (&b"a\xFD"[..], &b"a\xFE"[..]);
     // As `juicefs destroy` does it.
     let destroy = |pd| async move {

@@ -418,6 +418,20 @@ fn the_checkpoint_of_tikvs_own_log_backup_is_the_slowest_region_of_its_flushes()
 }
 
 #[test]
+fn the_progress_of_a_flush_that_was_retried_counts_only_after_the_next_flush() {
+    let world = World::start("");
+    world.tikv.fail_to_flush();
+    let retried = world.client.now();
+    world.tikv.flush(retried, retried);
+    world.daemon.wait_status("counts only after its next flush");
+    assert_eq!(world.global(), None);
+    let next = world.client.now();
+    world.tikv.flush(next, next);
+    wait_until("it goes on", || world.global() >= Some(retried.get()));
+    world.daemon.stop();
+}
+
+#[test]
 fn an_archive_that_is_continued_waits_for_flushes_of_its_own_task() {
     let world = World::start("");
     let stop = || {

@@ -223,6 +223,18 @@ fn a_snapshot_that_lost_a_file_is_avoided_with_a_warning() {
 }
 
 #[test]
+fn a_range_delete_that_may_have_happened_by_then_gets_a_warning() {
+    let hazard = |archive: &mut Modelled| {
+        let from = archive.world.checkpoint;
+        archive.steps(&[Step::DeleteRange, Step::Flush]);
+        Ts::compose(from.physical_ms() + 1500, 0)
+    };
+    // One takes no time, and the other refuses.
+    let expected = Expected::Warning("a range of keys was deleted");
+    assert_readers_agree(hazard, &expected, &["volumes", "base make"]);
+}
+
+#[test]
 fn a_rounded_tso_gets_a_warning() {
     let hazard = |archive: &mut Modelled| {
         let committed = archive.put(FILE, NEWEST.as_bytes());

@@ -39,7 +39,11 @@ const READS: [&str; 19] = [
 ];
 
 /// Lines of the source that belong to another condition than those that are made here.
-const ELSEWHERE: [(&str, &str); 6] = [
+const ELSEWHERE: [(&str, &str); 7] = [
+    (
+        "/tikv-pitr/v1/store-counters/",
+        "a coordinator that has claimed the archive (`unlogged_changes`)",
+    ),
     (
         "tikvpb.Tikv/SplitRegion",
         "a restore of several partitions (`resumed_restores`)",

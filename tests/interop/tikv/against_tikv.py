@@ -164,9 +164,10 @@ def encoded_hex(key):
 class WithOwnLog(WithTikv):
     """`source = "builtin"`: TiKV writes the log, one process of ours coordinates."""
 
-    def start_builtin(self):
-        self.start(1, own_log_backup=True)
-        end(self.fleet.sidecars[0], signal.SIGTERM)
+    def start_builtin(self, stores=1):
+        self.start(stores, own_log_backup=True)
+        for sidecar in self.fleet.sidecars:
+            end(sidecar, signal.SIGTERM)
         config = self.place.path("builtin.toml")
         config.write_text(
             f'pd-endpoints = ["{self.fleet.pd}"]\nsource = "builtin"\nstatus-addr = "{self.fleet.status[0]}"\n'

@@ -11,6 +11,7 @@ use pitr_cluster::kv::KvClient;
 use pitr_cluster::tls::Security;
 use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
+use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::restore::{self, Event, Job, Options, Source, TargetCluster};
 use pitr_operations::timeline::LogSource;
@@ -40,14 +41,14 @@ impl ClusterTarget {
         }
     }
 
-    /// Restores as `restore point` does. It gets a stop signal when `stop` completes, and at its first ingest if `stops_at_ingest`.
+    /// Restores as `restore point` does, and returns the time and the warnings. It gets a stop signal when `stop` completes, and at its first ingest if `stops_at_ingest`.
     pub async fn restore(
         &self,
         source: LogSource,
         options: Options,
         stop: impl Future<Output = ()>,
         stops_at_ingest: bool,
-    ) -> Result<Ts, Failure> {
+    ) -> Result<(Ts, Vec<String>), Failure> {
         let (signal, signalled) = oneshot::channel();
         let job = Job {
             source: Source::Log(Box::new(source)),
@@ -86,7 +87,11 @@ impl ClusterTarget {
             restored = Box::pin(restore::run(job, &watch)) => restored?,
             never = signalling => never,
         };
-        restored.problem.map_or(Ok(restored.plan.restored), Err)
+        match restored.problem {
+            // It has ended all the same, and its warnings say what is missing.
+            Some(problem) if problem.code != Code::RestoredAroundGaps => Err(problem),
+            _ => Ok((restored.plan.restored, restored.warnings)),
+        }
     }
 
     /// What a client reads now.

@@ -48,6 +48,7 @@ impl World {
         object::change(&storage, standing.as_ref(), &claim)
             .await
             .unwrap();
+        self.tikv.stop_task();
         (self.writer, self.claim) = (None, short_name(&claim.number));
         self.original = Some(Original {
             model: self.model.clone(),
@@ -89,6 +90,7 @@ impl World {
         };
         storage.contents().kill = None;
         storage.contents().yields = false;
+        self.tikv.stop_task();
         let common_until = original.checkpoint;
         (self.writer, self.checkpoint) = (None, common_until);
         self.target.may_refuse = true;

@@ -5,7 +5,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use pitr_format::catalog::CATALOG_DIR;
-use pitr_format::object_name::META_DIR;
 use pitr_operations::timeline::catalog;
 
 use crate::World;
@@ -20,6 +19,7 @@ impl World {
         if !self.catch_up().await {
             return;
         }
+        let spared = self.unprovable_objects();
         let mut contents = self.storage.contents();
         // The catalog has two copies, so it survives any one fault.
         let is_catalog_harmed = contents
@@ -29,7 +29,7 @@ impl World {
         let mut kinds = BTreeMap::<String, Vec<&String>>::new();
         for (path, object) in &contents.objects {
             let is_spared =
-                is_catalog_harmed && path.starts_with(CATALOG_DIR) || self.is_unprovable(path);
+                is_catalog_harmed && path.starts_with(CATALOG_DIR) || spared.contains(path);
             if !is_spared && (harm != Harm::Outdated || object.older.is_some()) {
                 kinds.entry(kind_of(path)).or_default().push(path);
             }
@@ -59,13 +59,8 @@ impl World {
         self.has_silent_damage |= harm != Harm::Lost;
     }
 
-    /// Nothing shows that a meta or a checkpoint of TiKV is missing or changed.
-    fn is_unprovable(&self, path: &str) -> bool {
-        self.is_written_by_tikv && (path.starts_with(META_DIR) || path.ends_with(".ts"))
-    }
-
     /// Lets the coordinator adopt what the catalog does not know yet. Returns whether it knows everything.
-    async fn catch_up(&mut self) -> bool {
+    pub(crate) async fn catch_up(&mut self) -> bool {
         if self.is_ahead_of_catalog {
             let reconciled =
                 async { catalog::reconcile(&catalog::open(&self.shared()).await?).await };
@@ -83,6 +78,7 @@ impl World {
         if !self.catch_up().await {
             return;
         }
+        let spared = self.unprovable_objects();
         let mut contents = self.storage.contents();
         if contents
             .harmed
@@ -92,7 +88,7 @@ impl World {
             let mut newest: Vec<_> = contents
                 .objects
                 .iter()
-                .filter(|(path, _)| !self.is_unprovable(path))
+                .filter(|(path, _)| !spared.contains(*path))
                 .map(|(path, object)| (object.version, path.clone()))
                 .collect();
             newest.sort();

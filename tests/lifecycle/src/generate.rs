@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::steps::{
-    Change, Command, Harm, Reader, Request, RequestedTime, Sequence, Setup, Step, Time,
+    Change, Command, Harm, Reader, Request, RequestedTime, Sealing, Sequence, Setup, Step, Time,
 };
 
 /// One of so many seeds restores into a cluster, which costs as much as many other sequences.
@@ -129,6 +129,8 @@ fn grow(rng: &mut StdRng) -> Step {
         13..15 => Step::BeginLongTransaction(rng.random()),
         15 => Step::Restart,
         16 => Step::Run(Command::Keep(rng.random_range(0..2), time(rng))),
+        17 => Step::FlushSealed([Sealing::Later, Sealing::AfterLoss][rng.random_range(0..2)]),
+        18 if rng.random_bool(0.3) => Step::DeleteRange,
         _ => Step::Write(rng.random()),
     }
 }

@@ -20,6 +20,7 @@ pub mod steps;
 pub mod storage;
 mod tables;
 mod targets;
+mod tikv_log;
 mod world;
 mod writer;
 

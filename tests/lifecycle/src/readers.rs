@@ -29,6 +29,9 @@ use crate::{Bug, Invariant, Violation, World};
 /// What a restore of some keys only reads: none of those that bypass the log.
 const PART: (&[u8], &[u8]) = (b"a", b"q");
 
+/// The time that was read, and what was found; `None` if a warning says that a range delete may be missing.
+type Answer = (Ts, Option<String>);
+
 impl World {
     /// Restores a time from a copy of the archive. The inner error is a refusal.
     pub(crate) async fn probe(
@@ -121,7 +124,7 @@ impl World {
     fn judge(
         &self,
         asked: Option<Ts>,
-        answer: Result<(Ts, String), Failure>,
+        answer: Result<Answer, Failure>,
         shown: impl Fn(State) -> String,
     ) -> Result<Result<(), Failure>, Violation> {
         let (at, answer) = match answer {
@@ -129,6 +132,7 @@ impl World {
             Err(failure) => return require_cause(&failure).map(|()| Err(failure)),
         };
         let expected = shown(self.model.at(asked.unwrap_or(at)));
+        let answer = answer.unwrap_or_else(|| expected.clone());
         if answer != expected || asked.is_some_and(|asked| asked != at) {
             return Invariant::RightOrRefused.violated(format!(
                 "asked for {asked:?}, got {at} with {answer} instead of {expected}"
@@ -143,7 +147,7 @@ impl World {
         when: When,
         keys: KeySelection,
         begin: Begin,
-    ) -> Result<(Ts, String), Failure> {
+    ) -> Result<Answer, Failure> {
         let mut source = LogSource::at(self.timeline(storage).await?, when);
         (source.keys, source.policy.begin) = (keys, begin);
         let mut state = source.open().await?;
@@ -158,19 +162,25 @@ impl World {
                 .write_to(&target, Writing::default(), options, Arc::default())
                 .await
             {
-                Ok(_) => return Ok((state.restored, text_of(visible(&target.families.lock())))),
+                Ok(_) => {
+                    let found = text_of(visible(&target.families.lock()));
+                    return Ok((state.restored, unless_warned(state.warnings(), found)));
+                }
                 Err(failure) => state = source.reopen(state, failure).await?,
             }
         }
     }
 
-    async fn verify(&self, when: When) -> Result<(Ts, String), Failure> {
+    async fn verify(&self, when: When) -> Result<Answer, Failure> {
         let source = LogSource::at(self.timeline(self.shared()).await?, when);
         let verified = verification::run(source, self.temp_dir(), None, Arc::default()).await?;
-        Ok((Ts::new(verified.moment.tso), verified.scan_digest))
+        Ok((
+            Ts::new(verified.moment.tso),
+            unless_warned(&verified.warnings, verified.scan_digest),
+        ))
     }
 
-    async fn scan(&self, when: When) -> Result<(Ts, String), Failure> {
+    async fn scan(&self, when: When) -> Result<Answer, Failure> {
         let options = past::Options {
             temp_dir: self.temp_dir(),
             cache_bytes: 1 << 30,
@@ -190,8 +200,15 @@ impl World {
             Ok::<_, Failure>(())
         };
         data.while_read(reading).await?;
-        Ok((at, text_of(state)))
+        Ok((at, unless_warned(data.plan().warnings(), text_of(state))))
     }
+}
+
+/// What a reader has found, unless it warns of a range delete.
+pub(crate) fn unless_warned<T>(warnings: &[impl ToString], found: T) -> Option<T> {
+    let is_of_delete =
+        |warning: &_| ToString::to_string(warning).contains("a range of keys was deleted");
+    (!warnings.iter().any(is_of_delete)).then_some(found)
 }
 
 /// Selects [`PART`].

@@ -1,6 +1,7 @@
 //! The cluster that is backed up: its transactions, flushes and snapshots, and the changes that bypass its log.
 
 use pitr_authority::history;
+use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::ingested::Ingested;
 use pitr_format::{EncodedRange, KvRecord, Ts};
 use pitr_operations::ranges;
@@ -9,8 +10,9 @@ use pitr_storage::SharedStorage;
 
 use crate::World;
 use crate::snapshot::write_files;
+use crate::steps::Sealing;
 use crate::storage::ModelStorage;
-use crate::writer::{Writer, records_of, remove_chain};
+use crate::writer::{Writer, records_of};
 
 /// Transactions write keys inside of BR's ranges, and outside.
 pub(crate) const KEYS: [&str; 8] = ["a1", "a2", "m1", "m2", "p1", "t1", "t2", "z1"];
@@ -78,7 +80,7 @@ impl World {
         records_of(&open.key, Some(&open.value), open.start, Ts::MAX).0
     }
 
-    pub(crate) async fn flush(&mut self) {
+    pub(crate) async fn flush(&mut self, sealing: Sealing) {
         // A daemon does not begin to write into an archive that seems to be ahead of its cluster.
         let reached = history::checkpoint(&self.shared()).await;
         if self.writer.is_none() && !reached.is_ok_and(|reached| reached <= self.checkpoint) {
@@ -108,7 +110,7 @@ impl World {
         };
         self.writer = Some(process.drive(flushing).await.unwrap());
         if self.is_written_by_tikv {
-            remove_chain(&self.storage);
+            self.finish_tikv_flush(sealing, resolved, now).await;
         }
         self.unflushed.records.clear();
         self.checkpoint = resolved.max(self.checkpoint);
@@ -175,6 +177,24 @@ impl World {
             .await
             .unwrap();
         self.elsewhere.push((at, storage));
+    }
+
+    /// Deletes the first keys, unless the archive cannot take the record: the coordinator would retry that.
+    pub(crate) async fn delete_range(&mut self) {
+        let (from, at, to) = (self.tick(), self.tick(), self.tick());
+        let kind = UnloggedKind::RangeDelete;
+        let recording = async {
+            let archive = catalog::open(&self.shared()).await?;
+            catalog::record(&archive, |catalog| {
+                catalog.put_unlogged(UnloggedChange { kind, from, to })
+            })
+            .await
+        };
+        if recording.await.is_ok() {
+            for key in &KEYS[..2] {
+                self.model.set(key.as_bytes(), at, None);
+            }
+        }
     }
 
     pub(crate) async fn bypass(&mut self) {

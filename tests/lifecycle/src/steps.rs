@@ -7,7 +7,7 @@ pub struct Setup {
     pub has_older_data: bool,
     /// A released version begins the archive, without a catalog.
     pub is_begun_by_released: bool,
-    /// The metas are those of TiKV's own log backup, which do not prove that none is missing.
+    /// The metas are those of TiKV's own log backup, which need seals to prove that none is missing.
     pub is_written_by_tikv: bool,
     /// The target of restores is a cluster instead of a directory.
     pub has_target_cluster: bool,
@@ -100,6 +100,17 @@ pub enum Harm {
     Outdated,
 }
 
+/// When a flush of TiKV is sealed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sealing {
+    /// Before the checkpoint rises.
+    AtOnce,
+    /// With a later one: another process raises the checkpoint.
+    Later,
+    /// After its meta was lost.
+    AfterLoss,
+}
+
 /// See the module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -109,7 +120,11 @@ pub enum Step {
     BeginLongTransaction(u8),
     /// The log becomes durable up to now.
     Flush,
-    /// The log is stopped, and continues from its end.
+    /// The same, with another seal where TiKV writes the log.
+    FlushSealed(Sealing),
+    /// A client deletes a range of keys, and the coordinator notices it by the counters of the store.
+    DeleteRange,
+    /// The writer of the log restarts, and continues from its end.
     Restart,
     /// A snapshot of the cluster into the archive.
     Snapshot,

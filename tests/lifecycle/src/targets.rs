@@ -19,7 +19,7 @@ use pitr_restore_worker::engine::{Engine, EngineCf, EngineOp};
 
 use crate::cluster::ClusterTarget;
 use crate::model::State;
-use crate::readers::{part_of, part_selection, require_cause, text_of, visible};
+use crate::readers::{part_of, part_selection, require_cause, text_of, unless_warned, visible};
 use crate::steps::{Change, Request, RequestedTime, Time};
 use crate::storage::Kill;
 use crate::writer::records_of;
@@ -170,6 +170,7 @@ impl World {
         if attempt.request.is_part {
             expected = part_of(expected);
         }
+        let found = found.unwrap_or_else(|| expected.clone());
         if !(is_meant || is_other_end) || found != expected {
             return Invariant::RightOrRefused.violated(format!(
                 "asked for {}, got {at} with {} instead of {}",
@@ -189,7 +190,7 @@ impl World {
         &self,
         attempt: &Attempt,
         reads: Option<u8>,
-    ) -> Result<(Ts, State), Failure> {
+    ) -> Result<(Ts, Option<State>), Failure> {
         let world = self.world_of(attempt.request);
         let timeline = world.timeline(world.shared()).await?;
         let mut source = LogSource::at(timeline, attempt.when.clone());
@@ -213,7 +214,7 @@ impl World {
                 .restore(source, options, killed, stops_at_ingest)
                 .await
             {
-                Ok(at) => Ok((at, cluster.read().await)),
+                Ok((at, warnings)) => Ok((at, unless_warned(&warnings, cluster.read().await))),
                 Err(failure) => Err(failure),
             }
         } else {
@@ -241,7 +242,7 @@ async fn restore_directory(
     options: &restore::Options,
     killed: impl Future<Output = ()>,
     stops_at_end: bool,
-) -> Result<(Ts, State), Failure> {
+) -> Result<(Ts, Option<State>), Failure> {
     let interrupted = || Failure::new(Code::Interrupted, "killed");
     let mut restoring = Box::pin(directory::restore(
         source,
@@ -265,7 +266,10 @@ async fn restore_directory(
         fs::write(directory.join(NOTE), note).unwrap();
         return Err(interrupted());
     }
-    Ok((Ts::new(restored.restored.tso), read_directory(directory)))
+    Ok((
+        Ts::new(restored.restored.tso),
+        unless_warned(&restored.warnings, read_directory(directory)),
+    ))
 }
 
 fn read_directory(directory: &Path) -> State {

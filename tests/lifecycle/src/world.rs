@@ -24,9 +24,10 @@ use crate::copy::{LogState, Original, claim_of};
 use crate::model::Model;
 use crate::process::Process;
 use crate::source::{KEYS, Unflushed};
-use crate::steps::{Setup, Step, Time};
+use crate::steps::{Sealing, Setup, Step, Time};
 use crate::storage::ModelStorage;
 use crate::targets::Target;
+use crate::tikv_log::TikvLog;
 use crate::writer::Writer;
 use crate::{Bug, Invariant, Violation};
 
@@ -65,6 +66,7 @@ pub struct World {
     pub(crate) claim: u64,
     pub(crate) unflushed: Unflushed,
     pub(crate) log_state: LogState,
+    pub(crate) tikv: TikvLog,
     /// Set while a copy of the cluster has the archive.
     pub(crate) original: Option<Original>,
     pub(crate) target: Target,
@@ -114,6 +116,7 @@ impl World {
             claim: 0,
             unflushed: Unflushed::default(),
             log_state: LogState::Running,
+            tikv: TikvLog::default(),
             original: None,
             target: Target::default(),
             used_clusters: Vec::new(),
@@ -279,11 +282,18 @@ impl World {
             | Step::SnapshotDuringBypass
             | Step::SnapshotElsewhere
             | Step::Bypass
+            | Step::FlushSealed(_)
+            | Step::DeleteRange
                 if self.log_state != LogState::Running => {}
             Step::Write(number) => self.write(number),
             Step::BeginLongTransaction(number) => self.begin_transaction(number),
-            Step::Flush => self.flush().await,
-            Step::Restart => self.writer = None,
+            Step::Flush => self.flush(Sealing::AtOnce).await,
+            Step::FlushSealed(sealing) => self.flush(sealing).await,
+            Step::DeleteRange => self.delete_range().await,
+            Step::Restart => {
+                self.writer = None;
+                self.tikv.restart(self.now_ms);
+            }
             Step::Snapshot => self.snapshot(false).await,
             Step::SnapshotDuringBypass => self.snapshot(true).await,
             Step::SnapshotElsewhere => self.snapshot_elsewhere().await,

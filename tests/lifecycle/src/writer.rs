@@ -4,9 +4,6 @@ use std::error::Error;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use pitr_format::chain::ChainLink;
-use pitr_format::meta::{decode_metadata, encode_metadata};
-use pitr_format::object_name::{META_DIR, MetaName};
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{Cf, EncodedKey, EncodedRange, KvRecord, OpKind, RecordBatch, Ts};
 use pitr_observer::{
@@ -16,7 +13,6 @@ use pitr_observer::{
 use pitr_storage::SharedStorage;
 
 use crate::process::Process;
-use crate::storage::ModelStorage;
 
 /// The longest value that TiKV stores in its write record.
 const MAX_SHORT_VALUE: usize = 255;
@@ -41,22 +37,6 @@ pub fn records_of(
     };
     let long = long.map(|value| record(Cf::Default, start, value.to_vec().into()));
     (long, record(Cf::Write, commit, write.to_bytes()))
-}
-
-/// Makes the metas what TiKV writes: without the tags and the note that prove that none is missing.
-pub fn remove_chain(storage: &ModelStorage) {
-    let mut contents = storage.contents();
-    let is_chained = |path: &&String| path.starts_with(META_DIR) && ChainLink::of(path).is_some();
-    for path in Vec::from_iter(contents.objects.keys().filter(is_chained).cloned()) {
-        let mut metadata = decode_metadata(&contents.objects.remove(&path).unwrap().bytes).unwrap();
-        metadata.files.clear();
-        if !metadata.file_groups.is_empty() {
-            contents.set(
-                &MetaName::parse(&path).unwrap().write(),
-                encode_metadata(&metadata),
-            );
-        }
-    }
 }
 
 /// With one store, what that has made durable is durable.

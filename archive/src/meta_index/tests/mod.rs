@@ -223,7 +223,7 @@ async fn a_meta_that_a_truncation_rewrote_is_read_from_its_object() {
         .await
         .unwrap();
     for metas in [
-        Metas::trusting(&archive).await.unwrap().unwrap(),
+        Metas::trusting(&archive, false).await.unwrap().unwrap(),
         Metas::listing(&archive).await.unwrap(),
     ] {
         let found: Vec<_> = metas.into_stream().try_collect().await.unwrap();
@@ -262,7 +262,7 @@ async fn metas_that_were_moved_out_are_not_found_in_the_index() {
     let archive = Archive::open(storage.clone(), Env::default())
         .await
         .unwrap();
-    let metas = Metas::trusting(&archive).await.unwrap().unwrap();
+    let metas = Metas::trusting(&archive, false).await.unwrap().unwrap();
     let found: Vec<_> = metas.into_stream().try_collect().await.unwrap();
     assert_eq!(found.len() as u64, SOME + 12 - 100);
     assert_eq!(

@@ -1,8 +1,11 @@
 //! Divides regions at given keys, before a large amount of data goes there.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use pitr_format::EncodedKey;
-use pitr_proto::kvrpcpb;
+use pitr_proto::{kvrpcpb, metapb};
+use tonic::Response;
 
 use super::error::{KvError, refused};
 use super::region_call::Stub;
@@ -14,9 +17,9 @@ const SPLIT_CALL: &str = "SplitRegion";
 const KEYS_AT_ONCE: usize = 256;
 
 impl KvClient {
-    /// Makes regions begin at these raw keys, which ascend. Returns the ids of those that were made.
-    pub async fn split(&self, keys: &[Bytes]) -> Result<Vec<u64>, KvError> {
-        let (mut left, mut made) = (keys, Vec::new());
+    /// Makes regions begin at these raw keys, which ascend. Returns those that were made, as they are in the end.
+    pub async fn split(&self, keys: &[Bytes]) -> Result<Vec<metapb::Region>, KvError> {
+        let (mut left, mut made) = (keys, BTreeMap::new());
         while let Some(first) = left.first() {
             let encoded = EncodedKey::encode(first);
             let region = self
@@ -35,19 +38,23 @@ impl KvClient {
                     split_keys: inside(region, left).to_vec(),
                     ..Default::default()
                 };
-                async move { stub.split_region(request).await }
+                async move {
+                    // Somebody else has split it here since the last attempt.
+                    if request.split_keys.is_empty() {
+                        return Ok(Response::new(kvrpcpb::SplitRegionResponse::default()));
+                    }
+                    stub.split_region(request).await
+                }
             };
             let (answer, region) = self.caller().call(SPLIT_CALL, first, run).await?;
             if let Some(error) = answer.errors.first() {
                 return Err(refused(SPLIT_CALL, error));
             }
             // The region itself is one of them.
-            made.extend(answer.regions.iter().map(|region| region.id));
+            made.extend(answer.regions.into_iter().map(|region| (region.id, region)));
             left = &left[inside(&region, left).len().max(1)..];
         }
-        made.sort_unstable();
-        made.dedup();
-        Ok(made)
+        Ok(made.into_values().collect())
     }
 }
 

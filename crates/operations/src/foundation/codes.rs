@@ -545,7 +545,7 @@ codes! {
     }
     RestoredAroundGaps = 1512 {
         title: "Restored, but changes are missing from the archive",
-        cause: "`--accept-gaps` was given, and the archive has gaps.",
+        cause: "`--accept-gaps` was given, and the archive has gaps. Or a range was deleted or files were ingested since the last snapshot, which no log contains.",
         effect: "The target holds what the archive holds. Keys in a gap may have old values, or be missing.",
         action: "Compare the data of the gaps, which `tikv-pitr gaps` lists, with another source before the target is used."
     }
@@ -625,7 +625,7 @@ codes! {
         title: "The cluster does not show what its archive holds",
         cause: "A record is missing from the log or damaged there. Or something changed the cluster past the log: a restore, an import, `juicefs destroy`, a disk.",
         effect: "A restore to this moment brings back what the archive holds, not what the cluster showed.",
-        action: "Look at the keys that are named: `tikv-pitr history KEY` shows what the archive has of them. If the cluster is right, give the same `log start` again, with `--with-base`: restores then begin with a new snapshot."
+        action: "Look at the keys that are named: `tikv-pitr history KEY` shows what the archive has of them. If the cluster is right, run `tikv-pitr snapshot create`: restores then begin with a new snapshot."
     }
     UnknownBucket = 1526 {
         title: "The bucket of the volume cannot be opened",
@@ -725,9 +725,9 @@ codes! {
     }
     LogNotProven = 1704 {
         title: "The log does not prove that it has every change",
-        cause: "TiKV wrote the log, or a sidecar of an older version did. A snapshot that is made of such a log would pass for a full copy of the cluster, and hide what is missing.",
+        cause: "A part of the log has neither a seal nor the proof of a sidecar, or the cluster was changed past the log. A snapshot that is made of such a log would pass for a full copy of the cluster, and hide what is missing.",
         effect: "No snapshot was made.",
-        action: "Take one of the cluster: the same `log start` again, with `--with-base`."
+        action: "Take one of the cluster: `tikv-pitr snapshot create`."
     }
     Internal = 1900 {
         title: "A fault of ours",

@@ -16,6 +16,7 @@ pub mod status;
 pub mod stop;
 mod take_over;
 
+use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
 use pitr_storage::SharedStorage;
 
@@ -29,6 +30,13 @@ use crate::preflight::storage_rights;
 pub async fn can_write(archive: &SharedStorage) -> bool {
     let rights = storage_rights::rights(archive).await;
     rights.is_ok_and(|rights| rights.check_overwrites().is_ok())
+}
+
+/// The task with this name.
+pub async fn find_task(cluster: &Cluster, name: &str) -> Result<Task, Failure> {
+    let (tasks, _) = cluster.tasks.list().await?;
+    let found = tasks.into_iter().find(|task| task.name == name);
+    found.ok_or_else(|| not_registered(name))
 }
 
 fn not_registered(task: &str) -> Failure {

@@ -107,6 +107,7 @@ async fn move_out(
             .snapshots
             .extend(later.map(|(_, folder)| folder));
         catalog.moved_out.claims.extend(&names);
+        catalog.seals.cut(begin);
         catalog.snapshots.retain(|entry| entry.at <= begin);
     };
     catalog::update(archive.as_ref(), &SystemClock::new(), record).await?;

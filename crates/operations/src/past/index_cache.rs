@@ -27,7 +27,7 @@ use crate::timeline::completeness::Verdict;
 /// Entries for each archive.
 const MAX_ENTRIES: usize = 4;
 /// A newer form has another number.
-const FORM: u32 = 3;
+const FORM: u32 = 4;
 /// Metas, and log objects, whose names are compared if the log proves that it is complete.
 const MAX_COMPARED: usize = 5_000;
 /// What the paths of log objects begin with: their folders are named after days.
@@ -91,7 +91,10 @@ impl IndexCache {
         // A take-over may also end the archive earlier.
         let reach = (info.log_min(), info.log_max.min(Some(until)));
         let history = (head, reach, writers, objects);
+        let seals = &archive.catalog().seals;
+        let losses = seals.losses.iter().filter(|loss| loss.from < until);
         let changes = (
+            (seals.proves(from, until), losses.collect::<Vec<_>>()),
             &info.migrations,
             bypasses,
             past_log.compactions,
@@ -105,15 +108,16 @@ impl IndexCache {
         })
     }
 
-    /// What was cached; `None` if nothing was, or if it is damaged.
-    pub fn open(&self, log: &ChosenLog) -> Option<(Plan, PartitionIndex)> {
+    /// What was cached, and why its completeness is unknown if it is; `None` if nothing was, or if it is damaged.
+    pub fn open(&self, log: &ChosenLog) -> Option<(Plan, PartitionIndex, Option<String>)> {
         let path = self.dir.join(&self.name);
         let text = fs::read_to_string(path.with_extension("times")).ok()?;
         let mut numbers = text
             .split(' ')
             .map(|number| number.parse().ok().map(Ts::new));
         let (start, shift) = (numbers.next()??, numbers.next()??);
-        if self.describe(&path, start, shift).ok()? != text {
+        let (_, doubt) = text.split_once('\n')?;
+        if self.describe(&path, start, shift, doubt).ok()? != text {
             tracing::info!(path = %path.display(), "the cached index is damaged, and is made again");
             return None;
         }
@@ -128,7 +132,11 @@ impl IndexCache {
         };
         // The entry was used now.
         let _ = File::open(&path).and_then(|file| file.set_modified(SystemTime::now()));
-        Some((plan, index))
+        Some((
+            plan,
+            index,
+            Some(doubt.to_owned()).filter(|doubt| !doubt.is_empty()),
+        ))
     }
 
     /// Caches the index of a state that lacks nothing, and removes the entries that were used longest ago.
@@ -147,7 +155,16 @@ impl IndexCache {
             let new = path.with_extension("new");
             let _ = fs::remove_file(&new);
             index.keep(&new)?;
-            let text = self.describe(&new, state.slices.start, state.slices.shift)?;
+            let doubt = state
+                .log
+                .as_ref()
+                .and_then(|log| log.completeness.why_unknown());
+            let text = self.describe(
+                &new,
+                state.slices.start,
+                state.slices.shift,
+                &doubt.unwrap_or_default(),
+            )?;
             fs::write(path.with_extension("times"), text)?;
             fs::rename(new, path)
         });
@@ -158,14 +175,19 @@ impl IndexCache {
         self.remove_oldest();
     }
 
-    /// The content of the `.times` file: the times of the plan, and a checksum of these, the name and the index.
-    fn describe(&self, index: &Path, start: Ts, shift: Ts) -> io::Result<String> {
+    /// The content of the `.times` file: the times of the plan, the doubt about it, and a checksum of these, the name and the index.
+    fn describe(&self, index: &Path, start: Ts, shift: Ts, doubt: &str) -> io::Result<String> {
         let mut checksum = crc32fast::Hasher::new();
-        checksum.update(format!("{} {start} {shift}", self.name).as_bytes());
+        checksum.update(format!("{} {start} {shift} {doubt}", self.name).as_bytes());
         let (mut file, mut block) = (File::open(index)?, vec![0; 64 << 10]);
         loop {
             match file.read(&mut block)? {
-                0 => return Ok(format!("{start} {shift} {:08x}", checksum.finalize())),
+                0 => {
+                    return Ok(format!(
+                        "{start} {shift} {:08x}\n{doubt}",
+                        checksum.finalize()
+                    ));
+                }
                 length => checksum.update(&block[..length]),
             }
         }

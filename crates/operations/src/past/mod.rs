@@ -89,7 +89,7 @@ impl Selection {
             None => None,
         };
         let (plan, index) = match cache.as_ref().and_then(|cache| cache.open(&log)) {
-            Some((slices, index)) => (log.with_cached_slices(slices), Some(index)),
+            Some((slices, index, doubt)) => (log.with_cached_slices(slices, doubt), Some(index)),
             None => (log.check().await?, None),
         };
         let is_new = index.is_none();

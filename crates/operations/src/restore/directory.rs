@@ -21,8 +21,8 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::json;
 use crate::time;
-use crate::timeline::plan::LogState;
-use crate::timeline::{CheckedState, LogSource, Writing};
+use crate::timeline::completeness::Verdict;
+use crate::timeline::{CheckedState, LogSource, Warning, Writing};
 
 /// The [`Identity`] of a restore that is not complete, in its directory.
 const NOTE: &str = "unfinished-restore.json";
@@ -48,6 +48,11 @@ pub struct RestoredDirectory {
     pub keys: u64,
     /// Whether the directory shows what the archive holds. False where changes are missing from the archive.
     pub verified: bool,
+    /// Whether the archive holds every change up to the restored time.
+    pub completeness: Verdict,
+    /// A warning says that the result may be wrong.
+    #[serde(skip)]
+    pub has_doubts: bool,
     /// What must be read before the directory is used.
     pub warnings: Vec<String>,
 }
@@ -113,7 +118,6 @@ async fn write(
         return Err(Failure::of_path(Code::TargetDiffers, directory, what));
     }
     fs::remove_file(note).map_err(|error| bad(&error))?;
-    let is_complete = plan.log.as_ref().is_none_or(LogState::is_complete);
     Ok(RestoredDirectory {
         archive: plan.slices.uri.clone(),
         directory: directory.display().to_string(),
@@ -123,7 +127,9 @@ async fn write(
         seconds,
         scan_digest: seen.to_string(),
         keys: seen.count(),
-        verified: is_complete,
+        verified: plan.missing_changes().is_none(),
+        completeness: plan.completeness(),
+        has_doubts: plan.warnings().iter().any(Warning::is_doubt),
         warnings: plan.warnings().iter().map(ToString::to_string).collect(),
     })
 }

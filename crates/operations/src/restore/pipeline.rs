@@ -500,7 +500,7 @@ impl Restored {
                 .action("remove it with `--abort --yes` and restore it again; make sure that nobody mounts it meanwhile"),
             None => failure,
         })?;
-        let Err(missing) = self.plan.refuse_gaps() else {
+        let Some(missing) = self.plan.missing_changes() else {
             return Ok(());
         };
         let what = format!("restored, but {}", missing.what);

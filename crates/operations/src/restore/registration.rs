@@ -55,6 +55,11 @@ pub struct RegisteredRestore {
 }
 
 impl Registration {
+    /// Whether other keys of the target are in use.
+    pub fn is_beside_live_data(&self) -> bool {
+        self.restore.volume.is_some()
+    }
+
     /// Registers a restore if nothing else is imported and no log covers its ranges.
     pub async fn enter(cluster: &Cluster, restore: RegisteredRestore) -> Result<Self, Failure> {
         let shared = restore.shared_name.as_deref();

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use pitr_cluster::net::status_address;
 use pitr_format::{EncodedKey, EncodedRange};
+use pitr_proto::metapb::Region;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -26,9 +28,14 @@ const MOVE_REGION_WITHIN: Duration = Duration::from_millis(200);
 const MOVES_CHECKED_EVERY: Duration = Duration::from_millis(500);
 
 /// Makes regions begin at these encoded keys, and waits until they have all their replicas. The leaders of all regions in
-/// `even_ranges` are spread evenly.
-pub(super) async fn prepare(cluster: &Cluster, starts: &[Bytes], even_ranges: &[EncodedRange]) {
-    if let Err(failure) = spread(cluster, starts, even_ranges).await {
+/// `even_ranges` are spread evenly. Only regions inside of `ranges` are moved, if there are any.
+pub(super) async fn prepare(
+    cluster: &Cluster,
+    starts: &[Bytes],
+    ranges: &[EncodedRange],
+    even_ranges: &[EncodedRange],
+) {
+    if let Err(failure) = spread(cluster, starts, ranges, even_ranges).await {
         tracing::warn!(
             reason = failure.one_line(),
             "the regions of the target are not spread over its stores: the restore takes longer"
@@ -39,6 +46,7 @@ pub(super) async fn prepare(cluster: &Cluster, starts: &[Bytes], even_ranges: &[
 async fn spread(
     cluster: &Cluster,
     starts: &[Bytes],
+    ranges: &[EncodedRange],
     even_ranges: &[EncodedRange],
 ) -> Result<(), Failure> {
     let keys = starts.iter().filter_map(|start| {
@@ -46,7 +54,20 @@ async fn spread(
         (!key.is_empty()).then(|| Bytes::from(key))
     });
     let keys: Vec<_> = keys.collect();
-    let regions = cluster.kv().split(&keys).await?;
+    let made = cluster.kv().split(&keys).await?;
+    // A region that reaches beyond the restored keys may hold live data.
+    let is_inside = |region: &Region| {
+        let keys = EncodedRange::new(region.start_key.clone(), region.end_key.clone());
+        ranges.is_empty()
+            || ranges
+                .iter()
+                .any(|range| range.intersect(&keys).as_ref() == Some(&keys))
+    };
+    let regions: Vec<_> = made
+        .iter()
+        .filter(|region| is_inside(region))
+        .map(|region| region.id)
+        .collect();
     let stores: Vec<_> = cluster
         .tikv_stores()
         .await?
@@ -100,7 +121,13 @@ async fn wait_until_placed(cluster: &Cluster, mut moving: Vec<u64>, until: Insta
 pub(super) async fn region_bytes(cluster: &Cluster) -> Option<u64> {
     let stores = cluster.tikv_stores().await.ok()?;
     for store in stores {
-        match pages::get(cluster.pd.security(), &store.status_address, "/config").await {
+        match pages::get(
+            cluster.pd.security(),
+            &status_address(&store).await,
+            "/config",
+        )
+        .await
+        {
             Ok(page) => {
                 let config: Value = serde_json::from_slice(&page).ok()?;
                 let size = config.pointer("/coprocessor/region-split-size")?;

@@ -176,10 +176,15 @@ impl Target for ClusterTarget<'_> {
         } else {
             ranges
         };
+        let own_ranges = if self.registration.is_beside_live_data() {
+            ranges
+        } else {
+            &[]
+        };
         // PD spreads regions also then, and does not move their leaders back meanwhile.
         let pause = || PausedScheduling::begin(self.cluster, ranges);
         self.scheduling.get_or_init(pause).await;
-        spread_regions::prepare(self.cluster, starts, even_ranges).await;
+        spread_regions::prepare(self.cluster, starts, own_ranges, even_ranges).await;
         Ok(())
     }
 

@@ -248,13 +248,16 @@ fn describe(
 }
 
 /// Later restores take the snapshot for a full copy of the cluster, so whatever the log lacks would never be missed again.
-fn refuse_unproven(plan: &RestorePlan) -> Result<(), Failure> {
+fn refuse_unproven(plan: &CheckedState) -> Result<(), Failure> {
     let is_proven =
         |log: &LogState| log.completeness.completeness == Verdict::Proven && !log.changes_only;
-    if plan.log.as_ref().is_some_and(is_proven) {
+    let doubt = plan.warnings().iter().find(|warning| warning.is_doubt());
+    if plan.log.as_ref().is_some_and(is_proven) && doubt.is_none() {
         return Ok(());
     }
-    let what = "the log does not prove that it has every change since the last snapshot";
+    let why = doubt.map_or(String::new(), |doubt| format!(": {doubt}"));
+    let what =
+        format!("the log does not prove that it has every change since the last snapshot{why}");
     Err(Failure::new(Code::LogNotProven, what).at(&plan.slices.uri))
 }
 

@@ -16,6 +16,7 @@ use super::backup::{self, Progress, Request, SnapshotReport, folders};
 use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::time;
+use crate::timeline::base::Snapshot;
 use crate::timeline::recovery_window::ArchiveFacts;
 use crate::timeline::{Timeline, snapshot_folders};
 
@@ -66,8 +67,13 @@ pub async fn find_due(
         begun = None;
     }
     let is_young = |ts: Ts| age.is_none_or(|age| time::lag(now, ts) < age);
-    let window = ArchiveFacts::read(&timeline).await?.window();
-    let is_there = window.newest_snapshot().is_some_and(is_young) && !window.needs_snapshot();
+    let facts = ArchiveFacts::read(&timeline).await?;
+    // One that was made of the archive lacks what the log lacks, so it satisfies no schedule.
+    let counts = |snapshot: &&Snapshot| age.is_none() || snapshot.derivation.is_none();
+    let newest = facts.usable().rfind(counts).map(|snapshot| snapshot.at);
+    let unlogged = timeline.archive().catalog().unlogged.last();
+    let is_outdated = age.is_none() && unlogged.is_some_and(|change| Some(change.to) > newest);
+    let is_there = newest.is_some_and(is_young) && !is_outdated && !facts.window().needs_snapshot();
     if begun.is_none() && is_there {
         return Ok(None);
     }

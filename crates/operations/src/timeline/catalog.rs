@@ -176,6 +176,8 @@ pub(crate) fn truncate(catalog: &mut Catalog, until: Ts) {
     let until = until.max(catalog.truncated_to);
     catalog.truncated_to = until;
     catalog.snapshots.retain(|entry| entry.at >= until);
+    catalog.unlogged.retain(|change| change.to > until);
+    catalog.seals.truncate(until);
     let is_retained = |folder: &String| folder_of(folder).is_some_and(|(at, _)| at >= until);
     catalog.moved_out.snapshots.retain(is_retained);
     let snapshots = &catalog.snapshots;

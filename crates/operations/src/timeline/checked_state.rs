@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use pitr_format::catalog::DamagedObject;
+use pitr_format::catalog::{DamagedObject, UnloggedChange, UnloggedKind};
 use pitr_format::{EncodedRange, Ts};
 use pitr_proto::backup::File;
 use pitr_restore_worker::base::Base;
@@ -23,7 +23,7 @@ use super::meanwhile::Watch;
 use super::plan::RestorePlan;
 use super::recovery_window::DamagedSnapshot;
 use super::volumes_read::VolumesRead;
-use super::{RequestedTime, Timeline};
+use super::{RequestedTime, Timeline, doubts};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::failures::{restore_failure, stopped, target_error};
@@ -40,6 +40,12 @@ pub enum Warning {
     ChangesOnly(Ts),
     /// Changes are missing, which the policy accepts.
     AcceptedGaps(String),
+    /// Nothing proves that the log has every change: when, and why.
+    UnknownCompleteness(String),
+    /// The cluster was changed past the log.
+    Unlogged(UnloggedChange),
+    /// The latest time that can be restored is much older than the log.
+    StaleCheckpoint(String),
 }
 
 impl Warning {
@@ -47,12 +53,24 @@ impl Warning {
     pub fn is_accepted_risk(&self) -> bool {
         matches!(self, Warning::ChangesOnly(_) | Warning::AcceptedGaps(_))
     }
+
+    /// Whether the result may be wrong, although the log has no gap.
+    pub fn is_doubt(&self) -> bool {
+        matches!(self, Warning::UnknownCompleteness(_) | Warning::Unlogged(_))
+    }
 }
 
 impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Warning::Rounded(text) => f.write_str(text),
+            Warning::Rounded(text) | Warning::StaleCheckpoint(text) => f.write_str(text),
+            Warning::UnknownCompleteness(why) => write!(f, "completeness is unknown {why}"),
+            Warning::Unlogged(change) => write!(
+                f,
+                "{}. {} in a restore to a later time, up to the next snapshot of the cluster",
+                doubts::describe_unlogged(change),
+                doubts::effect_of(change)
+            ),
             Warning::AvoidedSnapshot(DamagedSnapshot { at, what }) => {
                 write!(
                     f,
@@ -152,6 +170,28 @@ impl CheckedState {
     /// What its user has to know.
     pub fn warnings(&self) -> &[Warning] {
         self.origin.as_ref().map_or(&[], |origin| &origin.warnings)
+    }
+
+    /// What the restored data lacks for certain: a gap that was accepted, or a change past the log that was not.
+    pub fn missing_changes(&self) -> Option<Failure> {
+        let accepts_deletes = self
+            .origin
+            .as_ref()
+            .is_some_and(|origin| origin.accept_destroyed);
+        let is_missing = |change: &UnloggedChange| {
+            change.to <= self.restored
+                && !(accepts_deletes && change.kind == UnloggedKind::RangeDelete)
+        };
+        let mut warnings = self.warnings().iter();
+        let unlogged = warnings.find_map(|warning| match warning {
+            Warning::Unlogged(change) if is_missing(change) => {
+                Some(doubts::describe_unlogged(change))
+            }
+            _ => None,
+        });
+        let unlogged =
+            unlogged.map(|what| Failure::new(Code::RestoredAroundGaps, what).at(&self.slices.uri));
+        self.refuse_gaps().err().or(unlogged)
     }
 
     /// The JuiceFS volumes among the records that were read so far.

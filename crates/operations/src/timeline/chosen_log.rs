@@ -1,9 +1,11 @@
 //! What of a log a restore reads. Some small requests are enough to know it, however long the log is.
 
+use futures::future::OptionFuture;
 use pitr_archive::Archive;
 use pitr_archive::coverage::ProofScope;
 use pitr_archive::plan::plan_with_scope;
 use pitr_format::EncodedRange;
+use pitr_format::catalog::UnloggedKind;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::{Plan, Window};
 
@@ -12,7 +14,7 @@ use super::meanwhile::Watch;
 use super::plan::{LogState, RestorePlan};
 use super::{
     Begin, CheckedState, Choice, KeySelection, LogSource, Policy, RequestedTime, Timeline,
-    VolumeRename, Warning, When, base, begin, completeness, rounded,
+    VolumeRename, Warning, When, base, begin, completeness, doubts, rounded,
 };
 use crate::cluster::raw_keys;
 use crate::codes::Code;
@@ -56,8 +58,10 @@ impl ChosenLog {
                 Some(volume.clone()),
             ),
         };
-        let (watch, rounded, start) = tokio::join!(
+        let is_latest = RequestedTime::of(when.point.as_ref()) == RequestedTime::Latest;
+        let (watch, stale, rounded, start) = tokio::join!(
             Watch::of(archive),
+            OptionFuture::from(is_latest.then(|| doubts::stale_checkpoint(archive))),
             rounded::warning(archive, when.point.as_ref()),
             begin::choose(timeline, &ranges, when, &policy.begin),
         );
@@ -83,7 +87,15 @@ impl ChosenLog {
             rounded.map(Warning::Rounded),
             start.avoided.map(Warning::AvoidedSnapshot),
             changes_only.then(|| Warning::ChangesOnly(archive.info.log_min())),
+            stale.flatten().map(Warning::StaleCheckpoint),
         ];
+        let unlogged = doubts::unlogged_changes(archive, base.as_ref(), start.restored);
+        let firsts = [UnloggedKind::RangeDelete, UnloggedKind::Ingest].map(|kind| {
+            let mut changes = unlogged.iter().copied();
+            changes
+                .find(|change| change.kind == kind)
+                .map(Warning::Unlogged)
+        });
         // All other keys of the target are ignored.
         let is_part = is_narrowed || !ranges.iter().any(ranges::is_everything);
         let window = Window {
@@ -100,7 +112,7 @@ impl ChosenLog {
             origin: Origin {
                 timeline: timeline.clone(),
                 watch,
-                warnings: warnings.into_iter().flatten().collect(),
+                warnings: warnings.into_iter().chain(firsts).flatten().collect(),
                 accept_destroyed: policy.accept_destroyed,
                 is_snapshot_in_doubt: start.is_in_doubt,
             },
@@ -161,11 +173,18 @@ impl ChosenLog {
             let what = format!("{} ({})", missing.what, missing.place);
             self.origin.warnings.push(Warning::AcceptedGaps(what));
         }
+        let doubt = log.completeness.why_unknown();
+        self.origin
+            .warnings
+            .extend(doubt.map(Warning::UnknownCompleteness));
         Ok(self.into_state(slices, Some(log)))
     }
 
-    /// The state with slices that [`ChosenLog::check`] has found to be complete before, in the same objects.
-    pub fn with_cached_slices(self, slices: Plan) -> CheckedState {
+    /// The state with slices that [`ChosenLog::check`] has found to be complete before, in the same objects, unless it had a `doubt`.
+    pub fn with_cached_slices(mut self, slices: Plan, doubt: Option<String>) -> CheckedState {
+        self.origin
+            .warnings
+            .extend(doubt.map(Warning::UnknownCompleteness));
         self.into_state(slices, None)
     }
 

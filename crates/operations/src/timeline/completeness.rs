@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pitr_archive::Archive;
 use pitr_archive::coverage::{self, Completeness, Coverage, ProofScope, Stretch};
 use pitr_archive::open::{MetaWalk, meta_paths};
+use pitr_archive::{Archive, strays};
 use pitr_format::object_name::MetaName;
 use pitr_format::{EncodedRange, Ts};
 use pitr_storage::ObjectVersion;
@@ -17,13 +17,14 @@ use crate::failure::Failure;
 use crate::foundation::volume_keys;
 use crate::ranges::{self, RawRange};
 use crate::time;
+use crate::timeline::archive::oldest_change;
 use crate::timeline::base::Snapshot;
 use crate::timeline::derivation::Derivation;
 use crate::timeline::last_proof::{self, ContentCheck, LastCheck, Look};
 use crate::timeline::recovery_window::{
     ArchiveFacts, DamagedSnapshot, RecoveryWindow, Stretch as Restorable,
 };
-use crate::timeline::{Timeline, When, snapshot_folders};
+use crate::timeline::{Timeline, When, doubts, snapshot_folders};
 
 /// Metas on each side of a gap that are asked which volumes were written then.
 const BESIDE: usize = 32;
@@ -76,6 +77,12 @@ pub struct CompletenessReport {
     pub unproven: Vec<Gap>,
     /// Metas that cannot be read, and log files that are gone.
     pub damaged: Vec<String>,
+    /// Log files of an unproven time that no meta names. Their metas may be lost.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub logs_without_meta: Vec<String>,
+    /// Range deletes and ingested files, which no log contains, and other reasons to doubt a restore.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// When the records were committed that the damaged objects hold.
     #[serde(skip)]
     damage_times: Vec<(Ts, Ts)>,
@@ -138,6 +145,9 @@ pub struct Gap {
     /// Metas that were written in this time and are gone: how their names begin, and how many of that store were
     /// lost with them.
     pub missing: Vec<Missing>,
+    /// Why nothing proves this time; absent for a gap.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
 }
 
 /// Metas that are gone.
@@ -157,6 +167,11 @@ pub async fn look_within(
     let (archive, kept) = (timeline.archive(), timeline.completeness_cache.as_deref());
     let coverage = coverage::prove_scope(archive, scope, kept).await?;
     let mut report = CompletenessReport::new(&archive.info.uri, &coverage);
+    for gap in &mut report.unproven {
+        gap.reason = Some(doubts::why_unproven(archive, gap.times()));
+    }
+    let unproven: Vec<_> = report.unproven.iter().map(Gap::times).collect();
+    report.logs_without_meta = strays::logs_without_meta(archive, &unproven).await?;
     if let Some(first) = coverage.holes.first() {
         let volumes = volumes_around(archive, first).await?;
         for gap in &mut report.gaps {
@@ -227,6 +242,21 @@ pub async fn assess(
         && !state.damaged_snapshots.is_empty();
     report.damaged_snapshots = state.damaged_snapshots;
     report.made_snapshots = facts.made_snapshots;
+    for change in timeline
+        .archive()
+        .catalog()
+        .unlogged
+        .iter()
+        .filter(|it| it.from < until)
+    {
+        let end = match window.snapshot_after(change.to) {
+            Some(at) => format!("the snapshot of {} has it", time::show(at).local),
+            None => format!("take a snapshot with {}", doubts::TAKE_SNAPSHOT),
+        };
+        report
+            .warnings
+            .push(format!("{}; {end}", doubts::describe_unlogged(change)));
+    }
     report.judge_again();
     Ok(Assessment {
         report,
@@ -241,7 +271,11 @@ pub async fn assess(
 /// `gaps`: [`assess`] up to a time, or up to the end of the log. The result is left in the archive for `status`.
 pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<CompletenessReport, Failure> {
     let until = super::checkpoint_or(timeline.archive(), when.point.as_ref(), when.now)?;
-    let assessed = assess(timeline, until, Content::AsLastRead).await?;
+    let mut assessed = assess(timeline, until, Content::AsLastRead).await?;
+    assessed
+        .report
+        .warnings
+        .extend(doubts::stale_checkpoint(timeline.archive()).await);
     let look = Look {
         verb: "gaps",
         until,
@@ -300,6 +334,8 @@ impl CompletenessReport {
             damaged: coverage.damage.iter().map(ToString::to_string).collect(),
             damage_times: coverage.damage_times.clone(),
             foreign: foreign.map(ToString::to_string).collect(),
+            logs_without_meta: Vec::new(),
+            warnings: Vec::new(),
             damaged_snapshots: Vec::new(),
             made_snapshots: Vec::new(),
             restorable: None,
@@ -328,6 +364,9 @@ impl CompletenessReport {
             .retain(|gap| is_when(gap.times()) && is_needed(gap));
         self.unproven
             .retain(|gap| is_when(gap.times()) && is_needed(gap));
+        let is_later = |first: Ts| is_when((first.prev(), first));
+        self.logs_without_meta
+            .retain(|log| oldest_change(log).is_none_or(is_later));
         let damage = std::mem::take(&mut self.damaged).into_iter();
         let times = std::mem::take(&mut self.damage_times).into_iter();
         let kept = damage.zip(times).filter(|(_, times)| is_when(*times));
@@ -383,6 +422,30 @@ impl CompletenessReport {
             };
     }
 
+    /// When and why completeness is unknown, if that is the verdict.
+    pub fn why_unknown(&self) -> Option<String> {
+        let mut needed = self
+            .unproven
+            .iter()
+            .filter(|gap| self.is_needed(gap.times()));
+        let first = needed
+            .next()
+            .filter(|_| self.completeness == Verdict::Unknown)?;
+        let to = needed
+            .map(|gap| &gap.to)
+            .max_by_key(|to| to.tso)
+            .unwrap_or(&first.to);
+        let strays = match &self.logs_without_meta[..] {
+            [] => String::new(),
+            [log, ..] => format!(". A meta is probably lost: none names the log file {log}"),
+        };
+        let reason = first.reason.as_deref().unwrap_or_default();
+        Some(format!(
+            "from {} to {}, because {reason}{strays}",
+            first.from.local, to.local
+        ))
+    }
+
     /// Lines for people.
     pub fn text(&self) -> String {
         let mut lines = vec![match self.completeness {
@@ -391,10 +454,10 @@ impl CompletenessReport {
                 format!("complete: yes, proven since the snapshot of {snapshot}")
             }
             Verdict::Proven => "complete: yes, proven".to_owned(),
-            Verdict::Unknown => {
-                "complete: nothing is known to be missing, but a part was written without a proof"
-                    .to_owned()
-            }
+            Verdict::Unknown => format!(
+                "complete: unknown {}",
+                self.why_unknown().unwrap_or_default()
+            ),
             Verdict::Gaps => "complete: no".to_owned(),
         }];
         let start = self.start.as_ref();
@@ -423,6 +486,7 @@ impl CompletenessReport {
             let DamagedSnapshot { at, what } = snapshot;
             format!("damaged:  the snapshot of {}: {what}", at.local)
         }));
+        lines.extend(self.warnings.iter().map(|what| format!("warning:  {what}")));
         lines.extend(self.window.clone());
         lines.join("\n")
     }
@@ -521,7 +585,7 @@ impl Gap {
                 ": a restore wrote or removed them past the log; the gap ends with the next snapshot"
                     .to_owned()
             }
-            true => String::new(),
+            true => self.reason.as_ref().map_or(String::new(), |why| format!(": {why}")),
             false => format!(": {}", missing.join(", ")),
         };
         let volumes = self.volumes.iter().map(|volume| format!("{volume:?}"));
@@ -576,6 +640,7 @@ fn gaps(stretches: &[Stretch], coverage: &Coverage) -> Vec<Gap> {
                     metas: metas.count,
                 })
                 .collect(),
+            reason: None,
             raw: ranges,
         }
     };

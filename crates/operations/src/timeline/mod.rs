@@ -19,6 +19,7 @@ mod checked_state;
 pub(crate) mod chosen_log;
 pub mod completeness;
 pub mod derivation;
+pub mod doubts;
 pub mod holds;
 pub mod ingest_notes;
 pub(crate) mod kept_files;

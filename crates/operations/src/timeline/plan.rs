@@ -77,6 +77,12 @@ impl RestorePlan {
         })
     }
 
+    /// Whether the archive holds every change that is read. A snapshot that is restored alone does.
+    pub fn completeness(&self) -> Verdict {
+        let log = self.log.as_ref();
+        log.map_or(Verdict::Proven, |log| log.completeness.completeness)
+    }
+
     /// Whether the archive has nothing that could be restored.
     pub fn is_empty(&self) -> bool {
         let has_files = self

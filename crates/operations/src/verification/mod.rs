@@ -35,6 +35,7 @@ use crate::codes::Code;
 use crate::failure::{Exit, Failure};
 use crate::ranges::{self, RawRange};
 use crate::time;
+use crate::timeline::completeness::Verdict;
 use crate::timeline::last_runs::{Kind, LastRun};
 use crate::timeline::recovery_window::ArchiveFacts;
 use crate::timeline::restore_time::ReadAmounts;
@@ -62,6 +63,8 @@ pub struct Verified {
     pub seconds: f64,
     /// Digest over all keys and values, as that of `verify scan`.
     pub scan_digest: String,
+    /// Whether the archive holds every change up to that point in time.
+    pub completeness: Verdict,
     /// What the user of a restore to that moment would have to know.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -175,6 +178,7 @@ async fn check(
         bytes: report.written_bytes,
         seconds: 0.0,
         scan_digest: report.expected_scan.to_string(),
+        completeness: plan.completeness(),
         warnings: plan.warnings().iter().map(ToString::to_string).collect(),
     })
 }

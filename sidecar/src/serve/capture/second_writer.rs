@@ -42,5 +42,8 @@ pub(super) async fn refuse_second_writer(
 async fn status_address_of(cluster: &Cluster, store_id: u64) -> Result<String, Failure> {
     let stores = cluster.tikv_stores().await?;
     let store = stores.into_iter().find(|store| store.id == store_id);
-    Ok(store.map(|store| store.status_address).unwrap_or_default())
+    match store {
+        Some(store) => Ok(pitr_cluster::net::status_address(&store).await),
+        None => Ok(String::new()),
+    }
 }

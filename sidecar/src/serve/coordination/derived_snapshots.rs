@@ -9,7 +9,6 @@ use pitr_archive::Env;
 use pitr_budget::MemoryBudget;
 use pitr_cluster::tasks::Task;
 use pitr_coordinator::leadership::Beside;
-use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::snapshot::derived_snapshot::growth::Growth;
 use pitr_operations::snapshot::derived_snapshot::{self, MadeSnapshot};
@@ -76,16 +75,6 @@ impl DerivedSnapshots {
             failures.count(&made);
             pause = match made {
                 Ok(()) => self.check_interval,
-                // It will never do so.
-                Err(failure) if failure.code == Code::LogNotProven => {
-                    let reason = failure.one_line();
-                    tracing::warn!(
-                        task = task.name,
-                        reason,
-                        "`base-make-after` has no effect for this task"
-                    );
-                    return;
-                }
                 Err(failure) => {
                     let (reason, next) = (failure.one_line(), MAX_PAUSE.min(pause * 2));
                     tracing::warn!(

@@ -3,8 +3,10 @@
 
 mod derived_snapshots;
 mod import_gaps;
+mod seals;
 mod snapshots;
 mod task_recovery;
+mod unlogged_changes;
 mod upkeep;
 mod verifications;
 
@@ -31,6 +33,7 @@ use crate::storage;
 use derived_snapshots::with_derived_snapshots;
 use snapshots::{SnapshotTimes, with_snapshots};
 use task_recovery::SidecarRecovery;
+use unlogged_changes::with_unlogged_changes;
 use upkeep::with_upkeep;
 use verifications::with_verifications;
 
@@ -80,7 +83,6 @@ impl Coordination {
             beside: Some(with_snapshots(
                 cluster,
                 &config.storage,
-                config.source,
                 SnapshotTimes {
                     interval: config.snapshot_interval.get(),
                     schedule: config.snapshot_schedule.clone(),
@@ -95,12 +97,17 @@ impl Coordination {
                         with_derived_snapshots(
                             config,
                             reports,
-                            with_verifications(config, reports, claims.beside()),
+                            with_verifications(
+                                config,
+                                reports,
+                                with_unlogged_changes(cluster, config, claims.beside()),
+                            ),
                         ),
                     ),
                 ),
             )),
             history_unwatched: builtin,
+            sealers: builtin.then(|| seals::sealers(cluster, storage::opener(&config.storage))),
             gc_driver: config.gc_driver.enable.then(|| GcDriver {
                 life_time: config.gc_driver.life_time.get(),
                 run_interval: config.gc_driver.run_interval.get(),

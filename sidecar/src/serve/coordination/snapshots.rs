@@ -10,7 +10,6 @@ use jiff::Timestamp;
 use pitr_cluster::tasks::Task;
 use pitr_coordinator::leadership::Beside;
 use pitr_format::Ts;
-use pitr_operations::Source;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::lost_history;
@@ -65,11 +64,10 @@ impl SnapshotTimes {
     }
 }
 
-/// `beside`, and new snapshots. Where sidecars write the log, also notes of what other tools write past it.
+/// `beside`, and new snapshots. Also notes of what other tools write past the log.
 pub(super) fn with_snapshots(
     cluster: &Cluster,
     config: &StorageConfig,
-    source: Source,
     times: SnapshotTimes,
     reports: &Reports,
     beside: Beside,
@@ -93,12 +91,7 @@ pub(super) fn with_snapshots(
         Box::pin(async move {
             // `beside` allows the checkpoint to rise.
             let since = gaps.last_raise().await;
-            let noting = async {
-                if source == Source::Cdc {
-                    gaps.run(since).await;
-                }
-            };
-            tokio::join!(keeping, noting, beside);
+            tokio::join!(keeping, gaps.run(since), beside);
         })
     })
 }
@@ -144,7 +137,7 @@ async fn keep(
         };
         let regular = times.max_age(now).filter(|_| is_due);
         let wanted = wanted(&cluster, &request, &uri, is_due).await;
-        let Some(age) = wanted.or(regular) else {
+        let Some(age) = wanted.into_iter().chain(regular).min() else {
             continue;
         };
         match due::protect(&cluster, request, Some(age), &Progress::default()).await {
@@ -196,7 +189,10 @@ async fn wanted(cluster: &Cluster, request: &Request, uri: &str, is_due: bool) -
         }
         if let Some(due) = lost_history::snapshot_due(cluster, &archive, uri).await? {
             let age = time::lag(cluster.now().await?, Ts::new(due.after));
-            return Ok(Some(age));
+            let least = due
+                .is_repeated
+                .then_some(lost_history::REPEATED_SNAPSHOT_INTERVAL);
+            return Ok(Some(age.max(least.unwrap_or_default())));
         }
         if !is_due {
             return Ok(None);

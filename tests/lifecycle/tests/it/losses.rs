@@ -2,7 +2,7 @@
 
 use pitr_format::claim::CLAIM_DIR;
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR};
-use pitr_lifecycle::steps::{Command, Reader, Time};
+use pitr_lifecycle::steps::{Command, Reader, Sealing, Time};
 use pitr_lifecycle::{Setup, Step, World};
 
 const TRUNCATE: Step = Step::Run(Command::TruncateUntil(Time::End));
@@ -65,7 +65,8 @@ fn the_truncation_of_an_idle_log_of_tikv_without_a_claim_leaves_its_end_restorab
         is_written_by_tikv: true,
         ..Setup::default()
     });
-    let log = [Step::Write(64), Step::Flush, Step::Snapshot, Step::Flush];
+    let flush = Step::FlushSealed(Sealing::Later);
+    let log = [Step::Write(64), flush, Step::Snapshot, flush];
     world.run(&log).unwrap();
     let claim = paths(&world, |path| path.starts_with(CLAIM_DIR)).remove(0);
     world.storage.contents().harm(&claim, None);

@@ -3,5 +3,6 @@
 
 mod catalog;
 mod losses;
+mod seals;
 mod sequences;
 mod take_overs;

@@ -14,6 +14,7 @@
 mod facts;
 
 use pitr_format::Ts;
+use pitr_format::ts::without;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -362,24 +363,6 @@ impl RecoveryWindow {
         let named = &stretches[stretches.len().saturating_sub(NAMED_STRETCHES)..];
         format!("You can restore {}{with}.", in_words(named))
     }
-}
-
-/// The parts of a time that lie in none of these, which are sorted.
-fn without((mut after, up_to): (Ts, Ts), times: &[(Ts, Ts)]) -> Vec<(Ts, Ts)> {
-    let mut parts = Vec::new();
-    for (from, to) in times {
-        if *to <= after || up_to <= *from {
-            continue;
-        }
-        if after < *from {
-            parts.push((after, *from));
-        }
-        after = *to;
-    }
-    if after < up_to {
-        parts.push((after, up_to));
-    }
-    parts
 }
 
 /// `to any second from A to B, and from C to D, and to E`.

@@ -1,0 +1,188 @@
+//! Writes the [seals](pitr_format::seal) of a log that TiKV writes. Readers check them in [`crate::coverage`].
+//!
+//! A flush writes its log files, then its meta, then counts the files, and then reports its progress. So metas that are listed after the
+//! counters were read must name every counted file, and the progress that was reported before needs no others.
+//!
+//! `tally` compares, and `parts` keeps the catalog small.
+
+pub(crate) mod parts;
+mod tally;
+
+use std::collections::{BTreeMap, HashSet};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use pitr_format::Ts;
+use pitr_format::chain::ChainLink;
+use pitr_format::key::{decode_prefix, prefix_end};
+use pitr_format::meta::{decode_metadata, file_groups};
+use pitr_format::object_name::{META_DIR, MetaName};
+use pitr_format::seal::{self, Loss, PendingFile, Round, SealedMeta, Seals, UPLOAD_MS};
+use pitr_proto::backup::DataFileInfo;
+use pitr_storage::{SharedStorage, StorageError};
+
+use self::parts::PartCache;
+use self::tally::{Flushed, compare};
+use crate::catalog;
+use crate::env::Env;
+use crate::meta_index::names::flushed_since;
+use crate::open::{ArchiveError, MetaObject, read_bytes};
+
+/// Metas that the catalog holds before they are moved into a part.
+const RECENT_METAS: usize = 32;
+const METAS_READ_AT_ONCE: usize = 16;
+/// How far back a meta is searched before it counts as lost.
+const SEARCH_MS: u64 = 24 * 60 * 60 * 1000;
+/// Rounds that are tried while other processes change the seals.
+const CONTENDED_ROUNDS: usize = 4;
+/// Bytes of a key that a seal keeps.
+const KEY_PREFIX_LEN: usize = 32;
+
+/// Seals one archive. Several may work at the same time: the catalog takes only a seal that follows its newest one.
+pub struct Sealer {
+    storage: SharedStorage,
+    env: Env,
+    cache: PartCache,
+    /// See [`RECENT_METAS`].
+    pub recent_metas: usize,
+}
+
+impl Sealer {
+    /// Reads and writes nothing yet.
+    pub fn new(storage: SharedStorage, env: Env) -> Self {
+        Sealer {
+            storage,
+            env,
+            cache: PartCache::default(),
+            recent_metas: RECENT_METAS,
+        }
+    }
+
+    /// Seals the log up to the candidate of a round, and returns the losses that this has found.
+    pub async fn seal(&mut self, round: &Round) -> Result<Vec<Loss>, ArchiveError> {
+        let (storage, clock) = (self.storage.clone(), self.env.clock.clone());
+        for _ in 0..CONTENDED_ROUNDS {
+            let before = catalog::read(storage.as_ref(), clock.as_ref())
+                .await?
+                .catalog
+                .seals;
+            // The counters are older than that seal.
+            if before.registration == round.registration && before.until >= round.candidate {
+                return Ok(Vec::new());
+            }
+            let (mut next, losses) = self.next_seal(&before, round).await?;
+            let has_new_part = next.recent.len() >= self.recent_metas;
+            if has_new_part {
+                parts::store_recent(&storage, clock.as_ref(), &mut next, round.now).await?;
+            }
+            let stored = catalog::update(storage.as_ref(), clock.as_ref(), |catalog| {
+                if catalog.seals == before {
+                    catalog.seals = next.clone();
+                }
+            });
+            if stored.await?.seals == next {
+                if has_new_part {
+                    parts::remove_replaced(&storage, &next, round.now).await;
+                }
+                return Ok(losses);
+            }
+        }
+        Err(catalog::contended(storage.as_ref(), "write").into())
+    }
+
+    async fn next_seal(
+        &mut self,
+        before: &Seals,
+        round: &Round,
+    ) -> Result<(Seals, Vec<Loss>), StorageError> {
+        let continued = tally::continue_for(before, round);
+        let mut since = continued.until.earlier(UPLOAD_MS);
+        let oldest = continued.from.earlier(UPLOAD_MS);
+        let search_since = oldest.max(continued.until.earlier(SEARCH_MS));
+        loop {
+            let mut next = continued.clone();
+            let (metas, flushed) = self.read_new(&next, since, round.now).await?;
+            next.recent.extend(metas);
+            let losses = compare(&mut next, round, &flushed);
+            if losses.is_empty() || since <= search_since {
+                return Ok((next, losses));
+            }
+            since = search_since;
+        }
+    }
+
+    /// The metas since a time that are not sealed yet, and their log files by store.
+    async fn read_new(
+        &mut self,
+        seals: &Seals,
+        since: Ts,
+        now: Ts,
+    ) -> Result<(Vec<SealedMeta>, Flushed), StorageError> {
+        let (storage, clock) = (&self.storage, self.env.clock.as_ref());
+        let mut known: HashSet<_> = self.cache.names_since(storage, clock, seals, since).await?;
+        known.extend(seals.recent.iter().map(|meta| name_hash(&meta.name)));
+        let mut paths = flushed_since(storage, since).await?;
+        paths.retain(|path| ChainLink::of(path).is_none() && !known.contains(&name_hash(path)));
+        let mut reads = futures::stream::iter(paths)
+            .map(|path| async move {
+                let bytes = read_bytes(storage.as_ref(), clock, &path).await?;
+                Ok::<_, StorageError>(bytes.ok().and_then(|bytes| describe(path, bytes, now)))
+            })
+            .buffered(METAS_READ_AT_ONCE);
+        let (mut metas, mut flushed) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        while let Some(described) = reads.try_next().await? {
+            // A damaged meta counts as missing.
+            if let Some((meta, store, files)) = described {
+                metas.push(meta);
+                flushed.entry(store).or_default().extend(files);
+            }
+        }
+        Ok((metas, flushed))
+    }
+}
+
+/// What stands for the path of a meta in large sets.
+pub(crate) fn name_hash(path: &str) -> u64 {
+    seal::checksum(path.strip_prefix(META_DIR).unwrap_or(path).as_bytes())
+}
+
+/// The entry of a meta, its store and its log files; `None` if it is damaged.
+fn describe(path: String, bytes: Bytes, now: Ts) -> Option<(SealedMeta, u64, Vec<PendingFile>)> {
+    let flush_ts = MetaName::parse(&path).ok()?.flush_ts;
+    let content = MetaObject::of(path.clone(), Ok(bytes.clone()))
+        .content
+        .ok()?;
+    let groups = file_groups(decode_metadata(&bytes).ok()?);
+    let files = groups.iter().map(|group| PendingFile {
+        flush_ts,
+        listed: now,
+        bytes: group.length,
+    });
+    let slices = || content.slices.iter().map(|slice| &slice.info);
+    let meta = SealedMeta {
+        name: path.strip_prefix(META_DIR)?.to_owned(),
+        size: bytes.len() as u64,
+        checksum: seal::checksum(&bytes),
+        min_ts: slices().map(|slice| Ts::new(slice.min_ts)).min()?,
+        max_ts: slices().map(|slice| Ts::new(slice.max_ts)).max()?,
+        keys: keys_of(slices()).unwrap_or_default(),
+        listed: now,
+    };
+    Some((meta, u64::try_from(content.store_id).ok()?, files.collect()))
+}
+
+/// See [`SealedMeta::keys`]; `None` if a slice does not state its keys.
+fn keys_of<'a>(slices: impl Iterator<Item = &'a DataFileInfo>) -> Option<(Bytes, Bytes)> {
+    let mut keys = Vec::new();
+    for bound in slices.flat_map(|slice| [&slice.start_key, &slice.end_key]) {
+        keys.push(decode_prefix(bound).ok()?.0);
+    }
+    let (first, last) = (keys.iter().min()?, keys.iter().max()?);
+    let end = if last.len() < KEY_PREFIX_LEN {
+        [last, &[0][..]].concat()
+    } else {
+        prefix_end(&last[..KEY_PREFIX_LEN]).unwrap_or_default()
+    };
+    let start = Bytes::copy_from_slice(&first[..first.len().min(KEY_PREFIX_LEN)]);
+    Some((start, end.into()))
+}

@@ -1,0 +1,114 @@
+//! The objects with older sealed metas. Small ones are merged, so that years of flushes take a few dozen.
+
+use std::collections::{BTreeMap, HashSet};
+
+use pitr_env::Clock;
+use pitr_format::Ts;
+use pitr_format::seal::{SEALS_DIR, SealPart, SealedMeta, Seals};
+use pitr_storage::{SharedStorage, StorageError};
+
+use super::name_hash;
+use crate::damage::Damage;
+use crate::fetch::{ATTEMPTS, get};
+use crate::open::ArchiveError;
+
+/// Metas of a part at most.
+const MAX_METAS: usize = 32_768;
+/// Parts of one size that become one of the next.
+const FAN_IN: usize = 4;
+/// How long a part stays after it was merged, for readers that have opened the archive before.
+const GRACE_MS: u64 = 60 * 60 * 1000;
+
+/// The metas of a part; `None` if it is missing or damaged.
+pub(crate) async fn read(
+    storage: &SharedStorage,
+    clock: &dyn Clock,
+    part: &SealPart,
+) -> Result<Option<Vec<SealedMeta>>, StorageError> {
+    match get(storage.as_ref(), clock, &part.path(), ATTEMPTS).await {
+        Err(error) if error.is_not_found() || error.is_archived() => Ok(None),
+        read => Ok(part.decode(&read?)),
+    }
+}
+
+/// The names in the newest parts, by the digests of those.
+#[derive(Default)]
+pub(super) struct PartCache(BTreeMap<String, Vec<u64>>);
+
+impl PartCache {
+    /// Checksums of names in parts, among them all that were listed since a time.
+    pub async fn names_since(
+        &mut self,
+        storage: &SharedStorage,
+        clock: &dyn Clock,
+        seals: &Seals,
+        since: Ts,
+    ) -> Result<HashSet<u64>, StorageError> {
+        let mut cached = std::mem::take(&mut self.0);
+        for part in seals.parts.iter().filter(|part| part.listed >= since) {
+            let names = match cached.remove(&part.digest) {
+                Some(names) => names,
+                None => {
+                    let metas = read(storage, clock, part).await?.unwrap_or_default();
+                    metas.iter().map(|meta| name_hash(&meta.name)).collect()
+                }
+            };
+            self.0.insert(part.digest.clone(), names);
+        }
+        Ok(self.0.values().flatten().copied().collect())
+    }
+}
+
+/// Moves the recent metas into a part, together with the last parts if these are as small.
+pub(super) async fn store_recent(
+    storage: &SharedStorage,
+    clock: &dyn Clock,
+    seals: &mut Seals,
+    now: Ts,
+) -> Result<(), ArchiveError> {
+    let mut metas = std::mem::take(&mut seals.recent);
+    'merging: while let Some(first) = first_to_merge(&seals.parts, metas.len()) {
+        let mut merged = Vec::new();
+        for part in &seals.parts[first..] {
+            // It stays in the catalog, so that readers know what is not proven.
+            let Some(older) = read(storage, clock, part).await? else {
+                break 'merging;
+            };
+            merged.extend(older);
+        }
+        merged.append(&mut metas);
+        metas = merged;
+        seals.parts.truncate(first);
+    }
+    for metas in metas.chunks(MAX_METAS) {
+        let (part, bytes) =
+            SealPart::encode(now, metas).map_err(|error| Damage::new(SEALS_DIR, error))?;
+        storage.put(&part.path(), bytes.into()).await?;
+        seals.parts.push(part);
+    }
+    Ok(())
+}
+
+/// Where the parts begin that are merged with so many `new` metas.
+fn first_to_merge(parts: &[SealPart], new: usize) -> Option<usize> {
+    let first = parts.len().checked_sub(FAN_IN - 1)?;
+    let sizes = || parts[first..].iter().map(|part| part.metas);
+    let is_similar = sizes().all(|size| size < 2 * new);
+    (is_similar && sizes().sum::<usize>() + new <= MAX_METAS).then_some(first)
+}
+
+/// Removes the parts that the catalog has not named for a while. What cannot be removed only takes room.
+pub(super) async fn remove_replaced(storage: &SharedStorage, seals: &Seals, now: Ts) {
+    let named: HashSet<_> = seals.parts.iter().map(SealPart::path).collect();
+    let is_replaced = |path: &String| {
+        let created = SealPart::created_at(path).unwrap_or(Ts::MAX);
+        let successor = seals.parts.iter().find(|part| part.created >= created);
+        !named.contains(path) && successor.is_some_and(|part| part.created < now.earlier(GRACE_MS))
+    };
+    let listed = storage.list(SEALS_DIR).await.unwrap_or_default();
+    for object in listed.iter().filter(|object| is_replaced(&object.path)) {
+        if let Err(error) = storage.delete(&object.path).await {
+            return tracing::debug!(%error, "replaced seals stay in the archive");
+        }
+    }
+}

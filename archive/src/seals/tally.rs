@@ -1,0 +1,318 @@
+//! Compares what the stores have counted with the log files that their metas name. No I/O.
+
+use std::collections::BTreeMap;
+
+use pitr_format::seal::{
+    Counters, Loss, PendingFile, Round, Seals, StoreReading, StoreTally, UPLOAD_MS, find_run,
+};
+
+/// Uncounted files of a store that are remembered at most.
+const MAX_PENDING: usize = 1_000;
+
+/// The log files of new metas, by store.
+pub(super) type Flushed = BTreeMap<u64, Vec<PendingFile>>;
+
+/// What the comparison says of a store.
+#[derive(Debug, PartialEq, Eq)]
+enum Finding {
+    Counted,
+    /// Why the metas of this round cannot be checked.
+    Uncounted(&'static str),
+    /// Files and bytes that no meta names.
+    Missing(u64, u64),
+}
+
+/// The seals from which a round continues. Counters that were read for another task say nothing about this one.
+pub(super) fn continue_for(before: &Seals, round: &Round) -> Seals {
+    let mut seals = before.clone();
+    if !seals.is_empty() && seals.registration == round.registration {
+        return seals;
+    }
+    seals.cut(round.begin);
+    if before.is_empty() {
+        seals.from = round.begin;
+    } else if seals.until < round.begin {
+        let reason = "no coordinator has sealed this time".to_owned();
+        seals.add_uncounted(seals.until, round.begin, reason);
+    }
+    (seals.until, seals.registration) = (round.begin, round.registration);
+    let known = round.stores.iter().filter(|it| it.baseline.is_some());
+    let tallies = known.map(|reading| StoreTally {
+        store: reading.store,
+        counters: reading.baseline,
+        ..StoreTally::default()
+    });
+    seals.stores = tallies.collect();
+    seals
+}
+
+/// Moves the seals up to the candidate of the round, and returns the new losses.
+pub(super) fn compare(seals: &mut Seals, round: &Round, flushed: &Flushed) -> Vec<Loss> {
+    let (from, mut losses) = (seals.until, Vec::new());
+    // Progress that nobody has checked is part of the checkpoint, so flushes may be needed that only an earlier process has counted.
+    let is_overtaken = round.stored > from;
+    let tallies = std::mem::take(&mut seals.stores).into_iter();
+    let mut tallies: BTreeMap<_, _> = tallies.map(|tally| (tally.store, tally)).collect();
+    let mut interrupted = None;
+    for reading in &round.stores {
+        let store = reading.store;
+        let mut tally = tallies.remove(&store).unwrap_or(StoreTally {
+            store,
+            ..StoreTally::default()
+        });
+        if is_interrupted(&tally, reading) {
+            interrupted = Some(store);
+        }
+        let new = flushed.get(&store).map_or(&[][..], Vec::as_slice);
+        let mut lose = |files, bytes| {
+            let to = round.now;
+            losses.push(Loss {
+                store,
+                files,
+                bytes,
+                from,
+                to,
+            });
+        };
+        match compare_store(&mut tally, reading, new, round) {
+            Finding::Counted => {}
+            Finding::Uncounted(why) => {
+                seals.add_uncounted(from, round.now, format!("store {store} {why}"));
+            }
+            Finding::Missing(files, bytes) => lose(files, bytes),
+        }
+        if reading.has_lost_flush {
+            lose(0, 0);
+        }
+        seals.stores.push(tally);
+    }
+    let removed = tallies.into_values().find(|tally| !tally.is_down);
+    if let Some(store) = interrupted
+        .or(removed.map(|tally| tally.store))
+        .filter(|_| is_overtaken)
+    {
+        let reason = format!("store {store} stopped before its last flushes were counted");
+        seals.add_uncounted(from, round.stored, reason);
+    }
+    losses.iter().for_each(|loss| seals.add_loss(loss.clone()));
+    seals.until = round.candidate.max(from);
+    losses
+}
+
+/// Whether the process that was counted last has ended since.
+fn is_interrupted(tally: &StoreTally, reading: &StoreReading) -> bool {
+    match (tally.counters, reading.counters) {
+        (Some(before), Some(now)) => !tally.is_down && has_restarted(before, now),
+        (None, Some(_)) => false,
+        (_, None) => !tally.is_down,
+    }
+}
+
+fn has_restarted(before: Counters, now: Counters) -> bool {
+    before.started != now.started || now.files < before.files || now.bytes < before.bytes
+}
+
+fn compare_store(
+    tally: &mut StoreTally,
+    reading: &StoreReading,
+    new: &[PendingFile],
+    round: &Round,
+) -> Finding {
+    let had_pending = !tally.pending.is_empty();
+    tally.pending.extend(new);
+    tally.pending.sort_by_key(|file| file.flush_ts);
+    tally.is_down = reading.counters.is_none() && !reading.is_unchecked;
+    let Some(now) = reading.counters else {
+        if reading.is_unchecked || tally.pending.len() > MAX_PENDING {
+            (tally.counters, tally.pending) = (None, Vec::new());
+            return Finding::Uncounted("does not show its metrics to the coordinator");
+        }
+        return Finding::Counted;
+    };
+    let before = tally.counters.replace(now);
+    let same_process = before.filter(|before| !has_restarted(*before, now));
+    let base = same_process.unwrap_or_default();
+    let (files, bytes) = (now.files - base.files, now.bytes - base.bytes);
+    let sizes: Vec<_> = tally.pending.iter().map(|file| file.bytes).collect();
+    let is_silent = same_process.is_some() && now.files == 0 && had_pending && !new.is_empty();
+    if let Some(end) = find_run(&sizes, files, bytes).filter(|_| !is_silent) {
+        // Earlier ones will never be counted: their flush failed after the upload, or an earlier process wrote them.
+        tally.pending.drain(..end);
+        let expired = round.now.earlier(UPLOAD_MS);
+        tally.pending.retain(|file| file.listed >= expired);
+        let surplus = tally.pending.len().saturating_sub(MAX_PENDING);
+        tally.pending.drain(..surplus);
+        return Finding::Counted;
+    }
+    // Only the last flush may still be counted.
+    let last = tally.pending.last().map(|file| file.flush_ts);
+    tally.pending.retain(|file| Some(file.flush_ts) == last);
+    let listed_bytes = sizes
+        .iter()
+        .fold(0, |sum: u64, size| sum.saturating_add(*size));
+    let missing_files = files.saturating_sub(sizes.len() as u64);
+    let missing_bytes = bytes.saturating_sub(listed_bytes);
+    let may_have_surplus = same_process.is_none_or(|before| before.errors != now.errors);
+    if is_silent {
+        Finding::Uncounted("does not count its log files")
+    } else if before.is_none() {
+        Finding::Uncounted("had flushed before the coordinator read its counters")
+    } else if may_have_surplus && (missing_files, missing_bytes) == (0, 0) {
+        Finding::Uncounted("wrote metas that it did not count")
+    } else {
+        Finding::Missing(missing_files, missing_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_format::Ts;
+
+    use super::*;
+
+    /// One store, whose rounds are a second apart.
+    struct Log {
+        seals: Seals,
+        counters: Counters,
+        second: u64,
+    }
+
+    impl Log {
+        fn new() -> Self {
+            Log {
+                seals: Seals::default(),
+                counters: Counters::default(),
+                second: 1,
+            }
+        }
+
+        /// The store has `counted` files of these sizes, and the metas name those that are `listed`.
+        fn round(
+            &mut self,
+            counted: &[u64],
+            listed: &[u64],
+            change: impl Fn(&mut Round),
+        ) -> Vec<(u64, u64)> {
+            self.counters.files += counted.len() as u64;
+            self.counters.bytes += counted.iter().sum::<u64>();
+            let stored = at(self.second);
+            self.second += 1;
+            let now = at(self.second);
+            let mut round = Round {
+                registration: 1,
+                begin: at(1),
+                stored,
+                candidate: now,
+                now,
+                stores: vec![StoreReading {
+                    store: 1,
+                    counters: Some(self.counters),
+                    baseline: Some(Counters::default()),
+                    ..StoreReading::default()
+                }],
+            };
+            change(&mut round);
+            let files = listed.iter().zip(0..).map(|(bytes, order)| PendingFile {
+                flush_ts: Ts::new(stored.get() + order),
+                listed: now,
+                bytes: *bytes,
+            });
+            self.seals = continue_for(&self.seals, &round);
+            let losses = compare(&mut self.seals, &round, &[(1, files.collect())].into());
+            losses.iter().map(|loss| (loss.files, loss.bytes)).collect()
+        }
+
+        fn flush(&mut self, counted: &[u64], listed: &[u64]) -> Vec<(u64, u64)> {
+            self.round(counted, listed, |_| ())
+        }
+
+        fn restart(&mut self) {
+            self.counters = Counters {
+                started: self.second,
+                ..Counters::default()
+            };
+        }
+
+        fn is_proven(&self) -> bool {
+            self.seals.proves(at(1), at(self.second))
+        }
+    }
+
+    fn at(second: u64) -> Ts {
+        Ts::compose(second * 1000, 0)
+    }
+
+    #[test]
+    fn a_meta_may_be_listed_before_it_is_counted_but_not_the_other_way_round() {
+        let mut log = Log::new();
+        assert_eq!(log.flush(&[10], &[10, 20]), []);
+        assert_eq!(log.flush(&[20, 30], &[30]), []);
+        assert!(log.is_proven());
+        assert_eq!(log.flush(&[40, 50], &[50]), [(1, 40)]);
+        assert_eq!(log.flush(&[60], &[60]), []);
+        assert!(!log.is_proven() && log.seals.proves(at(4), at(5)));
+    }
+
+    #[test]
+    fn a_meta_that_is_never_counted_hides_no_loss() {
+        let mut log = Log::new();
+        log.counters.errors = 1;
+        assert_eq!(log.flush(&[], &[10]), []);
+        assert_eq!(log.flush(&[20], &[]), [(0, 10)]);
+    }
+
+    #[test]
+    fn a_restart_costs_the_proof_only_if_somebody_else_has_raised_the_checkpoint() {
+        for is_overtaken in [false, true] {
+            let mut log = Log::new();
+            log.flush(&[10], &[10]);
+            log.restart();
+            let overtake = |round: &mut Round| {
+                if is_overtaken {
+                    round.stored = round.candidate;
+                }
+            };
+            assert_eq!(log.round(&[30], &[20, 30], overtake), []);
+            assert_eq!(log.is_proven(), !is_overtaken);
+            log.restart();
+            assert_eq!(log.flush(&[40], &[]), [(1, 40)]);
+        }
+    }
+
+    #[test]
+    fn counters_that_cannot_be_related_to_the_metas_prove_nothing_and_are_no_loss() {
+        let unreadable = |round: &mut Round| {
+            (round.stores[0].counters, round.stores[0].is_unchecked) = (None, true);
+        };
+        let late = |round: &mut Round| round.stores[0].baseline = None;
+        for change in [&unreadable as &dyn Fn(&mut Round), &late] {
+            let mut log = Log::new();
+            assert_eq!(log.round(&[5, 10], &[10], change), []);
+            assert_eq!(log.flush(&[20], &[20]), []);
+            assert_eq!(log.flush(&[30], &[30]), []);
+            assert!(!log.is_proven() && log.seals.proves(at(3), at(4)));
+        }
+    }
+
+    #[test]
+    fn a_store_that_counts_nothing_proves_nothing() {
+        let mut log = Log::new();
+        log.flush(&[], &[10]);
+        log.flush(&[], &[20]);
+        assert!(!log.is_proven());
+    }
+
+    #[test]
+    fn what_a_store_counted_for_another_task_is_not_missed() {
+        let mut log = Log::new();
+        log.flush(&[10], &[10]);
+        (log.counters.files, log.counters.bytes) = (7, 700);
+        let baseline = Some(log.counters);
+        let continued = |round: &mut Round| {
+            (round.registration, round.begin) = (2, round.stored);
+            round.stores[0].baseline = baseline;
+        };
+        assert_eq!(log.round(&[20], &[20], continued), []);
+        assert!(log.is_proven());
+    }
+}

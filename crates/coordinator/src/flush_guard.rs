@@ -1,0 +1,230 @@
+//! Decides when the progress that stock TiKV stores report may become the checkpoint. No I/O.
+//!
+//! When a flush fails, TiKV retries it with the same files, and then reports the progress of the time of the retry (tikv/tikv issue
+//! 19897). What was written in between is only in its temporary files until the next flush. A store that restarts reads again from the
+//! checkpoint, so if that has been raised by such a report, these changes are lost.
+//!
+//! So progress counts only after the counters of its store were read: if they show a recent error, one more flush has to succeed first;
+//! if the store has restarted or does not answer, its progress is forgotten.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pitr_format::Ts;
+use pitr_format::seal::Counters;
+
+/// How long a store has to report progress without showing its metrics until it is believed all the same.
+const METRICS_OUTAGE: Duration = Duration::from_secs(60);
+/// A store that has reported nothing for so long is down.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// What the metrics of a store show.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Reading {
+    /// What a seal compares.
+    pub counters: Counters,
+    /// Flushes that succeeded, idle ones too.
+    pub flushes: u64,
+}
+
+/// See [`FlushGuard::judge`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The checkpoint may be raised to this.
+    Raise(Ts),
+    /// This store has to flush once more.
+    Wait(u64),
+    /// What was reported since the last raise does not count, because of this store.
+    Forget(u64),
+}
+
+#[derive(Debug, Default)]
+struct Store {
+    last: Option<Reading>,
+    /// The number of successful flushes at which it has flushed all that it reports.
+    safe_at: u64,
+    unreadable_since: Option<Duration>,
+    reported_at: Option<Duration>,
+    /// It has reported progress that is not known to be true yet.
+    is_unconfirmed: bool,
+    /// It reports progress, and its metrics cannot be read.
+    is_unchecked: bool,
+    /// It went away before it had flushed all that it reported.
+    has_left_early: bool,
+}
+
+impl Store {
+    fn is_behind(&self) -> bool {
+        self.unreadable_since.is_none() && self.last.is_some_and(|last| last.flushes < self.safe_at)
+    }
+
+    /// Returns whether its earlier reports are void.
+    fn update(&mut self, reading: Option<Reading>, now: Duration) -> bool {
+        let was_behind = self.is_behind();
+        let Some(reading) = reading else {
+            let since = *self.unreadable_since.get_or_insert(now);
+            let outage = self.last.map_or(Duration::ZERO, |_| METRICS_OUTAGE);
+            let is_running = |at: Duration| at > since + outage && now < at + REPORT_TIMEOUT;
+            self.is_unchecked = self.reported_at.is_some_and(is_running);
+            self.has_left_early |= was_behind;
+            return !self.is_unchecked;
+        };
+        let is_same_process = |last: &Reading| {
+            last.counters.started == reading.counters.started && last.flushes <= reading.flushes
+        };
+        let same = self.last.filter(is_same_process);
+        let may_have_restarted =
+            same.is_none() && (self.last.is_some() || self.unreadable_since.is_some());
+        if same.is_none() {
+            self.has_left_early |= was_behind;
+            self.safe_at = 0;
+        }
+        if reading.counters.errors != same.unwrap_or_default().counters.errors {
+            // The next one may be the retry.
+            self.safe_at = reading.flushes + 2;
+        }
+        (self.last, self.unreadable_since, self.is_unchecked) = (Some(reading), None, false);
+        may_have_restarted
+    }
+}
+
+/// See the module. Times are those since it was made.
+#[derive(Debug, Default)]
+pub(crate) struct FlushGuard {
+    stores: BTreeMap<u64, Store>,
+    /// A candidate that counts once each of these stores has more successful flushes.
+    waiting: Option<(Ts, BTreeMap<u64, u64>)>,
+}
+
+impl FlushGuard {
+    /// A store has reported progress.
+    pub fn add_report(&mut self, store: u64, now: Duration) {
+        let store = self.stores.entry(store).or_default();
+        (store.reported_at, store.is_unconfirmed) = (Some(now), true);
+    }
+
+    /// Judges a `candidate` by the metrics of all stores, which were read after the reports that it is made of.
+    pub fn judge(
+        &mut self,
+        candidate: Ts,
+        readings: &BTreeMap<u64, Option<Reading>>,
+        now: Duration,
+    ) -> Verdict {
+        let is_gone =
+            |(id, store): &(&u64, &Store)| store.is_unconfirmed && !readings.contains_key(id);
+        let mut void = self.stores.iter().find(is_gone).map(|(id, _)| *id);
+        self.stores.retain(|id, _| readings.contains_key(id));
+        for (id, reading) in readings {
+            let store = self.stores.entry(*id).or_default();
+            if store.update(*reading, now) && store.is_unconfirmed {
+                void = Some(*id);
+            }
+        }
+        let flushes = |id: &u64| Some(self.stores.get(id)?.last?.flushes);
+        let behind: BTreeMap<_, _> = (self.stores.iter())
+            .filter(|(_, store)| store.is_unconfirmed && store.is_behind())
+            .filter_map(|(id, _)| Some((*id, flushes(id)?)))
+            .collect();
+        let Some(first_behind) = behind.keys().next().copied().filter(|_| void.is_none()) else {
+            self.waiting = None;
+            self.stores
+                .values_mut()
+                .for_each(|store| store.is_unconfirmed = false);
+            return void.map_or(Verdict::Raise(candidate), Verdict::Forget);
+        };
+        let Some((earlier, counts)) = &self.waiting else {
+            self.waiting = Some((candidate, behind));
+            return Verdict::Wait(first_behind);
+        };
+        if let Some((id, _)) = counts
+            .iter()
+            .find(|(id, count)| flushes(id) <= Some(**count))
+        {
+            return Verdict::Wait(*id);
+        }
+        let verdict = Verdict::Raise(*earlier);
+        self.waiting = Some((candidate, behind));
+        verdict
+    }
+
+    /// Whether the progress of a store counts although its metrics cannot be read.
+    pub fn is_unchecked(&self, store: u64) -> bool {
+        self.stores
+            .get(&store)
+            .is_some_and(|store| store.is_unchecked)
+    }
+
+    /// Whether a store went away before it had flushed all that it reported, since this was asked last.
+    pub fn take_left_early(&mut self, store: u64) -> bool {
+        let store = self.stores.get_mut(&store);
+        store.is_some_and(|store| std::mem::take(&mut store.has_left_early))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Verdict::{Forget, Raise, Wait};
+    use super::*;
+
+    /// The start of the process, successful flushes and errors; `None` if the metrics cannot be read.
+    type Shown = Option<(u64, u64, u64)>;
+
+    /// A store reports every 40 seconds, and then shows its metrics. The candidates are 1, 2, 3…
+    fn verdicts(first: Shown, later: &[Shown]) -> Vec<Verdict> {
+        let readings = |shown: Shown| {
+            let reading = shown.map(|(started, flushes, errors)| Reading {
+                counters: Counters {
+                    started,
+                    errors,
+                    ..Counters::default()
+                },
+                flushes,
+            });
+            BTreeMap::from([(7, reading), (8, None)])
+        };
+        let mut guard = FlushGuard::default();
+        guard.judge(Ts::ZERO, &readings(first), Duration::ZERO);
+        let round = |(number, shown): (u64, &Shown)| {
+            let now = Duration::from_secs(40 * number);
+            guard.add_report(7, now);
+            guard.judge(Ts::new(number), &readings(*shown), now)
+        };
+        (1..).zip(later).map(round).collect()
+    }
+
+    fn raise(number: u64) -> Verdict {
+        Raise(Ts::new(number))
+    }
+
+    #[test]
+    fn the_progress_of_a_retry_counts_after_the_next_flush() {
+        let later = [(1, 1, 0), (1, 2, 1), (1, 2, 1), (1, 3, 1), (1, 4, 1)].map(Some);
+        let expected = [raise(1), Wait(7), Wait(7), raise(2), raise(5)];
+        assert_eq!(verdicts(Some((1, 0, 0)), &later), expected);
+    }
+
+    #[test]
+    fn a_store_whose_every_flush_is_a_retry_is_one_flush_late() {
+        let later = [(1, 1, 1), (1, 2, 2), (1, 3, 3)].map(Some);
+        assert_eq!(
+            verdicts(Some((1, 0, 0)), &later),
+            [Wait(7), raise(1), raise(2)]
+        );
+    }
+
+    #[test]
+    fn the_progress_of_a_process_that_has_ended_is_forgotten() {
+        let later = [Some((1, 1, 1)), Some((2, 5, 0)), Some((2, 6, 0))];
+        assert_eq!(
+            verdicts(Some((1, 0, 0)), &later),
+            [Wait(7), Forget(7), raise(3)]
+        );
+    }
+
+    #[test]
+    fn a_running_store_without_metrics_does_not_stop_the_checkpoint() {
+        assert_eq!(verdicts(None, &[None]), [raise(1)]);
+        let expected = [Forget(7), Forget(7), raise(3)];
+        assert_eq!(verdicts(Some((1, 0, 0)), &[None; 3]), expected);
+    }
+}

@@ -1,0 +1,167 @@
+//! Reads the counters of stock TiKV stores before their progress becomes the checkpoint: for [`crate::flush_guard`], and for the
+//! [seals](pitr_format::seal) of the archive.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::{StreamExt, iter};
+use pitr_cluster::tasks::Task;
+use pitr_format::Ts;
+use pitr_format::seal::{Counters, Round, StoreReading};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use crate::CoordinatorError;
+use crate::flush_guard::{FlushGuard, Reading, Verdict};
+use crate::leadership::Leadership;
+use crate::own_log::{OwnLog, read_counters, read_metrics};
+
+/// Pages of metrics that are read at a time. Each has megabytes.
+const PAGES_AT_ONCE: usize = 16;
+/// Rounds are a second apart for each store, up to this. It is also how often a round is repeated without a new report.
+const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the checkpoint waits for its seal. An archive that is slow from here must not stop the log.
+const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Seals one archive, and reports its own failures.
+pub type Seal = Box<dyn Fn(Round) -> BoxFuture<'static, ()> + Send + Sync>;
+/// Makes the [`Seal`] of a task.
+pub type Sealers = Arc<dyn Fn(&Task) -> Seal + Send + Sync>;
+
+/// See the module.
+pub(crate) struct Witness {
+    shared: Arc<Leadership>,
+    task: Task,
+    registered: i64,
+    seal: Seal,
+    sealing: JoinSet<()>,
+    guard: FlushGuard,
+    began: Instant,
+    /// The checkpoint at that time.
+    begin: Ts,
+    baselines: BTreeMap<u64, Counters>,
+    /// The highest checkpoint that was allowed.
+    approved: Ts,
+    last_round: Option<Instant>,
+    has_new_reports: bool,
+}
+
+impl Witness {
+    /// Reads the counters for the first time, usually before the first flush of the task.
+    pub async fn begin(
+        shared: Arc<Leadership>,
+        task: Task,
+        registered: i64,
+        checkpoint: Ts,
+        seal: Seal,
+    ) -> Self {
+        let mut witness = Witness {
+            shared,
+            task,
+            registered,
+            seal,
+            sealing: JoinSet::new(),
+            guard: FlushGuard::default(),
+            began: Instant::now(),
+            begin: checkpoint,
+            baselines: BTreeMap::new(),
+            approved: checkpoint,
+            last_round: None,
+            has_new_reports: false,
+        };
+        let mut readings = BTreeMap::new();
+        for (store, read) in witness.read_stores().await {
+            readings.insert(store, read.map(|(reading, _)| reading));
+            if let Some((reading, OwnLog::Absent | OwnLog::JustBegun)) = read {
+                witness.baselines.insert(store, reading.counters);
+            }
+        }
+        witness.guard.judge(checkpoint, &readings, Duration::ZERO);
+        witness
+    }
+
+    /// A store has reported progress.
+    pub fn add_report(&mut self, store: u64) {
+        self.guard.add_report(store, self.began.elapsed());
+        self.has_new_reports = true;
+    }
+
+    /// Judges a candidate, and seals the log up to what may become the checkpoint. `None` if the last round was too recent.
+    pub async fn check(&mut self, candidate: Ts) -> Result<Option<Verdict>, CoordinatorError> {
+        let stores = self.shared.endpoints.borrow().len() as u64;
+        let interval = if self.has_new_reports {
+            MAX_ROUND_INTERVAL.min(Duration::from_secs(stores))
+        } else {
+            MAX_ROUND_INTERVAL
+        };
+        if self.last_round.is_some_and(|at| at.elapsed() < interval) {
+            return Ok(None);
+        }
+        (self.last_round, self.has_new_reports) = (Some(Instant::now()), false);
+        let read = self.read_stores().await.into_iter();
+        let readings = read
+            .map(|(store, read)| (store, read.map(|(reading, _)| reading)))
+            .collect();
+        let stored = self.shared.tasks.global_checkpoint(&self.task.name).await?;
+        let now = self.shared.pd.tso().await?;
+        let verdict = self.guard.judge(candidate, &readings, self.began.elapsed());
+        if let Verdict::Raise(candidate) = verdict {
+            let round = Round {
+                registration: self.registered,
+                begin: self.begin,
+                stored: stored.unwrap_or(self.begin),
+                candidate,
+                now,
+                stores: Vec::new(),
+            };
+            self.seal(round, readings).await;
+            self.approved = self.approved.max(candidate);
+        }
+        Ok(Some(verdict))
+    }
+
+    async fn seal(&mut self, mut round: Round, readings: BTreeMap<u64, Option<Reading>>) {
+        while self.sealing.try_join_next().is_some() {}
+        if !self.sealing.is_empty() {
+            return;
+        }
+        for (store, reading) in readings {
+            round.stores.push(StoreReading {
+                store,
+                counters: reading.map(|reading| reading.counters),
+                baseline: self.baselines.get(&store).copied(),
+                is_unchecked: self.guard.is_unchecked(store),
+                has_lost_flush: self.guard.take_left_early(store) && round.stored > self.approved,
+            });
+        }
+        self.sealing.spawn((self.seal)(round));
+        if timeout(SEAL_TIMEOUT, self.sealing.join_next())
+            .await
+            .is_err()
+        {
+            tracing::warn!(
+                task = self.task.name,
+                "the checkpoint is raised before it is sealed"
+            );
+        }
+    }
+
+    async fn read_stores(&self) -> Vec<(u64, Option<(Reading, OwnLog)>)> {
+        let endpoints = self.shared.endpoints.borrow().clone();
+        let mut reads = Vec::new();
+        for endpoint in endpoints.iter() {
+            let (store, address) = (endpoint.store_id, endpoint.own_status_address.clone());
+            let page = (self.shared.metrics)(address.unwrap_or_default());
+            let (task, start_ts) = (self.task.name.clone(), Ts::new(self.task.info.start_ts));
+            reads.push(async move {
+                let read = |page: bytes::Bytes| {
+                    (read_counters(&page), read_metrics(&page, &task, start_ts))
+                };
+                (store, page.await.ok().map(read))
+            });
+        }
+        iter(reads).buffer_unordered(PAGES_AT_ONCE).collect().await
+    }
+}

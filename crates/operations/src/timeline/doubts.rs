@@ -1,0 +1,73 @@
+//! Reasons why a state may be wrong although the archive is not known to lack anything.
+
+use pitr_archive::{Archive, strays};
+use pitr_format::Ts;
+use pitr_format::catalog::{UnloggedChange, UnloggedKind};
+use pitr_restore_worker::base::Base;
+
+use crate::time;
+
+/// How to get a snapshot of the cluster.
+pub(crate) const TAKE_SNAPSHOT: &str = "`tikv-pitr snapshot create`";
+
+/// The changes past the log that a restore to `restored` may lack, or that its snapshot may show too early.
+pub(super) fn unlogged_changes(
+    archive: &Archive,
+    base: Option<&Base>,
+    restored: Ts,
+) -> Vec<UnloggedChange> {
+    let catalog = archive.catalog();
+    let entry = base.and_then(|base| catalog.snapshot(&base.folder));
+    let until = entry.map_or(restored, |entry| entry.read_until.max(restored));
+    let after = base.map_or(Ts::ZERO, |base| base.ts);
+    let changes = catalog.unlogged.iter().copied();
+    changes
+        .filter(|change| after < change.to && change.from < until)
+        .collect()
+}
+
+/// What happened, and when.
+pub fn describe_unlogged(change: &UnloggedChange) -> String {
+    let what = match change.kind {
+        UnloggedKind::RangeDelete => "a range of keys was deleted",
+        UnloggedKind::Ingest => "files were ingested",
+    };
+    let (from, to) = (time::show(change.from).local, time::show(change.to).local);
+    format!("{what} between {from} and {to}, which no log contains")
+}
+
+/// What may be wrong in a restore across such a change.
+pub(super) fn effect_of(change: &UnloggedChange) -> &'static str {
+    match change.kind {
+        UnloggedKind::RangeDelete => "The deleted keys come back",
+        UnloggedKind::Ingest => {
+            "The ingested keys are missing, such as imported rows or a new index of TiDB"
+        }
+    }
+}
+
+/// Why nothing proves the log after `from` and up to `to`.
+pub(super) fn why_unproven(archive: &Archive, (from, to): (Ts, Ts)) -> String {
+    let seals = &archive.catalog().seals;
+    let mut uncounted = seals.uncounted.iter();
+    if let Some(found) = uncounted.find(|it| it.from < to && from < it.to) {
+        return found.reason.clone();
+    }
+    let reason = if seals.from <= from && to <= seals.until {
+        "a seal in `tikv-pitr/seals/` is missing or damaged, or another tool has compacted the log"
+    } else {
+        "no coordinator has sealed this time, and its metas carry no proof"
+    };
+    reason.to_owned()
+}
+
+/// A warning if the log goes on far beyond its checkpoint. A storage that fails ends the reader anyway.
+pub(super) async fn stale_checkpoint(archive: &Archive) -> Option<String> {
+    let newest = strays::flush_beyond_checkpoint(archive).await.ok()??;
+    Some(format!(
+        "the log was flushed until {}, but its checkpoint is {}, and nothing later can be restored. If this is a copy of an archive, \
+         copy `v1/global_checkpoint/` again; otherwise `tikv-pitr status` shows what holds the checkpoint back",
+        time::show(newest).local,
+        time::show(archive.info.log_max?).local
+    ))
+}

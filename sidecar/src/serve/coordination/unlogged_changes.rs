@@ -1,0 +1,314 @@
+//! Notices range deletes and ingested files, which no log contains, by the counters of the stores. They name no keys, so only the time
+//! goes into the catalog, and a snapshot of the cluster follows.
+//!
+//! PD has the counters that were read last ([`COUNTERS`]`<storage>`), so that the next coordinator notices what happened in between.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use pitr_cluster::net::status_address;
+use pitr_cluster::tasks::import_events::{self, ImportEvent};
+use pitr_cluster::tasks::{Task, imports};
+use pitr_coordinator::leadership::Beside;
+use pitr_coordinator::own_log::{PROCESS_START, sum_of};
+use pitr_format::Ts;
+use pitr_format::catalog::{UnloggedChange, UnloggedKind};
+use pitr_operations::cluster::{Cluster, pages};
+use pitr_operations::failure::Failure;
+use pitr_operations::log::lost_history;
+use pitr_operations::storage::uri_of_task;
+use pitr_proto::metapb::Store;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep};
+
+use crate::config::Config;
+use crate::serve::OpenStorage;
+use crate::serve::own_thread::on_own_thread;
+use crate::storage;
+
+const COUNTERS: &str = "/tikv-pitr/v1/store-counters/";
+/// Each running TiDB has a key below this.
+const TIDB_SERVERS: &[u8] = b"/tidb/server/info/";
+/// How often counters that have not changed are stored. The next coordinator knows no more exactly when a change was made.
+const STORE_INTERVAL: Duration = Duration::from_secs(300);
+/// A store may show a request some seconds after it has answered it.
+const COUNTER_DELAY: Duration = Duration::from_secs(10);
+const PAGES_AT_ONCE: usize = 8;
+
+/// `others`, and the check for changes that bypass the log.
+pub(super) fn with_unlogged_changes(cluster: &Cluster, config: &Config, others: Beside) -> Beside {
+    let interval = config.unlogged_check_interval.get();
+    if interval.is_zero() {
+        return others;
+    }
+    let (cluster, open_storage) = (cluster.clone(), storage::opener(&config.storage));
+    Arc::new(move |coordinated| {
+        let watcher = Watcher {
+            cluster: cluster.clone(),
+            open_storage: open_storage.clone(),
+            task: coordinated.task.clone(),
+            hold: coordinated.hold.subscribe(),
+            known: None,
+            stored_at: None,
+            imports: None,
+        };
+        let others = others(coordinated);
+        Box::pin(async move {
+            tokio::join!(watcher.run(interval), others);
+        })
+    })
+}
+
+/// What a store has counted since its process started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Counts {
+    started: u64,
+    deletes: u64,
+    destroys: u64,
+    ingests: u64,
+}
+
+/// By store: a time before its counts were read, and these.
+type Readings = BTreeMap<u64, (u64, Counts)>;
+
+impl Counts {
+    fn read(page: &[u8]) -> Self {
+        let page = String::from_utf8_lossy(page);
+        let requests = |kind| {
+            sum_of(
+                &page,
+                "tikv_grpc_msg_duration_seconds_count",
+                &format!("type=\"{kind}\""),
+            )
+        };
+        Counts {
+            started: sum_of(&page, PROCESS_START, ""),
+            deletes: requests("kv_delete_range"),
+            destroys: requests("unsafe_destroy_range"),
+            ingests: sum_of(&page, "tikv_import_ingest_count_count", ""),
+        }
+    }
+
+    /// What has happened since `before`. TiDB's garbage collection destroys the ranges of dropped tables, which nobody reads any more.
+    fn since(self, before: Counts, has_tidb: bool) -> impl Iterator<Item = UnloggedKind> {
+        let before = if before.started == self.started {
+            before
+        } else {
+            Counts::default()
+        };
+        let has_deleted =
+            self.deletes > before.deletes || (self.destroys > before.destroys && !has_tidb);
+        let kinds = [
+            has_deleted.then_some(UnloggedKind::RangeDelete),
+            (self.ingests > before.ingests).then_some(UnloggedKind::Ingest),
+        ];
+        kinds.into_iter().flatten()
+    }
+}
+
+/// The restores and imports that are registered in PD. Their keys are known, and noted elsewhere.
+struct Imports {
+    events: mpsc::Receiver<ImportEvent>,
+    running: BTreeSet<import_events::Import>,
+    ended_at: Option<Instant>,
+}
+
+impl Imports {
+    /// Whether one has run since shortly before this was asked last.
+    fn were_running(&mut self) -> bool {
+        let mut were_running = self.ended_at.is_some();
+        self.ended_at = self.ended_at.filter(|at| at.elapsed() < COUNTER_DELAY);
+        while let Ok(event) = self.events.try_recv() {
+            were_running = true;
+            match event {
+                ImportEvent::Began { import, .. } => drop(self.running.insert(import)),
+                ImportEvent::Ended(import) => {
+                    self.running.remove(&import);
+                    self.ended_at = Some(Instant::now());
+                }
+            }
+        }
+        were_running || !self.running.is_empty()
+    }
+}
+
+struct Watcher {
+    cluster: Cluster,
+    open_storage: OpenStorage,
+    task: Task,
+    /// Not empty while the archive may be that of another cluster.
+    hold: watch::Receiver<String>,
+    known: Option<Readings>,
+    stored_at: Option<Instant>,
+    imports: Option<Imports>,
+}
+
+impl Watcher {
+    async fn run(mut self, interval: Duration) {
+        let mut is_failing = false;
+        loop {
+            if self.hold.wait_for(String::is_empty).await.is_err() {
+                return;
+            }
+            let checked = self.check().await;
+            if let (Err(failure), false) = (&checked, is_failing) {
+                let (task, reason) = (&self.task.name, failure.one_line());
+                tracing::warn!(
+                    task,
+                    reason,
+                    "the check for range deletes and ingested files is retried"
+                );
+            }
+            is_failing = checked.is_err();
+            sleep(interval).await;
+        }
+    }
+
+    /// After a failure, the next check finds the same changes.
+    async fn check(&mut self) -> Result<(), Failure> {
+        let key = format!("{COUNTERS}{}", uri_of_task(&self.task.info));
+        let known = match self.known.clone() {
+            Some(known) => known,
+            None => self.load(&key).await?,
+        };
+        let (current, stores) = self.read_stores().await?;
+        let now = self.cluster.now().await?;
+        let is_changed = current
+            .iter()
+            .any(|(store, (_, counts))| known.get(store).map(|(_, known)| known) != Some(counts));
+        let is_explained = self.imports.as_mut().is_some_and(Imports::were_running);
+        if is_changed && !is_explained {
+            let has_tidb = !self.cluster.etcd.keys(TIDB_SERVERS).await?.is_empty();
+            let changes = changes(&known, &current, now, has_tidb);
+            let (cluster, task) = (self.cluster.clone(), self.task.info.clone());
+            if !changes.is_empty() {
+                let storage = (self.open_storage)(&task)?;
+                let uri = uri_of_task(&task);
+                on_own_thread(async move || {
+                    lost_history::record_unlogged(&cluster, &storage, &uri, &changes).await
+                })
+                .await?;
+            }
+        }
+        let mut next = known;
+        next.extend(current);
+        next.retain(|store, _| stores.contains(store));
+        let value = serde_json::to_vec(&next).map_err(Failure::internal)?;
+        self.known = Some(next);
+        if is_changed
+            || self
+                .stored_at
+                .is_none_or(|at| at.elapsed() >= STORE_INTERVAL)
+        {
+            self.stored_at = None;
+            self.cluster.etcd.put(key, value).await?;
+            self.stored_at = Some(Instant::now());
+        }
+        Ok(())
+    }
+
+    /// What the last coordinator has read. Follows the imports from then on.
+    async fn load(&mut self, key: &str) -> Result<Readings, Failure> {
+        let etcd = &self.cluster.etcd;
+        let stored = etcd.get(key.as_bytes()).await?;
+        let since = match &stored {
+            Some(stored) => stored.mod_revision,
+            None => imports::running(etcd).await?.1,
+        };
+        self.imports.get_or_insert_with(|| Imports {
+            events: import_events::follow(etcd.clone(), since, BTreeSet::new()),
+            running: BTreeSet::new(),
+            ended_at: None,
+        });
+        // A later version may have written it.
+        let readings = stored.and_then(|stored| serde_json::from_slice(&stored.value).ok());
+        Ok(self.known.insert(readings.unwrap_or_default()).clone())
+    }
+
+    /// The counts of the stores that answer, and the ids of all.
+    async fn read_stores(&self) -> Result<(Readings, BTreeSet<u64>), Failure> {
+        let (stores, at) = (self.cluster.tikv_stores().await?, self.cluster.now().await?);
+        let ids = stores.iter().map(|store| store.id).collect();
+        let security = self.cluster.pd.security();
+        let read = |store: Store| async move {
+            let page = pages::store_metrics(security, &status_address(&store).await).await;
+            Some((store.id, (at.get(), Counts::read(&page.ok()?))))
+        };
+        let reads = futures::stream::iter(stores)
+            .map(read)
+            .buffer_unordered(PAGES_AT_ONCE);
+        let readings: Vec<_> = reads.collect().await;
+        Ok((readings.into_iter().flatten().collect(), ids))
+    }
+}
+
+/// One change of each kind that a store has counted between two readings.
+fn changes(before: &Readings, after: &Readings, now: Ts, has_tidb: bool) -> Vec<UnloggedChange> {
+    let mut earliest = BTreeMap::new();
+    for (store, (_, counts)) in after {
+        let Some((at, known)) = before.get(store) else {
+            continue;
+        };
+        for kind in counts.since(*known, has_tidb) {
+            let from = earliest.entry(kind).or_insert(*at);
+            *from = (*at).min(*from);
+        }
+    }
+    let change = |(kind, from)| UnloggedChange {
+        kind,
+        from: Ts::new(from),
+        to: now,
+    };
+    earliest.into_iter().map(change).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::UnloggedKind::{Ingest, RangeDelete};
+    use super::*;
+
+    fn page(started: u64, [deletes, destroys, ingests]: [u64; 3]) -> Counts {
+        let requests = "tikv_grpc_msg_duration_seconds_count";
+        let text = format!(
+            "process_start_time_seconds {started}\n{requests}{{priority=\"unknown\",type=\"kv_delete_range\"}} {deletes}\n\
+             {requests}{{priority=\"unknown\",type=\"kv_get\"}} {started}\n\
+             {requests}{{priority=\"unknown\",type=\"unsafe_destroy_range\"}} {destroys}\ntikv_import_ingest_count_count {ingests}\n"
+        );
+        Counts::read(text.as_bytes())
+    }
+
+    #[test]
+    fn a_counter_that_rises_is_a_change_and_a_restart_is_none() {
+        let before = page(1, [3, 3, 3]);
+        for (after, has_tidb, expected) in [
+            (page(1, [3, 3, 3]), false, &[][..]),
+            (page(2, [0, 0, 0]), false, &[]),
+            (page(2, [1, 0, 0]), false, &[RangeDelete]),
+            (page(1, [3, 4, 4]), false, &[RangeDelete, Ingest]),
+            (page(1, [3, 4, 3]), true, &[]),
+            (page(1, [4, 3, 3]), true, &[RangeDelete]),
+        ] {
+            assert_eq!(
+                Vec::from_iter(after.since(before, has_tidb)),
+                expected,
+                "{after:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_change_may_be_as_old_as_the_last_reading_of_its_store() {
+        let (idle, deleted) = (page(1, [0, 0, 0]), page(1, [1, 0, 0]));
+        let before = Readings::from([(1, (10, idle)), (2, (20, idle)), (3, (5, idle))]);
+        let after = Readings::from([(1, (30, deleted)), (2, (30, deleted)), (4, (30, deleted))]);
+        let change = UnloggedChange {
+            kind: RangeDelete,
+            from: Ts::new(10),
+            to: Ts::new(31),
+        };
+        assert_eq!(changes(&before, &after, Ts::new(31), false), [change]);
+    }
+}

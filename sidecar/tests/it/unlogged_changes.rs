@@ -1,0 +1,140 @@
+//! Changes that no log contains, and the snapshots of the cluster that make up for them.
+
+use pitr_cluster::kv::KvClient;
+use serde_json::{Value, json};
+
+use crate::command::{Ran, tikv_pitr};
+use crate::pauses::Keys;
+use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
+
+const QUICK_CHECKS: &str = "unlogged-check-interval = \"1s\"\n";
+
+/// A logged cluster with the keys `a1` and `b1`, whose counters the coordinator has read.
+struct Logged {
+    cluster: Cluster,
+    client: Client,
+    archive: Storage,
+}
+
+impl Logged {
+    fn start(lines: &str) -> (Self, Sidecar) {
+        let (cluster, archive) = (Cluster::start(), Storage::new());
+        let client = Client::of(&cluster);
+        cluster.log_start(&archive.url()).json();
+        let sidecar = Sidecar::start_with(&cluster, lines);
+        client.put(b"a1", b"1");
+        client.put(b"b1", b"1");
+        cluster.wait_checkpoint(client.now());
+        let logged = Logged {
+            cluster,
+            client,
+            archive,
+        };
+        wait_until("the counters are stored", || {
+            logged.stored_counters().is_some()
+        });
+        (logged, sidecar)
+    }
+
+    fn stored_counters(&self) -> Option<String> {
+        let key = format!("/tikv-pitr/v1/store-counters/{}", self.archive.url());
+        String::from_utf8(Keys::of(&self.cluster).get(&key)?).ok()
+    }
+
+    fn delete_range(&self) {
+        let delete =
+            |pd| async move { KvClient::new(pd).delete_range("a".into(), "b".into()).await };
+        self.client.ask(delete).unwrap();
+    }
+
+    fn run(&self, args: &[&str]) -> Ran {
+        tikv_pitr(&[args, &["--json", "-s", &self.archive.url()]].concat())
+    }
+
+    fn warnings(&self) -> Value {
+        self.run(&["gaps"]).json()["warnings"].clone()
+    }
+
+    fn restore(&self, more: &[&str]) -> Ran {
+        let args = ["restore", "point", "-s", &self.archive.url()];
+        Cluster::start().run(&[&args[..], more].concat())
+    }
+}
+
+#[test]
+fn a_range_delete_is_reported_and_a_snapshot_of_the_cluster_follows() {
+    let (logged, sidecar) = Logged::start(QUICK_CHECKS);
+    // The next coordinator notices it.
+    sidecar.stop();
+    logged.delete_range();
+    let sidecar = Sidecar::start_with(&logged.cluster, QUICK_CHECKS);
+    let is_ended = || logged.warnings().to_string().contains("the snapshot of");
+    wait_until("a snapshot has the range delete", is_ended);
+    logged.cluster.wait_checkpoint(logged.client.now());
+    sidecar.stop();
+
+    let latest = logged.restore(&["--json"]).json();
+    assert_eq!(
+        (&latest["verified"], &latest["keys"], &latest["warnings"]),
+        (&json!(true), &json!(1), &json!([]))
+    );
+    let before_snapshot = (latest["base"]["at"]["tso"].as_u64().unwrap() - 1).to_string();
+    let across = logged.restore(&["--restored-ts", &before_snapshot]);
+    across.fails_with(23, &["a range of keys was deleted"]);
+    assert!(
+        across.stdout.contains("verified:    no"),
+        "{}",
+        across.stdout
+    );
+    let accepted = logged.restore(&["--restored-ts", &before_snapshot, "--accept-destroyed"]);
+    assert!(
+        accepted.code == 0 && !accepted.stdout.contains("verified:    yes"),
+        "{}",
+        accepted.stdout
+    );
+    logged
+        .run(&["base", "make", "--at", &before_snapshot])
+        .fails_with(11, &["PITR1704"]);
+}
+
+#[test]
+fn the_range_delete_of_our_own_restore_is_no_unlogged_change() {
+    let (logged, sidecar) = Logged::start(QUICK_CHECKS);
+    logged
+        .client
+        .put(b"v\xFDsetting", br#"{"Name":"v","UUID":"u"}"#);
+    logged.cluster.wait_checkpoint(logged.client.now());
+    let url = logged.archive.url();
+    let restore = [
+        "restore", "point", "--json", "-s", &url, "--volume", "v", "--as", "copy",
+    ];
+    logged.cluster.run(&restore).json();
+    let removed = logged
+        .cluster
+        .run(&[&restore[..], &["--abort", "--yes"]].concat());
+    assert_eq!(removed.code, 0, "{}", removed.stderr);
+    let is_counted = || !logged.stored_counters().unwrap().contains("\"deletes\":0");
+    wait_until("the coordinator has read the range delete", is_counted);
+    sidecar.stop();
+    let gaps = logged.run(&["gaps"]).stdout;
+    assert!(
+        gaps.contains("\"ingested\": true") && !gaps.contains("was deleted"),
+        "{gaps}"
+    );
+}
+
+#[test]
+fn a_snapshot_is_taken_on_request_although_there_is_one() {
+    let (logged, sidecar) = Logged::start("");
+    logged.run(&["base", "make"]).json();
+    let create = |task| {
+        logged
+            .cluster
+            .run(&["snapshot", "create", "--json", "--task-name", task])
+    };
+    let (first, second) = (create("t").json(), create("t").json());
+    assert_eq!((&first["keys"], &second["keys"]), (&json!(2), &json!(2)));
+    assert!(first["at"]["tso"].as_u64() < second["at"]["tso"].as_u64());
+    assert_eq!(create("other").error()["code"], "PITR1302");
+    sidecar.stop();
+}

@@ -1,0 +1,183 @@
+"""The proof of a log that a real tikv-server writes, and the changes that bypass it."""
+
+import json
+import os
+import pathlib
+import random
+import re
+import signal
+import threading
+import time
+import unittest
+from typing import Any
+
+from harness.import_client import new
+from harness.txn_client import Mixture, Refused
+from harness.workplace import end, wait_until
+from interop.launchers.fleet import http
+from interop.launchers.tikv_stores import version
+from interop.tikv.against_tikv import WithOwnLog
+
+# A flush interval, which is 10 s here, and a minute.
+LIMIT = 70
+RESTART_SECONDS = int(os.environ.get("PITR_RESTART_SECONDS") or 600)
+
+
+class Sealed(WithOwnLog):
+    def begin(self, stores: int = 1) -> None:
+        print(f"  {version()}", flush=True)
+        self.start_builtin(stores)
+        self.log_start("archive", "--source", "builtin")
+        self.url, self.metas = self.archive("archive"), self.place.path("archive/v1/backupmeta")
+
+    def write(self, prefix: bytes) -> None:
+        keys = [b"%s/%03d" % (prefix, n) for n in range(30)]
+        self.client.begin().put_together(keys, [os.urandom(1 + n * 20) for n in range(30)])
+
+    def gaps(self) -> dict[str, Any]:
+        report: dict[str, Any] = json.loads(self.place.tikv_pitr("gaps", "-s", self.url, "--json", ends=(0, 20)))
+        return report
+
+    def meta_files(self) -> set[pathlib.Path]:
+        return set(self.metas.glob("*.meta"))
+
+    def counter(self, series: str) -> float:
+        page = http(f"http://{self.fleet.servers[0].status}/metrics")
+        return sum(float(value) for value in re.findall(rf"^{series}\S* (\S+)$", page, re.MULTILINE))
+
+
+class Losses(Sealed):
+    def test_each_meta_is_missed_before_and_after_its_seal(self) -> None:
+        self.begin()
+        aside = self.place.path("aside.meta")
+        for turn in range(3):
+            known = self.meta_files()
+            # Long enough for its first reading of the counters.
+            time.sleep(3)
+            self.coordinator.send_signal(signal.SIGSTOP)
+            self.write(b"turn%d" % turn)
+            meta = wait_until("TiKV flushes", LIMIT, lambda known=known: self.meta_files() - known).pop()
+            meta.rename(aside)
+            self.coordinator.send_signal(signal.SIGCONT)
+            self.wait_logged()
+            # Not the latest time: a snapshot follows the loss.
+            self.assertIn("that no meta names", " ".join(self.gaps()["damaged"]))
+            self.place.tikv_pitr("verify", "restore", "-s", self.url, "--at", meta_end(meta), ends=(20,))
+            aside.rename(meta)
+            self.assertEqual(self.gaps()["damaged"], [])
+        self.write(b"last")
+        ts = self.wait_logged()
+        for meta in sorted(self.meta_files()):
+            meta.rename(aside)
+            self.assertIn(meta.name, " ".join(self.gaps()["damaged"]))
+            self.place.tikv_pitr("verify", "restore", "-s", self.url, "--at", meta_end(meta), ends=(20,))
+            aside.rename(meta)
+        self.assertEqual(self.gaps()["completeness"], "proven")
+        self.restores_equal("archive", ts)
+
+    def test_nothing_is_lost_when_a_store_is_killed_after_it_has_retried_a_flush(self) -> None:
+        self.begin()
+        self.write(b"first")
+        self.wait_logged()
+        aside = self.metas.with_name("aside")
+        self.metas.rename(aside)
+        self.metas.touch()
+        self.write(b"refused")
+        wait_until("a flush fails", LIMIT, lambda: self.counter("tikv_log_backup_errors"))
+        self.write(b"between")
+        # The retry comes some seconds later, and reports the progress of then.
+        succeeded = 'tikv_log_backup_flush_duration_sec_count{stage="save_files"}'
+        flushes = self.counter(succeeded)
+        self.metas.unlink()
+        aside.rename(self.metas)
+        wait_until("the retry succeeds", LIMIT, lambda: self.counter(succeeded) > flushes)
+        time.sleep(3)
+        end(self.fleet.servers[0].process, signal.SIGKILL)
+        self.fleet.servers[0].start()
+        self.write(b"after")
+        self.restores_equal("archive", self.wait_logged())
+        self.assertEqual(self.gaps()["completeness"], "proven")
+
+
+def meta_end(meta: pathlib.Path) -> int:
+    """The newest record of a meta, by its name."""
+    return int(re.findall(r"u([0-9A-F]{16})", meta.name)[0], 16)
+
+
+class Restarts(Sealed):
+    def test_restarts_of_stores_and_of_the_coordinator_under_load_cause_no_gap(self) -> None:
+        self.begin(3)
+        mixture, stop = Mixture(self.client, b"mixture/", seed=3), threading.Event()
+
+        def load() -> None:
+            while not stop.wait(0.2):
+                try:
+                    mixture.step()
+                except Refused:
+                    continue
+
+        writer = threading.Thread(target=load)
+        writer.start()
+        self.addCleanup(stop.set)
+        began, choice, restarts = time.monotonic(), random.Random(1), [0, 0]
+        while time.monotonic() - began < RESTART_SECONDS:
+            time.sleep(choice.uniform(5, 25))
+            how, store = choice.choice([signal.SIGKILL, signal.SIGTERM]), choice.choice([None, None, *self.fleet.servers])
+            end(store.process if store else self.coordinator, how)
+            store.start() if store else self.start_coordinator()
+            restarts[store is None] += 1
+        stop.set()
+        writer.join()
+        ts = self.wait_logged(seconds=400)
+        report = self.gaps()
+        print(f"  {restarts[0]} restarts of stores, {restarts[1]} of the coordinator, {report['metas']} metas", flush=True)
+        self.assertEqual((report["completeness"], report["gaps"], report.get("warnings")), ("proven", [], None), report)
+        self.restores_equal("archive", ts)
+
+
+class Snapshots(Sealed):
+    def test_three_generations_of_made_snapshots_equal_the_cluster(self) -> None:
+        self.begin()
+        for turn in range(3):
+            self.write(b"generation%d" % (turn % 2))
+            ts = self.wait_logged()
+            made = json.loads(self.place.tikv_pitr("base", "make", "-s", self.url, "--at", ts, "--json"))
+            self.assertEqual(f"{made['scan_digest']} over {made['keys']} keys", self.fleet.scan_digest(ts))
+            self.place.tikv_pitr("log", "truncate", "-s", self.url, "--keep-daily", 1, "--yes")
+        self.write(b"last")
+        self.restores_equal("archive", self.wait_logged())
+        self.assertEqual(self.gaps()["completeness"], "proven")
+
+    def test_range_deletes_are_reported_and_a_snapshot_ends_them(self) -> None:
+        self.begin()
+        for prefix in (b"a", b"b", b"c"):
+            self.write(prefix)
+        self.wait_logged()
+        destroy = new("kvrpcpb.UnsafeDestroyRangeRequest", start_key=b"b", end_key=b"c")
+        store = self.client.store(self.fleet.stores[0]["id"])
+        deletes = [
+            lambda: self.client.call("KvDeleteRange", b"a", start_key=b"a", end_key=b"b"),
+            lambda: self.client.unary(store, "/tikvpb.Tikv/UnsafeDestroyRange", destroy),
+        ]
+        for number, delete in enumerate(deletes, 1):
+            delete()
+            began = time.monotonic()
+            wait_until("status reports it", LIMIT, self.is_delete_reported)
+            print(f"  reported after {time.monotonic() - began:.0f} s", flush=True)
+            across = self.client.now()
+            if number == 2:
+                # The coordinator would wait for an hour.
+                self.fleet.verb("snapshot", "create", "--task-name", "t")
+            wait_until("a snapshot follows", 2 * LIMIT, lambda: not self.is_delete_reported())
+            ts = self.wait_logged()
+            self.assertEqual(len(self.gaps()["warnings"]), number)
+            to = f"rocksdb:{self.place.path(f'across-{number}')}"
+            self.place.tikv_pitr("restore", "point", "-s", self.url, "--to", to, "--restored-ts", across, ends=(23,))
+        self.restores_equal("archive", ts)
+
+    def is_delete_reported(self) -> bool:
+        return "a range of keys was deleted" in json.dumps(self.fleet.log_status())
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,120 @@
+//! A store that writes the log itself: its metas have no chain, it counts its log files, and a coordinator seals them.
+
+use std::collections::BTreeSet;
+
+use pitr_archive::seals::Sealer;
+use pitr_format::Ts;
+use pitr_format::chain::ChainLink;
+use pitr_format::meta::{decode_metadata, encode_metadata};
+use pitr_format::object_name::{META_DIR, MetaName};
+use pitr_format::seal::{Counters, Round, SEALS_DIR, StoreReading};
+
+use crate::World;
+use crate::steps::Sealing;
+
+/// So few that most sequences have parts, and some merge them.
+const RECENT_METAS: usize = 2;
+
+/// What the store and its coordinator know.
+#[derive(Default)]
+pub(crate) struct TikvLog {
+    counters: Counters,
+    /// The registration of the task, its first checkpoint, and the counters then.
+    registration: Option<(i64, Ts, Counters)>,
+    /// Metas that the next seal will have.
+    unsealed: BTreeSet<String>,
+    sealed: BTreeSet<String>,
+}
+
+impl TikvLog {
+    /// The process of the store starts again.
+    pub fn restart(&mut self, now_ms: u64) {
+        self.counters = Counters {
+            started: now_ms,
+            ..Counters::default()
+        };
+    }
+
+    /// The next flush belongs to another task.
+    pub fn stop_task(&mut self) {
+        self.registration = None;
+        self.unsealed.clear();
+    }
+}
+
+impl World {
+    /// Turns the last flush into one of TiKV, and seals it. `resolved` is its progress.
+    pub(crate) async fn finish_tikv_flush(&mut self, sealing: Sealing, resolved: Ts, now: Ts) {
+        let first = (self.now_ms as i64, self.checkpoint, self.tikv.counters);
+        let (registration, begin, baseline) = *self.tikv.registration.get_or_insert(first);
+        let may_lose = self.tikv.unsealed.is_empty() && !self.is_harmed(SEALS_DIR);
+        let written = self.remove_chain();
+        self.tikv.unsealed.extend(written.clone());
+        if sealing == Sealing::Later || !self.catch_up().await {
+            return;
+        }
+        let round = Round {
+            registration,
+            begin,
+            stored: self.checkpoint,
+            candidate: resolved,
+            now,
+            stores: vec![StoreReading {
+                store: 1,
+                counters: Some(self.tikv.counters),
+                baseline: Some(baseline),
+                ..StoreReading::default()
+            }],
+        };
+        // Without new progress there is no round.
+        if resolved <= self.checkpoint {
+            return;
+        }
+        if let Some(meta) = written.filter(|_| sealing == Sealing::AfterLoss && may_lose) {
+            self.storage.contents().harm(&meta, None);
+            self.tikv.unsealed.clear();
+            (self.was_harmed, self.target.may_refuse) = (true, true);
+        }
+        let mut sealer = Sealer::new(self.shared(), self.process.env());
+        sealer.recent_metas = RECENT_METAS;
+        sealer.seal(&round).await.unwrap();
+        self.tikv.sealed.append(&mut self.tikv.unsealed);
+    }
+
+    /// Nothing shows that a checkpoint of TiKV has changed, or that a meta is missing which no seal names.
+    pub(crate) fn unprovable_objects(&self) -> BTreeSet<String> {
+        let (lacks_seal, lacks_meta) = (self.is_harmed(SEALS_DIR), self.is_harmed(META_DIR));
+        let is_unprovable = |path: &&String| {
+            path.ends_with(".ts")
+                || path.starts_with(META_DIR) && (lacks_seal || !self.tikv.sealed.contains(*path))
+                || path.starts_with(SEALS_DIR) && lacks_meta
+        };
+        let contents = self.storage.contents();
+        let paths = contents.objects.keys().filter(|_| self.is_written_by_tikv);
+        paths.filter(is_unprovable).cloned().collect()
+    }
+
+    fn is_harmed(&self, folder: &str) -> bool {
+        let contents = self.storage.contents();
+        contents.harmed.keys().any(|path| path.starts_with(folder))
+    }
+
+    /// Takes the tags and the note out of the observer's meta, and counts its log files. Returns its path, unless it was empty.
+    fn remove_chain(&mut self) -> Option<String> {
+        let mut contents = self.storage.contents();
+        let is_chained =
+            |path: &&String| path.starts_with(META_DIR) && ChainLink::of(path).is_some();
+        let chained = contents.objects.keys().find(is_chained)?.clone();
+        let mut metadata =
+            decode_metadata(&contents.objects.remove(&chained).unwrap().bytes).unwrap();
+        metadata.files.clear();
+        metadata.file_groups.first()?;
+        for group in &metadata.file_groups {
+            self.tikv.counters.files += 1;
+            self.tikv.counters.bytes += group.length;
+        }
+        let path = MetaName::parse(&chained).unwrap().write();
+        contents.set(&path, encode_metadata(&metadata));
+        Some(path)
+    }
+}

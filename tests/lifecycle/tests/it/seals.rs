@@ -1,0 +1,228 @@
+//! The proof of a log that TiKV writes.
+
+use pitr_archive::seals::Sealer;
+use pitr_archive::{Archive, Env, meta_index};
+use pitr_format::meta::{decode_metadata, encode_metadata};
+use pitr_format::object_name::{META_DIR, MetaName, checkpoint_path};
+use pitr_format::seal::{Counters, Round, SEALS_DIR, StoreReading};
+use pitr_format::{Ts, checkpoint_ts};
+use pitr_lifecycle::steps::{Command, Reader, Sealing, Time};
+use pitr_lifecycle::{Setup, Step, World};
+use pitr_operations::failure::Failure;
+use pitr_operations::timeline::completeness::{CompletenessReport, Verdict, find_gaps};
+use pitr_operations::timeline::{LogSource, Timeline, When};
+
+/// A log with one write in each flush.
+fn log(flushes: &[Sealing]) -> World {
+    let mut world = World::new(Setup {
+        is_written_by_tikv: true,
+        ..Setup::default()
+    });
+    for (sealing, key) in flushes.iter().zip(64..) {
+        world
+            .run(&[Step::Write(key), Step::FlushSealed(*sealing)])
+            .unwrap();
+    }
+    world
+}
+
+fn paths(world: &World, folder: &str) -> Vec<String> {
+    let contents = world.storage.contents();
+    let paths = contents.objects.keys();
+    paths
+        .filter(|path| path.starts_with(folder))
+        .cloned()
+        .collect()
+}
+
+fn timeline(world: &World) -> Timeline {
+    world
+        .block_on(Timeline::open(world.shared(), Env::default()))
+        .unwrap()
+}
+
+fn gaps(world: &World) -> CompletenessReport {
+    world
+        .block_on(find_gaps(&timeline(world), &When::default()))
+        .unwrap()
+}
+
+/// The warnings of a reader of the latest time.
+fn open(world: &World) -> Result<String, Failure> {
+    let state = world.block_on(LogSource::whole(timeline(world)).open())?;
+    Ok(state.warnings().iter().map(ToString::to_string).collect())
+}
+
+#[test]
+fn each_sealed_meta_that_is_lost_or_changed_is_named_with_its_keys() {
+    let world = log(&[Sealing::AtOnce; 9]);
+    assert_eq!(gaps(&world).completeness, Verdict::Proven);
+    assert_eq!(open(&world).unwrap(), "");
+    for meta in paths(&world, META_DIR) {
+        let mut changed = decode_metadata(&world.storage.contents().objects[&meta].bytes).unwrap();
+        changed.file_groups[0].data_files_info[0].region_id += 1;
+        for wrong in [None, Some(encode_metadata(&changed))] {
+            world.storage.contents().harm(&meta, wrong);
+            assert!(open(&world).unwrap_err().what.contains(&meta));
+            let report = gaps(&world);
+            assert_eq!((report.completeness, report.gaps.len()), (Verdict::Gaps, 1));
+            assert!(report.gaps[0].ranges[0].len() < 20, "{:?}", report.gaps);
+            world.storage.contents().repair();
+        }
+    }
+}
+
+#[test]
+fn a_meta_that_is_lost_before_its_seal_is_a_gap_until_it_is_back() {
+    for position in 0..3 {
+        let mut flushes = [Sealing::AtOnce; 3];
+        flushes[position] = Sealing::AfterLoss;
+        let mut world = log(&flushes);
+        let refusal = open(&world).unwrap_err();
+        assert!(refusal.what.contains("that no meta names"), "{refusal}");
+        world.run(&[Step::Repair]).unwrap();
+        assert_eq!(gaps(&world).completeness, Verdict::Proven);
+        world.run(&[Step::Write(70), Step::Flush]).unwrap();
+        assert_eq!(open(&world).unwrap(), "");
+    }
+}
+
+#[test]
+fn a_time_without_a_seal_is_unknown_and_its_log_file_without_a_meta_is_named() {
+    let world = log(&[Sealing::AtOnce, Sealing::Later, Sealing::Later]);
+    let warning = open(&world).unwrap();
+    assert!(
+        warning.contains("no coordinator has sealed") && !warning.contains(".log"),
+        "{warning}"
+    );
+    let meta = paths(&world, META_DIR).remove(1);
+    world.storage.contents().harm(&meta, None);
+    assert!(open(&world).unwrap().contains("A meta is probably lost"));
+    assert_eq!(gaps(&world).logs_without_meta.len(), 1);
+}
+
+#[test]
+fn a_lost_seal_makes_its_time_unknown() {
+    let world = log(&[Sealing::AtOnce; 3]);
+    let part = paths(&world, SEALS_DIR).remove(0);
+    world.storage.contents().harm(&part, None);
+    assert!(open(&world).unwrap().contains(SEALS_DIR));
+    assert_eq!(gaps(&world).completeness, Verdict::Unknown);
+}
+
+#[test]
+fn snapshots_are_made_of_a_sealed_log_and_not_across_a_range_delete() {
+    let mut world = log(&[Sealing::AtOnce]);
+    let generation = [
+        Step::Write(66),
+        Step::Flush,
+        Step::Run(Command::MakeBase(Time::End)),
+        Step::Run(Command::KeepDaily(1)),
+        Step::Read(Reader::Restore, Time::End),
+    ];
+    let newest = |world: &World| {
+        timeline(world)
+            .archive()
+            .catalog()
+            .snapshots
+            .last()
+            .unwrap()
+            .at
+    };
+    for _ in 0..3 {
+        world.run(&generation).unwrap();
+        assert_eq!(newest(&world), world.checkpoint);
+    }
+    let before = newest(&world);
+    world.run(&[Step::DeleteRange]).unwrap();
+    world.run(&generation).unwrap();
+    assert_eq!(newest(&world), before);
+    assert!(open(&world).unwrap().contains("The deleted keys come back"));
+    world.run(&[Step::Snapshot, Step::Flush]).unwrap();
+    assert_eq!(open(&world).unwrap(), "");
+}
+
+#[test]
+fn a_copy_with_an_old_checkpoint_says_that_its_log_goes_on() {
+    let mut world = log(&[Sealing::AtOnce]);
+    let old = checkpoint_ts::encode(world.checkpoint).to_vec();
+    for _ in 0..4 {
+        world.run(&[Step::Write(65); 10]).unwrap();
+        world.run(&[Step::Flush]).unwrap();
+    }
+    assert_eq!(open(&world).unwrap(), "");
+    world
+        .storage
+        .contents()
+        .set(&checkpoint_path(1), old.into());
+    assert!(open(&world).unwrap().contains("v1/global_checkpoint/"));
+    assert_eq!(gaps(&world).warnings.len(), 1);
+}
+
+#[test]
+fn thirty_days_of_flushes_are_opened_in_at_most_100_requests() {
+    const FLUSH_MS: u64 = 3 * 60 * 1000;
+    const FLUSHES_PER_SEAL: u64 = 40;
+    let world = log(&[Sealing::AtOnce]);
+    let first = paths(&world, META_DIR).remove(0);
+    let mut metadata = decode_metadata(&world.storage.contents().objects[&first].bytes).unwrap();
+    let archive = world
+        .block_on(Archive::open(world.shared(), Env::default()))
+        .unwrap();
+    let seals = &archive.catalog().seals;
+    let mut counters: Counters = seals.stores[0].counters.unwrap();
+    let (mut sealer, mut stored) = (Sealer::new(world.shared(), Env::default()), seals.until);
+    for number in 1..=30 * 24 * 20 {
+        let now = Ts::compose(world.checkpoint.physical_ms() + number * FLUSH_MS, 0);
+        // All of them name the log file of the first flush, which a plan does not read.
+        let group = &mut metadata.file_groups[0];
+        let slice = &mut group.data_files_info[0];
+        (slice.min_ts, slice.max_ts, slice.min_begin_ts_in_default_cf) =
+            (now.get(), now.get(), now.get());
+        (group.min_ts, group.max_ts) = (now.get(), now.get());
+        (counters.files, counters.bytes) = (counters.files + 1, counters.bytes + group.length);
+        (metadata.min_ts, metadata.max_ts) = (now.get(), now.get());
+        let path = MetaName::of_flush(now, &metadata).write();
+        world
+            .storage
+            .contents()
+            .set(&path, encode_metadata(&metadata));
+        if number % FLUSHES_PER_SEAL == 0 {
+            let round = Round {
+                registration: seals.registration,
+                stored,
+                candidate: now,
+                now,
+                stores: vec![StoreReading {
+                    store: 1,
+                    counters: Some(counters),
+                    ..StoreReading::default()
+                }],
+                ..Round::default()
+            };
+            assert_eq!(world.block_on(sealer.seal(&round)).unwrap(), []);
+            stored = now;
+        }
+    }
+    let end = checkpoint_ts::encode(stored).to_vec();
+    world
+        .storage
+        .contents()
+        .set(&checkpoint_path(1), end.into());
+    let (storage, env) = (world.shared(), Env::default());
+    while !world
+        .block_on(meta_index::extend(&storage, &env))
+        .unwrap()
+        .is_done
+    {}
+    assert!(paths(&world, SEALS_DIR).len() < 30);
+
+    world.storage.contents().requests = 0;
+    let report = gaps(&world);
+    assert_eq!(
+        (report.completeness, report.metas),
+        (Verdict::Proven, 14_401)
+    );
+    let requests = world.storage.contents().requests;
+    assert!(requests <= 100, "{requests}");
+}
