@@ -77,7 +77,7 @@ pub struct Catalog {
     pub unlogged: Vec<UnloggedChange>,
 }
 
-/// A change that only the counters of a store have shown.
+/// A change that the coordinator has noticed, without knowing its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnloggedChange {
     /// What it was.
@@ -98,6 +98,8 @@ pub enum UnloggedKind {
     RangeDelete,
     /// SST files were ingested.
     Ingest,
+    /// TiDB changed its schema, which may build an index or rewrite rows past the log.
+    SchemaChange,
 }
 
 /// What another cluster had written. It is recognized if it comes back from a copy of the archive, or if a listing had missed it.

@@ -1,5 +1,5 @@
 //! Where TiDB keeps tables and databases: the user (raw) keys of each. Only what is needed to say which keys a note of BR
-//! concerns. Source: pingcap/tidb `pkg/tablecodec`, `pkg/meta/meta.go`, `pkg/structure/{hash, type}.go`.
+//! concerns, and whether the schema has changed. Source: pingcap/tidb `pkg/tablecodec`, `pkg/meta/meta.go`, `pkg/structure/{hash, type}.go`.
 
 use bytes::Bytes;
 
@@ -8,6 +8,8 @@ use crate::slice::classify;
 
 /// Flag of the fields of a hash in TiDB's schema.
 const HASH_DATA: u64 = b'h' as u64;
+/// Flag of a single value there.
+const STRING_DATA: u64 = b's' as u64;
 
 /// All keys that begin with `prefix`; an empty end is unbounded.
 fn with_prefix(prefix: Vec<u8>) -> (Bytes, Bytes) {
@@ -30,6 +32,19 @@ pub fn table(id: i64) -> (Bytes, Bytes) {
     let mut prefix = b"t".to_vec();
     prefix.extend(((id as u64) ^ 1 << 63).to_be_bytes());
     with_prefix(prefix)
+}
+
+/// The queued and running DDL jobs: `mysql.tidb_ddl_job`.
+pub fn ddl_jobs() -> (Bytes, Bytes) {
+    table((1 << 48) - 2)
+}
+
+/// The key of the version of the schema, which each step of a DDL job raises.
+pub fn schema_version() -> Bytes {
+    let mut key = b"m".to_vec();
+    append_encoded(b"SchemaVersionKey", &mut key);
+    key.extend(STRING_DATA.to_be_bytes());
+    key.into()
 }
 
 /// The table of a key of its data; `None` for other keys.

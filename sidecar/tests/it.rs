@@ -138,6 +138,8 @@ mod surfaces;
 mod system;
 #[path = "it/tasks.rs"]
 mod tasks;
+#[path = "it/tidb.rs"]
+mod tidb;
 #[path = "it/tikv_versions.rs"]
 mod tikv_versions;
 #[path = "it/timeline.rs"]

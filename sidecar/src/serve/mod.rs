@@ -16,6 +16,7 @@ mod authority;
 mod builtin;
 mod capture;
 mod coordination;
+mod foreign_imports;
 mod log_sorting;
 mod own_thread;
 mod reporting;

@@ -6,7 +6,7 @@ use pitr_archive::meta_index;
 use pitr_archive::sorted::pace::Limits;
 use pitr_format::Ts;
 use pitr_format::lock::TRUNCATING;
-use pitr_format::object_name::HOLDS_DIR;
+use pitr_format::object_name::{HOLDS_DIR, ROOT_DIR};
 use pitr_format::sorted_part::SORTED_DIR;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::compact::compact;
@@ -260,8 +260,8 @@ impl World {
                 versions.push((repaired(&before), repaired(&after)));
             }
             for (before, after) in versions {
-                if let Err(refusal) = self.probe_any(after.clone(), at, &begins).await?
-                    && !was_read_from_sorted_part(&refusal, &before, &after)
+                if let Err(refusal) = self.probe_any(after, at, &begins).await?
+                    && !was_read_from_sorted_part(&refusal, &before)
                     && self.probe_any(before, at, &begins).await?.is_ok()
                 {
                     return Invariant::NothingPromisedIsDeleted
@@ -291,19 +291,15 @@ impl World {
     }
 }
 
-/// A sorted part hides a damaged log file only from the restores that read the part. With a new snapshot or after a take-over, they
-/// may read the log instead. Nothing was deleted then, and they work again with the file back.
-fn was_read_from_sorted_part(
-    refusal: &Failure,
-    before: &ModelStorage,
-    after: &ModelStorage,
-) -> bool {
-    let (before, after) = (before.contents().clone(), after.contents());
-    let paths = before.objects.keys();
-    let parts: Vec<_> = paths.filter(|path| path.starts_with(SORTED_DIR)).collect();
-    let is_named = |path: &String| path.ends_with(".log") && refusal.what.contains(path);
-    !parts.is_empty()
-        && parts.iter().all(|part| after.objects.contains_key(*part))
+/// A sorted part is a cache: it hides a damaged log file or meta only as long as it is there and a restore chooses it. Such a time must still be
+/// restorable with the object back.
+fn was_read_from_sorted_part(refusal: &Failure, before: &ModelStorage) -> bool {
+    let before = before.contents();
+    let is_named = |path: &String| path.starts_with(ROOT_DIR) && refusal.what.contains(path);
+    before
+        .objects
+        .keys()
+        .any(|path| path.starts_with(SORTED_DIR))
         && before.harmed.keys().any(is_named)
 }
 

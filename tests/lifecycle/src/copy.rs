@@ -3,6 +3,7 @@
 use pitr_authority::claim::object;
 use pitr_format::Ts;
 use pitr_format::claim::{Claim, short_name};
+use pitr_format::object_name::META_DIR;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::move_out::move_out_or_close;
@@ -106,6 +107,22 @@ impl World {
                 }
                 (self.original, self.log_state) = (Some(original), LogState::Stopped);
             }
+        }
+        // The first meta of the copy repeats what the last one of the original proves, and has to go all the same.
+        let has_harmed_meta = before
+            .contents()
+            .harmed
+            .keys()
+            .any(|path| path.starts_with(META_DIR));
+        if has_harmed_meta {
+            let after = std::mem::replace(&mut self.storage, storage.fork());
+            before.contents().repair();
+            self.repair();
+            let checked = self
+                .check_promises(before, Some(Ts::ZERO), common_until)
+                .await;
+            self.storage = after;
+            return checked;
         }
         self.check_promises(before, Some(Ts::ZERO), common_until)
             .await

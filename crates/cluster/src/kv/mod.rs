@@ -13,6 +13,7 @@ mod resolve;
 mod scan;
 mod scan_page;
 mod split;
+mod tidb;
 mod write;
 mod written_since;
 
@@ -21,4 +22,5 @@ pub use leftovers::{Leftover, LeftoverKind};
 pub use raw::{RawKey, RawScope, RawSearch, SHORT_KEY, find_raw_keys};
 pub use resolve::{HeldLock, LockMode, LockReport, resolve_locks};
 pub use scan::{KvClient, Scan};
+pub use tidb::TidbSchema;
 pub use written_since::NewerWrite;

@@ -10,6 +10,7 @@ pub mod raw_keys;
 pub mod reachability;
 pub mod scan;
 pub mod task_state;
+pub mod tidb;
 
 use std::sync::Arc;
 use std::time::Duration;

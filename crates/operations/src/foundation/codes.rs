@@ -545,7 +545,7 @@ codes! {
     }
     RestoredAroundGaps = 1512 {
         title: "Restored, but changes are missing from the archive",
-        cause: "`--accept-gaps` was given, and the archive has gaps. Or a range was deleted or files were ingested since the last snapshot, which no log contains.",
+        cause: "`--accept-gaps` was given, and the archive has gaps. Or a range was deleted, files were ingested or the schema of TiDB changed since the last snapshot, which no log contains.",
         effect: "The target holds what the archive holds. Keys in a gap may have old values, or be missing.",
         action: "Compare the data of the gaps, which `tikv-pitr gaps` lists, with another source before the target is used."
     }
@@ -644,6 +644,12 @@ codes! {
         cause: "Versioning is off, or was suspended: whatever is deleted there now is gone.",
         effect: "Nothing was changed.",
         action: "Turn versioning on, and repeat the command."
+    }
+    TidbNotVerified = 1529 {
+        title: "Restored, but TiDB may be wrong on this data",
+        cause: "The schema of TiDB changed after the snapshot, or a DDL job was open at the restored time.",
+        effect: "The target holds what the archive holds. An index may be empty, and TiDB continues an open job when it starts.",
+        action: "Restore into a new cluster, to a time before the statement was issued or after the next snapshot; or restore with `br`."
     }
     AdminAddressTaken = 1601 {
         title: "The admin address is in use",

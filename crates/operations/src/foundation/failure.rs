@@ -126,7 +126,7 @@ impl Code {
             }
             LagOverLimit | NotProtected => Exit::Lag,
             HistoryGone | ArchiveIncomplete => Exit::Gap,
-            ProofNotMade | RestoredAroundGaps => Exit::Unverified,
+            ProofNotMade | RestoredAroundGaps | TidbNotVerified => Exit::Unverified,
             RestoredInPart | RestoreAborted | LastFlushFailed | OutputLost => Exit::Partial,
             ClusterUnreachable | NoStoresYet | PdFull | ClockBehind | SidecarSilent
             | TikvDoesNotFlush | StorageUnreachable | StorageFull | SnapshotNotTaken

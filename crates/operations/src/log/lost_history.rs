@@ -11,12 +11,11 @@
 use std::time::Duration;
 
 use pitr_authority::claim::terms;
-use pitr_authority::{archive_identity, history};
+use pitr_authority::history;
 use pitr_cluster::etcd::{compare, op};
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
-use pitr_format::catalog::UnloggedChange;
 use pitr_storage::SharedStorage;
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +24,7 @@ use crate::cluster::gc_holds;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::json;
-use crate::timeline::{base, catalog, doubts};
+use crate::timeline::base;
 use crate::{storage, time};
 
 /// Where PD keeps that an archive needs a new snapshot.
@@ -99,47 +98,6 @@ pub async fn require_snapshot(
 pub async fn require(cluster: &Cluster, uri: &str, due: &SnapshotDue) -> Result<(), Failure> {
     cluster.etcd.put(key(uri), json::encode(due)).await?;
     Ok(())
-}
-
-/// Records changes that no log contains, and requires a snapshot after them. Those from before the archive do not concern it.
-pub async fn record_unlogged(
-    cluster: &Cluster,
-    storage: &SharedStorage,
-    uri: &str,
-    changes: &[UnloggedChange],
-) -> Result<(), Failure> {
-    archive_identity::check_presence(storage).await?;
-    let archive = catalog::open(storage).await?;
-    let start = archive.info.backup_meta.as_ref().map(|head| head.start_ts);
-    let changes: Vec<_> = changes
-        .iter()
-        .filter(|change| Some(change.from) >= start)
-        .collect();
-    let Some(last) = changes.last() else {
-        return Ok(());
-    };
-    catalog::record(&archive, |catalog| {
-        changes
-            .iter()
-            .for_each(|change| catalog.put_unlogged(**change))
-    })
-    .await?;
-    let newest = base::newest(storage).await?;
-    let has_led_to_snapshot = |earlier: &UnloggedChange| {
-        Some(earlier.to) <= newest
-            && time::lag(last.to, earlier.to) < 2 * REPEATED_SNAPSHOT_INTERVAL
-    };
-    let due = SnapshotDue {
-        after: last.to.get(),
-        reason: doubts::describe_unlogged(last),
-        is_repeated: archive.catalog().unlogged.iter().any(has_led_to_snapshot),
-    };
-    tracing::warn!(
-        uri,
-        reason = due.reason,
-        "the archive needs a snapshot of the cluster"
-    );
-    require(cluster, uri, &due).await
 }
 
 /// Returns the snapshot that an archive still needs. Once it is there, the key in PD is removed.

@@ -3,7 +3,6 @@
 pub mod already_running;
 pub mod compact;
 mod continued_archive;
-pub mod foreign_imports;
 pub mod lost_history;
 pub mod move_out;
 mod new_archive;

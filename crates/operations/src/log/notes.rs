@@ -53,6 +53,8 @@ pub enum Note {
     OwnLogBackup(String),
     /// The ranges hold no keys, or also those of others.
     Ranges(String),
+    /// The cluster holds data of TiDB.
+    Tidb,
     /// The cluster holds a part of a restore.
     PartOfRestore(String),
     /// What another cluster had written into the archive was taken out.
@@ -128,6 +130,7 @@ impl fmt::Display for Note {
                      by `storage.ca-path`"
                 }
             }),
+            Note::Tidb => f.write_str(crate::cluster::tidb::COVERAGE),
             Note::RawKeys(raw_keys) => f.write_str(&raw_keys.note().unwrap_or_default()),
             Note::JuiceFs(text)
             | Note::Advancer(text)

@@ -23,9 +23,9 @@ use pitr_storage::{Location, SharedStorage};
 use super::notes::Note;
 use super::status::{holds_keys, note_of_no_keys};
 use super::{already_running, continued_archive, new_archive, new_credentials};
-use crate::cluster::Cluster;
 use crate::cluster::raw_keys::{self, RawKeys};
 use crate::cluster::reachability;
+use crate::cluster::{Cluster, tidb};
 use crate::cluster::{advancer, gc_holds, scan};
 use crate::codes::Code;
 use crate::failure::Failure;
@@ -246,6 +246,7 @@ async fn inspect(
     .await?;
     notes.extend(volumes.into_iter().map(Note::JuiceFs));
     notes.extend(advancer::note(cluster).await?.map(Note::Advancer));
+    notes.extend(tidb::schema(cluster).await.map(|_| Note::Tidb));
     let has_keys = holds_keys(cluster, &request.ranges, now).await;
     notes.extend(note_of_no_keys(&request.ranges, has_keys).map(Note::Ranges));
     if let Some(last) = LastRestore::read(cluster).await? {

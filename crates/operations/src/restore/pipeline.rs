@@ -25,8 +25,8 @@ use super::store_space::{RestoredBytes, StoreSpace};
 use super::volume_restore::{VolumeOrigin, VolumeRestore};
 use super::write::{Written, write};
 use super::{checks, juicefs_counters, ledger};
-use crate::cluster::Cluster;
 use crate::cluster::raw_keys::RawKeys;
+use crate::cluster::{Cluster, tidb};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::failures::{self, interrupted};
@@ -135,6 +135,8 @@ pub struct Restored {
     pub proof: Option<Proof>,
     /// What must be read before the target is used.
     pub warnings: Vec<String>,
+    /// Whether the target shows what the archive holds, and nothing is known to be wrong with that.
+    pub is_verified: bool,
     /// Why the restore is no success all the same.
     pub problem: Option<Failure>,
 }
@@ -222,6 +224,7 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
         plan,
         cluster_id: cluster.pd.cluster_id(),
         proof: None,
+        is_verified: false,
         problem: None,
         written,
     };
@@ -237,6 +240,11 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
             restored.problem = Some(failure);
         }
     }
+    if restored.proof.is_some() && restored.plan.log.is_some() && restored.plan.volume.is_none() {
+        let judged = judge_tidb(&cluster, &mut restored).await;
+        restored.problem = restored.problem.or(judged.err());
+    }
+    restored.is_verified = restored.problem.is_none();
     record(&restored).await;
     restored.problem = restored.problem.or(renamed.err());
     Ok(restored)
@@ -506,6 +514,15 @@ impl Restored {
         let what = format!("restored, but {}", missing.what);
         Err(Failure::new(Code::RestoredAroundGaps, what).at(missing.place))
     }
+}
+
+/// Fails if the target has data of TiDB that may be wrong although its keys are right.
+async fn judge_tidb(cluster: &Cluster, restored: &mut Restored) -> Result<(), Failure> {
+    let Some(schema) = cluster.kv().tidb_schema().await? else {
+        return Ok(());
+    };
+    restored.warnings.push(tidb::BEFORE_START.to_owned());
+    tidb::judge(&schema, restored.plan.base.as_ref().map(|base| base.ts))
 }
 
 /// Leaves the result in the archive of a log, where `status` finds it.

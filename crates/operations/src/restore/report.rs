@@ -190,8 +190,7 @@ impl RestoreReport {
             record_digest: report.digest_out.to_string(),
             scan_digest: proof.then.to_string(),
             keys: proof.then.count(),
-            verified: restored.plan.missing_changes().is_none()
-                && proof.holds(&report.expected_scan),
+            verified: restored.is_verified,
             completeness: log.completeness.completeness,
             changes_only: log.changes_only,
             base: restored.plan.base.as_ref().map(BaseReport::of),

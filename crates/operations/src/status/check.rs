@@ -18,10 +18,10 @@ use pitr_storage::{Location, SharedStorage, StorageErrorKind};
 use rustix::fs::{Access, access};
 use tokio::time::timeout;
 
-use crate::cluster::Cluster;
 use crate::cluster::members::{self, Member, StoreStatus};
 use crate::cluster::reachability;
 use crate::cluster::task_state::StateOnStore;
+use crate::cluster::{Cluster, tidb};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::juicefs::volumes;
@@ -76,6 +76,8 @@ pub async fn look(mut report: Report, request: &Request) -> Report {
             );
             if let Err(failure) = of_cluster(&mut report, &cluster, &request.clouds).await {
                 report.failed("cluster", &failure);
+            } else if tidb::schema(&cluster).await.is_some() {
+                report.add("TiDB", tidb::COVERAGE);
             }
         }
         Err(failure) => report.failed("PD", &failure),

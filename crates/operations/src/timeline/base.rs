@@ -107,7 +107,7 @@ pub async fn list(archive: &SharedStorage) -> Result<Vec<(Ts, String)>, Failure>
 }
 
 /// The time of the newest finished snapshot that a take-over has not disowned.
-pub(crate) async fn newest(archive: &SharedStorage) -> Result<Option<Ts>, Failure> {
+pub async fn newest(archive: &SharedStorage) -> Result<Option<Ts>, Failure> {
     let (opened, listed) = (super::catalog::open(archive).await?, list(archive).await?);
     let is_own = |(_, folder): &&(Ts, String)| !opened.catalog().is_foreign(folder);
     Ok(listed.iter().rfind(is_own).map(|(at, _)| *at))

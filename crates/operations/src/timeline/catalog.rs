@@ -134,6 +134,21 @@ pub(super) async fn has_objects_before(
     finished: &[(Ts, String)],
     until: Ts,
 ) -> Result<bool, Failure> {
+    let known = &archive.catalog().snapshots;
+    let is_used = |folder: &String| {
+        known
+            .iter()
+            .any(|entry| entry.at >= until && entry.uses.contains(folder))
+    };
+    // Its list may be lost.
+    for entry in known
+        .iter()
+        .filter(|entry| entry.at < until && !is_used(&entry.folder))
+    {
+        if !archive.storage().list(&entry.folder).await?.is_empty() {
+            return Ok(true);
+        }
+    }
     Ok(finished.iter().any(|(at, _)| *at < until)
         || !Truncation::plan(archive, until).await?.metas.is_empty())
 }

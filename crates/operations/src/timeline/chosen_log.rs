@@ -5,7 +5,6 @@ use pitr_archive::Archive;
 use pitr_archive::coverage::ProofScope;
 use pitr_archive::plan::plan_with_scope;
 use pitr_format::EncodedRange;
-use pitr_format::catalog::UnloggedKind;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::{Plan, Window};
 
@@ -90,12 +89,6 @@ impl ChosenLog {
             stale.flatten().map(Warning::StaleCheckpoint),
         ];
         let unlogged = doubts::unlogged_changes(archive, base.as_ref(), start.restored);
-        let firsts = [UnloggedKind::RangeDelete, UnloggedKind::Ingest].map(|kind| {
-            let mut changes = unlogged.iter().copied();
-            changes
-                .find(|change| change.kind == kind)
-                .map(Warning::Unlogged)
-        });
         // All other keys of the target are ignored.
         let is_part = is_narrowed || !ranges.iter().any(ranges::is_everything);
         let window = Window {
@@ -112,7 +105,11 @@ impl ChosenLog {
             origin: Origin {
                 timeline: timeline.clone(),
                 watch,
-                warnings: warnings.into_iter().chain(firsts).flatten().collect(),
+                warnings: warnings
+                    .into_iter()
+                    .flatten()
+                    .chain(unlogged.into_iter().map(Warning::Unlogged))
+                    .collect(),
                 accept_destroyed: policy.accept_destroyed,
                 is_snapshot_in_doubt: start.is_in_doubt,
             },

@@ -1,5 +1,7 @@
 //! Reasons why a state may be wrong although the archive is not known to lack anything.
 
+use std::collections::BTreeSet;
+
 use pitr_archive::{Archive, strays};
 use pitr_format::Ts;
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
@@ -10,7 +12,7 @@ use crate::time;
 /// How to get a snapshot of the cluster.
 pub(crate) const TAKE_SNAPSHOT: &str = "`tikv-pitr snapshot create`";
 
-/// The changes past the log that a restore to `restored` may lack, or that its snapshot may show too early.
+/// The first change of each kind past the log that a restore to `restored` may lack, or that its snapshot may show too early.
 pub(super) fn unlogged_changes(
     archive: &Archive,
     base: Option<&Base>,
@@ -20,20 +22,21 @@ pub(super) fn unlogged_changes(
     let entry = base.and_then(|base| catalog.snapshot(&base.folder));
     let until = entry.map_or(restored, |entry| entry.read_until.max(restored));
     let after = base.map_or(Ts::ZERO, |base| base.ts);
-    let changes = catalog.unlogged.iter().copied();
+    let mut kinds = BTreeSet::new();
+    let mut changes = catalog.unlogged.clone();
+    changes.retain(|change| after < change.to && change.from < until && kinds.insert(change.kind));
     changes
-        .filter(|change| after < change.to && change.from < until)
-        .collect()
 }
 
 /// What happened, and when.
 pub fn describe_unlogged(change: &UnloggedChange) -> String {
     let what = match change.kind {
-        UnloggedKind::RangeDelete => "a range of keys was deleted",
-        UnloggedKind::Ingest => "files were ingested",
+        UnloggedKind::RangeDelete => "a range of keys was deleted past the log",
+        UnloggedKind::Ingest => "files were ingested past the log",
+        UnloggedKind::SchemaChange => "the schema of TiDB changed",
     };
     let (from, to) = (time::show(change.from).local, time::show(change.to).local);
-    format!("{what} between {from} and {to}, which no log contains")
+    format!("{what} between {from} and {to}")
 }
 
 /// What may be wrong in a restore across such a change.
@@ -43,6 +46,7 @@ pub(super) fn effect_of(change: &UnloggedChange) -> &'static str {
         UnloggedKind::Ingest => {
             "The ingested keys are missing, such as imported rows or a new index of TiDB"
         }
+        UnloggedKind::SchemaChange => "A new index or a changed column may lack its data",
     }
 }
 

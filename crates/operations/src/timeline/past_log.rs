@@ -1,7 +1,7 @@
 //! Data that the log lacks: BR put it into the cluster without passing through the log, or other tools removed it from the log.
 //! The archive has notes about both, so that `status` does not need to read the metas, and so that the coordinator takes a
-//! snapshot with the missing data. Who writes them: [`crate::timeline::ingest_notes`] for our own restores, [`crate::log::foreign_imports`] for tools that a
-//! coordinator saw at work, and BR itself.
+//! snapshot with the missing data. Who writes them: [`crate::timeline::ingest_notes`] for our own restores, the coordinator for tools that it
+//! saw at work, and BR itself.
 
 use pitr_archive::coverage::PastLog;
 use pitr_cluster::tasks::imports;
@@ -36,8 +36,8 @@ pub fn bypasses(past_log: &PastLog, timeline: &Timeline) -> Vec<Hole> {
     holes.into_iter().map(Hole::from).collect()
 }
 
-/// Notes the end of restores by BR that were cut off, once nothing is restored any more. Where sidecars write the log, the notes of
-/// [`crate::log::foreign_imports`] usually have the end already.
+/// Notes the end of restores by BR that were cut off, once nothing is restored any more. The notes of the coordinator
+/// usually have the end already.
 pub async fn end_cut_off(cluster: &Cluster, archive: &SharedStorage) -> Result<(), Failure> {
     let mut open = read(archive).await?.ingested;
     open.retain(|note| is_of_br(note) && note.end.is_none());

@@ -16,11 +16,11 @@ use pitr_cluster::tasks::{Task, imports};
 use pitr_format::{EncodedRange, Ts};
 use pitr_operations::cluster::pause_key::Pause;
 use pitr_operations::failure::Failure;
-use pitr_operations::log::foreign_imports;
 use tokio::sync::watch;
 
 use super::Capture;
 use crate::admin::Metrics;
+use crate::serve::foreign_imports;
 
 /// The tools of others that are at work now.
 pub(in crate::serve) type RunningImports = watch::Receiver<BTreeSet<Import>>;

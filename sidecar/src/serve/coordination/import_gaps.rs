@@ -11,10 +11,10 @@ use pitr_cluster::tasks::{Task, TaskError};
 use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::failure::Failure;
-use pitr_operations::log::foreign_imports;
 use tokio::time::sleep;
 
 use crate::serve::OpenStorage;
+use crate::serve::foreign_imports;
 
 pub(super) struct ImportGaps {
     pub cluster: Cluster,

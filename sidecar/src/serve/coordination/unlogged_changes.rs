@@ -1,5 +1,5 @@
 //! Notices range deletes and ingested files, which no log contains, by the counters of the stores. They name no keys, so only the time
-//! goes into the catalog, and a snapshot of the cluster follows.
+//! goes into the catalog, and a snapshot of the cluster follows. The same holds for a change of the schema of TiDB.
 //!
 //! PD has the counters that were read last ([`COUNTERS`]`<storage>`), so that the next coordinator notices what happened in between.
 
@@ -8,18 +8,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use pitr_authority::archive_identity;
 use pitr_cluster::net::status_address;
 use pitr_cluster::tasks::import_events::{self, ImportEvent};
 use pitr_cluster::tasks::{Task, imports};
 use pitr_coordinator::leadership::Beside;
 use pitr_coordinator::own_log::{PROCESS_START, sum_of};
-use pitr_format::Ts;
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
-use pitr_operations::cluster::{Cluster, pages};
+use pitr_format::{Ts, tidb_keys};
+use pitr_operations::cluster::{Cluster, pages, tidb};
 use pitr_operations::failure::Failure;
-use pitr_operations::log::lost_history;
+use pitr_operations::log::lost_history::{self, REPEATED_SNAPSHOT_INTERVAL, SnapshotDue};
 use pitr_operations::storage::uri_of_task;
+use pitr_operations::timeline::{base, catalog, doubts};
+use pitr_operations::{ranges, time};
 use pitr_proto::metapb::Store;
+use pitr_storage::SharedStorage;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
@@ -37,6 +41,8 @@ const STORE_INTERVAL: Duration = Duration::from_secs(300);
 /// A store may show a request some seconds after it has answered it.
 const COUNTER_DELAY: Duration = Duration::from_secs(10);
 const PAGES_AT_ONCE: usize = 8;
+/// The schema of TiDB is read like the counts of a store with this id, which none has.
+const SCHEMA: u64 = 0;
 
 /// `others`, and the check for changes that bypass the log.
 pub(super) fn with_unlogged_changes(cluster: &Cluster, config: &Config, others: Beside) -> Beside {
@@ -69,6 +75,8 @@ struct Counts {
     deletes: u64,
     destroys: u64,
     ingests: u64,
+    /// For [`SCHEMA`]: when its version was committed.
+    schema: u64,
 }
 
 /// By store: a time before its counts were read, and these.
@@ -89,6 +97,7 @@ impl Counts {
             deletes: requests("kv_delete_range"),
             destroys: requests("unsafe_destroy_range"),
             ingests: sum_of(&page, "tikv_import_ingest_count_count", ""),
+            schema: 0,
         }
     }
 
@@ -104,6 +113,7 @@ impl Counts {
         let kinds = [
             has_deleted.then_some(UnloggedKind::RangeDelete),
             (self.ingests > before.ingests).then_some(UnloggedKind::Ingest),
+            (self.schema > before.schema).then_some(UnloggedKind::SchemaChange),
         ];
         kinds.into_iter().flatten()
     }
@@ -187,10 +197,8 @@ impl Watcher {
             if !changes.is_empty() {
                 let storage = (self.open_storage)(&task)?;
                 let uri = uri_of_task(&task);
-                on_own_thread(async move || {
-                    lost_history::record_unlogged(&cluster, &storage, &uri, &changes).await
-                })
-                .await?;
+                on_own_thread(async move || record(&cluster, &storage, &uri, &changes).await)
+                    .await?;
             }
         }
         let mut next = known;
@@ -231,7 +239,11 @@ impl Watcher {
     /// The counts of the stores that answer, and the ids of all.
     async fn read_stores(&self) -> Result<(Readings, BTreeSet<u64>), Failure> {
         let (stores, at) = (self.cluster.tikv_stores().await?, self.cluster.now().await?);
-        let ids = stores.iter().map(|store| store.id).collect();
+        let ids = stores
+            .iter()
+            .map(|store| store.id)
+            .chain([SCHEMA])
+            .collect();
         let security = self.cluster.pd.security();
         let read = |store: Store| async move {
             let page = pages::store_metrics(security, &status_address(&store).await).await;
@@ -240,9 +252,63 @@ impl Watcher {
         let reads = futures::stream::iter(stores)
             .map(read)
             .buffer_unordered(PAGES_AT_ONCE);
-        let readings: Vec<_> = reads.collect().await;
+        let mut readings: Vec<_> = reads.collect().await;
+        if ranges::overlap(
+            &self.task.ranges,
+            &ranges::of_key(&tidb_keys::schema_version()),
+        ) {
+            let changed_at = tidb::schema(&self.cluster)
+                .await
+                .and_then(|schema| schema.changed_at);
+            let counts = changed_at.map(|ts| Counts {
+                schema: ts.get(),
+                ..Counts::default()
+            });
+            readings.push(counts.map(|counts| (SCHEMA, (at.get(), counts))));
+        }
         Ok((readings.into_iter().flatten().collect(), ids))
     }
+}
+
+/// Records changes that no log contains, and requires a snapshot after them. Those from before the archive do not concern it.
+async fn record(
+    cluster: &Cluster,
+    storage: &SharedStorage,
+    uri: &str,
+    changes: &[UnloggedChange],
+) -> Result<(), Failure> {
+    archive_identity::check_presence(storage).await?;
+    let archive = catalog::open(storage).await?;
+    let start = archive.info.backup_meta.as_ref().map(|head| head.start_ts);
+    let changes: Vec<_> = changes
+        .iter()
+        .filter(|change| Some(change.from) >= start)
+        .collect();
+    let Some(last) = changes.last() else {
+        return Ok(());
+    };
+    catalog::record(&archive, |catalog| {
+        changes
+            .iter()
+            .for_each(|change| catalog.put_unlogged(**change))
+    })
+    .await?;
+    let newest = base::newest(storage).await?;
+    let has_led_to_snapshot = |earlier: &UnloggedChange| {
+        Some(earlier.to) <= newest
+            && time::lag(last.to, earlier.to) < 2 * REPEATED_SNAPSHOT_INTERVAL
+    };
+    let due = SnapshotDue {
+        after: last.to.get(),
+        reason: doubts::describe_unlogged(last),
+        is_repeated: archive.catalog().unlogged.iter().any(has_led_to_snapshot),
+    };
+    tracing::warn!(
+        uri,
+        reason = due.reason,
+        "the archive needs a snapshot of the cluster"
+    );
+    lost_history::require(cluster, uri, &due).await
 }
 
 /// One change of each kind that a store has counted between two readings.

@@ -1,7 +1,9 @@
 //! Damage to the log that random sequences rarely hit.
 
+use pitr_archive::{Archive, Env};
 use pitr_format::claim::CLAIM_DIR;
-use pitr_format::object_name::{LOG_SUFFIX, META_DIR};
+use pitr_format::object_name::{LOG_SUFFIX, META_DIR, TRUNCATE_SAFEPOINT};
+use pitr_format::{Ts, truncate_safepoint};
 use pitr_lifecycle::steps::{Command, Reader, Sealing, Time};
 use pitr_lifecycle::{Setup, Step, World};
 
@@ -72,4 +74,29 @@ fn the_truncation_of_an_idle_log_of_tikv_without_a_claim_leaves_its_end_restorab
     world.storage.contents().harm(&claim, None);
     assert!(world.run(&[TRUNCATE]).is_ok());
     assert_eq!(paths(&world, |path| path.starts_with(META_DIR)).len(), 1);
+}
+
+#[test]
+fn a_wrong_safepoint_does_not_become_final_while_the_snapshot_before_it_lacks_its_list() {
+    let mut world = World::new(Setup {
+        has_older_data: true,
+        ..Setup::default()
+    });
+    let log = [Step::Snapshot, Step::Write(64), Step::Flush, TRUNCATE];
+    world.run(&log).unwrap();
+    let snapshot = Ts::compose(world.start.physical_ms() + 1000, 0);
+    let wrong = truncate_safepoint::encode(snapshot.next());
+    world
+        .storage
+        .contents()
+        .harm(TRUNCATE_SAFEPOINT, Some(wrong.into()));
+    world
+        .storage
+        .contents()
+        .harm(&format!("bases/{snapshot}/backupmeta"), None);
+    world
+        .run(&[Step::Run(Command::Upkeep), Step::Repair])
+        .unwrap();
+    let archive = world.block_on(Archive::open(world.shared(), Env::default()));
+    assert_eq!(archive.unwrap().info.log_min(), snapshot);
 }

@@ -1,4 +1,4 @@
-//! What BR and TiDB Lightning put into the cluster past a log that sidecars write. No change stream delivers it, so the
+//! What BR and TiDB Lightning put into the cluster past a log. No log contains it, so the
 //! archive has to say that these keys are missing, until a snapshot has them.
 //!
 //! Everything counts that they may have written ([`Ingested`]). From 8.5.5 on BR documents in the archive itself which tables
@@ -9,10 +9,9 @@ use pitr_cluster::tasks::Task;
 use pitr_cluster::tasks::import_events::Import;
 use pitr_format::ingested::Ingested;
 use pitr_format::{EncodedRange, Ts, tidb_keys};
+use pitr_operations::failure::Failure;
+use pitr_operations::timeline::ingest_notes;
 use pitr_storage::SharedStorage;
-
-use crate::failure::Failure;
-use crate::timeline::ingest_notes;
 
 /// Returns whether a log of these ranges has keys that these tools write.
 pub fn is_affected(logged: &[EncodedRange]) -> bool {
