@@ -88,6 +88,8 @@ pub struct PendingFile {
     pub listed: Ts,
     /// Its size.
     pub bytes: u64,
+    /// It may have been counted already, or never be.
+    pub is_doubtful: bool,
 }
 
 /// A meta as it was when it was sealed.
@@ -192,7 +194,7 @@ pub struct StoreReading {
     pub baseline: Option<Counters>,
     /// Its progress counts although its counters cannot be read.
     pub is_unchecked: bool,
-    /// It stopped while it had reported more than it had flushed, and another process had raised the checkpoint by that.
+    /// It stopped or was paused while it had reported more than it had flushed, and another process had raised the checkpoint by that.
     pub has_lost_flush: bool,
 }
 

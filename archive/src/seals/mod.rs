@@ -26,7 +26,7 @@ use self::tally::{Flushed, compare};
 use crate::catalog;
 use crate::env::Env;
 use crate::meta_index::names::flushed_since;
-use crate::open::{ArchiveError, MetaObject, read_bytes};
+use crate::open::{ArchiveError, ArchiveInfo, MetaObject, read_bytes};
 
 /// Metas that the catalog holds before they are moved into a part.
 const RECENT_METAS: usize = 32;
@@ -94,20 +94,24 @@ impl Sealer {
         &mut self,
         before: &Seals,
         round: &Round,
-    ) -> Result<(Seals, Vec<Loss>), StorageError> {
+    ) -> Result<(Seals, Vec<Loss>), ArchiveError> {
         let continued = tally::continue_for(before, round);
         let mut since = continued.until.earlier(UPLOAD_MS);
         let oldest = continued.from.earlier(UPLOAD_MS);
         let search_since = oldest.max(continued.until.earlier(SEARCH_MS));
+        let mut is_truncated = None;
         loop {
             let mut next = continued.clone();
             let (metas, flushed) = self.read_new(&next, since, round.now).await?;
             next.recent.extend(metas);
-            let losses = compare(&mut next, round, &flushed);
-            if losses.is_empty() || since <= search_since {
+            let losses = compare(&mut next, round, &flushed, is_truncated == Some(true));
+            if losses.is_empty() || is_truncated.is_some() {
                 return Ok((next, losses));
             }
-            since = search_since;
+            // After the listing: a truncation states its end before it removes anything.
+            let info = ArchiveInfo::read(self.storage.as_ref(), self.env.clock.as_ref()).await?;
+            is_truncated = Some(info.truncate_safepoint > continued.until);
+            since = search_since.min(since);
         }
     }
 
@@ -157,6 +161,7 @@ fn describe(path: String, bytes: Bytes, now: Ts) -> Option<(SealedMeta, u64, Vec
         flush_ts,
         listed: now,
         bytes: group.length,
+        is_doubtful: false,
     });
     let slices = || content.slices.iter().map(|slice| &slice.info);
     let meta = SealedMeta {

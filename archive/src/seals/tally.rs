@@ -46,8 +46,13 @@ pub(super) fn continue_for(before: &Seals, round: &Round) -> Seals {
     seals
 }
 
-/// Moves the seals up to the candidate of the round, and returns the new losses.
-pub(super) fn compare(seals: &mut Seals, round: &Round, flushed: &Flushed) -> Vec<Loss> {
+/// Moves the seals up to the candidate of the round, and returns the new losses. `is_truncated`: past the newest seal.
+pub(super) fn compare(
+    seals: &mut Seals,
+    round: &Round,
+    flushed: &Flushed,
+    is_truncated: bool,
+) -> Vec<Loss> {
     let (from, mut losses) = (seals.until, Vec::new());
     // Progress that nobody has checked is part of the checkpoint, so flushes may be needed that only an earlier process has counted.
     let is_overtaken = round.stored > from;
@@ -60,10 +65,10 @@ pub(super) fn compare(seals: &mut Seals, round: &Round, flushed: &Flushed) -> Ve
             store,
             ..StoreTally::default()
         });
-        if is_interrupted(&tally, reading) {
+        let new = flushed.get(&store).map_or(&[][..], Vec::as_slice);
+        if is_interrupted(&tally, reading, new.len() as u64) {
             interrupted = Some(store);
         }
-        let new = flushed.get(&store).map_or(&[][..], Vec::as_slice);
         let mut lose = |files, bytes| {
             let to = round.now;
             losses.push(Loss {
@@ -74,10 +79,14 @@ pub(super) fn compare(seals: &mut Seals, round: &Round, flushed: &Flushed) -> Ve
                 to,
             });
         };
-        match compare_store(&mut tally, reading, new, round) {
+        match compare_store(&mut tally, reading, new, round, from == round.begin) {
             Finding::Counted => {}
             Finding::Uncounted(why) => {
                 seals.add_uncounted(from, round.now, format!("store {store} {why}"));
+            }
+            Finding::Missing(..) if is_truncated => {
+                let reason = "the log was truncated before it was sealed".to_owned();
+                seals.add_uncounted(from, round.now, reason);
             }
             Finding::Missing(files, bytes) => lose(files, bytes),
         }
@@ -91,7 +100,9 @@ pub(super) fn compare(seals: &mut Seals, round: &Round, flushed: &Flushed) -> Ve
         .or(removed.map(|tally| tally.store))
         .filter(|_| is_overtaken)
     {
-        let reason = format!("store {store} stopped before its last flushes were counted");
+        let reason = format!(
+            "store {store} stopped, or a flush of it failed, while the checkpoint was raised without a seal"
+        );
         seals.add_uncounted(from, round.stored, reason);
     }
     losses.iter().for_each(|loss| seals.add_loss(loss.clone()));
@@ -99,12 +110,15 @@ pub(super) fn compare(seals: &mut Seals, round: &Round, flushed: &Flushed) -> Ve
     losses
 }
 
-/// Whether the process that was counted last has ended since.
-fn is_interrupted(tally: &StoreTally, reading: &StoreReading) -> bool {
-    match (tally.counters, reading.counters) {
-        (Some(before), Some(now)) => !tally.is_down && has_restarted(before, now),
-        (None, Some(_)) => false,
-        (_, None) => !tally.is_down,
+/// Whether the store may have reported progress that its counters do not vouch for: a process of it has ended, or a flush has failed.
+fn is_interrupted(tally: &StoreTally, reading: &StoreReading, new_files: u64) -> bool {
+    let Some(now) = reading.counters else {
+        return !tally.is_down || new_files > 0;
+    };
+    match tally.counters {
+        Some(before) if !has_restarted(before, now) => before.errors != now.errors,
+        Some(_) if !tally.is_down => true,
+        _ => now.errors > 0 || now.files < new_files,
     }
 }
 
@@ -117,6 +131,7 @@ fn compare_store(
     reading: &StoreReading,
     new: &[PendingFile],
     round: &Round,
+    is_first_round: bool,
 ) -> Finding {
     let had_pending = !tally.pending.is_empty();
     tally.pending.extend(new);
@@ -133,8 +148,13 @@ fn compare_store(
     let same_process = before.filter(|before| !has_restarted(*before, now));
     let base = same_process.unwrap_or_default();
     let (files, bytes) = (now.files - base.files, now.bytes - base.bytes);
-    let sizes: Vec<_> = tally.pending.iter().map(|file| file.bytes).collect();
     let is_silent = same_process.is_some() && now.files == 0 && had_pending && !new.is_empty();
+    let may_have_surplus = same_process.is_none_or(|before| before.errors != now.errors);
+    let all: Vec<_> = tally.pending.iter().map(|file| file.bytes).collect();
+    let last = tally.pending.last().copied();
+    // A doubtful file of the right size must not stand in for a lost one. The flush that it belongs to would be the next to be counted.
+    tally.pending.retain(|file| !file.is_doubtful || files == 0);
+    let sizes: Vec<_> = tally.pending.iter().map(|file| file.bytes).collect();
     if let Some(end) = find_run(&sizes, files, bytes).filter(|_| !is_silent) {
         // Earlier ones will never be counted: their flush failed after the upload, or an earlier process wrote them.
         tally.pending.drain(..end);
@@ -142,21 +162,30 @@ fn compare_store(
         tally.pending.retain(|file| file.listed >= expired);
         let surplus = tally.pending.len().saturating_sub(MAX_PENDING);
         tally.pending.drain(..surplus);
+        for file in &mut tally.pending {
+            file.is_doubtful |= may_have_surplus || is_first_round;
+        }
         return Finding::Counted;
     }
     // Only the last flush may still be counted.
-    let last = tally.pending.last().map(|file| file.flush_ts);
-    tally.pending.retain(|file| Some(file.flush_ts) == last);
+    tally
+        .pending
+        .retain(|file| Some(file.flush_ts) == last.map(|last| last.flush_ts));
+    tally
+        .pending
+        .iter_mut()
+        .for_each(|file| file.is_doubtful = true);
     let listed_bytes = sizes
         .iter()
         .fold(0, |sum: u64, size| sum.saturating_add(*size));
     let missing_files = files.saturating_sub(sizes.len() as u64);
     let missing_bytes = bytes.saturating_sub(listed_bytes);
-    let may_have_surplus = same_process.is_none_or(|before| before.errors != now.errors);
     if is_silent {
         Finding::Uncounted("does not count its log files")
     } else if before.is_none() {
         Finding::Uncounted("had flushed before the coordinator read its counters")
+    } else if find_run(&all, files, bytes).is_some() {
+        Finding::Uncounted("has counted a log file that may or may not be one of an earlier meta")
     } else if may_have_surplus && (missing_files, missing_bytes) == (0, 0) {
         Finding::Uncounted("wrote metas that it did not count")
     } else {
@@ -175,6 +204,7 @@ mod tests {
         seals: Seals,
         counters: Counters,
         second: u64,
+        is_truncated: bool,
     }
 
     impl Log {
@@ -183,6 +213,7 @@ mod tests {
                 seals: Seals::default(),
                 counters: Counters::default(),
                 second: 1,
+                is_truncated: false,
             }
         }
 
@@ -216,9 +247,15 @@ mod tests {
                 flush_ts: Ts::new(stored.get() + order),
                 listed: now,
                 bytes: *bytes,
+                is_doubtful: false,
             });
             self.seals = continue_for(&self.seals, &round);
-            let losses = compare(&mut self.seals, &round, &[(1, files.collect())].into());
+            let losses = compare(
+                &mut self.seals,
+                &round,
+                &[(1, files.collect())].into(),
+                self.is_truncated,
+            );
             losses.iter().map(|loss| (loss.files, loss.bytes)).collect()
         }
 
@@ -245,12 +282,13 @@ mod tests {
     #[test]
     fn a_meta_may_be_listed_before_it_is_counted_but_not_the_other_way_round() {
         let mut log = Log::new();
+        assert_eq!(log.flush(&[5], &[5]), []);
         assert_eq!(log.flush(&[10], &[10, 20]), []);
         assert_eq!(log.flush(&[20, 30], &[30]), []);
         assert!(log.is_proven());
         assert_eq!(log.flush(&[40, 50], &[50]), [(1, 40)]);
         assert_eq!(log.flush(&[60], &[60]), []);
-        assert!(!log.is_proven() && log.seals.proves(at(4), at(5)));
+        assert!(!log.is_proven() && log.seals.proves(at(5), at(6)));
     }
 
     #[test]
@@ -258,7 +296,27 @@ mod tests {
         let mut log = Log::new();
         log.counters.errors = 1;
         assert_eq!(log.flush(&[], &[10]), []);
-        assert_eq!(log.flush(&[20], &[]), [(0, 10)]);
+        assert_eq!(log.flush(&[20], &[]), [(1, 20)]);
+        // Nor does one that was counted, and has the same size.
+        assert_eq!(log.flush(&[47, 47], &[47]), [(1, 47)]);
+        assert_eq!(log.flush(&[47], &[]), []);
+        assert!(!log.seals.proves(at(4), at(5)));
+    }
+
+    #[test]
+    fn metas_that_were_truncated_before_their_seal_are_no_loss() {
+        let mut log = Log::new();
+        log.is_truncated = true;
+        assert_eq!(log.flush(&[10, 20], &[20]), []);
+        assert!(!log.is_proven());
+    }
+
+    #[test]
+    fn a_failed_flush_costs_the_proof_if_somebody_else_has_raised_the_checkpoint() {
+        let mut log = Log::new();
+        log.counters.errors = 1;
+        log.round(&[10], &[10], |round| round.stored = round.candidate);
+        assert!(!log.is_proven());
     }
 
     #[test]

@@ -190,6 +190,7 @@ impl Coordinator {
         let (doubt, mut doubts) = mpsc::channel(1);
         let (found, endpoints) = watch::channel(Arc::default());
         let shared = Arc::new(Leadership {
+            began: tokio::time::Instant::now(),
             pd: self.pd.clone(),
             etcd: self.etcd.clone(),
             tasks: self.tasks.fenced(candidate.condition()),

@@ -5,7 +5,7 @@
 //! checkpoint, so if that has been raised by such a report, these changes are lost.
 //!
 //! So progress counts only after the counters of its store were read: if they show a recent error, one more flush has to succeed first;
-//! if the store has restarted or does not answer, its progress is forgotten.
+//! if the store has restarted or does not answer, its progress is forgotten. A pause drops the temporary files too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,6 +51,8 @@ struct Store {
     is_unchecked: bool,
     /// It went away before it had flushed all that it reported.
     has_left_early: bool,
+    /// The same if the process that does not answer turns out to have ended.
+    may_have_left_early: bool,
 }
 
 impl Store {
@@ -66,7 +68,11 @@ impl Store {
             let outage = self.last.map_or(Duration::ZERO, |_| METRICS_OUTAGE);
             let is_running = |at: Duration| at > since + outage && now < at + REPORT_TIMEOUT;
             self.is_unchecked = self.reported_at.is_some_and(is_running);
-            self.has_left_early |= was_behind;
+            self.may_have_left_early |= was_behind;
+            // One failed request does not mean that it is down.
+            self.has_left_early |=
+                self.may_have_left_early && !self.is_unchecked && now > since + METRICS_OUTAGE;
+            self.may_have_left_early &= !self.has_left_early;
             return !self.is_unchecked;
         };
         let is_same_process = |last: &Reading| {
@@ -75,6 +81,7 @@ impl Store {
         let same = self.last.filter(is_same_process);
         let may_have_restarted =
             same.is_none() && (self.last.is_some() || self.unreadable_since.is_some());
+        let was_behind = std::mem::take(&mut self.may_have_left_early) || was_behind;
         if same.is_none() {
             self.has_left_early |= was_behind;
             self.safe_at = 0;
@@ -145,6 +152,15 @@ impl FlushGuard {
         let verdict = Verdict::Raise(*earlier);
         self.waiting = Some((candidate, behind));
         verdict
+    }
+
+    /// The task was paused or resumed: the stores read again from the checkpoint. The caller forgets the reports.
+    pub fn restart_task(&mut self) {
+        self.waiting = None;
+        for store in self.stores.values_mut().filter(|store| store.is_behind()) {
+            store.has_left_early = true;
+            store.safe_at = store.last.unwrap_or_default().flushes + 2;
+        }
     }
 
     /// Whether the progress of a store counts although its metrics cannot be read.
@@ -219,6 +235,26 @@ mod tests {
             verdicts(Some((1, 0, 0)), &later),
             [Wait(7), Forget(7), raise(3)]
         );
+    }
+
+    #[test]
+    fn a_pause_after_a_retry_loses_its_progress_and_a_failed_request_does_not() {
+        let readings = |flushes| {
+            let counters = Counters {
+                errors: 1,
+                ..Counters::default()
+            };
+            BTreeMap::from([(7, Some(Reading { counters, flushes }))])
+        };
+        let (mut guard, now) = (FlushGuard::default(), Duration::ZERO);
+        guard.judge(Ts::ZERO, &readings(1), now);
+        guard.judge(Ts::ZERO, &BTreeMap::from([(7, None)]), now);
+        guard.add_report(7, now);
+        assert_eq!(guard.judge(Ts::new(1), &readings(1), now), Wait(7));
+        assert!(!guard.take_left_early(7));
+        guard.restart_task();
+        assert_eq!(guard.judge(Ts::new(2), &readings(2), now), Wait(7));
+        assert!(guard.take_left_early(7));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use pitr_cluster::tasks::{Task, TaskRegistry};
 use pitr_format::{EncodedRange, Ts};
 use pitr_proto::etcdserverpb as pb;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use crate::directory::Endpoint;
 use crate::own_log::MetricsPage;
@@ -88,6 +89,7 @@ pub struct Coordinated {
 
 /// Shared by all parts of one leadership; gone with it.
 pub(crate) struct Leadership {
+    pub began: Instant,
     pub pd: Arc<PdClient>,
     pub etcd: Arc<EtcdClient>,
     /// Pauses and resumes tasks only while this process leads.

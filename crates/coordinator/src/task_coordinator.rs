@@ -192,6 +192,7 @@ impl TaskCoordinator {
 
     async fn serve(mut self) {
         let mut endpoints = self.shared.endpoints.clone();
+        let mut pauses = self.paused.clone();
         let mut tick = interval(self.shared.policy.tick());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -211,6 +212,11 @@ impl TaskCoordinator {
                     }
                     Err(_) => return,
                 },
+                Ok(()) = pauses.changed(), if self.witness.is_some() => {
+                    self.witness.iter_mut().for_each(Witness::restart_task);
+                    self.forget_reports();
+                    continue;
+                }
                 _ = tick.tick() => {
                     self.read_clock();
                     continue;

@@ -1,7 +1,7 @@
 //! Reads the counters of stock TiKV stores before their progress becomes the checkpoint: for [`crate::flush_guard`], and for the
 //! [seals](pitr_format::seal) of the archive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,8 +25,11 @@ const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the checkpoint waits for its seal. An archive that is slow from here must not stop the log.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Seals one archive, and reports its own failures.
-pub type Seal = Box<dyn Fn(Round) -> BoxFuture<'static, ()> + Send + Sync>;
+/// A task that appears later than this in a leadership was registered just now.
+const TASKS_LISTED: Duration = Duration::from_secs(2);
+
+/// Seals one archive, and returns whether it has. Reports its own failures.
+pub type Seal = Box<dyn Fn(Round) -> BoxFuture<'static, bool> + Send + Sync>;
 /// Makes the [`Seal`] of a task.
 pub type Sealers = Arc<dyn Fn(&Task) -> Seal + Send + Sync>;
 
@@ -36,7 +39,9 @@ pub(crate) struct Witness {
     task: Task,
     registered: i64,
     seal: Seal,
-    sealing: JoinSet<()>,
+    sealing: JoinSet<bool>,
+    /// The stores whose lost flush no seal has recorded yet.
+    lost: BTreeSet<u64>,
     guard: FlushGuard,
     began: Instant,
     /// The checkpoint at that time.
@@ -57,12 +62,14 @@ impl Witness {
         checkpoint: Ts,
         seal: Seal,
     ) -> Self {
+        let is_new = shared.began.elapsed() > TASKS_LISTED;
         let mut witness = Witness {
             shared,
             task,
             registered,
             seal,
             sealing: JoinSet::new(),
+            lost: BTreeSet::new(),
             guard: FlushGuard::default(),
             began: Instant::now(),
             begin: checkpoint,
@@ -74,7 +81,13 @@ impl Witness {
         let mut readings = BTreeMap::new();
         for (store, read) in witness.read_stores().await {
             readings.insert(store, read.map(|(reading, _)| reading));
-            if let Some((reading, OwnLog::Absent | OwnLog::JustBegun)) = read {
+            // A store shows the start as its checkpoint until that is raised, however often it has flushed.
+            let has_not_flushed = |(reading, log): &(Reading, OwnLog)| {
+                reading.counters.files == 0
+                    || *log == OwnLog::Absent
+                    || (is_new && *log == OwnLog::JustBegun)
+            };
+            if let Some((reading, _)) = read.filter(has_not_flushed) {
                 witness.baselines.insert(store, reading.counters);
             }
         }
@@ -86,6 +99,11 @@ impl Witness {
     pub fn add_report(&mut self, store: u64) {
         self.guard.add_report(store, self.began.elapsed());
         self.has_new_reports = true;
+    }
+
+    /// See [`FlushGuard::restart_task`].
+    pub fn restart_task(&mut self) {
+        self.guard.restart_task();
     }
 
     /// Judges a candidate, and seals the log up to what may become the checkpoint. `None` if the last round was too recent.
@@ -123,28 +141,32 @@ impl Witness {
     }
 
     async fn seal(&mut self, mut round: Round, readings: BTreeMap<u64, Option<Reading>>) {
-        while self.sealing.try_join_next().is_some() {}
+        if let Some(Ok(true)) = self.sealing.try_join_next() {
+            self.lost.clear();
+        }
         if !self.sealing.is_empty() {
             return;
         }
         for (store, reading) in readings {
+            if self.guard.take_left_early(store) && round.stored > self.approved {
+                self.lost.insert(store);
+            }
             round.stores.push(StoreReading {
                 store,
                 counters: reading.map(|reading| reading.counters),
                 baseline: self.baselines.get(&store).copied(),
                 is_unchecked: self.guard.is_unchecked(store),
-                has_lost_flush: self.guard.take_left_early(store) && round.stored > self.approved,
+                has_lost_flush: self.lost.contains(&store),
             });
         }
         self.sealing.spawn((self.seal)(round));
-        if timeout(SEAL_TIMEOUT, self.sealing.join_next())
-            .await
-            .is_err()
-        {
-            tracing::warn!(
+        match timeout(SEAL_TIMEOUT, self.sealing.join_next()).await {
+            Ok(Some(Ok(true))) => self.lost.clear(),
+            Ok(_) => {}
+            Err(_) => tracing::warn!(
                 task = self.task.name,
                 "the checkpoint is raised before it is sealed"
-            );
+            ),
         }
     }
 

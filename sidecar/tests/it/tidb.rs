@@ -69,7 +69,10 @@ fn a_snapshot_follows_a_change_of_the_schema() {
         client.put(SCHEMA_VERSION, b"2");
         warnings().contains("the schema of TiDB changed")
     });
-    wait_until("a snapshot follows", || warnings().contains("has it"));
+    wait_until("a snapshot follows", || {
+        let said = warnings();
+        said.contains("has it") && !said.contains("take a snapshot")
+    });
     let now = client.now();
     cluster.wait_checkpoint(now);
     sidecar.stop();

@@ -449,6 +449,9 @@ impl CompletenessReport {
     /// Lines for people.
     pub fn text(&self) -> String {
         let mut lines = vec![match self.completeness {
+            Verdict::Proven if !self.warnings.is_empty() => {
+                "complete: the log is proven, but see the warnings".to_owned()
+            }
             Verdict::Proven if !self.holes().is_empty() => {
                 let snapshot = time::show(self.needed_after).local;
                 format!("complete: yes, proven since the snapshot of {snapshot}")

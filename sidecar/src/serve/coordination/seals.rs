@@ -44,13 +44,12 @@ pub(super) fn sealers(cluster: &Cluster, open_storage: OpenStorage) -> Sealers {
         Box::new(move |round| {
             let sealer = sealer.clone();
             Box::pin(async move {
-                let sealing = on_own_thread(async move || {
-                    sealer.lock().await.run(&round).await;
-                    Ok(())
-                });
-                if let Err(failure) = sealing.await {
+                let sealing =
+                    on_own_thread(async move || Ok(sealer.lock().await.run(&round).await));
+                sealing.await.unwrap_or_else(|failure| {
                     tracing::error!(reason = failure.one_line(), "the log is not sealed");
-                }
+                    false
+                })
             })
         })
     })
@@ -67,12 +66,12 @@ struct TaskSealer {
 }
 
 impl TaskSealer {
-    async fn run(&mut self, round: &Round) {
+    async fn run(&mut self, round: &Round) -> bool {
         if self
             .failed_at
             .is_some_and(|at| at.elapsed() < RETRY_INTERVAL)
         {
-            return;
+            return false;
         }
         let sealed = self.seal(round).await;
         if let (Err(failure), None) = (&sealed, self.failed_at) {
@@ -84,6 +83,7 @@ impl TaskSealer {
             );
         }
         self.failed_at = sealed.is_err().then(Instant::now);
+        sealed.is_ok()
     }
 
     async fn seal(&mut self, round: &Round) -> Result<(), Failure> {

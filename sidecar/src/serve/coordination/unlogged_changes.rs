@@ -40,6 +40,8 @@ const TIDB_SERVERS: &[u8] = b"/tidb/server/info/";
 const STORE_INTERVAL: Duration = Duration::from_secs(300);
 /// A store may show a request some seconds after it has answered it.
 const COUNTER_DELAY: Duration = Duration::from_secs(10);
+/// An import explains what was counted only if the reading before is at most that much older than usual.
+const MAX_EXPLAINED: Duration = Duration::from_secs(600);
 const PAGES_AT_ONCE: usize = 8;
 /// The schema of TiDB is read like the counts of a store with this id, which none has.
 const SCHEMA: u64 = 0;
@@ -57,13 +59,14 @@ pub(super) fn with_unlogged_changes(cluster: &Cluster, config: &Config, others: 
             open_storage: open_storage.clone(),
             task: coordinated.task.clone(),
             hold: coordinated.hold.subscribe(),
+            interval,
             known: None,
             stored_at: None,
             imports: None,
         };
         let others = others(coordinated);
         Box::pin(async move {
-            tokio::join!(watcher.run(interval), others);
+            tokio::join!(watcher.run(), others);
         })
     })
 }
@@ -85,17 +88,19 @@ type Readings = BTreeMap<u64, (u64, Counts)>;
 impl Counts {
     fn read(page: &[u8]) -> Self {
         let page = String::from_utf8_lossy(page);
-        let requests = |kind| {
-            sum_of(
-                &page,
-                "tikv_grpc_msg_duration_seconds_count",
-                &format!("type=\"{kind}\""),
-            )
-        };
         Counts {
             started: sum_of(&page, PROCESS_START, ""),
-            deletes: requests("kv_delete_range"),
-            destroys: requests("unsafe_destroy_range"),
+            deletes: sum_of(
+                &page,
+                "tikv_grpc_msg_duration_seconds_count",
+                "\"kv_delete_range\"",
+            ),
+            // Unlike the count of the requests, this one is never late.
+            destroys: sum_of(
+                &page,
+                "tikv_gcworker_gc_task_duration_vec_count",
+                "\"unsafe_destroy_range\"",
+            ),
             ingests: sum_of(&page, "tikv_import_ingest_count_count", ""),
             schema: 0,
         }
@@ -151,13 +156,14 @@ struct Watcher {
     task: Task,
     /// Not empty while the archive may be that of another cluster.
     hold: watch::Receiver<String>,
+    interval: Duration,
     known: Option<Readings>,
     stored_at: Option<Instant>,
     imports: Option<Imports>,
 }
 
 impl Watcher {
-    async fn run(mut self, interval: Duration) {
+    async fn run(mut self) {
         let mut is_failing = false;
         loop {
             if self.hold.wait_for(String::is_empty).await.is_err() {
@@ -173,7 +179,7 @@ impl Watcher {
                 );
             }
             is_failing = checked.is_err();
-            sleep(interval).await;
+            sleep(self.interval).await;
         }
     }
 
@@ -189,7 +195,13 @@ impl Watcher {
         let is_changed = current
             .iter()
             .any(|(store, (_, counts))| known.get(store).map(|(_, known)| known) != Some(counts));
-        let is_explained = self.imports.as_mut().is_some_and(Imports::were_running);
+        let last_read = known
+            .values()
+            .map(|(at, _)| Ts::new(*at))
+            .max()
+            .unwrap_or(now);
+        let is_explained = self.imports.as_mut().is_some_and(Imports::were_running)
+            && time::lag(now, last_read) < self.interval + MAX_EXPLAINED;
         if is_changed && !is_explained {
             let has_tidb = !self.cluster.etcd.keys(TIDB_SERVERS).await?.is_empty();
             let changes = changes(&known, &current, now, has_tidb);
@@ -280,17 +292,27 @@ async fn record(
     archive_identity::check_presence(storage).await?;
     let archive = catalog::open(storage).await?;
     let start = archive.info.backup_meta.as_ref().map(|head| head.start_ts);
-    let changes: Vec<_> = changes
+    let mut changes: Vec<_> = changes
         .iter()
+        .copied()
         .filter(|change| Some(change.from) >= start)
         .collect();
+    for change in changes
+        .iter_mut()
+        .filter(|change| change.kind == UnloggedKind::RangeDelete)
+    {
+        change.from = change
+            .from
+            .earlier(COUNTER_DELAY.as_millis() as u64)
+            .max(start.unwrap_or_default());
+    }
     let Some(last) = changes.last() else {
         return Ok(());
     };
     catalog::record(&archive, |catalog| {
         changes
             .iter()
-            .for_each(|change| catalog.put_unlogged(**change))
+            .for_each(|change| catalog.put_unlogged(*change))
     })
     .await?;
     let newest = base::newest(storage).await?;
@@ -341,7 +363,7 @@ mod tests {
         let text = format!(
             "process_start_time_seconds {started}\n{requests}{{priority=\"unknown\",type=\"kv_delete_range\"}} {deletes}\n\
              {requests}{{priority=\"unknown\",type=\"kv_get\"}} {started}\n\
-             {requests}{{priority=\"unknown\",type=\"unsafe_destroy_range\"}} {destroys}\ntikv_import_ingest_count_count {ingests}\n"
+             tikv_gcworker_gc_task_duration_vec_count{{task=\"unsafe_destroy_range\"}} {destroys}\ntikv_import_ingest_count_count {ingests}\n"
         );
         Counts::read(text.as_bytes())
     }
