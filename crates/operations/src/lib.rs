@@ -9,11 +9,11 @@
 //! | [`timeline`] | what an archive can restore, and the only way to read it at a point in time |
 //! | [`past`] | reads without a restore: `view`, `get`, `scan`, `history` |
 //! | [`juicefs`] | the volumes of a cluster or an archive, and their buckets |
+//! | [`preflight`] | the requirements of a log |
 //! | [`snapshot`] | takes a snapshot of a cluster, makes one of an archive, exports one |
 //! | [`restore`] | an archive into a cluster or a directory |
 //! | [`verification`] | `verify data`, `verify restore` and `verify live` |
 //! | [`retention`] | `log truncate` |
-//! | [`preflight`] | the requirements of a log |
 //! | [`log`] | starts, pauses, resumes and stops the log of a task |
 //! | [`status`] | a cluster on one page, `check` and `diagnose` |
 //!

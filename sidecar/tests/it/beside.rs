@@ -1,8 +1,10 @@
 //! One volume, brought back beside the living one, in a cluster that is in use and whose log runs.
 
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 
 use pitr_cluster::kv::KvClient;
+use pitr_cluster::pd::PdClient;
 use pitr_format::{EncodedKey, Ts};
 use serde_json::Value;
 
@@ -425,4 +427,27 @@ fn a_log_of_some_keys_comes_back_into_a_cluster_that_is_used_for_others() {
     assert_eq!(another.run(&restore).json()["verified"], true);
     assert_eq!(scan(&another, "61FD:61FE")["digest"], before[0]);
     another.run(&restore).fails_with(11, &["PITR1505"]);
+}
+
+/// PD splits at the bounds of a region label while the restore asks for the same split.
+#[test]
+fn a_split_that_somebody_else_makes_at_the_same_time_counts_as_done() {
+    let cluster = Cluster::start();
+    let client = Client::of(&cluster);
+    let split = |pd: Arc<PdClient>| async move {
+        let attempts = (0..8).map(async |_| KvClient::new(pd.clone()).split(&["m".into()]).await);
+        futures::future::join_all(attempts).await
+    };
+    let made = client.ask(split).into_iter().map(Result::unwrap);
+    assert_eq!(made.filter(|regions| !regions.is_empty()).count(), 1);
+}
+
+#[test]
+fn a_restore_beside_live_data_warns_of_a_version_with_unsafe_ingests() {
+    let live = living();
+    let ran = bring_back(&live.source, &live.archive, &[]);
+    assert_eq!(ran.json()["verified"], true);
+    assert!(ran.stderr.contains("8.5.3 to 8.5.7"), "{}", ran.stderr);
+    let (_, ran) = restore_all(&live.archive);
+    assert!(!ran.stderr.contains("8.5.3 to 8.5.7"), "{}", ran.stderr);
 }

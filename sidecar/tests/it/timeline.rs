@@ -220,7 +220,11 @@ fn a_snapshot_that_has_lost_its_list_does_not_count_as_the_newest_one() {
     let first = snapshots_after_start();
     assert_eq!(snapshots_after_start(), first);
     fs::remove_file(first[0].join("backupmeta")).unwrap();
-    assert_eq!(snapshots_after_start().len(), 2);
+    // It is finished again if GC allows that, or else another one is taken.
+    let has_list = |folder: &std::path::PathBuf| folder.join("backupmeta").exists();
+    assert!(snapshots_after_start().iter().any(has_list));
+    let verified = tikv_pitr(&["verify", "restore", "-s", &url, "--json"]);
+    assert_eq!(verified.json()["keys"], 1);
 }
 
 #[test]

@@ -110,15 +110,11 @@ fn a_timestamp_that_another_program_rounded_is_named_before_anything_is_restored
         let restored = text.split("and restored:").nth(1).unwrap();
         assert!(restored.contains(commit), "{text}");
     }
-    assert_eq!(
-        plan("470630701686849538").json()["warnings"],
-        Value::Array(vec![])
-    );
-    // The same digits where nothing was committed close by.
-    assert_eq!(
-        plan("470630703500000100").json()["warnings"],
-        Value::Array(vec![])
-    );
+    // The second one has the same digits, but nothing was committed close by.
+    for point in ["470630701686849538", "470630703500000100"] {
+        let warnings = plan(point).json()["warnings"].to_string();
+        assert!(!warnings.contains("and restored:"), "{warnings}");
+    }
     plan("4.70630701686849E+17").fails_with(2, &["without its last digits"]);
 }
 

@@ -308,9 +308,9 @@ impl World {
             Step::Gaps => return self.check_gaps().await,
             Step::Read(reader, time) => return self.check_reader(reader, time).await,
             Step::ReadWithLag(time) => return self.check_reader_with_lag(time).await,
-            Step::Restore(request) => return self.restore_target(request, None).await,
+            Step::Restore(request) => return Box::pin(self.restore_target(request, None)).await,
             Step::InterruptRestore(request, reads) => {
-                return self.restore_target(request, Some(reads)).await;
+                return Box::pin(self.restore_target(request, Some(reads))).await;
             }
             Step::ChangeTarget(change) => self.change_target(change).await,
             Step::BeginCopy => self.begin_copy().await,

@@ -100,6 +100,12 @@ pub fn aborts_at_old_commits(stores: &[Store]) -> bool {
     stores.iter().any(is_affected)
 }
 
+/// Returns whether an ingest can damage the transactions that the store writes at the same time (tikv/tikv issue 19891).
+pub fn has_unsafe_ingest(store: &Store) -> bool {
+    let release = Version::parse(&store.version).map(|version| version.release);
+    matches!(release, Some((7, 5, 7) | (8, 5, 3..=7)))
+}
+
 fn refuse(stores: &[Store], fault: &Fault) -> Result<(), Failure> {
     let has_fault = |store: &&Store| {
         let version = Version::parse(&store.version);

@@ -55,19 +55,7 @@ async fn spread(
     });
     let keys: Vec<_> = keys.collect();
     let made = cluster.kv().split(&keys).await?;
-    // A region that reaches beyond the restored keys may hold live data.
-    let is_inside = |region: &Region| {
-        let keys = EncodedRange::new(region.start_key.clone(), region.end_key.clone());
-        ranges.is_empty()
-            || ranges
-                .iter()
-                .any(|range| range.intersect(&keys).as_ref() == Some(&keys))
-    };
-    let regions: Vec<_> = made
-        .iter()
-        .filter(|region| is_inside(region))
-        .map(|region| region.id)
-        .collect();
+    let regions = movable(&made, ranges);
     let stores: Vec<_> = cluster
         .tikv_stores()
         .await?
@@ -96,6 +84,16 @@ async fn spread(
         "the regions of the target are spread"
     );
     Ok(())
+}
+
+/// The ids of the regions inside of `ranges`. A region that reaches beyond them may hold live data.
+fn movable(regions: &[Region], ranges: &[EncodedRange]) -> Vec<u64> {
+    let is_inside = |region: &&Region| {
+        let keys = EncodedRange::new(region.start_key.clone(), region.end_key.clone());
+        let covers = |range: &EncodedRange| range.intersect(&keys).as_ref() == Some(&keys);
+        ranges.is_empty() || ranges.iter().any(covers)
+    };
+    regions.iter().filter(is_inside).map(|it| it.id).collect()
 }
 
 /// Waits until PD moves no replica and no leader of these regions.
@@ -165,5 +163,18 @@ mod tests {
             assert_eq!(parse_size(text), Some(bytes));
         }
         assert_eq!(parse_size("96"), None);
+    }
+
+    #[test]
+    fn the_neighbors_of_a_restored_range_are_not_moved() {
+        let region = |(id, start, end): (u64, &'static str, &'static str)| Region {
+            id,
+            start_key: start.into(),
+            end_key: end.into(),
+            ..Region::default()
+        };
+        let regions = [(1, "", "b"), (2, "b", "c"), (3, "c", "d"), (4, "d", "")].map(region);
+        assert_eq!(movable(&regions, &[EncodedRange::new("b", "d")]), [2, 3]);
+        assert_eq!(movable(&regions, &[]), [1, 2, 3, 4]);
     }
 }

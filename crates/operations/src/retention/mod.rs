@@ -547,7 +547,8 @@ mod tests {
         }
         let flush = MetaName::of_flush(at(1, 5), &Metadata::default()).write();
         let file = format!("{SNAPSHOTS_DIR}{}/1.sst", at(1, 1));
-        for object in [&flush, &file] {
+        let later = MetaName::of_flush(at(2, 5), &Metadata::default()).write();
+        for object in [&flush, &later, &file] {
             storage.put(object, Bytes::new().into()).await.unwrap();
         }
         let interrupted = plan(&storage, at(2, 0)).await;

@@ -112,7 +112,8 @@ impl Timeline {
         keys: &KeySelection,
         policy: &Policy,
     ) -> Result<CheckedState, Failure> {
-        ChosenLog::of(self, when, keys, policy).await?.check().await
+        // Boxed, or every caller's future would hold this large one.
+        Box::pin(ChosenLog::of(self, when, keys, policy).await?.check()).await
     }
 
     /// What [`Timeline::at`] would begin with. Nothing is proven by this.
