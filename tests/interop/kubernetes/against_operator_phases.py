@@ -148,7 +148,8 @@ class Phases(OperatorTest):
         moment = self.status("protectedcluster", "log")["recoverable"]["to"]
         reached = lambda: self.status("protectedcluster", "log")["recoverable"]["to"] > moment  # noqa: E731
         wait_until("the other log continues", 60, reached)
-        self.kubectl("wait protectedcluster/log --for=condition=Protected --timeout=1s")
+        conditions = {c["type"]: c["status"] for c in self.status("protectedcluster", "log")["conditions"]}
+        self.assertEqual(conditions["Protected"], "True", conditions)
         events = self.kubectl("get events --output custom-columns=REASON:.reason,NAME:.involvedObject.name")
         self.assertRegex(events, r"Logged +log\n")
         self.assertRegex(events, r"Paused +log-x\n")

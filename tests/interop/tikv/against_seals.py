@@ -50,10 +50,10 @@ class Losses(Sealed):
     def test_each_meta_is_missed_before_and_after_its_seal(self) -> None:
         self.begin()
         aside = self.place.path("aside.meta")
-        for turn in range(3):
+        self.write(b"first")
+        self.wait_logged()
+        for turn in range(2):
             known = self.meta_files()
-            # Long enough for its first reading of the counters.
-            time.sleep(3)
             self.coordinator.send_signal(signal.SIGSTOP)
             self.write(b"turn%d" % turn)
             meta = wait_until("TiKV flushes", LIMIT, lambda known=known: self.meta_files() - known).pop()

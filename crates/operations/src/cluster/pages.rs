@@ -28,6 +28,8 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const LARGEST: usize = 1 << 20;
 /// Largest metrics of a store that are read: a TiKV has thousands of series.
 const LARGEST_METRICS: usize = 64 << 20;
+/// A busy store needs several seconds to render them.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Asks the sidecar at `address` (`host:port`) for its page.
 pub async fn status<T: DeserializeOwned>(security: &Security, address: &str) -> Result<T, Failure> {
@@ -44,12 +46,13 @@ pub async fn status<T: DeserializeOwned>(security: &Security, address: &str) -> 
 
 /// The body of the page at `path`; else why there is none.
 pub async fn get(security: &Security, address: &str, path: &str) -> Result<Bytes, String> {
-    get_up_to(LARGEST, security, address, path).await
+    get_up_to((LARGEST, PATIENCE), security, address, path).await
 }
 
 /// The metrics of the store with this status address; else why there are none.
 pub async fn store_metrics(security: &Security, address: &str) -> Result<Bytes, String> {
-    get_up_to(LARGEST_METRICS, security, address, "/metrics").await
+    let limits = (LARGEST_METRICS, METRICS_TIMEOUT);
+    get_up_to(limits, security, address, "/metrics").await
 }
 
 /// A JSON page of PD's API; `None` if PD does not give it.
@@ -80,11 +83,12 @@ async fn send_to_pd(
     request: axum::http::Result<Request<Body>>,
 ) -> Result<Bytes, String> {
     let address = cluster.pd.urls().into_iter().next().unwrap_or_default();
-    limited(exchange(LARGEST, cluster.pd.security(), &address, request)).await
+    let answer = exchange(LARGEST, cluster.pd.security(), &address, request);
+    limited(PATIENCE, answer).await
 }
 
 async fn get_up_to(
-    largest: usize,
+    (largest, limit): (usize, Duration),
     security: &Security,
     address: &str,
     path: &str,
@@ -93,14 +97,15 @@ async fn get_up_to(
         return Err("it tells no status address, or one for its own machine only".to_owned());
     }
     let request = Request::get(path).body(Body::empty());
-    limited(exchange(largest, security, address, request)).await
+    limited(limit, exchange(largest, security, address, request)).await
 }
 
-async fn limited(answer: impl Future<Output = Result<Bytes, String>>) -> Result<Bytes, String> {
-    match timeout(PATIENCE, answer).await {
-        Ok(answer) => answer,
-        Err(_) => Err(format!("nothing within {} s", PATIENCE.as_secs())),
-    }
+async fn limited<F>(limit: Duration, answer: F) -> Result<Bytes, String>
+where
+    F: Future<Output = Result<Bytes, String>>,
+{
+    let late = |_| format!("nothing within {} s", limit.as_secs());
+    timeout(limit, answer).await.map_err(late)?
 }
 
 async fn exchange(

@@ -63,6 +63,7 @@ pub(super) fn with_unlogged_changes(cluster: &Cluster, config: &Config, others: 
             known: None,
             stored_at: None,
             imports: None,
+            unread: BTreeSet::new(),
         };
         let others = others(coordinated);
         Box::pin(async move {
@@ -160,6 +161,8 @@ struct Watcher {
     known: Option<Readings>,
     stored_at: Option<Instant>,
     imports: Option<Imports>,
+    /// The stores whose metrics could not be read last time.
+    unread: BTreeSet<u64>,
 }
 
 impl Watcher {
@@ -191,6 +194,7 @@ impl Watcher {
             None => self.load(&key).await?,
         };
         let (current, stores) = self.read_stores().await?;
+        self.report_unread(&stores, &current);
         let now = self.cluster.now().await?;
         let is_changed = current
             .iter()
@@ -228,6 +232,20 @@ impl Watcher {
             self.stored_at = Some(Instant::now());
         }
         Ok(())
+    }
+
+    fn report_unread(&mut self, stores: &BTreeSet<u64>, read: &Readings) {
+        let is_unread = |store: &u64| *store != SCHEMA && !read.contains_key(store);
+        let unread: BTreeSet<_> = stores.iter().copied().filter(is_unread).collect();
+        for store in unread.difference(&self.unread) {
+            tracing::warn!(
+                task = self.task.name,
+                store,
+                "the metrics of a store cannot be read, so its range deletes and ingested files are not noticed; \
+                 make its status address reachable from here"
+            );
+        }
+        self.unread = unread;
     }
 
     /// What the last coordinator has read. Follows the imports from then on.
