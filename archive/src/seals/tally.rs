@@ -65,7 +65,12 @@ pub(super) fn compare(
             store,
             ..StoreTally::default()
         });
-        let new = flushed.get(&store).map_or(&[][..], Vec::as_slice);
+        let mut new = flushed.get(&store).cloned().unwrap_or_default();
+        // A meta that has come back ends its loss, so it must not also stand in for a later one.
+        for file in &mut new {
+            let may_end = |loss: &Loss| loss.store == store && file.flush_ts <= loss.to;
+            file.is_doubtful |= seals.losses.iter().any(may_end);
+        }
         if is_interrupted(&tally, reading, new.len() as u64) {
             interrupted = Some(store);
         }
@@ -79,7 +84,7 @@ pub(super) fn compare(
                 to,
             });
         };
-        match compare_store(&mut tally, reading, new, round, from == round.begin) {
+        match compare_store(&mut tally, reading, &new, round, from == round.begin) {
             Finding::Counted => {}
             Finding::Uncounted(why) => {
                 seals.add_uncounted(from, round.now, format!("store {store} {why}"));
@@ -205,6 +210,8 @@ mod tests {
         counters: Counters,
         second: u64,
         is_truncated: bool,
+        /// 1 if the first listed file was flushed before the last round, else 0.
+        returned: u64,
     }
 
     impl Log {
@@ -214,6 +221,7 @@ mod tests {
                 counters: Counters::default(),
                 second: 1,
                 is_truncated: false,
+                returned: 0,
             }
         }
 
@@ -244,7 +252,7 @@ mod tests {
             };
             change(&mut round);
             let files = listed.iter().zip(0..).map(|(bytes, order)| PendingFile {
-                flush_ts: Ts::new(stored.get() + order),
+                flush_ts: Ts::new(stored.get() + order + 1 - self.returned),
                 listed: now,
                 bytes: *bytes,
                 is_doubtful: false,
@@ -372,5 +380,15 @@ mod tests {
         };
         assert_eq!(log.round(&[20], &[20], continued), []);
         assert!(log.is_proven());
+    }
+
+    #[test]
+    fn a_meta_that_is_back_does_not_hide_the_loss_of_another_one_of_its_size() {
+        let mut log = Log::new();
+        assert_eq!(log.flush(&[70], &[]), [(1, 70)]);
+        assert!(log.seals.uncounted.is_empty());
+        log.returned = 1;
+        assert_eq!(log.flush(&[70], &[70]), []);
+        assert_eq!(log.seals.uncounted.len(), 1);
     }
 }

@@ -55,7 +55,8 @@ class Losses(Sealed):
         for turn in range(2):
             known = self.meta_files()
             self.coordinator.send_signal(signal.SIGSTOP)
-            self.write(b"turn%d" % turn)
+            # Sizes differ, or the meta that came back would make this loss only a doubt.
+            self.write(b"turn" * (1 + 4 * turn))
             meta = wait_until("TiKV flushes", LIMIT, lambda known=known: self.meta_files() - known).pop()
             meta.rename(aside)
             self.coordinator.send_signal(signal.SIGCONT)
