@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pitr_format::Ts;
 use pitr_format::seal::{
     Counters, Loss, PendingFile, Round, Seals, StoreReading, StoreTally, UPLOAD_MS, find_run,
 };
@@ -68,9 +69,12 @@ pub(super) fn compare(
         let mut new = flushed.get(&store).cloned().unwrap_or_default();
         // A meta that has come back ends its loss, so it must not also stand in for a later one.
         for file in &mut new {
-            let may_end = |loss: &Loss| loss.store == store && file.flush_ts <= loss.to;
-            file.is_doubtful |= seals.losses.iter().any(may_end);
+            file.is_doubtful |= loss_ended_by(seals, store, file).is_some();
         }
+        // If such a file may be the counted one, it does not prove that the lost one is back.
+        let doubtful_from = (tally.pending.iter().chain(&new))
+            .filter_map(|file| loss_ended_by(seals, store, file))
+            .fold(from, Ts::min);
         if is_interrupted(&tally, reading, new.len() as u64) {
             interrupted = Some(store);
         }
@@ -87,7 +91,10 @@ pub(super) fn compare(
         match compare_store(&mut tally, reading, &new, round, from == round.begin) {
             Finding::Counted => {}
             Finding::Uncounted(why) => {
-                seals.add_uncounted(from, round.now, format!("store {store} {why}"));
+                if doubtful_from < from {
+                    seals.uncounted.retain(|time| time.from < doubtful_from);
+                }
+                seals.add_uncounted(doubtful_from, round.now, format!("store {store} {why}"));
             }
             Finding::Missing(..) if is_truncated => {
                 let reason = "the log was truncated before it was sealed".to_owned();
@@ -113,6 +120,13 @@ pub(super) fn compare(
     losses.iter().for_each(|loss| seals.add_loss(loss.clone()));
     seals.until = round.candidate.max(from);
     losses
+}
+
+/// The start of the first loss that readers may take this file to have ended.
+fn loss_ended_by(seals: &Seals, store: u64, file: &PendingFile) -> Option<Ts> {
+    let may_end =
+        |loss: &&Loss| loss.store == store && file.flush_ts <= loss.to && loss.to < file.listed;
+    seals.losses.iter().find(may_end).map(|loss| loss.from)
 }
 
 /// Whether the store may have reported progress that its counters do not vouch for: a process of it has ended, or a flush has failed.
@@ -200,8 +214,6 @@ fn compare_store(
 
 #[cfg(test)]
 mod tests {
-    use pitr_format::Ts;
-
     use super::*;
 
     /// One store, whose rounds are a second apart.
@@ -390,5 +402,21 @@ mod tests {
         log.returned = 1;
         assert_eq!(log.flush(&[70], &[70]), []);
         assert_eq!(log.seals.uncounted.len(), 1);
+    }
+
+    #[test]
+    fn a_flush_during_a_loss_that_has_the_lost_size_does_not_prove_that_time() {
+        for is_counted_late in [false, true] {
+            let mut log = Log::new();
+            assert_eq!(log.flush(&[70], &[]), [(1, 70)]);
+            log.returned = 1;
+            if is_counted_late {
+                log.flush(&[], &[70]);
+                log.flush(&[70], &[]);
+            } else {
+                log.flush(&[70], &[70]);
+            }
+            assert_eq!(log.seals.uncounted[0].from, log.seals.losses[0].from);
+        }
     }
 }
