@@ -112,8 +112,10 @@ fn a_timestamp_that_another_program_rounded_is_named_before_anything_is_restored
     }
     // The second one has the same digits, but nothing was committed close by.
     for point in ["470630701686849538", "470630703500000100"] {
-        let warnings = plan(point).json()["warnings"].to_string();
-        assert!(!warnings.contains("and restored:"), "{warnings}");
+        let warnings = plan(point).json()["warnings"].clone();
+        assert_eq!(warnings.as_array().unwrap().len(), 1, "{warnings}");
+        let only = warnings[0].as_str().unwrap();
+        assert!(only.starts_with("completeness is unknown"), "{only}");
     }
     plan("4.70630701686849E+17").fails_with(2, &["without its last digits"]);
 }
