@@ -5,6 +5,7 @@ mod derived_snapshots;
 mod import_gaps;
 mod seals;
 mod snapshots;
+mod store_counts;
 mod task_recovery;
 mod unlogged_changes;
 mod upkeep;
