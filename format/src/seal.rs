@@ -217,6 +217,13 @@ impl Seals {
         self.counted().iter().any(includes) && !self.losses.iter().any(is_lost)
     }
 
+    /// Whether a meta with changes after `ts` was written, even if it is missing now.
+    pub fn has_changes_after(&self, ts: Ts) -> bool {
+        self.recent.iter().any(|meta| meta.max_ts > ts)
+            || self.parts.iter().any(|part| part.max_ts > ts)
+            || self.losses.iter().any(|loss| loss.to > ts)
+    }
+
     /// Adds a time that begins no earlier than those before it.
     pub fn add_uncounted(&mut self, from: Ts, to: Ts, reason: String) {
         match self.uncounted.last_mut() {

@@ -41,6 +41,8 @@ pub(crate) struct Target {
     unfinished: Vec<Attempt>,
     /// Something else than one interrupted restore has happened to it or to the archive, so a repetition may be refused.
     pub may_refuse: bool,
+    /// A restore was interrupted only while it read its keys back. They stay when other keys are restored next to them.
+    has_unverified_restore: bool,
 }
 
 /// A command, and the time that it meant.
@@ -145,6 +147,7 @@ impl World {
                     .violated(format!("the restore does not resume: {failure}"));
             }
             Err(failure) => {
+                self.target.has_unverified_restore |= failure.code == Code::ProofNotMade;
                 // Any other refusal must leave the target as it was.
                 if failure.code == Code::Interrupted || self.target.may_refuse {
                     self.target.unfinished.push(attempt);
@@ -170,7 +173,10 @@ impl World {
         if attempt.request.is_part {
             expected = part_of(expected);
         }
-        let found = found.unwrap_or_else(|| expected.clone());
+        let mut found = found.unwrap_or_else(|| expected.clone());
+        if attempt.request.is_part && self.target.has_unverified_restore {
+            found = part_of(found);
+        }
         if !(is_meant || is_other_end) || found != expected {
             return Invariant::RightOrRefused.violated(format!(
                 "asked for {}, got {at} with {} instead of {}",

@@ -77,7 +77,11 @@ impl World {
         }
         let mut sealer = Sealer::new(self.shared(), self.process.env());
         sealer.recent_metas = RECENT_METAS;
-        sealer.seal(&round).await.unwrap();
+        if let Err(error) = sealer.seal(&round).await {
+            // The next round seals these metas too.
+            assert!(self.is_harmed(""), "{error}");
+            return;
+        }
         self.tikv.sealed.append(&mut self.tikv.unsealed);
     }
 

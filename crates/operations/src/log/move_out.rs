@@ -54,9 +54,14 @@ pub async fn move_out_or_close(
     let later = metas_since(archive, begin).await?;
     let is_anonymous =
         |path: &&String| MetaName::parse(path).is_ok() && ChainLink::of(path).is_none();
+    let stored = catalog::read(archive.as_ref(), &SystemClock::new()).await?;
     let obstacle = match later.iter().find(is_anonymous) {
         // TiKV's own log backup knows no claims.
         Some(path) => format!("{path} does not name the cluster that wrote it"),
+        // Such a meta may come back, from a copy of the archive or in the next listing.
+        None if stored.catalog.seals.has_changes_after(begin) => {
+            "TiKV wrote metas for it that are missing now".to_owned()
+        }
         None => match move_out(archive, others, proved).await {
             Ok(metas) => return Ok(metas),
             // Nothing may be deleted here.

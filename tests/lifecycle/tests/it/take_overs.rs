@@ -4,7 +4,7 @@ use pitr_archive::{Archive, Env};
 use pitr_format::claim::CLAIM_DIR;
 use pitr_format::object_name::META_DIR;
 use pitr_format::snapshot_meta::SnapshotMeta;
-use pitr_lifecycle::steps::{Command, Reader, Time};
+use pitr_lifecycle::steps::{Command, Reader, Sealing, Time};
 use pitr_lifecycle::{Setup, Step, World};
 use pitr_operations::codes::Code;
 use pitr_operations::timeline::completeness::find_gaps;
@@ -128,4 +128,19 @@ fn a_meta_of_the_copy_that_comes_back_is_refused_until_it_is_deleted() {
     assert!(!refusal.to_string().contains("from a copy"), "{refusal}");
     world.storage.contents().objects.remove(&path);
     gaps().unwrap();
+}
+
+#[test]
+fn a_log_of_tikv_is_closed_although_the_only_meta_of_the_copy_is_missing() {
+    let mut world = World::new(Setup {
+        is_written_by_tikv: true,
+        ..Setup::default()
+    });
+    world.run(&OWN_LOG).unwrap();
+    let own_end = Some(world.checkpoint);
+    let lost = Step::FlushSealed(Sealing::AfterLoss);
+    world
+        .run(&[Step::BeginCopy, Step::Write(65), lost, Step::TakeOver])
+        .unwrap();
+    assert_eq!(open(&world).closed_at(), own_end);
 }
