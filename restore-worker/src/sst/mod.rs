@@ -18,6 +18,7 @@ use crate::engine::Pair;
 
 #[cfg(feature = "rocks")]
 mod collected;
+mod newest;
 #[cfg(feature = "rocks")]
 pub mod rocks;
 #[cfg(feature = "rocks")]
@@ -26,6 +27,8 @@ pub mod rocks_reader;
 mod table_tail;
 #[cfg(all(test, feature = "rocks"))]
 mod table_tests;
+
+pub use newest::visit_newest;
 
 /// Why an SST file could not be written.
 #[derive(Debug, thiserror::Error)]

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pitr_budget::MemoryBudget;
 use pitr_operations::cluster::now_or_local;
@@ -40,6 +40,9 @@ use super::restore_display::{self, Lines};
 use super::{Outcome, output, progress};
 use crate::config::ByteSize;
 use crate::storage;
+
+/// The longest time between two attempts with `--wait-for-imports`.
+const IMPORT_POLL: Duration = Duration::from_secs(15);
 
 /// Arguments of `restore point`.
 #[derive(Debug, clap::Args)]
@@ -79,6 +82,9 @@ pub struct Args {
     /// The path that the volume gets: in the cluster that it comes from, another one than its own. Default: the same.
     #[arg(long = "as", value_name = "NAME", requires = "volume")]
     new_name: Option<String>,
+    /// Wait so long for another import or restore to end. One that was killed counts for 3 more minutes.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "0s")]
+    wait_for_imports: Duration,
     /// Remove the copy that a restore with `--volume` left under the new name, whole or in part. Files in the bucket stay.
     /// Without `--yes` nothing is removed: it shows what would be.
     #[arg(long, requires = "volume")]
@@ -243,14 +249,29 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
         };
         return print_directory(&args, restored);
     }
-    let job = Job {
-        source: Source::Log(Box::new(source)),
-        target: target_of(&args.pd)?,
-        options,
-        stop,
+    let pd = args.pd.endpoints().join(",");
+    let began = Instant::now();
+    let restored = loop {
+        let job = Job {
+            source: Source::Log(Box::new(source.clone())),
+            target: target_of(&args.pd)?,
+            options: options.clone(),
+            stop: stop.clone(),
+        };
+        match restore_display::run(job, Lines::Steps).await {
+            Err(failure)
+                if failure.code == Code::ImportRunning
+                    && began.elapsed() < args.wait_for_imports =>
+            {
+                output::say(&format!("waiting: {}", failure.one_line()));
+                tokio::select! {
+                    () = tokio::time::sleep(IMPORT_POLL.min(began.elapsed() + Duration::from_secs(1))) => {}
+                    () = stop.clone() => return Err(interrupted(false, 0)),
+                }
+            }
+            restored => break restored?,
+        }
     };
-    let pd = job.target.endpoints.join(",");
-    let restored = restore_display::run(job, Lines::Steps).await?;
     if let Some(report) = restored.log_report() {
         print(&args, &restored, report)?;
     }

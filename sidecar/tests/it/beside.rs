@@ -1,5 +1,6 @@
 //! One volume, brought back beside the living one, in a cluster that is in use and whose log runs.
 
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use pitr_format::{EncodedKey, Ts};
 use serde_json::Value;
 
 use crate::command::{Ran, tikv_pitr};
+use crate::pauses::Keys;
 use crate::recorder::Recorder;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
@@ -67,7 +69,16 @@ fn living() -> Living {
 }
 
 fn living_with(lines: &str) -> Living {
-    let (source, archive) = (Cluster::start(), Storage::new());
+    living_in(Cluster::start(), lines)
+}
+
+/// A version on which files can be ingested next to live data. On that of the playground, transactions are written.
+fn with_safe_ingests() -> Cluster {
+    Cluster::start_with(|config| config.store_version = "8.5.8".to_owned())
+}
+
+fn living_in(source: Cluster, lines: &str) -> Living {
+    let archive = Storage::new();
     let client = Client::of(&source);
     source.log_start(&archive.url()).json();
     let sidecar = Sidecar::start_with(&source, &format!("snapshot-interval = \"1h\"\n{lines}"));
@@ -87,7 +98,7 @@ fn living_with(lines: &str) -> Living {
 
 #[test]
 fn a_volume_of_yesterday_stands_beside_the_living_one_and_its_log_knows_that_it_lacks_it() {
-    let living = living();
+    let living = living_in(with_safe_ingests(), "");
     let (source, archive, client) = (&living.source, &living.archive, &living.client);
     let before = scan(source, "61FD:61FE");
     let at = living.at.to_string();
@@ -226,7 +237,15 @@ fn killed(living: &Living, proxy: &Recorder, at: &str) {
 
 #[test]
 fn a_volume_that_came_back_in_part_is_finished_by_the_same_command_or_taken_back() {
-    let mut living = living();
+    interrupt_and_repeat(living_in(with_safe_ingests(), ""));
+}
+
+#[test]
+fn the_transactions_of_an_interrupted_restore_are_not_taken_for_those_of_clients() {
+    interrupt_and_repeat(living());
+}
+
+fn interrupt_and_repeat(mut living: Living) {
     let proxy = Recorder::before(&mut living.source);
     // Several partitions, and nothing that gets smaller.
     let mut noise = 1u64;
@@ -443,11 +462,65 @@ fn a_split_that_somebody_else_makes_at_the_same_time_counts_as_done() {
 }
 
 #[test]
-fn a_restore_beside_live_data_warns_of_a_version_with_unsafe_ingests() {
+fn nothing_is_ingested_next_to_live_data_on_a_version_where_that_is_unsafe() {
+    for (source, is_safe) in [(Cluster::start(), false), (with_safe_ingests(), true)] {
+        let mut live = living_in(source, "");
+        // More than one transaction takes, and values that are too long for a write record.
+        let keys: Vec<_> = (0..3u8)
+            .map(|n| [b"a\xFDblob", &[n][..]].concat())
+            .collect();
+        keys.iter()
+            .for_each(|key| live.client.put(key, &vec![7; 400_000]));
+        live.source.wait_checkpoint(live.client.now());
+        let proxy = Recorder::before(&mut live.source);
+        let restored = bring_back(&live.source, &live.archive, &[]).json();
+        assert_eq!(
+            (&restored["verified"], &restored["keys"]),
+            (&true.into(), &64.into())
+        );
+        assert_eq!(
+            bring_back(&live.source, &live.archive, &["--abort", "--yes"]).code,
+            0
+        );
+        assert_eq!(
+            proxy.end().contains("import_sstpb.ImportSST/MultiIngest"),
+            is_safe
+        );
+    }
+}
+
+#[test]
+fn a_restore_of_all_versions_warns_that_it_has_to_ingest() {
     let live = living();
-    let ran = bring_back(&live.source, &live.archive, &[]);
+    let ran = bring_back(&live.source, &live.archive, &["--versions", "all"]);
     assert_eq!(ran.json()["verified"], true);
     assert!(ran.stderr.contains("8.5.3 to 8.5.7"), "{}", ran.stderr);
-    let (_, ran) = restore_all(&live.archive);
-    assert!(!ran.stderr.contains("8.5.3 to 8.5.7"), "{}", ran.stderr);
+}
+
+#[test]
+fn a_restore_can_wait_until_another_import_has_ended() {
+    let live = living();
+    let (keys, import) = (Keys::of(&live.source), "/tidb/brie/import/restore/other");
+    keys.put(import.to_owned(), Vec::new());
+    bring_back(&live.source, &live.archive, &[]).fails_with(11, &["PITR1308"]);
+    let mut child = Command::new(env!("CARGO_BIN_EXE_tikv-pitr"))
+        .args([
+            "restore",
+            "point",
+            "-u",
+            &live.source.pd(),
+            "-s",
+            &live.archive.url(),
+        ])
+        .args(["--volume", "a", "--as", "b-1", "--wait-for-imports", "10m"])
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().starts_with("waiting")));
+    keys.delete(import);
+    lines.for_each(drop);
+    assert!(child.wait().unwrap().success());
+    assert_eq!(scan(&live.source, RANGE_OF_B)["keys"], 62);
 }

@@ -12,11 +12,13 @@ use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use parking_lot::Mutex;
-use pitr_format::EncodedRange;
+use pitr_format::{EncodedKey, EncodedRange};
 use pitr_proto::etcdserverpb as etcd;
 use pitr_proto::etcdserverpb::request_op;
 use pitr_proto::import_sstpb::MultiIngestRequest;
+use pitr_proto::kvrpcpb::PrewriteRequest;
 use pitr_proto::pdpb::pd_client::PdClient;
 use pitr_proto::pdpb::{
     GetAllStoresRequest, GetAllStoresResponse, GetMembersRequest, GetMembersResponse,
@@ -112,7 +114,7 @@ impl Recorder {
         self.faults.lock().insert(call, Fault::Unanswered);
     }
 
-    /// Holds the ingests of files that begin below this key. A restore writes these last, so it stops with a part of its data.
+    /// Holds the files and transactions that begin below this key. A restore writes these last, so it stops with a part of its data.
     pub fn hold_ingests_below(&self, key: &[u8]) {
         let keys = [(Default::default(), key.to_vec().into())];
         self.held_keys
@@ -161,7 +163,22 @@ impl Relay {
             }
             "import_sstpb.ImportSST/MultiIngest" => {
                 relay.note(call);
-                relay.ingest(request).await
+                let first_keys = |message: &[u8]| {
+                    let files = MultiIngestRequest::decode(message)
+                        .unwrap()
+                        .ssts
+                        .into_iter();
+                    files.filter_map(|file| Some(file.range?.start)).collect()
+                };
+                relay.write(request, first_keys).await
+            }
+            "tikvpb.Tikv/KvPrewrite" => {
+                relay.note(call);
+                let first_keys = |message: &[u8]| {
+                    let primary = PrewriteRequest::decode(message).unwrap().primary_lock;
+                    vec![EncodedKey::encode(&primary).into_bytes()]
+                };
+                relay.write(request, first_keys).await
             }
             "etcdserverpb.KV/Put" | "etcdserverpb.KV/DeleteRange" | "etcdserverpb.KV/Txn" => {
                 let (head, body) = request.into_parts();
@@ -223,13 +240,14 @@ impl Relay {
         }
     }
 
-    async fn ingest(mut self, request: Request) -> Response {
+    async fn write(mut self, request: Request, first_keys: fn(&[u8]) -> Vec<Bytes>) -> Response {
         let (head, body) = request.into_parts();
         let body = to_bytes(body, usize::MAX).await.unwrap();
-        let files = MultiIngestRequest::decode(&body[5..]).unwrap().ssts;
         let held = self.held_keys.borrow().clone();
-        let mut ranges = files.iter().filter_map(|file| file.range.as_ref());
-        if !ranges.any(|range| held.iter().any(|keys| keys.contains(&range.start))) {
+        if !first_keys(&body[5..])
+            .iter()
+            .any(|first| held.iter().any(|keys| keys.contains(first)))
+        {
             return self.pass(Request::from_parts(head, Body::from(body))).await;
         }
         // It is not passed on afterwards, because its caller may have been killed. One that still runs tries again.

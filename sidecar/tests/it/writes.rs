@@ -176,7 +176,8 @@ fn everything_that_is_written_to_a_target_is_listed_and_the_other_way_round() {
     client.put(b"vol\xFDsetting", br#"{"Name": "vol", "UUID": "1"}"#);
     source.wait_checkpoint(client.now());
     sidecar.stop();
-    let mut target = Cluster::start();
+    // A version on which a volume is ingested, and so staged.
+    let mut target = Cluster::start_with(|config| config.store_version = "8.5.8".to_owned());
     let recorder = Recorder::before(&mut target);
     let url = archive.url();
     let restore = ["restore", "point", "-s", &url, "--json"];

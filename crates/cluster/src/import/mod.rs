@@ -144,6 +144,13 @@ impl ImportClient {
         self
     }
 
+    /// Waits until the rate allows sending so many bytes to a store by other means.
+    pub async fn throttle(&self, store_id: u64, bytes: u64) {
+        if let Some(pace) = &self.pace {
+            pace.wait(store_id, bytes).await;
+        }
+    }
+
     /// Sends one file to one store. `meta` carries uuid, CF, region, range, length and crc32; the
     /// store compares the checksum. A file that is there already is a permanent error: take a new
     /// uuid for a new try.

@@ -1,8 +1,10 @@
-//! Writes of our own into a cluster, which are few: a key in a transaction of its own, and the removal of a whole range.
+//! Writes into a cluster: single keys and restored keys in transactions, and the removal of a whole range.
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use pitr_format::{EncodedKey, Ts};
 use pitr_proto::kvrpcpb;
 
 use super::error::{KvError, refused};
@@ -13,44 +15,80 @@ use crate::pd::Region;
 /// How long the lock of a writer lives that died.
 const LOCK_TTL: Duration = Duration::from_secs(10);
 
+/// The `txn_source` of the transactions of a restore, which distinguishes them from those of clients. It has to fit into the low
+/// byte, where TiCDC uses 1 to 15: change streams omit rows that have a higher bit set.
+pub(super) const RESTORE_SOURCE: u64 = 0xF0;
+
 impl KvClient {
     /// Writes one key.
     pub async fn put(&self, key: &Bytes, value: &Bytes) -> Result<(), KvError> {
-        let pd = self.caller().stores().pd();
-        let start = pd.tso().await?;
+        let pair = [(key.clone(), value.clone())];
+        let start = self.caller().stores().pd().tso().await?;
         let prewrite = |mut stub: super::region_call::Stub, context, _: &Region| {
-            let request = kvrpcpb::PrewriteRequest {
-                context: Some(context),
-                mutations: vec![kvrpcpb::Mutation {
-                    op: kvrpcpb::Op::Put as i32,
-                    key: key.clone(),
-                    value: value.clone(),
-                    ..Default::default()
-                }],
-                primary_lock: key.clone(),
-                start_version: start.get(),
-                lock_ttl: LOCK_TTL.as_millis() as u64,
-                txn_size: 1,
-                ..Default::default()
-            };
+            let request = prewrite_request(context, &pair, start);
             async move { stub.kv_prewrite(request).await }
         };
         let (answer, _) = self.caller().call("KvPrewrite", key, prewrite).await?;
         if let Some(error) = answer.errors.first() {
             return Err(refused("KvPrewrite", error));
         }
+        self.commit(key, start).await
+    }
+
+    /// Writes restored pairs, whose keys must ascend, with one transaction for each region. Commits have one phase, so a process
+    /// that is killed leaves no locks. [`KvClient::written_since`] ignores these writes.
+    pub async fn put_restored(&self, mut pairs: &[(Bytes, Bytes)]) -> Result<(), KvError> {
+        while let Some((primary, _)) = pairs.first() {
+            let start = self.caller().stores().pd().tso().await?;
+            // A retry must not add keys: if the first attempt was committed, TiKV reports success without writing them.
+            let count = AtomicUsize::new(pairs.len());
+            let prewrite = |mut stub: super::region_call::Stub, context, region: &Region| {
+                let range = region.range();
+                let inside = pairs
+                    .partition_point(|(key, _)| range.contains(EncodedKey::encode(key).as_bytes()));
+                let count = count.fetch_min(inside, Relaxed).min(inside);
+                let context = kvrpcpb::Context {
+                    txn_source: RESTORE_SOURCE,
+                    ..context
+                };
+                let request = kvrpcpb::PrewriteRequest {
+                    try_one_pc: true,
+                    min_commit_ts: start.get() + 1,
+                    ..prewrite_request(context, &pairs[..count], start)
+                };
+                async move { stub.kv_prewrite(request).await }
+            };
+            let (answer, _) = self.caller().call("KvPrewrite", primary, prewrite).await?;
+            if let Some(error) = answer.errors.first() {
+                return Err(refused("KvPrewrite", error));
+            }
+            let (written, rest) = pairs.split_at(count.into_inner());
+            if answer.one_pc_commit_ts == 0 {
+                self.commit(primary, start).await?;
+                // Reading them commits the other keys, in whichever regions they are now.
+                let (last, _) = &written[written.len() - 1];
+                let now = self.caller().stores().pd().tso().await?;
+                let mut scan = self.scan(primary.clone(), [last, &[0][..]].concat(), now);
+                while scan.next_page().await?.is_some() {}
+            }
+            pairs = rest;
+        }
+        Ok(())
+    }
+
+    async fn commit(&self, primary: &Bytes, start: Ts) -> Result<(), KvError> {
         let commit_ts = self.caller().stores().pd().tso().await?;
         let commit = |mut stub: super::region_call::Stub, context, _: &Region| {
             let request = kvrpcpb::CommitRequest {
                 context: Some(context),
                 start_version: start.get(),
-                keys: vec![key.clone()],
+                keys: vec![primary.clone()],
                 commit_version: commit_ts.get(),
                 ..Default::default()
             };
             async move { stub.kv_commit(request).await }
         };
-        let (answer, _) = self.caller().call("KvCommit", key, commit).await?;
+        let (answer, _) = self.caller().call("KvCommit", primary, commit).await?;
         match answer.error {
             None => Ok(()),
             Some(error) => Err(refused("KvCommit", &error)),
@@ -81,5 +119,31 @@ impl KvClient {
             next = start_behind(&region, &end);
         }
         Ok(())
+    }
+}
+
+/// The first key is the primary.
+fn prewrite_request(
+    context: kvrpcpb::Context,
+    pairs: &[(Bytes, Bytes)],
+    start: Ts,
+) -> kvrpcpb::PrewriteRequest {
+    let put = |(key, value): &(Bytes, Bytes)| kvrpcpb::Mutation {
+        op: kvrpcpb::Op::Put as i32,
+        key: key.clone(),
+        value: value.clone(),
+        ..Default::default()
+    };
+    kvrpcpb::PrewriteRequest {
+        context: Some(context),
+        mutations: pairs.iter().map(put).collect(),
+        primary_lock: pairs
+            .first()
+            .map(|(key, _)| key.clone())
+            .unwrap_or_default(),
+        start_version: start.get(),
+        lock_ttl: LOCK_TTL.as_millis() as u64,
+        txn_size: pairs.len() as u64,
+        ..Default::default()
     }
 }

@@ -1,16 +1,18 @@
 //! Whether anything was written to a range after a moment.
 //!
-//! The key of each record in the `write` column family ends with its commit ts. So one pass over the keys, without values,
+//! The key of each record in the `write` column family ends with its commit ts. So one pass over these records
 //! finds what is newer. A read at that moment would not do: GC may have removed what such a read has to show.
 
 use bytes::Bytes;
 use pitr_format::key::split_versioned;
+use pitr_format::write_cf::WriteView;
 use pitr_format::{EncodedKey, Ts};
 
 use super::error::KvError;
 use super::record_page::{RecordPage, user_key};
 use super::region_call::start_behind;
 use super::scan::KvClient;
+use super::write::RESTORE_SOURCE;
 
 /// Records in one response.
 const PAGE_RECORDS: u32 = 4096;
@@ -26,7 +28,7 @@ pub struct NewerWrite {
 
 impl KvClient {
     /// The first thing in `[start, end)` (raw keys) that was committed after `ts` or is being written; `ignored` is a key that
-    /// does not count.
+    /// does not count, and neither does what [`KvClient::put_restored`] wrote.
     pub async fn written_since(
         &self,
         start: Bytes,
@@ -47,13 +49,15 @@ impl KvClient {
             let page = RecordPage {
                 cf: "write",
                 limit: PAGE_RECORDS,
-                key_only: true,
+                key_only: false,
             };
             let (records, region) = self.record_page(page, &key, &from, &end).await?;
             for record in &records {
                 if let Ok((key, commit_ts)) = split_versioned(&record.key)
                     && commit_ts > ts
                     && key != ignored.as_bytes()
+                    && !WriteView::parse(&record.value)
+                        .is_ok_and(|write| write.txn_source == RESTORE_SOURCE)
                 {
                     return Ok(Some(NewerWrite {
                         key: user_key(key),

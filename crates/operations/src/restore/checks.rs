@@ -13,7 +13,6 @@ use super::registration;
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::preflight::tikv_version::has_unsafe_ingest;
 use crate::ranges::RawRange;
 use crate::time;
 
@@ -43,12 +42,6 @@ pub async fn living_target(
 ) -> Result<(), Failure> {
     ahead_of(cluster, restored).await?;
     registration::refuse_imports(cluster).await?;
-    if cluster.tikv_stores().await?.iter().any(has_unsafe_ingest) {
-        tracing::warn!(
-            "on TiKV 7.5.7 and 8.5.3 to 8.5.7, a restore can damage transactions that other clients write at the same time; \
-             stop the clients, restore into a new cluster, or upgrade TiKV"
-        );
-    }
     empty(cluster, ranges).await
 }
 

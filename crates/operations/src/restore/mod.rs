@@ -39,6 +39,7 @@ pub mod staging;
 pub mod store_access;
 pub mod store_space;
 pub mod target;
+mod transactions;
 pub mod volume_removal;
 pub mod volume_restore;
 mod volume_use;

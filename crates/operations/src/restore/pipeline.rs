@@ -236,7 +236,9 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
         Err(failure) => {
             let (plan, report) = (&restored.plan, &restored.written.report);
             let keys = plan.target_keys();
-            let failure = proof::unverified(failure, plan.restored, &keys, &report.expected_scan);
+            // A volume may have been written with new timestamps.
+            let at = plan.volume.is_none().then_some(plan.restored);
+            let failure = proof::unverified(failure, at, &keys, &report.expected_scan);
             restored.problem = Some(failure);
         }
     }

@@ -145,7 +145,7 @@ pub fn judge(proof: &Proof, expected: &ScanDigest) -> Result<(), Failure> {
 /// The data is there, but the proof could not be made. `keys`: what the restore wrote to.
 pub fn unverified(
     failure: Failure,
-    restored: Ts,
+    at: Option<Ts>,
     keys: &[RawRange],
     expected: &ScanDigest,
 ) -> Failure {
@@ -153,6 +153,7 @@ pub fn unverified(
     let part: String = part
         .map(|(start, end)| format!(" --range {}:{}", hex::encode(start), hex::encode(end)))
         .collect();
+    let at = at.map(|at| format!(" --at {at}")).unwrap_or_default();
     Failure {
         code: Code::ProofNotMade,
         what: format!(
@@ -163,7 +164,7 @@ pub fn unverified(
     }
     .effect("the record digests agree; what a reader sees was not compared")
     .action(format!(
-        "run `tikv-pitr verify scan --at {restored}{part}` on the target; it must show {expected} over {} keys",
+        "run `tikv-pitr verify scan{at}{part}` on the target; it must show {expected} over {} keys",
         expected.count()
     ))
 }

@@ -33,6 +33,7 @@ use super::snapshot_fetch::SnapshotFetch;
 use super::spread_regions;
 use super::staging::{Staged, unreadable};
 use super::store_access::sst_meta;
+use super::transactions;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, chain};
 use crate::foundation::failures::target_error;
@@ -58,6 +59,7 @@ pub struct ClusterTarget<'a> {
     import: ImportClient,
     registration: &'a Registration,
     sources: FileSources<'a>,
+    writes_transactions: bool,
     looked_at: OnceCell<()>,
     scheduling: OnceCell<PausedScheduling>,
     refusal: OnceLock<Failure>,
@@ -76,10 +78,17 @@ impl<'a> ClusterTarget<'a> {
             import,
             registration,
             sources,
+            writes_transactions: false,
             looked_at: OnceCell::new(),
             scheduling: OnceCell::new(),
             refusal: OnceLock::new(),
         }
+    }
+
+    /// Writes the keys of the files in transactions, and ingests nothing.
+    pub(super) fn with_transactions(mut self, writes_transactions: bool) -> Self {
+        self.writes_transactions = writes_transactions;
+        self
     }
 
     /// Why nothing may be written, if that ended the restore.
@@ -137,9 +146,13 @@ impl<'a> ClusterTarget<'a> {
         Ok(region)
     }
 
-    async fn multi_ingest(&self, region: &Region, metas: Vec<SstMeta>) -> Result<(), TargetError> {
+    async fn may_write(&self) -> Result<(), TargetError> {
         let may_write = self.registration.may_write().await;
-        may_write.map_err(|failure| self.stopped(failure))?;
+        may_write.map_err(|failure| self.stopped(failure))
+    }
+
+    async fn multi_ingest(&self, region: &Region, metas: Vec<SstMeta>) -> Result<(), TargetError> {
+        self.may_write().await?;
         self.import
             .multi_ingest(region, metas)
             .await
@@ -206,6 +219,10 @@ impl Target for ClusterTarget<'_> {
 
     async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
         let region = self.unchanged(region).await?;
+        if self.writes_transactions {
+            let may_write = || self.may_write();
+            return transactions::write(self.cluster, &self.import, region, ssts, may_write).await;
+        }
         let mut metas = Vec::with_capacity(ssts.len());
         for file in ssts {
             metas.push(self.bring(region, file).await?);

@@ -1,6 +1,6 @@
 //! Whether clients use a JuiceFS volume that was restored next to live data: who has mounted it, and what was written to it
-//! since. All that a restore writes was committed up to the restored moment, but for the counter of file names
-//! ([`super::juicefs_counters`]), so whatever is newer comes from clients.
+//! since. Whatever is newer than the restored time comes from clients, except for the transactions of the restore, which are
+//! marked, and the counter of file names ([`super::juicefs_counters`]).
 
 use std::time::Duration;
 

@@ -17,10 +17,9 @@ use super::proof::Proof;
 use super::proven_ledger::ProvenLedger;
 use super::registration::Registration;
 use super::snapshot_fetch::SnapshotFetch;
-use super::spread_regions;
 use super::staging::Staged;
 use super::target::{ClusterTarget, FileSources};
-use super::{Options, StopSignal};
+use super::{Options, StopSignal, spread_regions, transactions};
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
@@ -181,12 +180,15 @@ impl Work<'_> {
         let stores = StoreChannels::new(self.cluster.pd.clone());
         let rate = Arc::new(AtomicU64::new(options.rate_limit));
         let import = ImportClient::new(stores).with_rate(rate.clone());
-        let staging = options.staging.as_ref();
+        let by_transactions = plan.volume.is_some()
+            && transactions::are_needed(self.cluster, options.versions).await?;
+        let staging = options.staging.as_ref().filter(|_| !by_transactions);
         let staged = staging
             .map(|staging| Staged::new(staging, self.cluster, import.clone(), plan.restored));
         let snapshot = options
             .snapshot_access
             .as_ref()
+            .filter(|_| !by_transactions)
             .map(|access| SnapshotFetch {
                 access,
                 cluster: self.cluster,
@@ -200,7 +202,8 @@ impl Work<'_> {
                 staged: staged.as_ref(),
                 snapshot,
             },
-        );
+        )
+        .with_transactions(by_transactions);
         let restoring = async {
             if let Some(staged) = &staged {
                 staged
