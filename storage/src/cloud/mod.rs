@@ -61,7 +61,7 @@ pub use crate::redact::Secret;
 pub use access::{AwsIdentity, AzureIdentity, CloudAccess, GoogleIdentity, Token};
 pub use network::{Network, Proxies};
 #[cfg(feature = "cloud")]
-pub use object_history::{ObjectHistory, Retention, Visibility};
+pub use object_history::{ListedObject, ObjectHistory, Retention, Visibility};
 pub use temporary::TemporaryKeys;
 pub(crate) use url::parse;
 

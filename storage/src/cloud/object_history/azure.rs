@@ -9,7 +9,7 @@ use object_store::azure::{AzureAuthorizer, AzureCredential};
 use object_store::client::HttpRequest;
 use serde::Deserialize;
 
-use super::{Call, Listed, Retention, Service, encode, encode_path, request};
+use super::{Call, Listed, Retention, Service, StoredVersion, encode, encode_path, request};
 
 /// A container.
 pub(in crate::cloud) struct AzureContainer {
@@ -41,6 +41,20 @@ struct Blob {
     /// Only where the account keeps versions.
     version_id: Option<String>,
     is_current_version: bool,
+    properties: BlobProperties,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct BlobProperties {
+    #[serde(rename = "Content-Length")]
+    length: Option<u64>,
+    #[serde(rename = "Last-Modified")]
+    modified: String,
+    #[serde(rename = "Content-MD5")]
+    md5: String,
+    #[serde(rename = "AccessTier")]
+    tier: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -96,14 +110,19 @@ impl Service for AzureContainer {
         let text = text.trim_start_matches('\u{feff}');
         let page: Page = quick_xml::de::from_str(text).map_err(|error| error.to_string())?;
         for blob in page.blobs.blob {
-            listed.kept.insert(blob.name.clone());
+            let modified = jiff::fmt::rfc2822::parse(&blob.properties.modified);
+            let stored = StoredVersion {
+                is_current: !blob.deleted && (blob.version_id.is_none() || blob.is_current_version),
+                size: blob.properties.length,
+                written: modified.ok().map(|time| time.timestamp().into()),
+                digest: blob.properties.md5,
+                is_archived: blob.properties.tier == "Archive",
+            };
+            listed.add(&blob.name, stored);
             let version = match blob.version_id {
                 _ if blob.deleted => String::new(),
                 Some(version) if !blob.is_current_version => version,
-                _ => {
-                    listed.shown.insert(blob.name);
-                    continue;
-                }
+                _ => continue,
             };
             // They are times. What was deleted softly has to come back before it can be copied, so it comes last.
             let newest = listed.hidden.entry(blob.name).or_default();
@@ -131,7 +150,12 @@ impl Service for AzureContainer {
     }
 
     /// Whether there are versions is said by the management of the account alone.
-    fn retention(&self, answers: &[Option<String>], _: &str) -> Result<Retention, String> {
+    fn retention(
+        &self,
+        answers: &[Option<String>],
+        _: &str,
+        _: &[(String, String)],
+    ) -> Result<Retention, String> {
         let [Some(text)] = answers else {
             return Ok(Retention::Unknown);
         };
@@ -179,7 +203,10 @@ mod tests {
         let first = container.list("v/");
         let next = container.read_page(&first, text, &mut listed).unwrap();
         assert_eq!(next, Some(first.at("&marker=m%2F1".to_owned())));
-        let objects = listed.into_objects("v/");
+        let objects = listed.into_objects("v/").into_iter();
+        let objects: Vec<_> = objects
+            .map(|(name, object)| (name, object.visibility))
+            .collect();
         let hidden = |version: &str| Visibility::Hidden {
             version: version.to_owned(),
         };
@@ -190,7 +217,7 @@ mod tests {
             ("d", Visibility::Shown),
         ];
         let expected = expected.map(|(name, state)| (name.to_owned(), state));
-        assert_eq!(objects, expected.into());
+        assert_eq!(objects, expected);
     }
 
     #[tokio::test]
@@ -214,7 +241,7 @@ mod tests {
                 "<StorageServiceProperties><DeleteRetentionPolicy>{policy}</DeleteRetentionPolicy>\
                  </StorageServiceProperties>"
             );
-            container().retention(&[Some(text)], "")
+            container().retention(&[Some(text)], "", &[])
         };
         let on = "<Enabled>true</Enabled><Days>14</Days>";
         assert_eq!(retention(on), Ok(Retention::Days(14)));

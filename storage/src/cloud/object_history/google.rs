@@ -8,7 +8,9 @@ use object_store::client::HttpRequest;
 use object_store::gcp::GcpCredentialProvider;
 use serde::Deserialize;
 
-use super::{Call, Listed, Retention, Service, applies, encode, request};
+use super::{
+    Call, Listed, Retention, Service, StoredVersion, applies, encode, parse_time, request,
+};
 
 /// Begins the query of a listing with all versions.
 const VERSIONS: &str = "versions=true";
@@ -41,6 +43,9 @@ struct Item {
     generation: String,
     time_deleted: Option<String>,
     soft_delete_time: Option<String>,
+    size: String,
+    time_created: String,
+    crc32c: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -142,14 +147,19 @@ impl Service for GoogleBucket {
     ) -> Result<Option<Call>, String> {
         let page: Page = serde_json::from_str(text).map_err(|error| error.to_string())?;
         for item in page.items {
-            listed.kept.insert(item.name.clone());
+            let stored = StoredVersion {
+                is_current: item.soft_delete_time.is_none() && item.time_deleted.is_none(),
+                size: item.size.parse().ok(),
+                written: parse_time(&item.time_created),
+                digest: item.crc32c,
+                // Objects of every class can be read at once.
+                is_archived: false,
+            };
+            listed.add(&item.name, stored);
             let version = match (item.soft_delete_time, item.time_deleted) {
                 (Some(_), _) => format!("{SOFT}{}", item.generation),
                 (None, Some(_)) => item.generation,
-                (None, None) => {
-                    listed.shown.insert(item.name);
-                    continue;
-                }
+                (None, None) => continue,
             };
             let newest = listed.hidden.entry(item.name).or_default();
             if generation(&version) > generation(newest) {
@@ -183,7 +193,12 @@ impl Service for GoogleBucket {
         vec![Call::get(&self.path(), fields.to_owned())]
     }
 
-    fn retention(&self, answers: &[Option<String>], prefix: &str) -> Result<Retention, String> {
+    fn retention(
+        &self,
+        answers: &[Option<String>],
+        prefix: &str,
+        _: &[(String, String)],
+    ) -> Result<Retention, String> {
         let [Some(text)] = answers else {
             return Ok(Retention::Unknown);
         };
@@ -249,7 +264,10 @@ mod tests {
         let page = r#"{"items": [{"name": "v/c", "generation": "3", "softDeleteTime": "2026-11-01T00:00:00Z",
             "timeDeleted": "2026-11-01T00:00:00Z"}]}"#;
         assert_eq!(bucket.read_page(&third, page, &mut listed), Ok(None));
-        let objects = listed.into_objects("v/");
+        let objects = listed.into_objects("v/").into_iter();
+        let objects: Vec<_> = objects
+            .map(|(name, object)| (name, object.visibility))
+            .collect();
         let hidden = |version: &str| Visibility::Hidden {
             version: version.to_owned(),
         };
@@ -259,7 +277,7 @@ mod tests {
             ("c", hidden("soft:3")),
         ];
         let expected = expected.map(|(name, state)| (name.to_owned(), state));
-        assert_eq!(objects, expected.into());
+        assert_eq!(objects, expected);
     }
 
     #[test]
@@ -280,7 +298,7 @@ mod tests {
 
     #[test]
     fn versions_and_soft_deletion_both_keep_objects() {
-        let retention = |text: &str| bucket().retention(&[Some(text.to_owned())], "v/");
+        let retention = |text: &str| bucket().retention(&[Some(text.to_owned())], "v/", &[]);
         assert_eq!(retention("{}"), Ok(Retention::Nothing));
         let soft = r#""softDeletePolicy": {"retentionDurationSeconds": "604800"}"#;
         assert_eq!(retention(&format!("{{{soft}}}")), Ok(Retention::Days(7)));

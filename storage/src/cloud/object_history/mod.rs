@@ -12,8 +12,8 @@ mod azure;
 mod google;
 mod s3;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use http::Method;
@@ -53,6 +53,20 @@ pub enum Visibility {
     },
 }
 
+/// An object, as readers get it now or once it is shown again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ListedObject {
+    /// Whether it was deleted.
+    pub visibility: Visibility,
+    /// Its size, if the service reports it.
+    pub size: Option<u64>,
+    /// When these contents were first written under this name, if the service reports it. Copies of a version do not count.
+    pub written: Option<SystemTime>,
+    /// It is in a storage class from which it has to be retrieved before it can be read.
+    pub is_archived: bool,
+}
+
 /// For how long a bucket keeps objects that are deleted from now on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
@@ -86,6 +100,7 @@ pub struct ObjectHistory {
     prefix: String,
     uri: String,
     secrets: Vec<Secret>,
+    tags: Vec<(String, String)>,
 }
 
 /// A client for requests that `object_store` does not know, and who signs them.
@@ -136,12 +151,26 @@ impl Call {
 /// The objects in the pages of a listing that were read so far.
 #[derive(Debug, Default)]
 pub(super) struct Listed {
-    /// Those that can be read.
-    shown: BTreeSet<String>,
-    /// Those with a version that could be read.
-    kept: BTreeSet<String>,
+    /// Their versions that could be read.
+    versions: BTreeMap<String, Vec<StoredVersion>>,
     /// What hides them, or which version can be shown again.
     hidden: BTreeMap<String, String>,
+}
+
+/// A version of an object in a listing.
+#[derive(Debug, Default)]
+struct StoredVersion {
+    is_current: bool,
+    size: Option<u64>,
+    written: Option<SystemTime>,
+    /// Equal for equal contents; empty if it is not known.
+    digest: String,
+    is_archived: bool,
+}
+
+/// Reads a time in RFC 3339.
+fn parse_time(text: &str) -> Option<SystemTime> {
+    text.parse::<jiff::Timestamp>().ok().map(SystemTime::from)
 }
 
 /// How one service is asked. Objects have their full names here.
@@ -172,6 +201,7 @@ pub(super) trait Service: Send + Sync {
         &self,
         answers: &[Option<String>],
         prefix: &str,
+        tags: &[(String, String)],
     ) -> std::result::Result<Retention, String>;
 }
 
@@ -200,7 +230,15 @@ impl ObjectHistory {
             },
             uri,
             secrets,
+            tags: Vec::new(),
         })
+    }
+
+    /// Sets the tags that the objects may have, keys and values. Life-cycle rules for other tags do not apply.
+    #[must_use]
+    pub fn with_tags(mut self, tags: Vec<(String, String)>) -> Self {
+        self.tags = tags;
+        self
     }
 
     /// For how long the bucket keeps what is deleted from now on.
@@ -208,17 +246,32 @@ impl ObjectHistory {
         let mut answers = Vec::new();
         for call in self.service.rules() {
             answers.push(match self.send("", &call).await {
-                Ok(text) => Some(text),
+                Ok(text) => text,
                 Err(error) if error.is_not_found() => None,
                 Err(error) => return Err(error),
             });
         }
-        let found = self.service.retention(&answers, &self.prefix);
+        let found = self.service.retention(&answers, &self.prefix, &self.tags);
         found.map_err(|why| self.context("").fail(StorageErrorKind::InvalidConfig, why))
     }
 
     /// All objects whose names begin so, with those that are hidden.
     pub async fn list(&self, prefix: &str) -> Result<BTreeMap<String, Visibility>> {
+        let objects = self
+            .list_objects(prefix)
+            .await?
+            .ok_or_else(|| self.not_implemented(prefix))?;
+        Ok(objects
+            .into_iter()
+            .map(|(name, object)| (name, object.visibility))
+            .collect())
+    }
+
+    /// The same with details; `None` if the server cannot list versions.
+    pub async fn list_objects(
+        &self,
+        prefix: &str,
+    ) -> Result<Option<BTreeMap<String, ListedObject>>> {
         let full = format!("{}{prefix}", self.prefix);
         let (mut listed, mut next) = (Listed::default(), Some(self.service.list(&full)));
         while let Some(call) = next {
@@ -226,7 +279,9 @@ impl ObjectHistory {
                 Err(error) if call.is_optional && error.kind == StorageErrorKind::InvalidConfig => {
                     break;
                 }
-                text => text?,
+                Ok(None) if call.is_optional => break,
+                Ok(None) => return Ok(None),
+                text => text?.unwrap_or_default(),
             };
             let read = self.service.read_page(&call, &text, &mut listed);
             next = read.map_err(|why| {
@@ -240,7 +295,7 @@ impl ObjectHistory {
                     .fail(StorageErrorKind::InvalidConfig, why));
             }
         }
-        Ok(listed.into_objects(&self.prefix))
+        Ok(Some(listed.into_objects(&self.prefix)))
     }
 
     /// Shows an object again. It may be hidden still: then another version is listed.
@@ -251,11 +306,18 @@ impl ObjectHistory {
         match self.send(path, &call).await {
             // Somebody else has shown it since it was listed.
             Err(error) if error.kind == StorageErrorKind::AlreadyExists => Ok(()),
-            answer => answer.map(drop),
+            answer => answer?.map(drop).ok_or_else(|| self.not_implemented(path)),
         }
     }
 
-    async fn send(&self, path: &str, call: &Call) -> Result<String> {
+    fn not_implemented(&self, path: &str) -> crate::StorageError {
+        let why = "the server does not implement versions of objects";
+        self.context(path)
+            .fail(StorageErrorKind::InvalidConfig, why)
+    }
+
+    /// Returns `None` if the server does not implement the call.
+    async fn send(&self, path: &str, call: &Call) -> Result<Option<String>> {
         let (mut pause, mut attempt) = (FIRST_PAUSE, 1);
         loop {
             match self.send_once(path, call).await {
@@ -269,7 +331,7 @@ impl ObjectHistory {
         }
     }
 
-    async fn send_once(&self, path: &str, call: &Call) -> Result<String> {
+    async fn send_once(&self, path: &str, call: &Call) -> Result<Option<String>> {
         let context = self.context(path);
         let signed = self.service.sign(call).await;
         let request = signed.map_err(|error| context.object_store(&error))?;
@@ -281,13 +343,13 @@ impl ObjectHistory {
         let body = answer.into_body().bytes().await.map_err(failed)?;
         let text = String::from_utf8_lossy(&body).into_owned();
         if status.is_success() {
-            return Ok(text);
+            return Ok(Some(text));
         }
         let kind = match status.as_u16() {
             401 | 403 => StorageErrorKind::PermissionDenied,
             404 => StorageErrorKind::NotFound,
             409 | 412 => StorageErrorKind::AlreadyExists,
-            501 => StorageErrorKind::InvalidConfig,
+            501 => return Ok(None),
             429 | 500..=599 => StorageErrorKind::Transient,
             _ => StorageErrorKind::InvalidConfig,
         };
@@ -304,24 +366,40 @@ impl ObjectHistory {
 }
 
 impl Listed {
+    fn add(&mut self, name: &str, version: StoredVersion) {
+        self.versions
+            .entry(name.to_owned())
+            .or_default()
+            .push(version);
+    }
+
     /// By their names below a prefix. An object whose versions are all gone does not exist.
-    fn into_objects(self, prefix: &str) -> BTreeMap<String, Visibility> {
-        let Listed {
-            shown,
-            kept,
-            mut hidden,
-        } = self;
-        let mut objects = BTreeMap::new();
-        for name in kept {
-            let visibility = match hidden.remove(&name) {
-                Some(version) if !shown.contains(&name) => Visibility::Hidden { version },
+    fn into_objects(mut self, prefix: &str) -> BTreeMap<String, ListedObject> {
+        let object = |(name, versions): (String, Vec<StoredVersion>)| {
+            // Of two versions of the same time, the first one in the listing is the newer one.
+            let read = versions
+                .iter()
+                .rev()
+                .max_by_key(|version| (version.is_current, version.written))?;
+            let visibility = match self.hidden.remove(&name) {
+                Some(version) if !read.is_current => Visibility::Hidden { version },
                 _ => Visibility::Shown,
             };
-            if let Some(name) = name.strip_prefix(prefix) {
-                objects.insert(name.to_owned(), visibility);
-            }
-        }
-        objects
+            let copies = versions
+                .iter()
+                .filter(|version| !read.digest.is_empty() && version.digest == read.digest);
+            let object = ListedObject {
+                visibility,
+                size: read.size,
+                written: copies
+                    .filter_map(|copy| copy.written)
+                    .min()
+                    .or(read.written),
+                is_archived: read.is_archived,
+            };
+            Some((name.strip_prefix(prefix)?.to_owned(), object))
+        };
+        self.versions.into_iter().filter_map(object).collect()
     }
 }
 

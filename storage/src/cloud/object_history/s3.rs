@@ -8,7 +8,10 @@ use object_store::path::Path;
 use object_store::signer::Signer as _;
 use serde::Deserialize;
 
-use super::{Call, FIRST_PAUSE, Listed, Retention, Service, applies, encode, encode_path, request};
+use super::{
+    Call, FIRST_PAUSE, Listed, Retention, Service, StoredVersion, applies, encode, encode_path,
+    parse_time, request,
+};
 
 /// A bucket.
 pub(in crate::cloud) struct S3Bucket {
@@ -32,6 +35,18 @@ struct Version {
     key: String,
     version_id: String,
     is_latest: bool,
+    size: Option<u64>,
+    last_modified: String,
+    e_tag: String,
+    storage_class: String,
+    restore_status: Option<RestoreStatus>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct RestoreStatus {
+    /// Set while a retrieved copy can be read.
+    restore_expiry_date: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -62,12 +77,15 @@ struct Rule {
 struct Filter {
     prefix: Option<String>,
     and: Option<Box<Filter>>,
-    /// JuiceFS gives its objects no tags.
-    tag: Option<Tag>,
+    tag: Vec<Tag>,
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct Tag {}
+#[serde(rename_all = "PascalCase", default)]
+struct Tag {
+    key: String,
+    value: String,
+}
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -81,14 +99,21 @@ impl Filter {
         self.prefix.as_deref().or(inner).unwrap_or_default()
     }
 
-    fn wants_tags(&self) -> bool {
-        self.tag.is_some() || self.and.as_ref().is_some_and(|and| and.tag.is_some())
+    /// Whether objects with these tags can have all those of the filter.
+    fn accepts(&self, tags: &[(String, String)]) -> bool {
+        let is_among = |tag: &Tag| {
+            tag.key.is_empty()
+                || tags
+                    .iter()
+                    .any(|(key, value)| (key, value) == (&tag.key, &tag.value))
+        };
+        self.tag.iter().all(is_among) && self.and.as_ref().is_none_or(|and| and.accepts(tags))
     }
 }
 
 impl Rule {
     /// Days after which it removes hidden objects whose names begin so.
-    fn days(&self, prefix: &str) -> Option<u32> {
+    fn days(&self, prefix: &str, tags: &[(String, String)]) -> Option<u32> {
         let filter = self.filter.as_ref();
         let rule = match &self.prefix {
             Some(rule) => rule,
@@ -96,7 +121,7 @@ impl Rule {
         };
         let concerns = self.status == "Enabled"
             && applies(rule, prefix)
-            && !filter.is_some_and(Filter::wants_tags);
+            && filter.is_none_or(|filter| filter.accepts(tags));
         let days = self.noncurrent_version_expiration.as_ref()?.noncurrent_days;
         days.filter(|_| concerns)
     }
@@ -119,7 +144,13 @@ impl Service for S3Bucket {
     }
 
     fn list(&self, prefix: &str) -> Call {
-        Call::get("", format!("versions&prefix={}", encode(prefix)))
+        Call {
+            headers: vec![(
+                "x-amz-optional-object-attributes",
+                "RestoreStatus".to_owned(),
+            )],
+            ..Call::get("", format!("versions&prefix={}", encode(prefix)))
+        }
     }
 
     fn read_page(
@@ -130,10 +161,18 @@ impl Service for S3Bucket {
     ) -> Result<Option<Call>, String> {
         let page: Page = quick_xml::de::from_str(text).map_err(|error| error.to_string())?;
         for version in page.version {
-            if version.is_latest {
-                listed.shown.insert(version.key.clone());
-            }
-            listed.kept.insert(version.key);
+            let is_retrieved = version
+                .restore_status
+                .is_some_and(|status| status.restore_expiry_date.is_some());
+            let stored = StoredVersion {
+                is_current: version.is_latest,
+                size: version.size,
+                written: parse_time(&version.last_modified),
+                digest: version.e_tag,
+                is_archived: !is_retrieved
+                    && ["GLACIER", "DEEP_ARCHIVE"].contains(&&*version.storage_class),
+            };
+            listed.add(&version.key, stored);
         }
         let markers = page.delete_marker.into_iter().filter(|it| it.is_latest);
         listed
@@ -164,7 +203,12 @@ impl Service for S3Bucket {
             .into()
     }
 
-    fn retention(&self, answers: &[Option<String>], prefix: &str) -> Result<Retention, String> {
+    fn retention(
+        &self,
+        answers: &[Option<String>],
+        prefix: &str,
+        tags: &[(String, String)],
+    ) -> Result<Retention, String> {
         let [versioning, lifecycle] = answers else {
             return Ok(Retention::Unknown);
         };
@@ -177,7 +221,10 @@ impl Service for S3Bucket {
         let text = lifecycle.as_deref().unwrap_or("<None/>");
         let found: LifecycleConfiguration =
             quick_xml::de::from_str(text).map_err(|error| error.to_string())?;
-        let days = found.rules.iter().filter_map(|rule| rule.days(prefix));
+        let days = found
+            .rules
+            .iter()
+            .filter_map(|rule| rule.days(prefix, tags));
         Ok(days.min().map_or(Retention::Unlimited, Retention::Days))
     }
 }
@@ -218,8 +265,8 @@ mod tests {
             version: "7".to_owned(),
         };
         assert_eq!(objects.len(), 2);
-        assert_eq!(objects["a"], Visibility::Shown);
-        assert_eq!(objects["b"], hidden);
+        assert_eq!(objects["a"].visibility, Visibility::Shown);
+        assert_eq!(objects["b"].visibility, hidden);
     }
 
     #[test]
@@ -228,7 +275,11 @@ mod tests {
             let versioning =
                 format!("<VersioningConfiguration>{versioning}</VersioningConfiguration>");
             let rules = format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>");
-            bucket().retention(&[Some(versioning), Some(rules)], "vol/")
+            bucket().retention(
+                &[Some(versioning), Some(rules)],
+                "vol/",
+                &[("tier".to_owned(), "cold".to_owned())],
+            )
         };
         let rule = |status: &str, filter: &str, days: u32| {
             format!(
@@ -259,9 +310,54 @@ mod tests {
             ),
         ];
         assert_eq!(retention(on, &rules.concat()), Ok(Retention::Days(20)));
+        let tagged = rule(
+            "Enabled",
+            "<Filter><Tag><Key>tier</Key><Value>cold</Value></Tag></Filter>",
+            4,
+        );
         assert_eq!(
-            bucket().retention(&[Some("<V><Status>Enabled</Status></V>".into()), None], ""),
+            retention(on, &(rules.concat() + &tagged)),
+            Ok(Retention::Days(4))
+        );
+        assert_eq!(
+            bucket().retention(
+                &[Some("<V><Status>Enabled</Status></V>".into()), None],
+                "",
+                &[]
+            ),
             Ok(Retention::Unlimited)
+        );
+    }
+
+    #[test]
+    fn a_listing_has_the_class_of_an_object_and_the_time_of_its_contents() {
+        let version = |key: &str, is_latest: bool, day: u8, tag: &str, more: &str| {
+            format!(
+                "<Version><Key>{key}</Key><IsLatest>{is_latest}</IsLatest><Size>{day}</Size><ETag>{tag}</ETag>\
+                 <LastModified>2026-11-0{day}T00:00:00.000Z</LastModified>{more}</Version>"
+            )
+        };
+        let glacier = "<StorageClass>GLACIER</StorageClass>";
+        let retrieved = "<RestoreStatus><RestoreExpiryDate>2026-12-01T00:00:00.000Z</RestoreExpiryDate></RestoreStatus>";
+        let versions = [
+            version("copied", true, 2, "x", glacier),
+            version("copied", false, 1, "x", ""),
+            version("replaced", true, 2, "y", &format!("{glacier}{retrieved}")),
+            version("replaced", false, 1, "x", ""),
+        ];
+        let (text, mut listed) = (format!("<R>{}</R>", versions.concat()), Listed::default());
+        bucket()
+            .read_page(&bucket().list(""), &text, &mut listed)
+            .unwrap();
+        let found = listed
+            .into_objects("")
+            .into_values()
+            .map(|object| (object.size, object.written, object.is_archived));
+        let day = |day: u8| parse_time(&format!("2026-11-0{day}T00:00:00Z"));
+        assert!(day(1).is_some());
+        assert_eq!(
+            found.collect::<Vec<_>>(),
+            [(Some(2), day(1), true), (Some(2), day(2), false)]
         );
     }
 }
