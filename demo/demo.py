@@ -11,13 +11,12 @@ Standard library only. Exit status 0 only if equal.
 import argparse
 import json
 import pathlib
-import signal
 import sys
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "tests"))
 
-from harness.parts import Cluster, Sidecar, View, Volume
-from harness.workplace import ROOT, Failure, Workplace, end, say
+from harness.parts import Cluster, Sidecar, Volume
+from harness.workplace import JUICEFS, ROOT, Failure, Workplace, say
 
 VOLUME = "demo"  # outside of m, t, r, x: those first bytes mean something to TiKV or TiDB
 
@@ -75,7 +74,9 @@ def run(place, args, cluster=Cluster):
     sidecar.show()
     digest_before = source.scan_digest(ts)
     say("source scanned at T")
-    copy_back(place, sidecar, volume, f"local://{archive}", ts)
+    volume.webdav(lambda dav: dav.must("DELETE", "kept-0"))
+    sidecar.wait_checkpoint(sidecar.now())
+    say("somebody deletes the folder kept-0")
     sidecar.stop()
     say("sidecar stopped after a last flush")
 
@@ -91,31 +92,16 @@ def run(place, args, cluster=Cluster):
     say(f"juicefs dump: FSTree {'equal' if same_tree else 'DIFFERS'}")
     say(f"scan digest at T: source {digest_before}, target {digest_after}")
     verify(place, archive)
+    recover(place, f"local://{archive}")
     return same_tree and same_scan, archive, ts
 
 
-def copy_back(place, sidecar, volume, archive, ts):
-    """Somebody deletes a folder. Its files are copied out of a view of the moment at which it was complete."""
-    folder, files = "kept-0", [f"kept-0/moved-{i}" for i in range(6, 20, 5)]
-    volume.webdav(lambda dav: dav.must("DELETE", folder))
-    sidecar.wait_checkpoint(sidecar.now())
-    found = json.loads(place.tikv_pitr("diff", "--from", ts, "--deleted", f"/{folder}", "-s", archive, "--json"))
-    view = View(place, archive, found["complete_until"]["tso"])
-    contents = {}
-
-    def write(dav):
-        dav.must("MKCOL", folder)
-        for path, content in contents.items():
-            dav.must("PUT", path, content)
-            if dav.read(path) != content:
-                raise Failure(f"{path} differs after it was copied back")
-
-    Volume(place, view, VOLUME).webdav(lambda dav: contents.update({path: dav.read(path) for path in files}), "--read-only")
-    volume.webdav(write)
-    end(view.process, signal.SIGTERM)
-    if contents["kept-0/moved-6"] != b"kept-0 6\n" * 301:
-        raise Failure("the view shows another content")
-    say(f"a deleted folder was found in the log, and {len(contents)} of its files were copied back from a view of the archive")
+def recover(place, archive):
+    """Finds the deleted folder in the archive and copies it, without any cluster."""
+    folder = place.path("recovered")
+    say(place.tikv_pitr("volumes", "recover", "/kept-0", "--to", folder, "-s", archive, "--juicefs", JUICEFS).strip())
+    if (folder / "moved-6").read_bytes() != b"kept-0 6\n" * 301:
+        raise Failure("a recovered file has other contents")
 
 
 def verify(place, archive):

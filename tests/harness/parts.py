@@ -76,8 +76,8 @@ class Cluster:
 class View:
     """`tikv-pitr view`: an archive as a read-only cluster of a moment."""
 
-    def __init__(self, place, archive, ts, *flags):
-        self.pd = f"127.0.0.1:{free_port()}"
+    def __init__(self, place, archive, ts, *flags, listen=None):
+        self.pd = listen or f"127.0.0.1:{free_port()}"
         self.process = place.spawn(
             "view", TARGET / "tikv-pitr", "view", "-s", archive, "--at", ts, "--listen", self.pd, *flags,
         )

@@ -8,13 +8,14 @@ use bytes::Bytes;
 use pitr_cluster::tls::Security;
 use pitr_format::Ts;
 use pitr_proto::metapb;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::etcd::error::EtcdError;
 use crate::etcd::service::EtcdService;
 use crate::etcd::store::EtcdStore;
 use crate::listen::{reachable, serve_grpc};
 use crate::pd::clock::{Clock, system_clock};
-use crate::pd::routes::routes;
+use crate::pd::routes::{routes, with_query_region};
 use crate::pd::service::PdService;
 use crate::pd::state::{StateError, StateFile};
 use crate::pd::topology::{Placed, Topology};
@@ -24,8 +25,6 @@ use crate::store::service::{Past, TikvService, TimeGuard, TimeSource};
 use crate::store::{IdAllocator, OpenError, RegionIds, STORE_VERSION, Store, StoreOptions};
 
 const STORE_ID: u64 = 1;
-/// Region and peer ids follow each other.
-const FIRST_REGION: u64 = 2;
 /// Events that etcd keeps for watchers.
 const ETCD_HISTORY: usize = 1_000;
 
@@ -55,9 +54,23 @@ pub struct PastCluster {
 impl PastCluster {
     /// Opens a cluster in an empty directory, which gives timestamps after `moment`. `bounds`: the encoded keys between its regions, in
     /// order.
-    pub fn open(dir: &Path, moment: Ts, bounds: &[Bytes]) -> Result<Self, PastClusterError> {
+    ///
+    /// Clients continue after a restart: the id of the cluster depends only on `archive` and `moment`. The ids of the regions depend on
+    /// the bounds, so that a client reloads regions that have changed, and never reads a part of one as the whole.
+    pub fn open(
+        dir: &Path,
+        archive: &str,
+        moment: Ts,
+        bounds: &[Bytes],
+    ) -> Result<Self, PastClusterError> {
         let clock = system_clock();
-        let state = Arc::new(StateFile::open(dir, None)?);
+        let cluster_id = xxh3_64_with_seed(archive.as_bytes(), moment.get()) >> 1 | 1;
+        let layout = bounds
+            .iter()
+            .fold(0, |seed, key| xxh3_64_with_seed(key, seed));
+        // Region and peer ids follow each other.
+        let first_region = (layout >> 32 << 24) + 2;
+        let state = Arc::new(StateFile::open(dir, Some(cluster_id))?);
         // The clock of this machine may be behind.
         state.update(|record| record.tso_until_ms = moment.physical_ms() + 1)?;
         let oracle = Arc::new(TimestampOracle::new(state.clone(), clock.clone()));
@@ -66,11 +79,11 @@ impl PastCluster {
             region,
             peers: vec![region + 1],
         };
-        let numbers = (1..).map(|number| FIRST_REGION + 2 * number);
+        let numbers = (1..).map(|number| first_region + 2 * number);
         let cuts = bounds.iter().zip(numbers);
         let options = StoreOptions {
             store_ids: vec![STORE_ID],
-            first_region: ids(FIRST_REGION),
+            first_region: ids(first_region),
             first_cuts: cuts
                 .map(|(key, region)| (key.clone(), ids(region)))
                 .collect(),
@@ -122,7 +135,10 @@ impl PastCluster {
         let tikv = TikvService::server(self.store.clone(), Arc::new(requests), time, Some(past));
         // Go clients call a store down after one failure unless it answers health checks.
         let (_reporter, health) = tonic_health::server::health_reporter();
-        let services = routes(pd, &self.etcd).add_service(health).add_service(tikv);
+        let services = routes(pd.clone(), &self.etcd)
+            .add_service(health)
+            .add_service(tikv);
+        let services = with_query_region(services, pd);
         let server = serve_grpc(services, security, listener);
         let expiry = EtcdService::new(self.etcd.clone());
         tokio::select! {

@@ -1,148 +1,234 @@
-//! The last moment at which a folder of a JuiceFS volume was complete. `rm -rf` deletes the files first.
+//! The points in time at which a folder of a JuiceFS volume was complete, before files in it were deleted.
+//!
+//! `rm -rf` deletes the files first, so each run of deletions begins at such a time. A busy folder has many runs. They are ranked by how
+//! far the number of names fell from there, so that the files which an application creates and deletes do not hide an accident.
 
-use std::ops::ControlFlow;
+use std::cmp::Reverse;
 
-use pitr_archive::Damage;
-use pitr_archive::inspect::{self, Findings, InspectError, Keys, Record, Span, Wanted};
 use pitr_format::Ts;
-
-use super::diff::Differences;
-use super::folder_paths::FolderPaths;
-use crate::folder_deletions::{FolderDeletions, is_near};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
+use pitr_operations::time;
+use pitr_volume::path::VolumePath;
 
-/// A folder that was deleted with what was in it, or emptied.
+use crate::diff::Differences;
+use crate::folder_deletions::is_near;
+use crate::model::events::{Action, Event};
+use crate::model::tree::Tree;
+use crate::model::volumes;
+
+/// Candidates that are reported, the largest ones.
+pub const MAX_CANDIDATES: usize = 10;
+
+/// A time in which a folder was deleted or emptied, wholly or in part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletedFolder {
     /// The volume, by the path in its metadata URL.
     pub volume: String,
-    /// When the first thing in it was deleted.
+    /// When the first name was deleted.
     pub first: Ts,
-    /// When the last thing in it was deleted, or the folder itself.
+    /// When the last one was, which may be that of the folder.
     pub last: Ts,
-    /// The folder is still there.
+    /// How many names fewer there were then.
+    pub names: u64,
+    /// The folder itself was not deleted in that time.
     pub is_left: bool,
-    /// More of it may have been deleted before the first of the two moments.
+    /// More of it may have been deleted before the time that was searched.
     pub may_begin_before: bool,
 }
 
 impl DeletedFolder {
-    /// The last moment at which everything in it was there.
+    /// The last point in time at which everything in it was there.
     pub fn whole_until(&self) -> Ts {
         self.first.prev()
     }
 }
 
 impl Differences {
-    /// Finds the last time that the folder at this path was deleted or emptied. `volume`: the one that it is in; any if `None`.
+    /// Finds deletions at and below a path. `volume`: the one that it is in; any if `None`. Returns the largest, of equal ones the
+    /// newest, and the others in the order of their times.
     pub async fn find_deleted(
         &self,
-        path: &str,
+        path: &VolumePath,
         volume: Option<&str>,
-    ) -> Result<DeletedFolder, Failure> {
-        let uri = &self.data().plan().slices.uri;
-        let path = path.trim_matches('/');
-        let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let deletions = self.read_deletions(name).await?;
-        if deletions.is_cut() {
-            let what = "too much was deleted between the two moments to find the first deletion in one folder";
-            return Err(Failure::new(Code::BadTime, what)
-                .at(uri)
-                .action("give a shorter time"));
-        }
-        let is_wanted = |of: &str| volume.is_none_or(|volume| volume == of);
-        let search = async {
-            let mut found = Vec::new();
-            for folder in deletions.found() {
-                if folder.name == name && is_wanted(&folder.volume) {
-                    let before = folder.deleted.prev();
-                    let mut paths = FolderPaths::new(self.data(), &folder.volume, before);
-                    let held_in = paths.of_inode(folder.parent).await?;
-                    if held_in.is_some_and(|held_in| held_in.trim_matches('/') == parent) {
-                        found.push((folder.volume, folder.first, folder.deleted, false));
-                    }
-                }
-            }
-            for volume in deletions.volumes().filter(|volume| is_wanted(volume)) {
-                let paths = FolderPaths::new(self.data(), volume, self.moments()[1]);
-                if let Some(folder) = paths.folder_at(path).await?
-                    && let Some((first, last)) = deletions.in_folder(volume, folder)
-                {
-                    found.push((volume.to_owned(), first, last, true));
-                }
-            }
-            Ok::<_, Failure>(found)
-        };
-        let found = self.data().while_read(search).await?;
-        let newest = found.into_iter().max_by_key(|(_, _, last, _)| *last);
-        let Some((volume, first, last, is_left)) = newest else {
-            let what = format!("nothing was deleted from a folder /{path} between the two moments");
-            return Err(Failure::new(Code::KeyNotInLog, what)
-                .at(uri)
-                .effect("what is missing there was deleted before, or has never been there")
-                .action("check the path, which begins at the root of the volume, and search from an earlier moment"));
-        };
-        Ok(DeletedFolder {
-            volume,
-            first,
-            last,
-            is_left,
-            may_begin_before: is_near(self.moments()[0], first),
-        })
-    }
-
-    /// Reads every deletion between the two moments.
-    async fn read_deletions(&self, name: &str) -> Result<FolderDeletions, Failure> {
+    ) -> Result<(DeletedFolder, Vec<DeletedFolder>), Failure> {
         let [from, to] = self.moments();
-        let plan = self.data().plan();
-        let mut reader = Reader {
-            deletions: FolderDeletions::with(name.as_bytes().to_vec()),
-            damage: None,
+        let search = async {
+            let volumes = match volume {
+                Some(volume) => vec![volume.to_owned()],
+                None => volumes::find(self.data(), self.changed_ranges(), to).await?,
+            };
+            let (mut found, mut advice) = (Vec::new(), None);
+            for volume in &volumes {
+                let tree = Tree::new(self.data(), volume, from);
+                let events = tree.events(path, to).await?;
+                found.extend(candidates(volume, &events, from));
+                let is_rename =
+                    |event: &&Event| event.is_of_path && event.action == Action::RenamedAway;
+                if let Some(renamed) = events.iter().rfind(is_rename) {
+                    advice = Some(format!(
+                        "it was renamed at {}: `tikv-pitr diff` without `--deleted` shows the new path",
+                        time::line(renamed.at)
+                    ));
+                } else if advice.is_none() && tree.at(to).find(path).await?.is_none() {
+                    advice = Some(tree.advice_for(path).await?);
+                }
+            }
+            Ok::<_, Failure>((found, advice))
         };
-        let wanted = Wanted {
-            keys: Keys::With(Vec::new()),
-            span: Span {
-                from: from.next(),
-                to,
-            },
-        };
-        let searched = inspect::search(&plan.storage, &plan.env, &wanted, &mut reader).await;
-        searched.map_err(|error| match error {
-            InspectError::Archive(error) => error.into(),
-            InspectError::Storage(error) => error.into(),
-            other => Failure::from_error(Code::Internal, &other),
-        })?;
-        match reader.damage {
-            Some(damage) => Err(Failure::from_error(Code::ArchiveDamaged, &damage)
-                .at(&plan.slices.uri)
-                .effect("the first deletion may be among what cannot be read")),
-            None => Ok(reader.deletions),
+        let (mut found, advice) = self.data().while_read(search).await?;
+        keep_largest(&mut found);
+        if found.is_empty() {
+            let what = format!(
+                "nothing was deleted from {path} between {} and {}",
+                time::line(from),
+                time::line(to)
+            );
+            let later = "search from an earlier point in time. After a recent deletion, wait for one flush interval of the log";
+            return Err(Failure::new(Code::KeyNotInLog, what)
+                .at(&self.data().plan().slices.uri)
+                .effect(
+                    "what is missing there was deleted at another time, or has never been there",
+                )
+                .action(advice.as_deref().unwrap_or(later)));
         }
+        let largest = found.remove(0);
+        found.sort_by_key(|candidate| candidate.first);
+        Ok((largest, found))
     }
 }
 
-struct Reader {
-    deletions: FolderDeletions,
-    damage: Option<Damage>,
+fn keep_largest(found: &mut Vec<DeletedFolder>) {
+    found.sort_by_key(|candidate| Reverse((candidate.names, candidate.first)));
+    found.truncate(MAX_CANDIDATES);
 }
 
-impl Findings for Reader {
-    fn record(&mut self, record: &Record<'_>) -> ControlFlow<()> {
-        if let Some(write) = &record.write {
-            self.deletions.add(&record.key, write, record.ts);
+/// A run of deletions whose loss the folder has not made up for yet.
+struct Fall {
+    first: Ts,
+    /// The number of names before it, relative to the start of the search.
+    peak: i64,
+    /// The lowest number since, and when it was reached.
+    low: (i64, Ts),
+    /// When the path itself was first deleted since.
+    removed: Option<Ts>,
+}
+
+fn candidates(volume: &str, events: &[Event], from: Ts) -> Vec<DeletedFolder> {
+    let (mut found, mut falls) = (Vec::new(), Vec::<Fall>::new());
+    let mut end_falls = |falls: &mut Vec<Fall>, size: i64| {
+        while let Some(fall) = falls.pop_if(|fall| fall.peak <= size) {
+            if let Some(outer) = falls.last_mut() {
+                outer.low = outer.low.min(fall.low);
+                outer.removed = outer.removed.or(fall.removed);
+            }
+            let (low, last) = fall.low;
+            found.push(DeletedFolder {
+                volume: volume.to_owned(),
+                first: fall.first,
+                last,
+                names: fall.peak.abs_diff(low),
+                is_left: fall.removed.is_none_or(|removed| removed > last),
+                may_begin_before: is_near(from, fall.first),
+            });
+            if found.len() > 100 * MAX_CANDIDATES {
+                keep_largest(&mut found);
+            }
         }
-        ControlFlow::Continue(())
+    };
+    let (mut size, mut last_deletion, mut is_in_run) = (0, from, false);
+    for event in events {
+        match event.action {
+            Action::Deleted => {
+                if !is_near(last_deletion, event.at) {
+                    end_falls(&mut falls, i64::MAX);
+                }
+                if !is_in_run || falls.is_empty() {
+                    falls.push(Fall {
+                        first: event.at,
+                        peak: size,
+                        low: (size, event.at),
+                        removed: None,
+                    });
+                }
+                (size, last_deletion) = (size - 1, event.at);
+                if let Some(fall) = falls.last_mut() {
+                    fall.low = fall.low.min((size, event.at));
+                    fall.removed = fall.removed.or(event.is_of_path.then_some(event.at));
+                }
+            }
+            Action::RenamedAway => size -= 1,
+            Action::Added => {
+                size += 1;
+                end_falls(&mut falls, size);
+            }
+            Action::Replaced => {}
+        }
+        is_in_run = event.action == Action::Deleted;
+    }
+    end_falls(&mut falls, i64::MAX);
+    keep_largest(&mut found);
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One event a second: `-` deletes a name, `x` the path itself, `+` adds one, `>` renames one away. `_` is a long pause.
+    fn ranked(history: &str) -> Vec<(usize, u64, bool)> {
+        let mut times = Vec::new();
+        let mut events = Vec::new();
+        for letter in history.chars() {
+            let previous = times.last().map_or(1_000_000, |at: &Ts| at.physical_ms());
+            let at = Ts::compose(previous + if letter == '_' { 3_600_000 } else { 1000 }, 0);
+            times.push(at);
+            let action = match letter {
+                '-' | 'x' => Action::Deleted,
+                '+' => Action::Added,
+                '>' => Action::RenamedAway,
+                _ => continue,
+            };
+            events.push(Event {
+                at,
+                action,
+                is_of_path: letter == 'x',
+            });
+        }
+        let found = candidates("vol", &events, Ts::ZERO).into_iter();
+        found
+            .map(|it| {
+                (
+                    times.binary_search(&it.first).unwrap(),
+                    it.names,
+                    it.is_left,
+                )
+            })
+            .collect()
     }
 
-    fn damage(&mut self, damage: Damage) {
-        self.damage.get_or_insert(damage);
+    #[test]
+    fn what_an_application_does_afterwards_does_not_hide_an_accident() {
+        assert_eq!(ranked("----x++>+"), [(0, 5, false)]);
+        assert_eq!(ranked("----x++-"), [(0, 5, false), (7, 1, true)]);
+        assert_eq!(ranked("----_-"), [(0, 4, true), (5, 1, true)]);
     }
 
-    fn meta(&mut self) -> ControlFlow<()> {
-        if self.damage.is_some() {
-            return ControlFlow::Break(());
-        }
-        ControlFlow::Continue(())
+    #[test]
+    fn a_folder_with_temporary_files_was_complete_just_before_it_shrank() {
+        assert_eq!(ranked("+-+-+----")[0], (5, 4, true));
+    }
+
+    #[test]
+    fn files_that_are_written_during_a_deletion_do_not_divide_it() {
+        assert_eq!(
+            ranked("--+--+---x"),
+            [(0, 6, false), (3, 5, false), (6, 4, false)]
+        );
+    }
+
+    #[test]
+    fn renames_are_not_deletions() {
+        assert_eq!(ranked("+>+>"), []);
     }
 }

@@ -1,6 +1,8 @@
 //! What changed between two moments: files and folders of JuiceFS volumes by their paths, all else by its keys.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod files;
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use pitr_archive::plan::{Plan, Window, plan_with_scope};
@@ -8,16 +10,20 @@ use pitr_format::key::{decode_prefix, split_versioned};
 use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
 use pitr_restore_worker::restore::Versions;
 
-use super::folder_paths::FolderPaths;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::foundation::failures::plan_failure;
-use pitr_operations::foundation::juicefs_keys::{self, Attributes, Key, Kind, Part, TRASH_INODE};
 use pitr_operations::past::scan::{Entry, Found, Scan};
 use pitr_operations::past::{Options, PastData};
 use pitr_operations::time::Point;
 use pitr_operations::timeline::completeness;
 use pitr_operations::timeline::{Begin, KeySelection, LogSource, Warning, When};
+use pitr_volume::keys::{Attributes, Kind, Part};
+use pitr_volume::path::VolumePath;
+use pitr_volume::ranges::volume_of;
+
+use self::files::FileChanges;
+use crate::model::tree::Tree;
 
 /// Ranges with changes are joined if there are more.
 const MAX_RANGES: usize = 4_096;
@@ -33,6 +39,17 @@ pub enum Change {
     Changed,
     /// It is there at both, in another place.
     Moved,
+}
+
+/// How the keys of JuiceFS volumes are shown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detail {
+    /// As files and folders. Counters, sessions and the like are omitted.
+    Files,
+    /// The same, and those others as keys.
+    FilesAndOtherKeys,
+    /// All as keys.
+    Keys,
 }
 
 /// A difference between the two moments.
@@ -65,7 +82,7 @@ pub struct FileDifference {
     /// The volume, by the path in its metadata URL.
     pub volume: String,
     /// Where it is in the volume, or was if it is not there any more.
-    pub path: String,
+    pub path: VolumePath,
     /// What it is.
     pub kind: Kind,
     /// When it was written last.
@@ -75,7 +92,7 @@ pub struct FileDifference {
     /// What of it changed besides.
     pub parts: BTreeSet<Part>,
     /// Where it is now, if it was moved.
-    pub moved_to: Option<String>,
+    pub moved_to: Option<VolumePath>,
     /// It is in the trash.
     pub is_in_trash: bool,
 }
@@ -161,15 +178,19 @@ impl Differences {
         &self.data
     }
 
-    /// Reads the differences, in the order of the keys. `by_key`: also those of files.
-    pub fn read(&self, by_key: bool) -> DifferenceReader<'_> {
+    pub(crate) fn changed_ranges(&self) -> Vec<EncodedRange> {
+        self.changed.clone()
+    }
+
+    /// Reads the differences, in the order of the keys.
+    pub fn read(&self, detail: Detail) -> DifferenceReader<'_> {
         DifferenceReader {
             data: &self.data,
-            scan: Some(self.data.changes(self.changed.clone(), self.moments)),
+            scan: Some(self.data.changes(self.changed_ranges(), self.moments)),
             moments: self.moments,
-            by_key,
-            paths: BTreeMap::new(),
-            file: None,
+            detail,
+            volume: None,
+            files: Vec::new(),
         }
     }
 }
@@ -243,185 +264,78 @@ pub struct DifferenceReader<'a> {
     /// `None` at the end.
     scan: Option<Scan<'a, 2>>,
     moments: [Ts; 2],
-    by_key: bool,
-    /// Paths at the two moments, by volume.
-    paths: BTreeMap<String, [FolderPaths<'a>; 2]>,
-    /// The file whose keys are being read.
-    file: Option<FileKeys>,
-}
-
-/// What changed in the keys of a file or folder, which lie side by side.
-struct FileKeys {
-    volume: String,
-    inode: u64,
-    committed: Ts,
-    parts: BTreeSet<Part>,
+    detail: Detail,
+    /// What the last key begins with, and whether that is a volume.
+    volume: Option<(String, bool)>,
+    /// The last one is that of the last key. The others have differences left to read.
+    files: Vec<FileChanges<'a>>,
 }
 
 impl DifferenceReader<'_> {
     /// The next differences, of which there may be none yet; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Vec<Difference>>, Failure> {
+        let mut differences = Vec::new();
+        for files in &mut self.files {
+            if files.read_pending(&mut differences).await? {
+                return Ok(Some(differences));
+            }
+        }
+        self.files.drain(..self.files.len().saturating_sub(1));
         let Some(scan) = &mut self.scan else {
             return Ok(None);
         };
-        let mut differences = Vec::new();
-        match scan.next().await? {
-            Some(entries) => {
-                for entry in entries {
-                    if values(&entry.found)[0] != values(&entry.found)[1] {
-                        self.add(entry, &mut differences).await?;
-                    }
-                }
+        let Some(mut entries) = scan.next().await? else {
+            self.scan = None;
+            self.end_volume(&mut differences).await?;
+            return Ok(Some(differences));
+        };
+        entries.retain(|entry| values(&entry.found)[0] != values(&entry.found)[1]);
+        for entries in entries.chunk_by(|one, next| volume_of(&one.key) == volume_of(&next.key)) {
+            let volume = volume_of(&entries[0].key).filter(|_| self.detail != Detail::Keys);
+            let is_volume = match volume {
+                Some(volume) => self.enter_volume(volume, &mut differences).await?,
+                None => false,
+            };
+            let mut others: Vec<_> = entries.iter().collect();
+            if is_volume && let Some(files) = self.files.last_mut() {
+                others = files.add(entries, &mut differences).await?;
+                others.retain(|_| self.detail != Detail::Files);
             }
-            None => {
-                self.scan = None;
-                self.end_file(&mut differences).await?;
-            }
+            differences.extend(others.into_iter().map(key_difference));
         }
         Ok(Some(differences))
     }
 
-    async fn add(&mut self, entry: Entry<2>, to: &mut Vec<Difference>) -> Result<(), Failure> {
-        let committed = newest(&entry.found);
-        let Some((volume, key)) = Key::of_volume(&entry.key).filter(|_| !self.by_key) else {
-            to.push(key_difference(entry));
-            return Ok(());
-        };
-        let (inode, part) = match key {
-            Key::Entry { folder, name } => {
-                if folder < TRASH_INODE {
-                    let (volume, name) = (volume.to_owned(), name.to_vec());
-                    self.add_name(&volume, folder, &name, &entry.found, to)
-                        .await?;
-                }
-                return Ok(());
-            }
-            Key::Attributes { inode } => (inode, None),
-            Key::Content { inode, part } => (inode, Some(part)),
-            Key::Parent { .. } | Key::Usage { .. } => return Ok(()),
-            Key::Other => {
-                to.push(key_difference(entry));
-                return Ok(());
-            }
-        };
-        let is_same = |file: &FileKeys| file.inode == inode && file.volume == volume;
-        if !self.file.as_ref().is_some_and(is_same) {
-            let volume = volume.to_owned();
-            self.end_file(to).await?;
-            self.file = Some(FileKeys {
-                volume,
-                inode,
-                committed,
-                parts: BTreeSet::new(),
-            });
-        }
-        if let Some(file) = &mut self.file {
-            file.committed = file.committed.max(committed);
-            file.parts.extend(part);
-        }
-        Ok(())
-    }
-
-    /// A name in a folder has come, or gone, or stands for something else.
-    async fn add_name(
+    /// Returns whether the keys that begin with this path are those of a volume.
+    async fn enter_volume(
         &mut self,
         volume: &str,
-        folder: u64,
-        name: &[u8],
-        found: &[Option<Found>; 2],
         to: &mut Vec<Difference>,
-    ) -> Result<(), Failure> {
-        let [was, is] = values(found).map(|value| value.and_then(juicefs_keys::entry));
-        let [before, after] = self.paths(volume);
-        let change = match (was, is) {
-            (Some(_), Some(_)) => Change::Changed,
-            (Some((_, inode)), None) if after.of_inode(inode).await?.is_some() => Change::Moved,
-            (Some(_), None) => Change::Deleted,
-            (None, Some((_, inode))) if before.is_moved(inode, after).await? => return Ok(()),
-            (None, _) => Change::Added,
-        };
-        let paths = if is.is_some() {
-            &mut *after
-        } else {
-            &mut *before
-        };
-        let (Some((kind, _)), Some(path)) = (is.or(was), paths.of_entry(folder, name).await?)
-        else {
-            return Ok(());
-        };
-        let inode = |entry: Option<(Kind, u64)>| entry.map(|(_, inode)| inode);
-        let (was, is) = (inode(was), inode(is.or(was)));
-        let now = after.attributes_if(is).await?;
-        let moved_to = match is {
-            Some(inode) if change == Change::Moved => after.of_inode(inode).await?,
-            _ => None,
-        };
-        to.push(Difference::File(FileDifference {
-            change,
-            volume: volume.to_owned(),
-            path,
-            kind,
-            committed: newest(found),
-            attributes: [before.attributes_if(was).await?, now],
-            parts: if change == Change::Changed {
-                BTreeSet::from([Part::Chunk])
-            } else {
-                BTreeSet::new()
-            },
-            moved_to,
-            is_in_trash: now.is_some_and(|now| now.parent >= TRASH_INODE),
-        }));
-        Ok(())
+    ) -> Result<bool, Failure> {
+        if let Some((_, is_volume)) = self.volume.as_ref().filter(|(known, _)| known == volume) {
+            return Ok(*is_volume);
+        }
+        self.end_volume(to).await?;
+        let is_volume = Tree::new(self.data, volume, self.moments[1])
+            .exists()
+            .await?;
+        if is_volume {
+            self.files
+                .push(FileChanges::new(self.data, volume, self.moments));
+        }
+        self.volume = Some((volume.to_owned(), is_volume));
+        Ok(is_volume)
     }
 
-    /// All keys of a file were seen. One that is new or gone is known by its name.
-    async fn end_file(&mut self, to: &mut Vec<Difference>) -> Result<(), Failure> {
-        let Some(file) = self.file.take() else {
-            return Ok(());
-        };
-        let [before, after] = self.paths(&file.volume);
-        let attributes = [
-            before.attributes(file.inode).await?,
-            after.attributes(file.inode).await?,
-        ];
-        let [Some(earlier), Some(later)] = attributes else {
-            return Ok(());
-        };
-        // Times change with every access, and the size of a folder with what is in it.
-        let is_same = |a: Attributes, b: Attributes| {
-            let length = (a.kind != Kind::Folder).then_some(a.length);
-            let other = (b.kind != Kind::Folder).then_some(b.length);
-            (a.mode, a.uid, a.gid, length) == (b.mode, b.uid, b.gid, other)
-        };
-        if file.parts.is_empty() && is_same(earlier, later) {
-            return Ok(());
+    async fn end_volume(&mut self, to: &mut Vec<Difference>) -> Result<(), Failure> {
+        match self.files.last_mut() {
+            Some(files) => files.end_inode(to).await,
+            None => Ok(()),
         }
-        if let Some(path) = after.of_inode(file.inode).await? {
-            to.push(Difference::File(FileDifference {
-                change: Change::Changed,
-                volume: file.volume,
-                path,
-                kind: later.kind,
-                committed: file.committed,
-                attributes,
-                parts: file.parts,
-                moved_to: None,
-                is_in_trash: false,
-            }));
-        }
-        Ok(())
     }
 }
 
-impl<'a> DifferenceReader<'a> {
-    fn paths(&mut self, volume: &str) -> &mut [FolderPaths<'a>; 2] {
-        let (data, moments) = (self.data, self.moments);
-        let new = || moments.map(|moment| FolderPaths::new(data, volume, moment));
-        self.paths.entry(volume.to_owned()).or_insert_with(new)
-    }
-}
-
-fn key_difference(entry: Entry<2>) -> Difference {
+fn key_difference(entry: &Entry<2>) -> Difference {
     let bytes = values(&entry.found).map(|value| value.map(|value| value.len() as u64));
     Difference::Key(KeyDifference {
         change: match bytes {
@@ -431,7 +345,7 @@ fn key_difference(entry: Entry<2>) -> Difference {
         },
         committed: newest(&entry.found),
         bytes,
-        key: entry.key,
+        key: entry.key.clone(),
     })
 }
 

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use pitr_format::Ts;
 use pitr_format::write_cf::{WriteType, WriteView};
 
-use pitr_operations::foundation::juicefs_keys::{self, Attributes, Key, Kind, TRASH_INODE};
+use pitr_volume::keys::{self, Attributes, Key, Kind, TRASH_INODE};
 
 /// Deletions with longer pauses between them are not of the same `rm -rf`.
 const LONGEST_PAUSE_MS: u64 = 60_000;
@@ -32,8 +32,6 @@ pub struct DeletedFolder {
     pub volume: String,
     /// The name of the folder.
     pub name: String,
-    /// The inode of the folder that it was in.
-    pub parent: u64,
     /// When it was deleted.
     pub deleted: Ts,
     /// When the first thing in it was deleted.
@@ -55,8 +53,8 @@ impl DeletedFolder {
 /// Finds deleted folders in the records of a log, which may come in any order.
 pub struct FolderDeletions {
     text: Vec<u8>,
-    /// Deleted entries with the text in their name: volume, folder and name in it, commit ts.
-    matches: Vec<(String, u64, Vec<u8>, Ts)>,
+    /// Deleted entries with the text in their name: volume, name, commit ts.
+    matches: Vec<(String, Vec<u8>, Ts)>,
     volumes: HashMap<String, Volume>,
     facts: usize,
 }
@@ -103,8 +101,7 @@ impl FolderDeletions {
             && self.matches.len() < MAX_MATCHES
             && contains(name, &self.text)
         {
-            self.matches
-                .push((path.to_owned(), *folder, name.to_vec(), at));
+            self.matches.push((path.to_owned(), name.to_vec(), at));
         }
         let volume = self.volumes.entry(path.to_owned()).or_default();
         let before = volume.facts();
@@ -120,46 +117,22 @@ impl FolderDeletions {
             return Vec::new();
         }
         let mut trees = HashMap::new();
-        let found = self
-            .matches
-            .iter()
-            .filter_map(|(path, parent, name, deleted)| {
-                let volume = self.volumes.get(path)?;
-                let folder = *volume.deleted.get(deleted)?;
-                let below = trees.entry(path).or_insert_with(|| volume.folders_below());
-                let first = volume.first_deletion(folder, below, *deleted);
-                (first < *deleted).then(|| DeletedFolder {
-                    volume: path.clone(),
-                    name: String::from_utf8_lossy(name).into_owned(),
-                    parent: *parent,
-                    deleted: *deleted,
-                    first,
-                })
-            });
+        let found = self.matches.iter().filter_map(|(path, name, deleted)| {
+            let volume = self.volumes.get(path)?;
+            let folder = *volume.deleted.get(deleted)?;
+            let below = trees.entry(path).or_insert_with(|| volume.folders_below());
+            let first = volume.first_deletion(folder, below, *deleted);
+            (first < *deleted).then(|| DeletedFolder {
+                volume: path.clone(),
+                name: String::from_utf8_lossy(name).into_owned(),
+                deleted: *deleted,
+                first,
+            })
+        });
         let mut found: Vec<_> = found.collect();
         found.sort_by_key(|folder| folder.deleted);
         found.dedup();
         found
-    }
-
-    /// The volumes of the records.
-    pub fn volumes(&self) -> impl Iterator<Item = &str> {
-        self.volumes.keys().map(String::as_str)
-    }
-
-    /// The last deletions in a folder that is still there, and in those below it: when the first of them and the last happened.
-    pub fn in_folder(&self, volume: &str, folder: u64) -> Option<(Ts, Ts)> {
-        if self.lacks_facts() {
-            return None;
-        }
-        let volume = self.volumes.get(volume)?;
-        let below = volume.folders_below();
-        let last = volume
-            .deletions_in(folder, &below)
-            .into_iter()
-            .map(|(_, last)| last)
-            .max()?;
-        Some((volume.first_deletion(folder, &below, last), last))
     }
 
     /// Whether there was more than could be kept, so that folders may be missing.
@@ -187,7 +160,7 @@ impl Volume {
             }
             // With a trash, a deleted folder becomes an entry there.
             (Key::Entry { folder, .. }, Some(value)) if *folder >= TRASH_INODE => {
-                if let Some((Kind::Folder, inode)) = juicefs_keys::entry(value) {
+                if let Some((Kind::Folder, inode)) = keys::entry(value) {
                     self.deleted.insert(at, inode);
                 }
             }
@@ -282,7 +255,7 @@ mod tests {
     use pitr_format::write_cf::WriteRecord;
 
     use super::*;
-    use pitr_operations::foundation::juicefs_keys::ROOT_INODE as ROOT;
+    use pitr_volume::keys::ROOT_INODE as ROOT;
 
     const FOLDER: u8 = 2;
     const TRASH_HOUR: u64 = TRASH_INODE + 9;

@@ -1,15 +1,18 @@
 //! The files of JuiceFS volumes at past points in time, on top of [`pitr_operations::past`]. Backups and restores need none of this: they
-//! know only which keys belong to a volume ([`pitr_operations::juicefs`]).
+//! know only which keys belong to a volume ([`pitr_volume::ranges`]).
 //!
 //! | module | what it does |
 //! |---|---|
-//! | [`folder_paths`] | the paths of inodes, and the inodes of paths |
+//! | [`model`] | reads a volume: its tree, the paths of an inode, the objects of a file, the events between two times |
 //! | [`diff`] | what changed between two points in time |
-//! | [`deleted_folder`], [`folder_deletions`] | when a deleted folder was last complete |
+//! | [`deleted_folder`] | when a deleted folder was last complete |
+//! | [`folder_deletions`] | an estimate of the same from single records of the log, for `archive find` |
 //! | [`contents`] | checks the objects of files in the volume's bucket, and undeletes them |
+//! | [`recover`] | copies a folder of the past to a directory |
 
 pub mod contents;
 pub mod deleted_folder;
 pub mod diff;
 pub mod folder_deletions;
-pub mod folder_paths;
+pub mod model;
+pub mod recover;

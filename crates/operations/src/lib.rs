@@ -4,7 +4,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | [`foundation`] | errors and exit codes; times, ranges and storages as people give them; the keys of JuiceFS |
+//! | [`foundation`] | errors and exit codes; times, ranges and storages as people give them |
 //! | [`cluster`] | the connection to a cluster, and what its PD and stores report |
 //! | [`timeline`] | what an archive can restore, and the only way to read it at a point in time |
 //! | [`past`] | reads without a restore: `view`, `get`, `scan`, `history` |

@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use pitr_juicefs::diff::{Change, Difference, Differences};
+use pitr_juicefs::deleted_folder;
+use pitr_juicefs::diff::{Change, Detail, Difference, Differences};
 use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::foundation::juicefs_keys::{Attributes, Kind, Part};
 use pitr_operations::time;
 use pitr_operations::timeline::KeySelection;
+use pitr_volume::keys::{Attributes, Kind, Part};
+use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, RangeArgs, optional_point, point};
 use super::output::Lines;
-use super::past_args::PastArgs;
+use super::past_args::{PastArgs, volume_path};
 use super::{Outcome, archive, output};
 
 const EXAMPLES: &str = "\
@@ -35,8 +37,8 @@ pub struct Args {
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
     /// Find the last moment at which this folder of a JuiceFS volume was complete.
-    #[arg(long, value_name = "PATH", conflicts_with_all = ["ranges", "prefixes", "by_key", "count"])]
-    deleted: Option<String>,
+    #[arg(long, value_name = "PATH", value_parser = volume_path(), conflicts_with_all = ["ranges", "prefixes", "by_key", "count"])]
+    deleted: Option<VolumePath>,
     #[command(flatten)]
     ranges: RangeArgs,
     /// Show the keys of JuiceFS volumes instead of their files.
@@ -89,7 +91,7 @@ pub(super) struct File {
     change: ShownChange,
     /// The volume, by the path in its metadata URL.
     volume: String,
-    /// Where it is in the volume, or was if it is not there any more.
+    /// Where it is in the volume, or was if it is not there any more. `\xNN` stands for one byte.
     path: String,
     /// What it is.
     file_type: FileType,
@@ -166,8 +168,63 @@ pub(super) struct DeletedFolder {
     last_deletion: time::Shown,
     /// The folder is still there.
     is_left: bool,
+    /// How many files and folders fewer it had afterwards.
+    deleted: u64,
+    /// Smaller deletions in the same time, oldest first; the 9 largest at most.
+    other_candidates: Vec<Candidate>,
     #[serde(skip)]
     archive: String,
+}
+
+/// A point in time after which something was deleted.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct Candidate {
+    /// The volume, by the path in its metadata URL.
+    volume: String,
+    /// The last point in time before the deletion.
+    complete_until: time::Shown,
+    /// How many files and folders fewer there were afterwards.
+    deleted: u64,
+}
+
+impl From<&deleted_folder::DeletedFolder> for Candidate {
+    fn from(found: &deleted_folder::DeletedFolder) -> Self {
+        Candidate {
+            volume: found.volume.clone(),
+            complete_until: time::show(found.whole_until()),
+            deleted: found.names,
+        }
+    }
+}
+
+impl fmt::Display for Candidate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Candidate {
+            volume,
+            complete_until,
+            deleted,
+        } = self;
+        write!(
+            f,
+            "{} deleted after {}: --volume {} --at {}",
+            deleted,
+            complete_until.local,
+            shell_word(volume),
+            complete_until.tso
+        )
+    }
+}
+
+/// Quotes a text for a shell where that is needed.
+fn shell_word(text: &str) -> String {
+    if !text.is_empty()
+        && text
+            .chars()
+            .all(|c| c.is_alphanumeric() || "/._-".contains(c))
+    {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Runs the verb.
@@ -196,8 +253,13 @@ async fn show(args: &Args, differences: &Differences, out: &mut Lines) -> Result
         keys: BTreeMap::new(),
         files: BTreeMap::new(),
     };
+    let detail = match (args.by_key, args.ranges.volumes.is_empty()) {
+        (true, _) => Detail::Keys,
+        (false, true) => Detail::FilesAndOtherKeys,
+        (false, false) => Detail::Files,
+    };
     let reading = async {
-        let mut reader = differences.read(args.by_key);
+        let mut reader = differences.read(detail);
         while !output::is_refused()
             && let Some(found) = reader.next().await?
         {
@@ -221,9 +283,16 @@ async fn show(args: &Args, differences: &Differences, out: &mut Lines) -> Result
     out.print(&Line::Total(total))
 }
 
-async fn find_deleted(args: &Args, differences: &Differences, path: &str) -> Result<Line, Failure> {
-    let volume = args.ranges.volumes.first().map(String::as_str);
-    let found = differences.find_deleted(path, volume).await?;
+async fn find_deleted(
+    args: &Args,
+    differences: &Differences,
+    path: &VolumePath,
+) -> Result<Line, Failure> {
+    let volume = match &args.ranges.volumes[..] {
+        [volume] => Some(volume.as_str()),
+        _ => None,
+    };
+    let (found, others) = differences.find_deleted(path, volume).await?;
     if found.may_begin_before {
         output::say(
             "note: more of it may have been deleted before that: search again with an earlier `--from`",
@@ -234,9 +303,11 @@ async fn find_deleted(args: &Args, differences: &Differences, path: &str) -> Res
         first_deletion: time::show(found.first),
         last_deletion: time::show(found.last),
         is_left: found.is_left,
+        deleted: found.names,
+        other_candidates: others.iter().map(Candidate::from).collect(),
         archive: differences.data().plan().slices.uri.clone(),
         volume: found.volume,
-        path: format!("/{}", path.trim_matches('/')),
+        path: path.to_string(),
     }))
 }
 
@@ -281,7 +352,7 @@ impl From<Difference> for Line {
                 Line::File(Box::new(File {
                     change: file.change.into(),
                     volume: file.volume,
-                    path: file.path,
+                    path: file.path.to_string(),
                     file_type: match file.kind {
                         Kind::File => FileType::File,
                         Kind::Folder => FileType::Folder,
@@ -289,7 +360,7 @@ impl From<Difference> for Line {
                         Kind::Special => FileType::Special,
                     },
                     committed: time::show(file.committed),
-                    moved_to: file.moved_to,
+                    moved_to: file.moved_to.map(|path| path.to_string()),
                     in_trash: file.is_in_trash,
                     contents_changed: file.parts.contains(&Part::Chunk),
                     before,
@@ -400,15 +471,28 @@ impl fmt::Display for Total {
 impl fmt::Display for DeletedFolder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let DeletedFolder { volume, path, .. } = self;
+        let (until, tso) = (&self.complete_until.local, self.complete_until.tso);
+        let (first, last) = (&self.first_deletion.local, &self.last_deletion.local);
+        writeln!(f, "{volume}:{path} was complete until {until}")?;
+        writeln!(
+            f,
+            "{} of its files and folders were deleted from {first} to {last}",
+            self.deleted
+        )?;
+        if !self.other_candidates.is_empty() {
+            writeln!(f, "\nother candidates:")?;
+        }
+        for candidate in &self.other_candidates {
+            writeln!(f, "  {candidate}")?;
+        }
+        let [archive, volume, path] = [&self.archive, volume, path].map(|text| shell_word(text));
+        writeln!(
+            f,
+            "\nto see it as it was: tikv-pitr view --at {tso} -s {archive}"
+        )?;
         write!(
             f,
-            "{volume}:{path} was complete until {}\nits contents were deleted from {} to {}\n\n\
-             to see it as it was: tikv-pitr view --at {} -s '{}'",
-            self.complete_until.local,
-            self.first_deletion.local,
-            self.last_deletion.local,
-            self.complete_until.tso,
-            self.archive
+            "to copy it: tikv-pitr volumes recover {path} --volume {volume} --at {tso} -s {archive} --to DIR"
         )
     }
 }

@@ -61,6 +61,7 @@ mod view;
 mod volumes;
 mod volumes_check;
 mod volumes_hide;
+mod volumes_recover;
 mod volumes_undelete;
 
 use std::ffi::OsString;

@@ -1,7 +1,9 @@
 //! Flags of the verbs that read the past from an archive: `view`, `get`, `scan`, `history`, `diff`.
 
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use pitr_budget::MemoryBudget;
 use pitr_operations::failure::Failure;
 use pitr_operations::past::Options;
@@ -10,6 +12,7 @@ use pitr_operations::timeline::LogSource;
 use pitr_operations::timeline::base;
 use pitr_operations::timeline::{Begin, Policy, When};
 use pitr_restore_worker::Env;
+use pitr_volume::path::VolumePath;
 
 use super::args::{KeyArgs, SnapshotKeyArgs, StorageArgs};
 use crate::config::ByteSize;
@@ -86,4 +89,9 @@ impl PastArgs {
             index_dir: storage::index_dir(&self.storage.storage),
         }
     }
+}
+
+/// Reads a path in a JuiceFS volume: its bytes, or the text that is printed for them.
+pub(super) fn volume_path() -> impl TypedValueParser<Value = VolumePath> {
+    OsStringValueParser::new().map(|text| VolumePath::parse(text.as_bytes()))
 }

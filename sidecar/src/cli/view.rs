@@ -4,10 +4,15 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 
 use pitr_cluster::tls::{Security, TlsConfig};
+use pitr_format::Ts;
+use pitr_juicefs::diff::Differences;
+use pitr_juicefs::model::tree::Tree;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::past::view::View;
-use pitr_operations::time::{self, Shown};
+use pitr_operations::time::{self, Point, Shown};
+use pitr_operations::timeline::KeySelection;
+use pitr_volume::ranges::setting_key;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -25,6 +30,9 @@ pub struct Args {
     /// machine's clock. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
+    /// Show this JuiceFS volume with its newest settings, because its bucket or the keys to it have changed since. Can be repeated.
+    #[arg(long, value_name = "VOLUME")]
+    latest_settings: Vec<String>,
     /// Where clients connect, as they do to a PD. Others than this machine can only do so with certificates or with `--insecure`.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:2379")]
     listen: SocketAddr,
@@ -67,7 +75,8 @@ impl Report {
         } = self;
         format!(
             "{archive} as of {}, read-only, at {address}\n\n\
-             with JuiceFS: juicefs mount --read-only --no-bgjob tikv://{address}/NAME /mnt/NAME",
+             with JuiceFS: juicefs mount --read-only --no-bgjob tikv://{address}/NAME /mnt/NAME\n\
+             if the bucket or its keys have changed since, start the view with --latest-settings NAME",
             at.local
         )
     }
@@ -88,7 +97,11 @@ async fn serve(args: &Args) -> Outcome {
     let listener = args.bind()?;
     let at = optional_point(args.at.as_deref())?;
     let address = listener.local_addr().unwrap_or(args.listen);
-    let view = View::open(args.past.source(at).await?, args.past.options()).await?;
+    let mut view = View::open(args.past.source(at).await?, args.past.options()).await?;
+    for volume in &args.latest_settings {
+        let setting = args.latest_setting(volume, view.plan().restored).await?;
+        view.replace(&setting_key(volume), setting);
+    }
     let plan = view.plan();
     output::warn_of(plan.warnings());
     let advertised = args.advertise_addr.clone();
@@ -104,6 +117,16 @@ async fn serve(args: &Args) -> Outcome {
 }
 
 impl Args {
+    async fn latest_setting(&self, volume: &str, at: Ts) -> Result<Vec<u8>, Failure> {
+        let mut source = self.past.source(None).await?;
+        source.keys = KeySelection::key(&setting_key(volume));
+        let log = Differences::open(source, &Point::Tso(at), self.past.options()).await?;
+        let tree = Tree::new(log.data(), volume, at);
+        log.data()
+            .while_read(tree.setting_for(log.moments()[1]))
+            .await
+    }
+
     fn security(&self) -> Result<Security, Failure> {
         let (Some(ca), Some(cert), Some(key)) = (&self.ca, &self.cert, &self.key) else {
             if self.insecure || self.listen.ip().is_loopback() {

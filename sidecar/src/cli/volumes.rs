@@ -15,7 +15,8 @@ use serde::Serialize;
 use super::args::{OutputArgs, PdArgs};
 use super::reading::reading;
 use super::{
-    Outcome, interruptible, output, progress, volumes_check, volumes_hide, volumes_undelete,
+    Outcome, interruptible, output, progress, volumes_check, volumes_hide, volumes_recover,
+    volumes_undelete,
 };
 use crate::storage;
 
@@ -51,6 +52,8 @@ pub struct Args {
 /// What can be done with one of them.
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
+    /// Copy a deleted folder or file, as it was, into a directory.
+    Recover(volumes_recover::Args),
     /// Say which files of a volume could be read as they were: whether the bucket still has their contents.
     Check(volumes_check::Args),
     /// Show contents again that were deleted, in a bucket that keeps them.
@@ -69,6 +72,10 @@ pub(super) struct Report {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     match args.verb {
+        Some(Verb::Recover(args)) => {
+            let url = args.past.url();
+            interruptible(|| reading(url, volumes_recover::run(args))).await
+        }
         Some(Verb::Check(args)) => {
             let url = args.volume.past.url();
             interruptible(|| reading(url, volumes_check::run(args))).await

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use pitr_juicefs::contents::check::{CheckedFile, ContentCheck, State};
+use pitr_juicefs::contents::check::{BucketOptions, CheckedFile, Contents, State};
 use pitr_juicefs::diff::Differences;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
@@ -11,12 +11,13 @@ use pitr_operations::juicefs;
 use pitr_operations::time;
 use pitr_operations::timeline::KeySelection;
 use pitr_storage::cloud::Retention;
+use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, point};
 use super::output::Lines;
-use super::past_args::PastArgs;
+use super::past_args::{PastArgs, volume_path};
 use super::{Outcome, output};
 use crate::storage;
 
@@ -32,8 +33,8 @@ An archive has the metadata of files. Their contents are in the bucket of the vo
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Only what lies below this path of the volume.
-    #[arg(default_value = "/")]
-    path: String,
+    #[arg(default_value = "/", value_parser = volume_path())]
+    path: VolumePath,
     #[command(flatten)]
     pub(super) volume: VolumeArgs,
     #[command(flatten)]
@@ -49,11 +50,31 @@ pub(super) struct VolumeArgs {
     /// The moment: TSO, Unix time, `2026-11-22T09:10:28+08:00` or `-10m`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub at: String,
-    /// Where the bucket is, as a URL like that of an archive. Default: where the settings of the volume say.
-    #[arg(long, value_name = "URL")]
-    bucket: Option<String>,
+    #[command(flatten)]
+    bucket: BucketArgs,
     #[command(flatten)]
     pub past: PastArgs,
+}
+
+/// How the bucket of a volume is read.
+#[derive(Debug, clap::Args)]
+pub(super) struct BucketArgs {
+    /// Where the bucket is, as a URL like that of an archive. Default: where the newest settings of the volume say.
+    #[arg(long, value_name = "URL")]
+    bucket: Option<String>,
+    /// Trust objects that were written after the point in time, as they are by `--writeback` or by a change of their storage class.
+    #[arg(long)]
+    accept_newer_objects: bool,
+}
+
+impl BucketArgs {
+    pub fn options(&self) -> BucketOptions {
+        BucketOptions {
+            url: self.bucket.clone(),
+            accepts_newer_objects: self.accept_newer_objects,
+            clouds: storage::environment(),
+        }
+    }
 }
 
 impl VolumeArgs {
@@ -67,14 +88,13 @@ impl VolumeArgs {
         Ok(differences)
     }
 
-    /// Compares the files below a path with the bucket.
-    pub async fn check<'a>(
+    /// Opens the files at and below a path, and their bucket.
+    pub async fn contents<'a>(
         &self,
         log: &'a Differences,
-        path: &str,
-    ) -> Result<ContentCheck<'a>, Failure> {
-        let (bucket, clouds) = (self.bucket.as_deref(), storage::environment());
-        ContentCheck::open(log.data(), &self.name, log.moments(), path, bucket, &clouds).await
+        path: &VolumePath,
+    ) -> Result<Contents<'a>, Failure> {
+        Contents::open(log, &self.name, path, &self.bucket.options()).await
     }
 }
 
@@ -91,7 +111,7 @@ pub(super) enum Line {
 /// A file.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct File {
-    /// Where it was in the volume.
+    /// Where it was in the volume. `\xNN` stands for one byte.
     path: String,
     /// Its length.
     bytes: u64,
@@ -125,13 +145,17 @@ struct Amount {
 /// Whether the contents of a file are there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-enum ShownState {
+pub(super) enum ShownState {
     /// They are.
     Intact,
     /// They are, and the volume will delete them.
     Endangered,
     /// They were deleted, and the bucket keeps them.
     Hidden,
+    /// They have to be retrieved from their storage class.
+    Archived,
+    /// They were written after the point in time, and may be those of another file.
+    Replaced,
     /// They are gone.
     Lost,
 }
@@ -141,7 +165,8 @@ pub async fn run(args: Args) -> Outcome {
     let log = args.volume.open().await?;
     let (mut out, mut files) = (Lines::new(args.output.json), BTreeMap::new());
     let checking = async {
-        let mut check = args.volume.check(&log, &args.path).await?;
+        let contents = args.volume.contents(&log, &args.path).await?;
+        let mut check = contents.check();
         while !output::is_refused()
             && let Some(found) = check.next().await?
         {
@@ -154,17 +179,20 @@ pub async fn run(args: Args) -> Outcome {
                 amount.count += 1;
                 amount.bytes += bytes;
                 if state != ShownState::Intact {
+                    let path = path.to_string();
                     out.print(&Line::File(File { path, bytes, state }))?;
                 }
             }
             out.flush();
         }
-        let bucket = check.bucket();
+        let bucket = contents.bucket();
         Ok::<_, Failure>((bucket.uri(), bucket.retention().await?))
     };
     let (bucket, retention) = log.data().while_read(checking).await?;
-    let missing = [ShownState::Hidden, ShownState::Lost]
-        .map(|state| files.get(&state).map_or(0, |amount| amount.count));
+    let missing = files.range(ShownState::Hidden..);
+    let missing: Vec<_> = missing
+        .map(|(state, amount)| format!("{} {}", amount.count, state.as_str()))
+        .collect();
     out.print(&Line::Total(Total {
         at: time::show(log.moments()[0]),
         bucket: bucket.clone(),
@@ -180,11 +208,13 @@ pub async fn run(args: Args) -> Outcome {
         files,
     }))?;
     drop(out);
-    let [hidden, lost] = missing;
-    if hidden + lost == 0 {
+    if missing.is_empty() {
         return Ok(Exit::Ok);
     }
-    let what = format!("{hidden} files have contents that are hidden, and {lost} that are gone");
+    let what = format!(
+        "files that cannot be read as they were: {}",
+        missing.join(", ")
+    );
     Err(Failure::new(Code::ContentsMissing, what).at(bucket))
 }
 
@@ -194,17 +224,21 @@ impl From<State> for ShownState {
             State::Intact => ShownState::Intact,
             State::Endangered => ShownState::Endangered,
             State::Hidden => ShownState::Hidden,
+            State::Archived => ShownState::Archived,
+            State::Replaced => ShownState::Replaced,
             State::Lost => ShownState::Lost,
         }
     }
 }
 
 impl ShownState {
-    fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             ShownState::Intact => "intact",
             ShownState::Endangered => "endangered",
             ShownState::Hidden => "hidden",
+            ShownState::Archived => "archived",
+            ShownState::Replaced => "replaced",
             ShownState::Lost => "lost",
         }
     }

@@ -2,7 +2,6 @@
 
 use pitr_format::Ts;
 use pitr_juicefs::contents::check::State;
-use pitr_juicefs::contents::trial::can_undelete;
 use pitr_juicefs::contents::undelete::{Undeleted, undelete};
 use pitr_juicefs::diff::Differences;
 use pitr_operations::codes::Code;
@@ -13,15 +12,17 @@ use pitr_operations::time::Point;
 use pitr_operations::timeline::KeySelection;
 use pitr_operations::timeline::LogSource;
 use pitr_operations::timeline::VolumeRename;
+use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, PdArgs};
 use super::interrupt::Interrupt;
+use super::past_args::volume_path;
 use super::reading::reading;
 use super::restore_display::{self, Lines};
 use super::restore_point::target_of;
-use super::volumes_check::VolumeArgs;
+use super::volumes_check::{ShownState, VolumeArgs};
 use super::{Outcome, interruptible, output};
 
 const EXAMPLES: &str = "\
@@ -33,15 +34,13 @@ Then copy the files: from `tikv-pitr view`, which shows the volume as it was, or
 live volume hides the contents again, because nothing there refers to them: repeat this command if it came too early.
 `tikv-pitr volumes hide` hides them when everything is copied.";
 
-/// How often objects are looked at that have to be shown more than once.
-const ROUNDS: usize = 10;
-
 /// Arguments of `volumes undelete`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// The folder or file in the volume.
-    path: String,
+    #[arg(value_parser = volume_path())]
+    path: VolumePath,
     #[command(flatten)]
     volume: VolumeArgs,
     /// Also restore the metadata of the volume under this name, next to the live one: `restore point --volume … --as …`.
@@ -64,7 +63,7 @@ pub(super) struct Report {
     objects: u64,
     /// Files whose contents were there already.
     intact: u64,
-    /// Files whose contents are gone.
+    /// Files whose contents are gone, archived or replaced.
     lost: Vec<String>,
     /// The volume with the metadata of the moment, by the path in its metadata URL; null if none was restored.
     copy: Option<String>,
@@ -92,33 +91,39 @@ pub async fn run(args: Args) -> Outcome {
     match report.lost.len() {
         0 => Ok(Exit::Ok),
         lost => {
-            let what = format!("the contents of {lost} files are gone");
+            let what = format!("the contents of {lost} files cannot be read");
             Err(Failure::new(Code::ContentsMissing, what).at(report.bucket))
         }
     }
 }
 
 async fn show(args: &Args, log: &Differences, report: &mut Report) -> Outcome {
-    let mut check = args.volume.check(log, &args.path).await?;
-    report.bucket = check.bucket().uri();
+    let contents = args.volume.contents(log, &args.path).await?;
+    report.bucket = contents.bucket().uri();
+    let mut check = contents.check();
     let mut hidden = 0;
     // What cannot come back is known before anything is changed.
     while let Some(files) = check.next().await? {
         for file in files {
             match file.state {
-                State::Lost => report.lost.push(file.path),
+                State::Archived | State::Replaced | State::Lost => {
+                    hidden += u64::from(file.state == State::Archived && !file.hidden.is_empty());
+                    output::say(&format!(
+                        "{}: {}",
+                        ShownState::from(file.state).as_str(),
+                        file.path
+                    ));
+                    report.lost.push(file.path.to_string());
+                }
                 State::Hidden => hidden += 1,
                 State::Intact | State::Endangered => report.intact += 1,
             }
         }
     }
-    for path in &report.lost {
-        output::say(&format!("lost: {path}"));
-    }
     if hidden == 0 {
         return match (report.intact, report.lost.len()) {
             (0, 0) => {
-                let what = format!("there was no file in {:?} at that moment", args.path);
+                let what = format!("there was no file in {} at that point in time", args.path);
                 Err(Failure::new(Code::KeyNotInLog, what).effect("nothing was changed"))
             }
             (0, lost) => {
@@ -131,19 +136,9 @@ async fn show(args: &Args, log: &Differences, report: &mut Report) -> Outcome {
             _ => Ok(Exit::Ok),
         };
     }
-    // An object of our own shows whether we may do this. If the bucket keeps nothing since, what was deleted before is there still.
-    can_undelete(check.bucket()).await?;
-    for _ in 0..ROUNDS {
-        let mut check = args.volume.check(log, &args.path).await?;
-        let Undeleted { files, objects } = undelete(&mut check, args.copy.as_deref()).await?;
-        if objects == 0 {
-            return Ok(Exit::Ok);
-        }
-        report.files = report.files.max(files);
-        report.objects = report.objects.max(objects);
-    }
-    let what = "the contents are hidden again and again: something else deletes them";
-    Err(Failure::new(Code::ContentsMissing, what).at(&report.bucket))
+    let Undeleted { files, objects } = undelete(&contents, args.copy.as_deref()).await?;
+    (report.files, report.objects) = (files, objects);
+    Ok(Exit::Ok)
 }
 
 /// Restores the volume under another name, unless that was done already.

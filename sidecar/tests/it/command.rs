@@ -14,13 +14,14 @@ use serde_json::Value;
 use crate::system::Cluster;
 
 /// Documents of which there is one a line.
-const STREAMS: [&str; 6] = [
+const STREAMS: [&str; 7] = [
     "archive-cat",
     "archive-find",
     "diff",
     "history",
     "scan",
     "volumes-check",
+    "volumes-recover",
 ];
 
 /// What a run of `tikv-pitr` gave.

@@ -1,29 +1,33 @@
-//! Which files of a JuiceFS volume could be read as they were at a moment: the metadata comes from the archive, the contents have to be in the
-//! bucket still.
+//! Which files of a JuiceFS volume could be read as they were at a point in time. The metadata comes from the archive, and the contents
+//! have to be in the bucket still.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::pin;
+use std::rc::Rc;
+use std::time::{Duration, SystemTime};
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use pitr_format::Ts;
-use pitr_storage::cloud::{CloudAccess, Visibility};
-
-use crate::folder_paths::FolderPaths;
-use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::foundation::juicefs_keys::{Attributes, Key, Kind, Part, TRASH_INODE};
-use pitr_operations::juicefs::blocks::{self, Slice};
-use pitr_operations::juicefs::bucket::Bucket;
-use pitr_operations::juicefs::{self, SEPARATOR};
-use pitr_operations::past::PastData;
-use pitr_operations::past::scan::{Entry, Found, Scan};
-use pitr_operations::ranges::prefix_range;
+use pitr_operations::juicefs::bucket::{location, parse_setting};
+use pitr_storage::cloud::{CloudAccess, Visibility};
+use pitr_volume::keys::Kind;
+use pitr_volume::path::VolumePath;
+use pitr_volume::slices::Block;
 
-/// Slices, or files, that are compared with the bucket at a time, in about 100 MB. Files come in the order of the last byte of their inodes, so that
-/// neighbors have their contents in different folders: the more wait for a listing, the fewer listings there are.
-const BATCH: usize = 250_000;
-/// Folders that are listed at a time.
+use super::bucket::{Bucket, Object};
+use crate::diff::Differences;
+use crate::model::objects::NeededExtent;
+use crate::model::tree::{Node, Tree, Walk};
+
+/// Folders of the bucket that are listed at a time.
 const LISTED_AT_ONCE: usize = 8;
+/// A batch has one file or block for so many bytes of the memory limit. Each takes about a tenth of that.
+const MEMORY_PER_FILE: u64 = 8 << 10;
+/// The cache of listings has one object for so many bytes of the memory limit. Each takes about an eighth of that.
+const MEMORY_PER_OBJECT: u64 = 384;
+/// An object is uploaded before the metadata refers to it, but the clock of the bucket is not that of PD.
+const CLOCK_SKEW: Duration = Duration::from_secs(2);
 
 /// Whether the contents of a file are there. A file has the worst state of its objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,15 +38,21 @@ pub enum State {
     Endangered,
     /// Objects were deleted, and the bucket keeps them.
     Hidden,
-    /// Objects are gone.
+    /// Objects are in a storage class from which they have to be retrieved first.
+    Archived,
+    /// Objects were written after the point in time, so they may hold the contents of another file.
+    Replaced,
+    /// Objects are gone, or too short.
     Lost,
 }
 
-/// A file of the moment.
+/// One name of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedFile {
     /// Where it was.
-    pub path: String,
+    pub path: VolumePath,
+    /// Names with the same inode are hard links.
+    pub inode: u64,
     /// Its length.
     pub bytes: u64,
     /// Whether it could be read.
@@ -52,7 +62,7 @@ pub struct CheckedFile {
 }
 
 /// An object that was deleted, and that the bucket keeps.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HiddenObject {
     /// Its name.
     pub path: String,
@@ -60,60 +70,59 @@ pub struct HiddenObject {
     pub version: String,
 }
 
-/// Compares the files of a volume with its bucket.
-pub struct ContentCheck<'a> {
-    scan: Scan<'a, 2>,
-    paths: FolderPaths<'a>,
-    /// Only what lies below this path.
-    below: String,
+/// How the bucket of a volume is read.
+#[derive(Clone)]
+pub struct BucketOptions {
+    /// Where it is, if not where the settings of the volume say.
+    pub url: Option<String>,
+    /// Objects that were written after the point in time count as the original ones.
+    pub accepts_newer_objects: bool,
+    /// The credentials of this process.
+    pub clouds: CloudAccess,
+}
+
+/// Compares the files at and below a path with the bucket.
+pub struct Contents<'a> {
+    tree: Tree<'a>,
+    top: Node,
+    /// The end of the archive.
+    latest: Ts,
     bucket: Bucket,
-    file: FileSlices,
-    waiting: Waiting,
-    is_over: bool,
+    /// Objects that were written later are not trusted.
+    written_by: Option<SystemTime>,
+    memory: u64,
 }
 
-/// Slices of the file whose keys are read. They stand before its attributes.
-#[derive(Default)]
-struct FileSlices {
-    inode: u64,
-    needed: BTreeSet<Slice>,
-    /// What the file still has.
-    kept: BTreeSet<Slice>,
-}
-
-/// Files whose objects have not been looked for yet.
-#[derive(Default)]
-struct Waiting {
-    files: Vec<CheckedFile>,
-    /// Their slices, with the position of the file.
-    slices: Vec<(usize, Slice)>,
-}
-
-impl<'a> ContentCheck<'a> {
-    /// `data` has every moment from `at` to `now`. `below`: a folder or file; everything if it is empty. `url`: of the bucket, if its settings do
-    /// not say where it is.
+impl<'a> Contents<'a> {
+    /// `log` begins at the point in time. Fails if nothing had the path then.
     pub async fn open(
-        data: &'a PastData,
+        log: &'a Differences,
         volume: &str,
-        [at, now]: [Ts; 2],
-        below: &str,
-        url: Option<&str>,
-        clouds: &CloudAccess,
+        path: &VolumePath,
+        options: &BucketOptions,
     ) -> Result<Self, Failure> {
-        let setting = data.get(&juicefs::setting_key(volume), at).await?;
-        let Some(setting) = setting.and_then(|found| found.value) else {
-            let what = format!("there was no JuiceFS volume {volume:?} at that moment");
-            return Err(Failure::new(Code::VolumeNotInArchive, what));
+        let [at, latest] = log.moments();
+        let tree = Tree::new(log.data(), volume, at);
+        let original = parse_setting(&tree.setting_for(at).await?)?;
+        let top = tree.require(path).await?;
+        let url = options.url.as_deref();
+        let bucket = Bucket::open(&tree.setting_for(latest).await?, url, &options.clouds)?;
+        // All objects in a copy of the bucket are newer.
+        let is_original = match url {
+            Some(_) => location(&original, None).is_ok_and(|own| {
+                location(&original, url).is_ok_and(|given| given.uri() == own.uri())
+            }),
+            None => bucket.setting.has_bucket_of(&original),
         };
-        let files = prefix_range(&[volume.as_bytes(), &[SEPARATOR], b"A"].concat());
-        Ok(ContentCheck {
-            scan: data.scan_with_later(&files, [at, now]),
-            paths: FolderPaths::new(data, volume, at),
-            below: below.trim_matches('/').to_owned(),
-            bucket: Bucket::open(&setting, url, clouds)?,
-            file: FileSlices::default(),
-            waiting: Waiting::default(),
-            is_over: false,
+        let written_by =
+            SystemTime::UNIX_EPOCH + Duration::from_millis(at.physical_ms()) + CLOCK_SKEW;
+        Ok(Contents {
+            tree,
+            top,
+            latest,
+            bucket,
+            written_by: (is_original && !options.accepts_newer_objects).then_some(written_by),
+            memory: log.data().plan().env.budget.limit(),
         })
     }
 
@@ -122,147 +131,200 @@ impl<'a> ContentCheck<'a> {
         &self.bucket
     }
 
-    /// The next files, of which there may be none yet; `None` at the end.
+    /// Begins to look at every file.
+    pub fn check(&self) -> ContentCheck<'_> {
+        ContentCheck {
+            contents: self,
+            walk: self.tree.walk(self.top.clone()),
+            listings: HashMap::new(),
+            listed_objects: 0,
+        }
+    }
+
+    async fn list(&self, folder: &str) -> Result<Listing, Failure> {
+        let judge = |object: Object| {
+            let block = Block::parse(&object.name)?;
+            let version = match object.visibility {
+                Visibility::Hidden { version } => Some(version.into_boxed_str()),
+                Visibility::Shown => None,
+            };
+            let state = if object
+                .size
+                .is_some_and(|size| size < self.bucket.setting.least_size(block))
+            {
+                State::Lost
+            } else if object
+                .written
+                .zip(self.written_by)
+                .is_some_and(|(written, limit)| written > limit)
+            {
+                State::Replaced
+            } else if object.is_archived {
+                State::Archived
+            } else if version.is_some() {
+                State::Hidden
+            } else {
+                State::Intact
+            };
+            Some((block, state, version))
+        };
+        let mut listing: Vec<_> = self
+            .bucket
+            .list(folder)
+            .await?
+            .into_iter()
+            .filter_map(judge)
+            .collect();
+        listing.sort_unstable();
+        listing.shrink_to_fit();
+        Ok(listing)
+    }
+}
+
+/// The objects of one folder of the bucket, sorted, with the version of each hidden one.
+type Listing = Vec<(Block, State, Option<Box<str>>)>;
+/// The state of each inode, and its hidden objects.
+type Findings = HashMap<u64, (State, Vec<HiddenObject>)>;
+
+/// One pass over the files.
+pub struct ContentCheck<'a> {
+    contents: &'a Contents<'a>,
+    walk: Walk<'a>,
+    listings: HashMap<String, Rc<Listing>>,
+    listed_objects: u64,
+}
+
+impl ContentCheck<'_> {
+    /// The next files; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Vec<CheckedFile>>, Failure> {
-        if self.is_over {
+        let Contents {
+            tree,
+            latest,
+            bucket,
+            memory,
+            ..
+        } = self.contents;
+        let block_bytes = u64::from(bucket.setting.layout().block_bytes.max(1));
+        let (mut files, mut lengths, mut weight) = (Vec::new(), HashMap::new(), 0);
+        while weight <= memory / MEMORY_PER_FILE
+            && let Some(nodes) = self.walk.next().await?
+        {
+            for node in nodes.into_iter().filter(|node| node.kind == Kind::File) {
+                let bytes = node.attributes.map_or(0, |attributes| attributes.length);
+                weight += 1 + bytes / block_bytes;
+                lengths.insert(node.inode, bytes);
+                files.push(CheckedFile {
+                    path: node.path,
+                    inode: node.inode,
+                    bytes,
+                    state: if node.attributes.is_some() {
+                        State::Intact
+                    } else {
+                        State::Lost
+                    },
+                    hidden: Vec::new(),
+                });
+            }
+        }
+        if files.is_empty() {
             return Ok(None);
         }
-        let Some(entries) = self.scan.next().await? else {
-            self.is_over = true;
-            return self.look_up().await.map(Some);
-        };
-        for Entry { key, found } in entries {
-            let [then, now] = found.map(|found: Option<Found>| found.and_then(|it| it.value));
-            let Some((_, key)) = Key::of_volume(&key) else {
-                continue;
+        let extents = tree.extents(&lengths, *latest).await?;
+        let mut findings = self.look_up(&extents).await?;
+        let abandoned: Vec<_> = extents
+            .iter()
+            .filter(|it| !it.is_retained && !findings.contains_key(&it.inode))
+            .collect();
+        let cloned = tree
+            .at(*latest)
+            .used_by_clones(
+                &abandoned
+                    .iter()
+                    .map(|it| it.extent.slice)
+                    .collect::<BTreeSet<_>>(),
+            )
+            .await?;
+        for needed in abandoned
+            .iter()
+            .filter(|it| !cloned.contains(&it.extent.slice.id))
+        {
+            findings.insert(needed.inode, (State::Endangered, Vec::new()));
+        }
+        for file in &mut files {
+            if let Some((state, hidden)) = findings.get(&file.inode) {
+                file.state = file.state.max(*state);
+                file.hidden.clone_from(hidden);
+            }
+        }
+        Ok(Some(files))
+    }
+
+    /// Looks for the objects of extents, and returns the inodes that lack some. Each folder is listed once.
+    async fn look_up(&mut self, extents: &[NeededExtent]) -> Result<Findings, Failure> {
+        let contents = self.contents;
+        let layout = contents.bucket.setting.layout();
+        let mut folders = BTreeMap::<String, Vec<&NeededExtent>>::new();
+        for needed in extents {
+            folders
+                .entry(layout.folder(needed.extent.slice))
+                .or_default()
+                .push(needed);
+        }
+        let folders: Vec<_> = folders
+            .into_iter()
+            .map(|(folder, needed)| (self.listings.get(&folder).cloned(), folder, needed))
+            .collect();
+        let listed = stream::iter(folders).map(|(cached, folder, needed)| async move {
+            let listing = match cached {
+                Some(listing) => listing,
+                None => Rc::new(contents.list(&folder).await?),
             };
-            match key {
-                Key::Content {
-                    inode,
-                    part: Part::Chunk,
-                } => self.file.add(inode, then, now)?,
-                Key::Attributes { inode } => {
-                    let attributes = then.as_deref().and_then(Attributes::parse);
-                    let now = now.as_deref().and_then(Attributes::parse);
-                    if let Some(attributes) = attributes.filter(|it| it.kind == Kind::File) {
-                        self.add(inode, attributes, now).await?;
+            Ok::<_, Failure>((folder, needed, listing))
+        });
+        let (mut listed, mut findings) = (
+            pin!(listed.buffer_unordered(LISTED_AT_ONCE)),
+            Findings::new(),
+        );
+        while let Some((folder, needed, listing)) = listed.try_next().await? {
+            for needed in needed {
+                for block in layout.blocks(needed.extent) {
+                    let found = listing
+                        .binary_search_by_key(&block, |(block, ..)| *block)
+                        .ok()
+                        .map(|at| &listing[at]);
+                    let (state, version) = found
+                        .map_or((State::Lost, None), |(_, state, version)| {
+                            (*state, version.as_deref())
+                        });
+                    if state != State::Intact {
+                        let (worst, hidden) =
+                            findings.entry(needed.inode).or_insert((state, Vec::new()));
+                        *worst = state.max(*worst);
+                        hidden.extend(version.map(|version| HiddenObject {
+                            path: format!("{folder}{}", block.name()),
+                            version: version.to_owned(),
+                        }));
                     }
                 }
-                _ => {}
             }
+            self.cache(folder, listing);
         }
-        // Empty files have no slices.
-        if self.waiting.slices.len().max(self.waiting.files.len()) < BATCH {
-            return Ok(Some(Vec::new()));
-        }
-        self.look_up().await.map(Some)
+        Ok(findings)
     }
 
-    /// Adds a file to those that wait, if it is one that is wanted.
-    async fn add(
-        &mut self,
-        inode: u64,
-        attributes: Attributes,
-        now: Option<Attributes>,
-    ) -> Result<(), Failure> {
-        let mut file = std::mem::take(&mut self.file);
-        if file.inode != inode {
-            file = FileSlices::default();
+    fn cache(&mut self, folder: String, listing: Rc<Listing>) {
+        if self.listings.contains_key(&folder) {
+            return;
         }
-        let Some(path) = self.paths.of_inode(inode).await? else {
-            // It was in the trash.
-            return Ok(());
-        };
-        let is_below = path.trim_matches('/').strip_prefix(&self.below);
-        if !is_below
-            .is_some_and(|rest| self.below.is_empty() || rest.is_empty() || rest.starts_with('/'))
-        {
-            return Ok(());
+        if self.listed_objects > self.contents.memory / MEMORY_PER_OBJECT {
+            (self.listings, self.listed_objects) = Default::default();
         }
-        let is_there = now.is_some_and(|now| now.parent < TRASH_INODE);
-        let is_needed = |slice: &Slice| is_there && file.kept.contains(slice);
-        let state = if file.needed.iter().all(is_needed) {
-            State::Intact
-        } else {
-            State::Endangered
-        };
-        let position = self.waiting.files.len();
-        let slices = file.needed.iter().map(|slice| (position, *slice));
-        self.waiting.slices.extend(slices);
-        self.waiting.files.push(CheckedFile {
-            path,
-            bytes: attributes.length,
-            state,
-            hidden: Vec::new(),
-        });
-        Ok(())
-    }
-
-    /// Looks for the objects of all files that wait. Each folder is listed once.
-    async fn look_up(&mut self) -> Result<Vec<CheckedFile>, Failure> {
-        let Waiting { mut files, slices } = std::mem::take(&mut self.waiting);
-        let (bucket, layout) = (&self.bucket, self.bucket.layout);
-        let mut folders = BTreeMap::<String, Vec<(usize, Slice)>>::new();
-        for (file, slice) in slices {
-            let folder = folders.entry(layout.folder(slice)).or_default();
-            folder.push((file, slice));
-        }
-        let listed = stream::iter(folders).map(|(folder, slices)| async move {
-            let objects = bucket.list(&folder).await?;
-            Ok::<_, Failure>((folder, slices, objects))
-        });
-        let mut listed = pin!(listed.buffer_unordered(LISTED_AT_ONCE));
-        while let Some((folder, slices, objects)) = listed.try_next().await? {
-            for (file, slice) in slices {
-                for object in layout.objects(slice) {
-                    files[file].judge(&folder, &object, objects.get(&object));
-                }
-            }
-        }
-        Ok(files)
-    }
-}
-
-impl CheckedFile {
-    /// Takes into account what was found of one of its objects.
-    fn judge(&mut self, folder: &str, object: &str, found: Option<&Visibility>) {
-        let state = match found {
-            Some(Visibility::Shown) => State::Intact,
-            Some(Visibility::Hidden { version }) => {
-                self.hidden.push(HiddenObject {
-                    path: format!("{folder}{object}"),
-                    version: version.clone(),
-                });
-                State::Hidden
-            }
-            None => State::Lost,
-        };
-        self.state = self.state.max(state);
-    }
-}
-
-impl FileSlices {
-    fn add(
-        &mut self,
-        inode: u64,
-        then: Option<Vec<u8>>,
-        now: Option<Vec<u8>>,
-    ) -> Result<(), Failure> {
-        if self.inode != inode {
-            *self = FileSlices {
-                inode,
-                ..FileSlices::default()
-            };
-        }
-        let read = |value: Option<Vec<u8>>| {
-            let damaged = || {
-                let what = format!("the list of the slices of inode {inode} is damaged");
-                Failure::new(Code::ArchiveDamaged, what)
-            };
-            blocks::slices(&value.unwrap_or_default()).ok_or_else(damaged)
-        };
-        self.needed.extend(read(then)?);
-        self.kept.extend(read(now)?);
-        Ok(())
+        // The version of a hidden object takes as much as the rest.
+        self.listed_objects += listing
+            .iter()
+            .map(|(_, _, version)| 1 + u64::from(version.is_some()))
+            .sum::<u64>()
+            + 4;
+        self.listings.insert(folder, listing);
     }
 }

@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 use futures::TryStreamExt as _;
 use pitr_storage::cloud::CloudAccess;
 
+use super::bucket::Bucket;
 use super::{records, trial};
+use crate::model::objects::slices_of;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::foundation::juicefs_keys::{Key, Part};
 use pitr_operations::juicefs;
-use pitr_operations::juicefs::blocks;
-use pitr_operations::juicefs::bucket::Bucket;
+use pitr_volume::slices::Block;
 
 /// Objects that are hidden at a time.
 const AT_ONCE: usize = 32;
@@ -49,25 +49,37 @@ pub async fn hide(
             .action("name the volume whose contents were shown, by the path in its metadata URL"));
     };
     let bucket = Bucket::open(&setting, url, clouds)?;
+    hide_unused(&bucket, copy, async |asked| {
+        used_slices(cluster, volume, asked).await
+    })
+    .await
+}
+
+/// The same with the bucket at hand. `used_among` returns those of some slices that have to stay.
+pub(crate) async fn hide_unused(
+    bucket: &Bucket,
+    copy: Option<&str>,
+    used_among: impl AsyncFn(&BTreeSet<u64>) -> Result<BTreeSet<u64>, Failure>,
+) -> Result<HiddenAgain, Failure> {
     let mut hidden = HiddenAgain {
         bucket: bucket.uri(),
         ..HiddenAgain::default()
     };
     let (mut objects, mut done) = (BTreeSet::new(), Vec::new());
-    let mut paths = records::list(&bucket).await?.into_iter().peekable();
+    let mut paths = records::list(bucket).await?.into_iter().peekable();
     while let Some(path) = paths.next() {
-        if let Some(found) = records::read(&bucket, &path, copy).await? {
+        if let Some(found) = records::read(bucket, &path, copy).await? {
             objects.extend(found);
             done.push(path);
         }
         if objects.is_empty() || objects.len() < MAX_OBJECTS && paths.peek().is_some() {
             continue;
         }
-        if hidden.objects == 0 && !trial::can_undelete(&bucket).await? {
+        if hidden.objects == 0 && !trial::can_undelete(bucket).await? {
             let what = "the bucket does not keep what is deleted any more";
             return Err(Failure::new(Code::ContentsNotKept, what).at(bucket.uri()));
         }
-        let used = used_slices(cluster, volume, &objects).await?;
+        let used = used_among(&objects.iter().filter_map(|path| slice_of(path)).collect()).await?;
         let is_used = |object: &String| slice_of(object).is_some_and(|id| used.contains(&id));
         let (staying, unused): (Vec<_>, Vec<_>) =
             std::mem::take(&mut objects).into_iter().partition(is_used);
@@ -79,10 +91,10 @@ pub async fn hide(
         }
         // What stays can be hidden later. What is hidden must not be hidden again: each time adds a marker to remove.
         for staying in staying.chunks(records::MAX_OBJECTS) {
-            records::write(&bucket, copy, staying.to_vec()).await?;
+            records::write(bucket, copy, staying.to_vec()).await?;
         }
-        delete(&bucket, unused).await?;
-        delete(&bucket, done).await?;
+        delete(bucket, unused).await?;
+        delete(bucket, done).await?;
     }
     Ok(hidden)
 }
@@ -100,18 +112,16 @@ async fn delete(bucket: &Bucket, paths: impl IntoIterator<Item = String>) -> Res
 
 /// The slice that an object belongs to.
 fn slice_of(object: &str) -> Option<u64> {
-    let (_, name) = object.rsplit_once('/')?;
-    name.split_once('_')?.0.parse().ok()
+    Block::parse(object).map(|block| block.slice)
 }
 
-/// Which of the slices with these objects are in the metadata of a volume now. Volumes of other buckets may have slices of the same number:
+/// Which of these slices are in the metadata of a volume now. Volumes of other buckets may have slices of the same number:
 /// then an object stays that could be hidden.
 async fn used_slices(
     cluster: &Cluster,
     volume: &str,
-    objects: &BTreeSet<String>,
+    asked: &BTreeSet<u64>,
 ) -> Result<BTreeSet<u64>, Failure> {
-    let asked: BTreeSet<u64> = objects.iter().filter_map(|path| slice_of(path)).collect();
     let now = cluster.now().await?;
     let mut volumes = juicefs::all_volumes(cluster, now).await?;
     volumes.insert(volume.to_owned());
@@ -121,33 +131,19 @@ async fn used_slices(
         let mut scan = client.scan(start, end, now);
         while let Some(page) = scan.next_page().await? {
             for (key, value) in page {
-                let Some((_, Key::Content { part, .. })) = Key::of_volume(&key) else {
-                    continue;
-                };
-                if part != Part::Chunk {
-                    continue;
-                }
-                let Some(slices) = blocks::slices(&value) else {
+                let Ok(slices) = slices_of(&key, &value) else {
                     let what = format!("a list of slices of the volume {volume:?} is damaged");
                     return Err(Failure::new(Code::UnknownBucket, what)
                         .effect("nothing was hidden")
                         .action("`juicefs fsck` names the file"));
                 };
-                let ids = slices.into_iter().map(|slice| slice.id);
+                let ids = slices
+                    .into_iter()
+                    .flat_map(|(_, slices)| slices)
+                    .map(|slice| slice.id);
                 used.extend(ids.filter(|id| asked.contains(id)));
             }
         }
     }
     Ok(used)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_object_names_its_slice() {
-        assert_eq!(slice_of("chunks/1/1234/1234567_0_4"), Some(1_234_567));
-        assert_eq!(slice_of("tikv-pitr/shown/x.json"), None);
-    }
 }

@@ -2,12 +2,14 @@
 //!
 //! | module | |
 //! |---|---|
+//! | [`bucket`] | the objects of a volume |
 //! | [`check`] | which files of a moment could still be read |
 //! | [`trial`] | whether deleted objects can be shown again there, tried with one of our own |
 //! | [`undelete`] | shows contents again that were deleted |
 //! | [`records`] | which ones that were, written down in the bucket |
 //! | [`hide`] | hides exactly these again |
 
+pub mod bucket;
 pub mod check;
 pub mod hide;
 mod records;

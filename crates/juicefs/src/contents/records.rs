@@ -5,10 +5,10 @@ use pitr_storage::cloud::Visibility;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::bucket::Bucket;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::foundation::json;
-use pitr_operations::juicefs::bucket::Bucket;
 
 /// Where they are, below the folder of the volume. JuiceFS lists the contents of files elsewhere.
 const FOLDER: &str = "tikv-pitr/shown/";
@@ -47,8 +47,10 @@ pub async fn write(
 /// The names of all records.
 pub async fn list(bucket: &Bucket) -> Result<Vec<String>, Failure> {
     let listed = bucket.list(FOLDER).await?.into_iter();
-    let shown = listed.filter(|(_, visibility)| *visibility == Visibility::Shown);
-    Ok(shown.map(|(name, _)| format!("{FOLDER}{name}")).collect())
+    let shown = listed.filter(|object| object.visibility == Visibility::Shown);
+    Ok(shown
+        .map(|object| format!("{FOLDER}{}", object.name))
+        .collect())
 }
 
 /// The objects of a record; `None` if they were shown for another copy than this.

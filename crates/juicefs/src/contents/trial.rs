@@ -4,8 +4,8 @@
 use pitr_storage::cloud::Visibility;
 use uuid::Uuid;
 
+use super::bucket::Bucket;
 use pitr_operations::failure::Failure;
-use pitr_operations::juicefs::bucket::Bucket;
 
 /// Where the object is written.
 const FOLDER: &str = "tikv-pitr/trial/";
@@ -22,7 +22,11 @@ pub async fn can_undelete(bucket: &Bucket) -> Result<bool, Failure> {
     storage.delete(&path).await?;
     let mut is_shown = false;
     for _ in 0..STEPS {
-        match bucket.list(FOLDER).await?.remove(&name) {
+        let mut listed = bucket.list(FOLDER).await?.into_iter();
+        match listed
+            .find(|object| object.name == name)
+            .map(|object| object.visibility)
+        {
             Some(Visibility::Hidden { version }) => bucket.show(&path, &version).await?,
             Some(Visibility::Shown) => {
                 is_shown = storage.get(&path).await? == text.as_bytes();

@@ -3,15 +3,21 @@
 //! Nothing that a live volume uses can change by that. Objects are named after numbers that JuiceFS never uses twice, and one that is
 //! hidden is used by nobody. `juicefs gc --delete` hides them again, because no metadata of the live volume refers to them.
 
-use futures::TryStreamExt as _;
+use std::collections::BTreeSet;
 
-use super::check::{ContentCheck, HiddenObject};
-use super::records::{self, MAX_OBJECTS};
+use futures::TryStreamExt as _;
+use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::juicefs::bucket::Bucket;
+
+use super::bucket::Bucket;
+use super::check::{Contents, HiddenObject};
+use super::records::{self, MAX_OBJECTS};
+use super::trial::can_undelete;
 
 /// Objects that are shown at a time.
 const AT_ONCE: usize = 32;
+/// An object that was deleted several times has to be shown as often.
+const ROUNDS: usize = 10;
 
 /// What was shown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,25 +28,28 @@ pub struct Undeleted {
     pub objects: u64,
 }
 
-/// Shows every hidden object that a check finds. Whatever ends it, it can be repeated. An object may have to be shown more than once: repeat
-/// this until nothing was hidden any more. `copy`: the volume for which they are shown.
-pub async fn undelete(
-    check: &mut ContentCheck<'_>,
-    copy: Option<&str>,
-) -> Result<Undeleted, Failure> {
-    let (mut shown, mut waiting) = (Undeleted::default(), Vec::new());
-    while let Some(files) = check.next().await? {
-        for file in files.into_iter().filter(|file| !file.hidden.is_empty()) {
-            shown.files += 1;
-            shown.objects += file.hidden.len() as u64;
-            waiting.extend(file.hidden);
+/// Shows every hidden object of the files. Whatever ends it, it can be repeated. `copy`: the reader for which they are shown.
+pub async fn undelete(contents: &Contents<'_>, copy: Option<&str>) -> Result<Undeleted, Failure> {
+    // An object of our own shows whether we may do this. If the bucket keeps nothing since, what was deleted before is there still.
+    can_undelete(contents.bucket()).await?;
+    let mut most = Undeleted::default();
+    for _ in 0..ROUNDS {
+        let (mut shown, mut check) = (Undeleted::default(), contents.check());
+        while let Some(files) = check.next().await? {
+            shown.files += files.iter().filter(|file| !file.hidden.is_empty()).count() as u64;
+            // Hard links and clones share objects.
+            let objects: BTreeSet<_> = files.into_iter().flat_map(|file| file.hidden).collect();
+            shown.objects += objects.len() as u64;
+            show(contents.bucket(), copy, &Vec::from_iter(objects)).await?;
         }
-        if waiting.len() >= MAX_OBJECTS {
-            show(check.bucket(), copy, &std::mem::take(&mut waiting)).await?;
+        if shown.objects == 0 {
+            return Ok(most);
         }
+        most.files = most.files.max(shown.files);
+        most.objects = most.objects.max(shown.objects);
     }
-    show(check.bucket(), copy, &waiting).await?;
-    Ok(shown)
+    let what = "the contents are hidden again and again: something else deletes them";
+    Err(Failure::new(Code::ContentsMissing, what).at(contents.bucket().uri()))
 }
 
 async fn show(

@@ -651,6 +651,24 @@ codes! {
         effect: "The target holds what the archive holds. An index may be empty, and TiDB continues an open job when it starts.",
         action: "Restore into a new cluster, to a time before the statement was issued or after the next snapshot; or restore with `br`."
     }
+    FilesInTheWay = 1530 {
+        title: "Other files are in the way of a recovery",
+        cause: "The destination has other files under the same names, or another recovery into it has not ended.",
+        effect: "These files were not changed.",
+        action: "Repeat the command with `--overwrite`, or choose another destination."
+    }
+    RecoveredInPart = 1531 {
+        title: "Some files were not recovered",
+        cause: "JuiceFS could not read them, or they could not be written to the destination.",
+        effect: "The files that were copied are complete.",
+        action: "Remove the cause and repeat the command, which continues where it stopped."
+    }
+    JuicefsFailed = 1532 {
+        title: "The program juicefs does not start",
+        cause: "`volumes recover` reads the contents of files with `juicefs webdav`. The program was not found, or it could not open the volume.",
+        effect: "No file was copied.",
+        action: "Install JuiceFS, or name the program with `--juicefs`. It needs the same environment as a mount of the volume."
+    }
     AdminAddressTaken = 1601 {
         title: "The admin address is in use",
         cause: "Another process, perhaps another sidecar, listens there.",

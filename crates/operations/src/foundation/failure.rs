@@ -71,7 +71,7 @@ impl Code {
             | StagingNotRead
             | TooLittleMemory => Exit::Usage,
             BadConfig | BadCertificates | AdminAddressUnusable | UnknownBucket
-            | ContentsNotKept => Exit::Config,
+            | ContentsNotKept | JuicefsFailed => Exit::Config,
             UnknownCode | NothingToAbort | NoUnfinishedRestore | VolumeNotInArchive
             | NothingToRestore | StoreNotFound | StoreRemoved | ObjectNotFound | TaskNotFound
             | NoBackupMeta | NoCheckpoint | KeyNotInLog | KeyHadNoValue | UnreferencedLog
@@ -112,6 +112,7 @@ impl Code {
             | TargetClockBehind
             | TargetNotEmpty
             | TargetFull
+            | FilesInTheWay
             | OtherRestoreBegun
             | RestoredVolumeInUse
             | LogNotProven
@@ -127,7 +128,9 @@ impl Code {
             LagOverLimit | NotProtected => Exit::Lag,
             HistoryGone | ArchiveIncomplete => Exit::Gap,
             ProofNotMade | RestoredAroundGaps | TidbNotVerified => Exit::Unverified,
-            RestoredInPart | RestoreAborted | LastFlushFailed | OutputLost => Exit::Partial,
+            RestoredInPart | RecoveredInPart | RestoreAborted | LastFlushFailed | OutputLost => {
+                Exit::Partial
+            }
             ClusterUnreachable | NoStoresYet | PdFull | ClockBehind | SidecarSilent
             | TikvDoesNotFlush | StorageUnreachable | StorageFull | SnapshotNotTaken
             | TooFewFiles | RegistryContended | TaskReplaced | ChangeStreamEnded | RowRefused

@@ -8,7 +8,6 @@
 //! their `gc-interval`, whatever holds it (up to 1.4.1; later ones do not run GC there at all), so
 //! that only that setting keeps history. Source: juicedata/juicefs `pkg/meta/tkv_tikv.go`.
 
-pub mod blocks;
 pub mod bucket;
 pub mod kept;
 pub mod volumes;
@@ -21,16 +20,17 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use pitr_cluster::kv::KvClient;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_storage::cloud::CloudAccess;
+use pitr_volume::ranges::SETTING;
+pub use pitr_volume::ranges::{
+    Mark, SEPARATOR, counter_range, mark_of, next_chunk_key, range_of, session_end, session_range,
+    setting_key, volume_of,
+};
+pub use pitr_volume::setting::Setting;
 use tokio::time::timeout;
 
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::foundation::volume_keys::SETTING;
-pub use crate::foundation::volume_keys::{
-    Mark, SEPARATOR, Setting, counter_range, mark_of, next_chunk_key, range_of, session_end,
-    session_range, setting_key, volume_of,
-};
 use crate::juicefs::kept::KeptContents;
 use crate::ranges::{self, RawRange};
 use crate::time;

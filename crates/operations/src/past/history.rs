@@ -1,7 +1,7 @@
 //! Every version of a key that an archive knows, the newest first.
 
 use pitr_format::Ts;
-use pitr_restore_worker::browse::{BrowseError, value_of, versions_of};
+use pitr_restore_worker::browse::{BrowseError, versions_of};
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::restore::Versions;
 
@@ -117,12 +117,9 @@ fn read_versions(
         if found.len() >= VERSIONS || bytes >= BYTES {
             return Ok((found, Some(version.committed)));
         }
-        let value = value_of(engine, key, &version)?;
-        bytes += value.as_ref().map_or(0, Vec::len);
-        found.push(Found {
-            committed: version.committed,
-            value,
-        });
+        let read = Found::read(engine, key, &version)?;
+        bytes += read.value.as_ref().map_or(0, Vec::len);
+        found.push(read);
     }
     Ok((found, None))
 }

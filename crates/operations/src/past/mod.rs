@@ -28,10 +28,10 @@ use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::restore::{PartitionIndex, Versions};
 use pitr_restore_worker::target::EngineTarget;
+use pitr_volume::ranges::{setting_key, volume_of};
 
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::foundation::volume_keys::{setting_key, volume_of};
 use crate::ranges;
 use crate::timeline::{CheckedState, KeySelection, LogSource, Writing, base};
 use index_cache::IndexCache;
@@ -210,6 +210,11 @@ impl PastData {
     /// Everything that is planned.
     pub fn plan(&self) -> &CheckedState {
         &self.selection.plan
+    }
+
+    /// A directory for temporary files, which is removed with the data.
+    pub fn scratch_dir(&self) -> &Path {
+        self.selection.dir()
     }
 
     /// Runs something that reads. Nothing is fetched otherwise.

@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_restore_worker::Env;
-use pitr_restore_worker::browse::{BrowseError, KeyAt, Version, keys_at};
+use pitr_restore_worker::browse::{BrowseError, KeyAt, Version, keys_at, value_of, versions_of};
 use pitr_restore_worker::engine::rocks::RocksEngine;
 
 use super::PastData;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::ranges::{self, RawRange};
+use crate::ranges::RawRange;
 
 /// Keys that are read at a time,
 const KEYS: usize = 1_000;
@@ -54,11 +54,21 @@ impl PastData {
         }
     }
 
-    /// Reads the keys that had a value at the first moment, with what they have at the second.
-    pub fn scan_with_later(&self, range: &RawRange, moments: [Ts; 2]) -> Scan<'_, 2> {
+    /// Reads the keys that were written up to a point in time, including those that were deleted.
+    pub fn scan_written(&self, ranges: Vec<EncodedRange>, at: Ts) -> Scan<'_, 1> {
         Scan {
             data: self,
-            ranges: EncodedRange::of_user_keys(std::slice::from_ref(range)).into(),
+            ranges: ranges.into(),
+            moments: [at],
+            is_wanted: |key| key.versions[0].is_some(),
+        }
+    }
+
+    /// Reads the keys that had a value at the first moment, with what they have at the second.
+    pub fn scan_with_later(&self, ranges: &[RawRange], moments: [Ts; 2]) -> Scan<'_, 2> {
+        Scan {
+            data: self,
+            ranges: EncodedRange::of_user_keys(ranges).into(),
             moments,
             is_wanted: |key| matches!(&key.versions, [Some(version), _] if !version.is_deletion()),
         }
@@ -80,42 +90,96 @@ impl PastData {
 
     /// The value of a key at a moment.
     pub async fn get(&self, key: &[u8], at: Ts) -> Result<Option<Found>, Failure> {
-        let mut scan = self.scan(&[ranges::of_key(key)], at);
-        while let Some(entries) = scan.next().await? {
-            if let Some(Entry { found: [found], .. }) = entries.into_iter().next() {
-                return Ok(found);
+        let found = self.get_many(vec![(key.to_vec(), at)]).await?.pop();
+        Ok(found.flatten().filter(|found| found.value.is_some()))
+    }
+
+    /// The newest version of each key up to its point in time, which may be a deletion.
+    pub async fn get_many(&self, keys: Vec<(Vec<u8>, Ts)>) -> Result<Vec<Option<Found>>, Failure> {
+        let mut found = vec![None; keys.len()];
+        let mut keys: Vec<_> = keys.into_iter().zip(0..).collect();
+        keys.sort_unstable();
+        let mut rest = &keys[..];
+        while let Some(((first, _), _)) = rest.first() {
+            let held = self
+                .cache
+                .read(&EncodedKey::encode(first).into_bytes())
+                .await?;
+            let partition = held.keys();
+            let inside = rest.partition_point(|((key, _), _)| {
+                partition.contains(EncodedKey::encode(key).as_bytes())
+            });
+            let (part, later) = rest.split_at(inside.clamp(1, KEYS));
+            let (engine, part) = (self.engine.clone(), part.to_vec());
+            let read = move || {
+                let newest = |((key, at), position): ((Vec<u8>, Ts), usize)| {
+                    let version = versions_of(&engine, &key, at).next().transpose()?;
+                    let found = version.map(|version| Found::read(&engine, &key, &version));
+                    Ok((position, found.transpose()?))
+                };
+                part.into_iter().map(newest).collect::<Result<Vec<_>, _>>()
+            };
+            for (position, version) in read_engine(&self.plan().env, read).await? {
+                found[position] = version;
             }
+            rest = later;
         }
-        Ok(None)
+        Ok(found)
+    }
+}
+
+impl Found {
+    pub(super) fn read(
+        engine: &RocksEngine,
+        key: &[u8],
+        version: &Version,
+    ) -> Result<Self, BrowseError> {
+        Ok(Found {
+            committed: version.committed,
+            value: value_of(engine, key, version)?,
+        })
     }
 }
 
 impl<const N: usize> Scan<'_, N> {
     /// The next keys, of which there may be none yet; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Vec<Entry<N>>>, Failure> {
-        let Some(range) = self.ranges.pop_front() else {
+        let Some(first) = self.ranges.front() else {
             return Ok(None);
         };
-        let held = self.data.cache.read(&range.start).await?;
+        let held = self.data.cache.read(&first.start).await?;
         let partition = held.keys();
-        let Some(part) = range.intersect(&partition) else {
-            return Ok(Some(Vec::new()));
-        };
+        let mut parts = VecDeque::new();
+        while parts.len() < KEYS
+            && let Some(range) = self
+                .ranges
+                .pop_front_if(|range| partition.contains(&range.start))
+        {
+            parts.extend(range.intersect(&partition));
+            if !partition.end.is_empty() && (range.end.is_empty() || partition.end < range.end) {
+                let behind = EncodedRange::new(partition.end.clone(), range.end);
+                self.ranges.push_front(behind);
+            }
+        }
         let (engine, moments, is_wanted) = (self.data.engine.clone(), self.moments, self.is_wanted);
         let env = &self.data.plan().env;
-        let reading = read_engine(env, move || read(&engine, &part, moments, is_wanted));
+        let reading = read_engine(env, move || read(&engine, parts, moments, is_wanted));
         let (entries, rest) = reading.await?;
         drop(held);
-        let is_behind =
-            !partition.end.is_empty() && (range.end.is_empty() || partition.end < range.end);
-        if is_behind {
-            self.ranges
-                .push_front(EncodedRange::new(partition.end, range.end));
-        }
-        if let Some(rest) = rest {
-            self.ranges.push_front(rest);
+        for range in rest.into_iter().rev() {
+            self.ranges.push_front(range);
         }
         Ok(Some(entries))
+    }
+
+    /// Omits the remaining keys below a user key.
+    pub fn skip_to(&mut self, key: &[u8]) {
+        let wanted = EncodedRange::new(EncodedKey::encode(key).into_bytes(), Vec::new());
+        let rest = self
+            .ranges
+            .iter()
+            .filter_map(|range| range.intersect(&wanted));
+        self.ranges = rest.collect();
     }
 }
 
@@ -138,41 +202,41 @@ fn unreadable(error: &BrowseError) -> Failure {
     Failure::from_error(code, error)
 }
 
-type Part<const N: usize> = (Vec<Entry<N>>, Option<EncodedRange>);
+type Part<const N: usize> = (Vec<Entry<N>>, VecDeque<EncodedRange>);
 
-/// Some keys of a range, and what is left of it.
+/// Some keys of the ranges, and what is left of these.
 fn read<const N: usize>(
     engine: &RocksEngine,
-    range: &EncodedRange,
+    mut ranges: VecDeque<EncodedRange>,
     moments: [Ts; N],
     is_wanted: fn(&KeyAt<N>) -> bool,
 ) -> Result<Part<N>, BrowseError> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
-    for key in keys_at(engine, range, moments) {
-        let key = key?;
-        if !is_wanted(&key) {
-            continue;
-        }
-        if entries.len() >= KEYS || bytes >= BYTES {
-            let start = EncodedKey::encode(&key.user_key).into_bytes();
-            return Ok((entries, Some(EncodedRange::new(start, range.end.clone()))));
-        }
-        let mut found = [const { None }; N];
-        for (found, version) in found.iter_mut().zip(&key.versions) {
-            if let Some(version) = version {
-                let value = key.value(engine, Some(version))?;
-                bytes += value.as_ref().map_or(0, Vec::len);
-                *found = Some(Found {
-                    committed: version.committed,
-                    value,
-                });
+    while let Some(range) = ranges.pop_front() {
+        for key in keys_at(engine, &range, moments) {
+            let key = key?;
+            if !is_wanted(&key) {
+                continue;
             }
+            if entries.len() >= KEYS || bytes >= BYTES {
+                let start = EncodedKey::encode(&key.user_key).into_bytes();
+                ranges.push_front(EncodedRange::new(start, range.end.clone()));
+                return Ok((entries, ranges));
+            }
+            let mut found = [const { None }; N];
+            for (found, version) in found.iter_mut().zip(&key.versions) {
+                if let Some(version) = version {
+                    let read = Found::read(engine, &key.user_key, version)?;
+                    bytes += read.value.as_ref().map_or(0, Vec::len);
+                    *found = Some(read);
+                }
+            }
+            bytes += key.user_key.len();
+            entries.push(Entry {
+                key: key.user_key,
+                found,
+            });
         }
-        bytes += key.user_key.len();
-        entries.push(Entry {
-            key: key.user_key,
-            found,
-        });
     }
-    Ok((entries, None))
+    Ok((entries, ranges))
 }

@@ -8,7 +8,10 @@ use pitr_cluster::tls::Security;
 use pitr_endpoint::past_cluster::PastCluster;
 use pitr_endpoint::store::Store;
 use pitr_endpoint::store::service::{Held, Past};
-use pitr_format::Ts;
+use pitr_format::key::data_key;
+use pitr_format::write_cf::WriteRecord;
+use pitr_format::{EncodedKey, EncodedRange, Ts};
+use pitr_restore_worker::engine::{Engine, EngineCf, EngineError, EngineOp};
 use pitr_restore_worker::restore::Versions;
 
 use super::partition_cache::PartitionCache;
@@ -21,6 +24,7 @@ use crate::timeline::{CheckedState, LogSource};
 pub struct View {
     data: PastData,
     cluster: PastCluster,
+    replaced: Vec<(EncodedKey, Vec<u8>)>,
 }
 
 impl View {
@@ -38,13 +42,19 @@ impl View {
             return Err(Failure::new(Code::NothingToRestore, what).at(&plan.slices.uri));
         }
         let dir = selection.dir();
-        let cluster = PastCluster::open(dir, plan.restored, &selection.bounds())
+        let cluster = PastCluster::open(dir, &plan.slices.uri, plan.restored, &selection.bounds())
             .map_err(|error| Failure::of_path(Code::BadTempDir, dir, error))?;
         let engine = cluster.store().engine().clone();
         Ok(View {
             data: selection.into_data(engine).await?,
             cluster,
+            replaced: Vec::new(),
         })
+    }
+
+    /// Serves this value for a key, instead of the one in the archive.
+    pub fn replace(&mut self, key: &[u8], value: Vec<u8>) {
+        self.replaced.push((EncodedKey::encode(key), value));
     }
 
     /// What is shown.
@@ -63,6 +73,7 @@ impl View {
             store: self.cluster.store().clone(),
             cache: self.data.cache.clone(),
             moment: self.plan().restored,
+            replaced: self.replaced.clone(),
         });
         let serving = self.cluster.serve(listener, advertised, security, past);
         let served = self.data.while_read(serving).await;
@@ -75,6 +86,34 @@ struct Reader {
     store: Arc<Store>,
     cache: Arc<PartitionCache>,
     moment: Ts,
+    replaced: Vec<(EncodedKey, Vec<u8>)>,
+}
+
+impl Reader {
+    /// Writes the replaced values of a partition as the newest versions. They are gone whenever it was removed from the cache.
+    fn write_replaced(&self, partition: &EncodedRange) -> Result<(), EngineError> {
+        let engine = self.store.engine();
+        for (key, value) in self
+            .replaced
+            .iter()
+            .filter(|(key, _)| partition.contains(key.as_bytes()))
+        {
+            let key = data_key(key.at(self.moment).as_bytes());
+            if engine.get(EngineCf::Default, &key)?.as_ref() != Some(value) {
+                let record = WriteRecord::put(self.moment, None).to_bytes().to_vec();
+                let puts = [
+                    (EngineCf::Default, value.clone()),
+                    (EngineCf::Write, record),
+                ];
+                engine.write(&puts.map(|(cf, value)| EngineOp::Put {
+                    cf,
+                    key: key.clone(),
+                    value,
+                }))?;
+            }
+        }
+        Ok(())
+    }
 }
 
 #[async_trait]
@@ -85,10 +124,12 @@ impl Past for Reader {
             // The store itself answers that.
             return Ok(Box::new(()));
         };
-        match self.cache.read(&region.start_key).await {
-            Ok(reading) => Ok(Box::new(reading)),
-            Err(reason) => Err(format!("the archive cannot be read: {}", reason.what)),
-        }
+        let reading = self.cache.read(&region.start_key).await;
+        let held =
+            reading.map_err(|reason| format!("the archive cannot be read: {}", reason.what))?;
+        self.write_replaced(&held.keys())
+            .map_err(|error| error.to_string())?;
+        Ok(Box::new(held))
     }
 
     fn moment(&self) -> Ts {

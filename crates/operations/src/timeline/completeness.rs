@@ -9,12 +9,12 @@ use pitr_archive::{Archive, strays};
 use pitr_format::object_name::MetaName;
 use pitr_format::{EncodedRange, Ts};
 use pitr_storage::ObjectVersion;
+use pitr_volume::ranges::{range_of, volume_of};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::foundation::volume_keys;
 use crate::ranges::{self, RawRange};
 use crate::time;
 use crate::timeline::archive::oldest_change;
@@ -175,8 +175,7 @@ pub async fn look_within(
     if let Some(first) = coverage.holes.first() {
         let volumes = volumes_around(archive, first).await?;
         for gap in &mut report.gaps {
-            let is_hit =
-                |volume: &&String| ranges::overlap(&gap.raw, &volume_keys::range_of(volume));
+            let is_hit = |volume: &&String| ranges::overlap(&gap.raw, &range_of(volume));
             gap.volumes = volumes.iter().filter(is_hit).cloned().collect();
         }
     }
@@ -308,7 +307,7 @@ async fn volumes_around(archive: &Archive, gap: &Stretch) -> Result<BTreeSet<Str
         for slice in meta.content.into_iter().flat_map(|content| content.slices) {
             for key in [slice.info.start_key, slice.info.end_key] {
                 let key = ranges::user_key(&key).unwrap_or_default();
-                volumes.extend(volume_keys::volume_of(&key).map(str::to_owned));
+                volumes.extend(volume_of(&key).map(str::to_owned));
             }
         }
     }

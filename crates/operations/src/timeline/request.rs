@@ -3,12 +3,12 @@
 use pitr_format::Ts;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::rewrite::Rewrite;
+use pitr_volume::ranges::{SEPARATOR, range_of};
 use serde::{Deserialize, Serialize};
 
 use super::chosen_log::ChosenLog;
 use super::{CheckedState, Timeline};
 use crate::failure::Failure;
-use crate::foundation::volume_keys::{SEPARATOR, range_of};
 use crate::ranges::RawRange;
 use crate::time::{self, Point};
 

@@ -13,10 +13,11 @@ use pitr_format::key::{decode_prefix, split_versioned};
 use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_format::{Cf, Ts};
 use pitr_restore_worker::Progress;
+use pitr_volume::ranges::{Mark, mark_of};
+use pitr_volume::setting::Setting;
 
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::foundation::volume_keys::{self, Mark, Setting};
 
 /// When a volume was formatted and removed: commit ts → whether it was there from then on.
 pub(crate) type History = BTreeMap<Ts, bool>;
@@ -148,7 +149,7 @@ impl<'a> VolumeRecord<'a> {
             return None;
         }
         let (key, _) = decode_prefix(encoded).ok()?;
-        let (path, mark) = volume_keys::mark_of(&key)?;
+        let (path, mark) = mark_of(&key)?;
         let (is_value, value) = match cf {
             Cf::Default => (None, Some(value)),
             Cf::Write => {

@@ -6,6 +6,7 @@
 
 mod gc;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::StreamExt;
@@ -99,6 +100,47 @@ impl PdService {
             region: found.map(|placed| placed.region.clone()),
             ..Default::default()
         }
+    }
+
+    /// Answers one message of `QueryRegion`. A key without a region gets the id 0.
+    pub(super) fn query_region(
+        &self,
+        query: &pdpb::QueryRegionRequest,
+    ) -> Result<pdpb::QueryRegionResponse, Status> {
+        self.check(query.header.as_ref())?;
+        let regions = self.shared.topology.regions();
+        let mut regions_by_id = HashMap::new();
+        let mut add = |at: Option<usize>| {
+            let Some(placed) = at.and_then(|at| regions.get(at)) else {
+                return 0;
+            };
+            let found = pdpb::RegionResponse {
+                region: Some(placed.region.clone()),
+                leader: placed.leader,
+            };
+            regions_by_id.insert(placed.region.id, found);
+            placed.region.id
+        };
+        let key_id_map = query
+            .keys
+            .iter()
+            .map(|key| add(region_at(&regions, key)))
+            .collect();
+        let previous = |key: &bytes::Bytes| region_at(&regions, key)?.checked_sub(1);
+        let prev_key_id_map = query
+            .prev_keys
+            .iter()
+            .map(|key| add(previous(key)))
+            .collect();
+        for id in &query.ids {
+            add(regions.iter().position(|placed| placed.region.id == *id));
+        }
+        Ok(pdpb::QueryRegionResponse {
+            header: self.header(),
+            key_id_map,
+            prev_key_id_map,
+            regions_by_id,
+        })
     }
 
     fn timestamp(&self, request: &pdpb::TsoRequest) -> Result<pdpb::TsoResponse, Status> {

@@ -70,8 +70,16 @@ fn abort(reason: String) -> KeyError {
     }
 }
 
+/// The Rust and Java clients look for errors only in the pairs, and would take a response without any for an empty result.
+fn failed_pairs(reason: String) -> Vec<KvPair> {
+    vec![KvPair {
+        error: Some(abort(reason)),
+        ..Default::default()
+    }]
+}
+
 macro_rules! commands {
-    ($($need:ident: $request:ident -> $response:ident { $field:ident: |$reason:ident| $error:expr };)*) => {$(
+    ($($need:ident: $request:ident -> $response:ident { $($field:ident: |$reason:ident| $error:expr),+ };)*) => {$(
         impl Command for $request {
             type Answer = $response;
             const NEED: Need = Need::$need;
@@ -80,9 +88,12 @@ macro_rules! commands {
                 self.context.as_ref()
             }
 
-            fn refused($reason: String) -> $response {
+            fn refused(reason: String) -> $response {
                 $response {
-                    $field: $error,
+                    $($field: {
+                        let $reason = reason.clone();
+                        $error
+                    },)+
                     ..Default::default()
                 }
             }
@@ -92,11 +103,11 @@ macro_rules! commands {
 
 commands! {
     Data: GetRequest -> GetResponse { error: |reason| Some(abort(reason)) };
-    Data: BatchGetRequest -> BatchGetResponse { error: |reason| Some(abort(reason)) };
-    Data: ScanRequest -> ScanResponse { error: |reason| Some(abort(reason)) };
+    Data: BatchGetRequest -> BatchGetResponse { error: |reason| Some(abort(reason)), pairs: |reason| failed_pairs(reason) };
+    Data: ScanRequest -> ScanResponse { error: |reason| Some(abort(reason)), pairs: |reason| failed_pairs(reason) };
     Data: MvccGetByKeyRequest -> MvccGetByKeyResponse { error: |reason| reason };
     RawData: RawGetRequest -> RawGetResponse { error: |reason| reason };
-    RawData: RawScanRequest -> RawScanResponse { kvs: |reason| vec![KvPair { error: Some(abort(reason)), ..Default::default() }] };
+    RawData: RawScanRequest -> RawScanResponse { kvs: |reason| failed_pairs(reason) };
     Locks: ScanLockRequest -> ScanLockResponse { error: |reason| Some(abort(reason)) };
     Locks: ResolveLockRequest -> ResolveLockResponse { error: |reason| Some(abort(reason)) };
     Writing: PrewriteRequest -> PrewriteResponse { errors: |reason| vec![abort(reason)] };

@@ -2,7 +2,8 @@
 //!
 //! Layout: juicedata/juicefs `pkg/meta/{tkv,interface}.go`. Inodes are little endian in keys and big endian in values.
 
-use crate::foundation::volume_keys;
+use crate::ranges::{self, KeyRange, key_of, with_prefix};
+use crate::slices::Slice;
 
 /// The folder that everything is in.
 pub const ROOT_INODE: u64 = 1;
@@ -61,7 +62,7 @@ pub enum Part {
 impl<'a> Key<'a> {
     /// Splits a raw key into the path of its volume and the rest; `None` if it is of no volume.
     pub fn of_volume(key: &'a [u8]) -> Option<(&'a str, Self)> {
-        let path = volume_keys::volume_of(key)?;
+        let path = ranges::volume_of(key)?;
         let rest = key.get(path.len() + 1..)?;
         Some((path, Key::parse(rest)))
     }
@@ -96,17 +97,59 @@ impl<'a> Key<'a> {
     }
 }
 
-/// The raw key of something in a volume, for reading it.
-pub fn raw_key(volume: &str, inode: u64, rest: &[u8]) -> Vec<u8> {
-    let inode = inode.to_le_bytes();
-    [
-        volume.as_bytes(),
-        &[volume_keys::SEPARATOR],
-        b"A",
-        &inode,
-        rest,
-    ]
-    .concat()
+fn inode_key(volume: &str, inode: u64, rest: &[u8]) -> Vec<u8> {
+    key_of(volume, &[b"A", &inode.to_le_bytes()[..], rest].concat()).into()
+}
+
+/// The key of [`Attributes`].
+pub fn attributes_key(volume: &str, inode: u64) -> Vec<u8> {
+    inode_key(volume, inode, b"I")
+}
+
+/// The key of a name in a folder.
+pub fn entry_key(volume: &str, folder: u64, name: &[u8]) -> Vec<u8> {
+    inode_key(volume, folder, &[b"D", name].concat())
+}
+
+/// The keys of all names in a folder.
+pub fn entry_range(volume: &str, folder: u64) -> KeyRange {
+    with_prefix(&inode_key(volume, folder, b"D"))
+}
+
+/// The keys that [`counter`]s of the names of a file with hard links have, one for each folder.
+pub fn parent_range(volume: &str, inode: u64) -> KeyRange {
+    with_prefix(&inode_key(volume, inode, b"P"))
+}
+
+/// The key of the target of a symbolic link.
+pub fn link_key(volume: &str, inode: u64) -> Vec<u8> {
+    inode_key(volume, inode, b"S")
+}
+
+/// The keys of the chunks of a file.
+pub fn chunk_range(volume: &str, inode: u64) -> KeyRange {
+    with_prefix(&inode_key(volume, inode, b"C"))
+}
+
+/// The index of the chunk that has this key.
+pub fn chunk_index(key: &[u8]) -> Option<u32> {
+    key.last_chunk().map(|index| u32::from_be_bytes(*index))
+}
+
+/// The keys of extended attributes. The name of each follows the first key of the range.
+pub fn extended_attribute_range(volume: &str, inode: u64) -> KeyRange {
+    with_prefix(&inode_key(volume, inode, b"X"))
+}
+
+/// The key of the [`counter`] of the references to a slice besides the first. JuiceFS removes counters that are zero.
+pub fn references_key(volume: &str, slice: Slice) -> Vec<u8> {
+    let (id, bytes) = (slice.id.to_be_bytes(), slice.bytes.to_be_bytes());
+    key_of(volume, &[b"K", &id[..], &bytes].concat()).into()
+}
+
+/// Reads a counter.
+pub fn counter(value: &[u8]) -> Option<i64> {
+    value.try_into().ok().map(i64::from_le_bytes)
 }
 
 /// What an entry of a folder stands for.
@@ -154,6 +197,27 @@ pub struct Attributes {
     pub length: u64,
     /// The folder that it is in; 0 for a file with hard links.
     pub parent: u64,
+    /// Its names, with those in the trash. 0 for a file that was deleted and is still open.
+    pub links: u32,
+    /// When it was read last.
+    pub accessed: FileTime,
+    /// When it was modified last.
+    pub modified: FileTime,
+    /// The type bits of `st_mode`.
+    pub file_type: u32,
+    /// The number of a device.
+    pub device: u32,
+    /// The ids of its access ACL and its default ACL; 0 = none.
+    pub acls: [u32; 2],
+}
+
+/// A time of a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FileTime {
+    /// Seconds since 1970.
+    pub seconds: i64,
+    /// The fraction of the second.
+    pub nanoseconds: u32,
 }
 
 impl Attributes {
@@ -164,6 +228,12 @@ impl Attributes {
             Some(u32::from_be_bytes(*bytes))
         };
         let mode = u16::from_be_bytes(*value.get(1..)?.first_chunk()?);
+        let time_at = |at: usize| {
+            Some(FileTime {
+                seconds: big_endian(value.get(at..)?)?.cast_signed(),
+                nanoseconds: u32_at(at + 8)?,
+            })
+        };
         Some(Attributes {
             kind: Kind::of((mode >> 12) as u8),
             mode: mode & 0xFFF,
@@ -171,6 +241,20 @@ impl Attributes {
             gid: u32_at(7)?,
             length: big_endian(value.get(51..)?)?,
             parent: big_endian(value.get(63..)?)?,
+            links: u32_at(47)?,
+            accessed: time_at(11)?,
+            modified: time_at(23)?,
+            file_type: match mode >> 12 {
+                1 => 0o100_000,
+                2 => 0o040_000,
+                3 => 0o120_000,
+                4 => 0o010_000,
+                5 => 0o060_000,
+                6 => 0o020_000,
+                _ => 0o140_000,
+            },
+            device: u32_at(59)?,
+            acls: [71, 75].map(|at| u32_at(at).unwrap_or_default()),
         })
     }
 }
@@ -185,13 +269,13 @@ mod tests {
 
     #[test]
     fn keys_are_of_the_volume_whose_path_they_begin_with() {
-        let key = raw_key("photos", 5, b"Da.jpg");
+        let key = entry_key("photos", 5, b"a.jpg");
         let entry = Key::Entry {
             folder: 5,
             name: b"a.jpg",
         };
         assert_eq!(Key::of_volume(&key), Some(("photos", entry)));
-        let chunk = raw_key("", 258, b"C\0\0\0\x01");
+        let chunk = inode_key("", 258, b"C\0\0\0\x01");
         let content = Key::Content {
             inode: 258,
             part: Part::Chunk,
@@ -226,6 +310,12 @@ mod tests {
             gid: 8,
             length: 4096,
             parent: ROOT_INODE,
+            links: 2,
+            accessed: FileTime::default(),
+            modified: FileTime::default(),
+            file_type: 0o040_000,
+            device: 0,
+            acls: [0, 0],
         };
         assert_eq!(Attributes::parse(&value), Some(attributes));
         assert_eq!(Attributes::parse(&value[..60]), None);

@@ -1,4 +1,4 @@
-//! The keys by which a JuiceFS volume is recognized, and its settings.
+//! The keys by which a JuiceFS volume is recognized.
 //!
 //! Keys of a volume are the path of its metadata URL, `0xFD`, and a record; without a path `0xFD` is the first byte. The name of the volume
 //! is in none of them.
@@ -6,42 +6,31 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::Deserialize;
+use pitr_format::key::prefix_end;
 
-use crate::ranges::{self, RawRange};
+/// User keys from the first, inclusive, to the second, exclusive.
+pub type KeyRange = (Bytes, Bytes);
 
 /// Between the path of a volume and a record of it.
 pub const SEPARATOR: u8 = 0xFD;
 /// The record that every volume has, as a key of its own.
-pub(crate) const SETTING: &[u8] = b"setting";
+pub const SETTING: &[u8] = b"setting";
 /// The counter of the names in the bucket.
 const NEXT_CHUNK: &[u8] = b"CnextChunk";
 
 /// The keys of the volume at this path.
-pub fn range_of(volume: &str) -> RawRange {
-    ranges::prefix_range(&[volume.as_bytes(), &[SEPARATOR]].concat())
+pub fn range_of(volume: &str) -> KeyRange {
+    with_prefix(&[volume.as_bytes(), &[SEPARATOR]].concat())
 }
 
-/// The settings of a volume, as far as they matter here.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub struct Setting {
-    /// What it was formatted with.
-    pub name: String,
-    /// Drawn when it was formatted.
-    #[serde(rename = "UUID")]
-    pub uuid: String,
-    /// For how long it keeps what was deleted or overwritten.
-    pub trash_days: u64,
-    secret_key: String,
-    key_encrypted: bool,
+/// The keys of all files and folders of a volume.
+pub fn inode_range(volume: &str) -> KeyRange {
+    with_prefix(&key_of(volume, b"A"))
 }
 
-impl Setting {
-    /// Whether who reads the metadata can read the bucket.
-    pub fn holds_a_secret(&self) -> bool {
-        !self.secret_key.is_empty() && !self.key_encrypted
-    }
+pub(crate) fn with_prefix(prefix: &[u8]) -> KeyRange {
+    let end = prefix_end(prefix).unwrap_or_default();
+    (Bytes::copy_from_slice(prefix), end.into())
 }
 
 /// A key that every volume has, and nothing else.
@@ -83,13 +72,13 @@ pub fn next_chunk_key(volume: &str) -> Bytes {
 }
 
 /// The keys of the counters of a volume.
-pub fn counter_range(volume: &str) -> RawRange {
-    ranges::prefix_range(&key_of(volume, b"C"))
+pub fn counter_range(volume: &str) -> KeyRange {
+    with_prefix(&key_of(volume, b"C"))
 }
 
 /// The keys of the sessions of a volume: one for each client that has mounted it for writing.
-pub fn session_range(volume: &str) -> RawRange {
-    ranges::prefix_range(&key_of(volume, b"SE"))
+pub fn session_range(volume: &str) -> KeyRange {
+    with_prefix(&key_of(volume, b"SE"))
 }
 
 /// When a session ends unless its client renews it, from its value: the time since 1970.
@@ -98,7 +87,7 @@ pub fn session_end(value: &[u8]) -> Option<Duration> {
     Some(Duration::from_secs(seconds.try_into().ok()?))
 }
 
-fn key_of(volume: &str, record: &[u8]) -> Bytes {
+pub(crate) fn key_of(volume: &str, record: &[u8]) -> Bytes {
     [volume.as_bytes(), &[SEPARATOR], record].concat().into()
 }
 

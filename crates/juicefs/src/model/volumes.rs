@@ -1,0 +1,34 @@
+//! Finds the JuiceFS volumes of an archive.
+
+use pitr_format::{EncodedRange, Ts};
+use pitr_operations::failure::Failure;
+use pitr_operations::past::PastData;
+use pitr_volume::ranges::{range_of, volume_of};
+
+use super::tree::Tree;
+
+/// The volumes that have keys in the ranges at a point in time, by the paths in their metadata URLs. It reads the first keys of each
+/// volume, and all keys of other applications.
+pub async fn find(
+    data: &PastData,
+    ranges: Vec<EncodedRange>,
+    at: Ts,
+) -> Result<Vec<String>, Failure> {
+    let (mut scan, mut found) = (data.scan_written(ranges, at), Vec::new());
+    let mut previous = None;
+    while let Some(entries) = scan.next().await? {
+        for volume in entries.iter().filter_map(|entry| volume_of(&entry.key)) {
+            if previous.as_deref() == Some(volume) {
+                continue;
+            }
+            previous = Some(volume.to_owned());
+            if Tree::new(data, volume, at).exists().await? {
+                found.push(volume.to_owned());
+                scan.skip_to(&range_of(volume).1);
+            }
+        }
+    }
+    found.sort();
+    found.dedup();
+    Ok(found)
+}

@@ -1,0 +1,179 @@
+//! Reads the contents of files through `juicefs webdav`, which needs neither FUSE nor root, and leaves no mount behind.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::future::poll_fn;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use http::{Method, Request, StatusCode};
+use http_body::Body as _;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::{Client as HttpClient, ResponseFuture};
+use hyper_util::rt::TokioExecutor;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use pitr_operations::codes::Code;
+use pitr_operations::failure::{Failure, chain};
+use pitr_operations::juicefs::MetadataUrls;
+use pitr_volume::path::VolumePath;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep, timeout};
+use uuid::Uuid;
+
+/// Runs its arguments, and kills them when its standard input ends. So the program also ends if this process is killed.
+const SUPERVISED: &str =
+    r#"exec 3<&0; (read -r _ <&3; kill -KILL $$) >/dev/null 2>&1 & exec "$@" </dev/null 3<&-"#;
+/// The past does not change, so everything may be cached; contents are read once.
+const FLAGS: &str = "--read-only --no-bgjob --no-usage-report --metrics 127.0.0.1:0 --cache-dir memory --cache-size 0 --prefetch 0 \
+                     --io-retries 3 --attr-cache 3600 --entry-cache 3600 --dir-entry-cache 3600 --open-cache 3600";
+/// The longest wait for the start, and for the next bytes of a file. The view may have to fetch a part of the archive first.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
+const START_POLL: Duration = Duration::from_millis(20);
+const IN_PATH: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/');
+
+/// The process, which ends when this is dropped.
+pub(super) struct Client {
+    child: Child,
+    log: PathBuf,
+    pub reader: Arc<Reader>,
+}
+
+/// Sends requests to it.
+pub(super) struct Reader {
+    http: HttpClient<HttpConnector, String>,
+    address: SocketAddr,
+    authorization: String,
+    runtime: Handle,
+}
+
+impl Client {
+    /// Starts the program for a volume of the view at `view`, and waits until it answers. Its log goes into `scratch`.
+    pub async fn start(
+        program: &OsStr,
+        view: SocketAddr,
+        volume: &str,
+        scratch: &Path,
+    ) -> Result<Self, Failure> {
+        let failed =
+            |error: io::Error| Failure::of_path(Code::JuicefsFailed, Path::new(program), error);
+        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
+            .and_then(|free| free.local_addr())
+            .map_err(failed)?;
+        let (log, password) = (
+            scratch.join("juicefs.log"),
+            Uuid::new_v4().simple().to_string(),
+        );
+        let url = MetadataUrls::new(&[view.to_string()], Vec::new()).of(volume);
+        let child = Command::new("/bin/sh")
+            .args(["-c", SUPERVISED, "tikv-pitr"])
+            .arg(program)
+            .args(["--no-agent", "--no-color", "webdav"])
+            .args(FLAGS.split_whitespace())
+            .args([url, address.to_string()])
+            .envs([("WEBDAV_USER", "tikv-pitr"), ("WEBDAV_PASSWORD", &password)])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(File::create(&log).map_err(failed)?)
+            .spawn()
+            .map_err(failed)?;
+        let mut connector = HttpConnector::new();
+        connector.set_nodelay(true);
+        let reader = Arc::new(Reader {
+            http: HttpClient::builder(TokioExecutor::new()).build(connector),
+            address,
+            authorization: format!(
+                "Basic {}",
+                BASE64_STANDARD.encode(format!("tikv-pitr:{password}"))
+            ),
+            runtime: Handle::current(),
+        });
+        let mut client = Client { child, log, reader };
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
+        loop {
+            let asked = client.reader.send(Method::OPTIONS, b"/").map_err(failed)?;
+            let is_ready = matches!(timeout(RESPONSE_TIMEOUT, asked).await, Ok(Ok(response)) if response.status() == StatusCode::OK);
+            let late = || (Instant::now() > deadline).then(|| "it does not answer".to_owned());
+            match client.why_ended().or_else(late) {
+                Some(why) => {
+                    return Err(failed(io::Error::other(format!(
+                        "juicefs does not start: {why}"
+                    ))));
+                }
+                None if is_ready => return Ok(client),
+                None => sleep(START_POLL).await,
+            }
+        }
+    }
+
+    /// Its exit status and its last message, if it has ended.
+    pub fn why_ended(&mut self) -> Option<String> {
+        let status = self.child.try_wait().ok()??;
+        let log = fs::read(&self.log).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        Some(format!(
+            "{} ({status})",
+            log.lines()
+                .last()
+                .unwrap_or_default()
+                .replace(char::is_control, " ")
+        ))
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        // This closes its standard input first.
+        let _ = self.child.wait();
+    }
+}
+
+impl Reader {
+    /// Passes the contents of a file to `write`. It blocks, so it must not be called by a task.
+    pub fn read(
+        &self,
+        path: &VolumePath,
+        write: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let unreadable = |why: String| io::Error::other(format!("JuiceFS cannot read it: {why}"));
+        self.runtime.block_on(async {
+            let response =
+                timeout(RESPONSE_TIMEOUT, self.send(Method::GET, path.as_bytes())?).await?;
+            let response = response.map_err(|error| unreadable(chain(&error)))?;
+            if response.status() != StatusCode::OK {
+                return Err(unreadable(response.status().to_string()));
+            }
+            let mut body = response.into_body();
+            while let Some(frame) = timeout(
+                RESPONSE_TIMEOUT,
+                poll_fn(|context| Pin::new(&mut body).poll_frame(context)),
+            )
+            .await?
+            {
+                if let Some(bytes) = frame.map_err(|error| unreadable(chain(&error)))?.data_ref() {
+                    write(bytes)?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn send(&self, method: Method, path: &[u8]) -> io::Result<ResponseFuture> {
+        let request = Request::builder()
+            .method(method)
+            .uri(format!(
+                "http://{}{}",
+                self.address,
+                percent_encode(path, IN_PATH)
+            ))
+            .header(http::header::AUTHORIZATION, &self.authorization)
+            .body(String::new());
+        Ok(self.http.request(request.map_err(io::Error::other)?))
+    }
+}

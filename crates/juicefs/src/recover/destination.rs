@@ -1,0 +1,261 @@
+//! Writes one file or folder into the destination of a recovery.
+//!
+//! A file is written in the work directory, read back, given its attributes, and only then renamed. So every name that exists is complete.
+//! Symbolic links in the destination are never followed, and folders there are never removed.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata, Permissions};
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use pitr_volume::keys::{Attributes, FileTime, Kind};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, Timespec, Timestamps, XattrFlags};
+use rustix::io::Errno;
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::model::tree::ExtendedAttributes;
+
+const TYPE_BITS: u32 = 0o170_000;
+const SET_ID_BITS: u32 = 0o6000;
+const READ_BYTES: u64 = 1 << 20;
+
+/// Passes the contents of a file to its argument.
+pub(super) type ReadContents<'a> =
+    &'a dyn Fn(&mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()>;
+
+/// A file, folder, link or device, without its contents.
+pub(super) struct Inode {
+    pub number: u64,
+    pub attributes: Attributes,
+    pub extended: ExtendedAttributes,
+    /// Where a symbolic link leads.
+    pub target: Vec<u8>,
+}
+
+/// What became of a name.
+pub(super) enum Placed {
+    /// The field is the result of [`set_attributes`].
+    Copied(bool),
+    Unchanged,
+    /// Something else is there.
+    Conflict,
+}
+
+/// Where files are prepared, and what may be replaced.
+#[derive(Clone)]
+pub(super) struct Destination {
+    pub work: PathBuf,
+    /// When the recovery began. A file that has changed since, and has the right size and time, is from an earlier run of it.
+    pub began: (i64, i64),
+    pub overwrites: bool,
+}
+
+impl Destination {
+    /// Gives an inode one of its names. The names of one inode must not be placed at the same time.
+    pub fn place(
+        &self,
+        inode: &Inode,
+        path: &Path,
+        contents: ReadContents<'_>,
+    ) -> io::Result<Placed> {
+        let complete = self.work.join(inode.number.to_string());
+        let is_linked = inode.attributes.links > 1;
+        if let Some(existing) = metadata_of(path)? {
+            if self.is_same(inode, path, &existing, contents)? {
+                if self.overwrites {
+                    set_attributes(path, inode)?;
+                }
+                if is_linked && self.is_own(inode, &existing) && metadata_of(&complete)?.is_none() {
+                    fs::hard_link(path, &complete)?;
+                }
+                return Ok(Placed::Unchanged);
+            }
+            if existing.is_dir() || !self.overwrites {
+                return Ok(Placed::Conflict);
+            }
+        }
+        let part = complete.with_extension("part");
+        if metadata_of(&part)?.is_some() {
+            fs::remove_file(&part)?;
+        }
+        let mut has_attributes = true;
+        if is_linked && metadata_of(&complete)?.is_some_and(|staged| self.is_own(inode, &staged)) {
+            fs::hard_link(&complete, &part)?;
+        } else {
+            create(&part, inode, contents)?;
+            has_attributes = set_attributes(&part, inode)?;
+            if is_linked {
+                let _ = fs::remove_file(&complete);
+                fs::hard_link(&part, &complete)?;
+            }
+        }
+        match self.rename(&part, path) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(Placed::Conflict),
+            renamed => renamed.map(|()| Placed::Copied(has_attributes)),
+        }
+    }
+
+    /// Makes room for a folder. Returns whether it has to be created; `None` if something else is in the way.
+    pub fn prepare_folder(&self, path: &Path) -> io::Result<Option<bool>> {
+        match metadata_of(path)? {
+            None => Ok(Some(true)),
+            Some(existing) if existing.is_dir() => Ok(Some(false)),
+            Some(_) if self.overwrites => fs::remove_file(path).map(|()| Some(true)),
+            Some(_) => Ok(None),
+        }
+    }
+
+    /// Whether this recovery has written a file.
+    fn is_own(&self, inode: &Inode, file: &Metadata) -> bool {
+        let FileTime {
+            seconds,
+            nanoseconds,
+        } = inode.attributes.modified;
+        (file.ctime(), file.ctime_nsec()) >= self.began
+            && (file.mtime(), file.mtime_nsec()) == (seconds, nanoseconds.into())
+            && (inode.attributes.kind != Kind::File || file.len() == inode.attributes.length)
+    }
+
+    fn is_same(
+        &self,
+        inode: &Inode,
+        path: &Path,
+        existing: &Metadata,
+        contents: ReadContents<'_>,
+    ) -> io::Result<bool> {
+        let attributes = &inode.attributes;
+        if existing.mode() & TYPE_BITS != attributes.file_type {
+            return Ok(false);
+        }
+        match attributes.kind {
+            Kind::Link => Ok(fs::read_link(path)?.as_os_str().as_bytes() == inode.target),
+            Kind::File if existing.len() != attributes.length => Ok(false),
+            Kind::File if self.is_own(inode, existing) => Ok(true),
+            Kind::File => {
+                Ok(receive(attributes.length, contents, |_, _| Ok(()))? == digest_of(path)?)
+            }
+            Kind::Folder | Kind::Special => Ok(existing.rdev() == u64::from(attributes.device)),
+        }
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        if self.overwrites {
+            return fs::rename(from, to);
+        }
+        match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+            // NFS does not know the flag.
+            Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => {
+                fs::hard_link(from, to).and_then(|()| fs::remove_file(from))
+            }
+            renamed => Ok(renamed?),
+        }
+    }
+}
+
+fn metadata_of(path: &Path) -> io::Result<Option<Metadata>> {
+    match fs::symlink_metadata(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+fn create(path: &Path, inode: &Inode, contents: ReadContents<'_>) -> io::Result<()> {
+    let attributes = &inode.attributes;
+    match attributes.kind {
+        Kind::Link => symlink(OsStr::from_bytes(&inode.target), path),
+        Kind::File => {
+            let file = File::create_new(path)?;
+            let mut end = 0;
+            let write = |offset: u64, bytes: &[u8]| {
+                // Zeros stay a hole.
+                if bytes.iter().any(|byte| *byte != 0) {
+                    file.write_all_at(bytes, offset)?;
+                    end = offset + bytes.len() as u64;
+                }
+                Ok(())
+            };
+            let received = receive(attributes.length, contents, write)?;
+            if end < attributes.length {
+                file.set_len(attributes.length)?;
+            }
+            drop(file);
+            if digest_of(path)? != received {
+                return Err(io::Error::other(
+                    "the destination does not return what was written to it",
+                ));
+            }
+            Ok(())
+        }
+        Kind::Folder | Kind::Special => {
+            let kind = FileType::from_raw_mode(attributes.file_type);
+            Ok(rustix::fs::mknodat(
+                CWD,
+                path,
+                kind,
+                Mode::RUSR | Mode::WUSR,
+                attributes.device.into(),
+            )?)
+        }
+    }
+}
+
+/// Passes contents and their offsets to `write`, checks their length, and returns their digest.
+fn receive(
+    length: u64,
+    contents: ReadContents<'_>,
+    mut write: impl FnMut(u64, &[u8]) -> io::Result<()>,
+) -> io::Result<u128> {
+    let (mut digest, mut offset) = (Xxh3::new(), 0);
+    if length > 0 {
+        contents(&mut |bytes| {
+            write(offset, bytes)?;
+            digest.update(bytes);
+            offset += bytes.len() as u64;
+            Ok(())
+        })?;
+    }
+    if offset != length {
+        return Err(io::Error::other(format!(
+            "JuiceFS returned {offset} bytes instead of {length}"
+        )));
+    }
+    Ok(digest.digest128())
+}
+
+fn digest_of(path: &Path) -> io::Result<u128> {
+    let (mut file, mut digest) = (File::open(path)?, Xxh3::new());
+    let mut buffer = vec![0; (file.metadata()?.len() + 1).min(READ_BYTES) as usize];
+    loop {
+        match file.read(&mut buffer)? {
+            0 => return Ok(digest.digest128()),
+            read => digest.update(&buffer[..read]),
+        }
+    }
+}
+
+/// Sets owner, extended attributes, mode and times. Returns false if this user or this file system cannot set one of the first two.
+pub(super) fn set_attributes(path: &Path, inode: &Inode) -> io::Result<bool> {
+    let attributes = &inode.attributes;
+    let has_owner = lchown(path, Some(attributes.uid), Some(attributes.gid)).is_ok();
+    let mut is_complete = has_owner;
+    for (name, value) in &inode.extended {
+        is_complete &= rustix::fs::lsetxattr(path, &name[..], value, XattrFlags::empty()).is_ok();
+    }
+    if attributes.kind != Kind::Link {
+        // A program must not run with the rights of whoever recovered it.
+        let mode = u32::from(attributes.mode) & if has_owner { !0 } else { !SET_ID_BITS };
+        fs::set_permissions(path, Permissions::from_mode(mode))?;
+    }
+    let time = |time: FileTime| Timespec {
+        tv_sec: time.seconds,
+        tv_nsec: time.nanoseconds.into(),
+    };
+    let times = Timestamps {
+        last_access: time(attributes.accessed),
+        last_modification: time(attributes.modified),
+    };
+    rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+    Ok(is_complete)
+}
