@@ -40,6 +40,11 @@ impl ApiError {
         }
     }
 
+    /// Whether the API server rejects the object itself, so that repeating does not help.
+    pub fn is_invalid(&self) -> bool {
+        matches!(&*self.source, kube::Error::Api(status) if status.code == 422)
+    }
+
     /// Whether the operator lacks a permission.
     pub fn is_forbidden(&self) -> bool {
         matches!(&*self.source, kube::Error::Api(status) if status.code == 403)

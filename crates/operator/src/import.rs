@@ -29,6 +29,21 @@ pub enum ImportError {
     /// None of them is ours to import.
     #[error("there is no BackupSchedule and no Backup of a log among the {0} objects")]
     Nothing(usize),
+    /// Deleting that object could delete the new archive, wherever it lies in the bucket.
+    #[error(
+        "Backup {backup:?} has no prefix, so its clean-up would delete a new archive anywhere in the bucket {bucket:?}"
+    )]
+    NoSafePrefix {
+        /// The Backup.
+        backup: String,
+        /// Its bucket.
+        bucket: String,
+    },
+    /// TiDB Operator 2 names the Service of PD after a group, so only the Cluster knows its address.
+    #[error(
+        "the input lacks the Cluster {0:?} of TiDB Operator 2, whose status has the address of PD"
+    )]
+    NoPdAddress(String),
 }
 
 /// Reads what `kubectl get backupschedules,backups --output yaml` (or `json`) prints.
@@ -36,20 +51,24 @@ pub fn import(text: &str) -> Result<Imported, ImportError> {
     let documents: Vec<Value> = serde_saphyr::from_multiple(text)
         .map_err(|error| ImportError::Syntax(error.to_string()))?;
     let objects: Vec<&Value> = documents.iter().flat_map(items).collect();
-    let mut import = Import::default();
+    let mut import = Import {
+        objects: &objects,
+        made: Imported::default(),
+        clusters: BTreeSet::new(),
+    };
     // A schedule says more than the log that it owns.
     let (schedules, logs): (Vec<_>, Vec<_>) = objects
         .iter()
         .filter(|object| is_of_tidb_operator(object))
         .partition(|object| object["kind"] == "BackupSchedule");
     for schedule in schedules {
-        import.schedule(schedule);
+        import.schedule(schedule)?;
     }
     let is_log = |object: &&Value| {
         object["kind"] == "Backup" && text_at(object, "/spec/backupMode") == Some("log")
     };
     for log in logs.into_iter().filter(is_log) {
-        import.log(log);
+        import.log(log)?;
     }
     if import.made.manifests.is_empty() && import.made.notes.is_empty() {
         return Err(ImportError::Nothing(objects.len()));
@@ -65,11 +84,12 @@ fn items(document: &Value) -> Vec<&Value> {
 }
 
 fn is_of_tidb_operator(object: &Value) -> bool {
-    let group = object["apiVersion"].as_str().unwrap_or_default();
-    group
-        .split('/')
-        .next()
-        .is_some_and(|group| group.ends_with("pingcap.com"))
+    group_of(object).ends_with("pingcap.com")
+}
+
+fn group_of(object: &Value) -> &str {
+    let version = object["apiVersion"].as_str().unwrap_or_default();
+    version.split_once('/').map_or("", |(group, _)| group)
 }
 
 fn text_at<'a>(value: &'a Value, pointer: &str) -> Option<&'a str> {
@@ -77,15 +97,15 @@ fn text_at<'a>(value: &'a Value, pointer: &str) -> Option<&'a str> {
     (!text.is_empty()).then_some(text)
 }
 
-#[derive(Default)]
-struct Import {
+struct Import<'a> {
+    objects: &'a [&'a Value],
     made: Imported,
     /// Clusters that are protected by an earlier object.
     clusters: BTreeSet<(String, String)>,
 }
 
-impl Import {
-    fn schedule(&mut self, object: &Value) {
+impl Import<'_> {
+    fn schedule(&mut self, object: &Value) -> Result<(), ImportError> {
         let spec = &object["spec"];
         let mut protected = json!({});
         match schedule_of(text_at(spec, "/schedule").unwrap_or_default()) {
@@ -115,39 +135,55 @@ impl Import {
         }
         // A schedule fills the gaps of its templates.
         let sources = [&spec["logBackupTemplate"], &spec["backupTemplate"], spec];
-        self.protect(object, &sources, protected);
+        self.protect(object, &sources, protected)
     }
 
-    fn log(&mut self, object: &Value) {
+    fn log(&mut self, object: &Value) -> Result<(), ImportError> {
         let spec = &object["spec"];
-        self.protect(object, &[spec], json!({}));
-        // What it has written stays restorable.
+        self.protect(object, &[spec], json!({}))?;
         let path = text_at(object, "/status/backupPath");
         if let (Some(path), Some(storage)) = (path, Storage::of(&[spec])) {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
             let url = storage.url(path.trim_end_matches('/'));
             let location = self.location(object, &format!("{name}-archive"), &url, &storage);
             self.made.manifests.push(location);
+            self.note(
+                object,
+                "its archive contains no snapshot, so a Restore of it is refused. Restore it with `br`, or with `tikv-pitr restore point \
+                 --base URL_OF_A_SNAPSHOT` if that was taken by `br backup txn`",
+            );
         }
+        Ok(())
     }
 
     /// Makes a ProtectedCluster with these settings, unless an earlier object protects the cluster already.
-    fn protect(&mut self, object: &Value, sources: &[&Value], mut spec: Value) {
+    fn protect(
+        &mut self,
+        object: &Value,
+        sources: &[&Value],
+        mut spec: Value,
+    ) -> Result<(), ImportError> {
         let find = |pointer| sources.iter().find_map(|source| text_at(source, pointer));
         let Some(cluster) = find("/br/cluster") else {
-            return self.note(object, "it names no cluster, and is left out");
+            self.note(object, "it names no cluster, and is left out");
+            return Ok(());
         };
         let Some(storage) = Storage::of(sources) else {
-            return self.note(object, "it has no storage in a cloud, and is left out");
+            self.note(object, "it has no storage in a cloud, and is left out");
+            return Ok(());
         };
         let own = text_at(object, "/metadata/namespace").unwrap_or("default");
         let namespace = find("/br/clusterNamespace").unwrap_or(own);
         let identity = (namespace.to_owned(), cluster.to_owned());
         if !self.clusters.insert(identity) {
-            return;
+            return Ok(());
         }
-        spec["cluster"] = json!({"tidbCluster": {"name": cluster, "namespace": namespace}});
-        let url = storage.url(&format!("{}/tikv-pitr-{cluster}", storage.place));
+        spec["cluster"] = if group_of(object) == "br.pingcap.com" {
+            json!({"pdAddresses": [self.pd_address(namespace, cluster)?]})
+        } else {
+            json!({"tidbCluster": {"name": cluster, "namespace": namespace}})
+        };
+        let url = storage.url(&self.safe_place(&storage, &format!("tikv-pitr-{cluster}"))?);
         let location = self.location(object, cluster, &url, &storage);
         spec["storage"] = json!(cluster);
         let protected = manifest(object, "ProtectedCluster", cluster, spec);
@@ -155,10 +191,60 @@ impl Import {
         self.note(
             object,
             &format!(
-                "cluster {cluster:?} gets an archive of its own at {url}. Its old log can run until you trust the new one. If the cluster has TLS, set \
-                 `cluster.tlsSecret`: {cluster}-cluster-client-secret"
+                "cluster {cluster:?} gets an archive of its own at {url}. A cluster has only one log: the new one begins when you have \
+                 stopped the old one. If the cluster has TLS, set `cluster.tlsSecret`: {cluster}-cluster-client-secret"
             ),
         );
+        Ok(())
+    }
+
+    /// A folder with this name, as near to the old storage as possible. The clean-up of a Backup deletes everything below its prefix.
+    fn safe_place(&self, storage: &Storage, name: &str) -> Result<String, ImportError> {
+        let backups = self
+            .objects
+            .iter()
+            .filter(|object| is_of_tidb_operator(object) && object["kind"] == "Backup");
+        let cleaned: Vec<_> = backups
+            .filter_map(|backup| Some((backup, Storage::of(&[&backup["spec"]])?)))
+            .filter(|(_, other)| other.scheme == storage.scheme)
+            .collect();
+        let mut parent = storage.place.as_str();
+        loop {
+            let place = format!("{parent}/{name}/");
+            let Some((backup, _)) = cleaned
+                .iter()
+                .find(|(_, other)| place.starts_with(&format!("{}/", other.place)))
+            else {
+                return Ok(format!("{parent}/{name}"));
+            };
+            (parent, _) = parent
+                .rsplit_once('/')
+                .ok_or_else(|| ImportError::NoSafePrefix {
+                    backup: text_at(backup, "/metadata/name")
+                        .unwrap_or_default()
+                        .to_owned(),
+                    bucket: parent.to_owned(),
+                })?;
+        }
+    }
+
+    /// The address of PD in the status of a Cluster of TiDB Operator 2, such as `http://db-pd-pd.ns:2379`.
+    fn pd_address(&self, namespace: &str, cluster: &str) -> Result<String, ImportError> {
+        let is_wanted = |object: &&&Value| {
+            (group_of(object), object["kind"].as_str()) == ("core.pingcap.com", Some("Cluster"))
+                && text_at(object, "/metadata/name") == Some(cluster)
+                && text_at(object, "/metadata/namespace").unwrap_or("default") == namespace
+        };
+        let url = self
+            .objects
+            .iter()
+            .find(is_wanted)
+            .and_then(|object| text_at(object, "/status/pd"));
+        let url = url.ok_or_else(|| ImportError::NoPdAddress(cluster.to_owned()))?;
+        Ok(url
+            .split_once("://")
+            .map_or(url, |(_, address)| address)
+            .to_owned())
     }
 
     fn location(&self, object: &Value, name: &str, url: &str, storage: &Storage) -> Value {
@@ -226,8 +312,13 @@ impl Storage {
         let place = match (text(bucket), text("prefix"), text("path")) {
             (Some(bucket), Some(prefix), _) => format!("{bucket}/{}", prefix.trim_matches('/')),
             (Some(bucket), None, _) => bucket.to_owned(),
-            (None, _, path) => path?.trim_matches('/').to_owned(),
+            (None, _, path) => path?.to_owned(),
         };
+        let place = place
+            .split_once("://")
+            .map_or(&*place, |(_, place)| place)
+            .trim_matches('/')
+            .to_owned();
         let options = OPTIONS
             .iter()
             .filter_map(|(field, option)| Some((*option, text(field)?.to_owned())));
@@ -301,7 +392,7 @@ items:
   spec:
     backupMode: log
     br: {cluster: main}
-    s3: {provider: aws, region: eu-central-1, bucket: backups, prefix: log, secretName: s3-keys}
+    s3: {provider: aws, region: eu-central-1, bucket: backups, prefix: log/log-2026, secretName: s3-keys}
   status: {backupPath: "s3://backups/log/log-2026"}
 "#;
 
@@ -352,5 +443,49 @@ items:
         );
         assert_eq!(made("@every 6h").as_deref(), Some("snapshotInterval 360m"));
         assert_eq!(made("sometimes"), None);
+    }
+
+    fn log_backup(group: &str, prefix: &str) -> String {
+        format!(
+            "{{apiVersion: {group}/v1alpha1, kind: Backup, metadata: {{name: log, namespace: db}}, \
+             spec: {{backupMode: log, br: {{cluster: main}}, s3: {{bucket: b, prefix: '{prefix}'}}}}}}"
+        )
+    }
+
+    #[test]
+    fn the_new_archive_is_not_below_the_prefix_of_any_backup() {
+        let url = |text: &str| {
+            spec_of::<StorageLocationSpec>(&import(text).unwrap(), "StorageLocation", "main").url
+        };
+        let log = log_backup("pingcap.com", "team/log/");
+        assert_eq!(url(&log), "s3://b/team/tikv-pitr-main");
+        let snapshot =
+            log_backup("pingcap.com", "team").replace("backupMode: log", "backupMode: snapshot");
+        assert_eq!(
+            url(&format!("{log}\n---\n{snapshot}")),
+            "s3://b/tikv-pitr-main"
+        );
+        for prefix in ["", "/"] {
+            let refused = import(&log_backup("pingcap.com", prefix));
+            assert!(
+                matches!(refused, Err(ImportError::NoSafePrefix { .. })),
+                "{refused:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_cluster_of_the_second_operator_has_the_address_in_its_status() {
+        let log = log_backup("br.pingcap.com", "log");
+        assert!(matches!(import(&log), Err(ImportError::NoPdAddress(_))));
+        let cluster = "{apiVersion: core.pingcap.com/v1alpha1, kind: Cluster, metadata: {name: main, namespace: db}, \
+                       status: {pd: 'http://pd-pd.db:2379'}}";
+        let imported = import(&format!("{log}\n---\n{cluster}")).unwrap();
+        let spec: ProtectedClusterSpec = spec_of(&imported, "ProtectedCluster", "main");
+        assert_eq!(spec.cluster.pd_addresses("db"), ["pd-pd.db:2379"]);
+        assert!(
+            imported.notes[0].contains("stopped the old one"),
+            "{imported:?}"
+        );
     }
 }

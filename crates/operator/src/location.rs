@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::Secret;
 use pitr_storage::cloud::CloudAccess;
+use sha2::{Digest, Sha256};
 
 use crate::api::{ApiError, KubernetesApi};
 use crate::credentials::cloud_access;
@@ -16,8 +17,10 @@ pub struct Location {
     pub url: String,
     /// How pods get into it.
     pub access: StorageAccess,
-    /// Changes with that Secret.
+    /// Changes with the data of that Secret.
     pub secret_version: String,
+    /// Changes with every write to it. Earlier versions of the operator have stored a digest of this.
+    pub secret_revision: String,
     /// The credentials for this process.
     pub clouds: CloudAccess,
 }
@@ -44,6 +47,7 @@ impl Location {
             url: url.to_owned(),
             access: StorageAccess::default(),
             secret_version: String::new(),
+            secret_revision: String::new(),
             clouds: CloudAccess::default(),
         }
     }
@@ -62,13 +66,23 @@ impl Location {
                 service_account: spec.service_account.clone(),
             },
             secret_version: secret.as_ref().map(version).unwrap_or_default(),
+            secret_revision: secret.as_ref().map(revision).unwrap_or_default(),
             clouds: cloud_access(secret.as_ref()),
         }))
     }
 }
 
-/// Changes with every change of a Secret.
+/// Changes with the data of a Secret, and not with its labels or annotations.
 pub fn version(secret: &Secret) -> String {
+    let mut digest = Sha256::new();
+    for (name, value) in secret.data.iter().flatten() {
+        digest.update(format!("{name} {} ", value.0.len()));
+        digest.update(&value.0);
+    }
+    hex::encode(digest.finalize())
+}
+
+fn revision(secret: &Secret) -> String {
     let metadata = &secret.metadata;
     let part = |part: &Option<String>| part.clone().unwrap_or_default();
     format!(

@@ -9,6 +9,7 @@ use pitr_format::text;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operator::chart::ChartError;
+use pitr_operator::import::ImportError;
 use pitr_operator::run::Options;
 use pitr_operator::{chart, import, install, run};
 
@@ -156,8 +157,11 @@ fn convert(args: &ImportArgs) -> Outcome {
     let decoded = read.and_then(text::decode);
     let text = decoded.map_err(|error| refuse(format!("it cannot be read: {error}")))?;
     let imported = import::import(&text).map_err(|error| {
-        refuse(error.to_string())
-            .action("give the output of `kubectl get backupschedules,backups -o yaml`")
+        refuse(error.to_string()).action(match error {
+            ImportError::NoSafePrefix { .. } => "in the input, give the object that becomes the ProtectedCluster another bucket and a prefix",
+            ImportError::NoPdAddress(_) => "give the output of `kubectl get clusters.core.pingcap.com,backups.br.pingcap.com -o yaml`",
+            _ => "give the output of `kubectl get backupschedules,backups -o yaml`",
+        })
     })?;
     for note in &imported.notes {
         output::say(&format!("note: {note}"));

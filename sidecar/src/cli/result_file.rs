@@ -16,8 +16,10 @@ const MAX_BYTES: usize = 4096;
 /// Where it goes: one for the process, as stdout is.
 static FILE: OnceLock<PathBuf> = OnceLock::new();
 
-/// Keeps the documents that are printed from now on.
+/// Keeps the documents that are printed from now on. The file is emptied, because one from an earlier run would look like the result of
+/// this one. It is not removed: Kubernetes mounts it.
 pub fn keep_in(file: PathBuf) {
+    let _ = fs::File::options().write(true).truncate(true).open(&file);
     let _ = FILE.set(file);
 }
 

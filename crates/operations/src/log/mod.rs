@@ -9,6 +9,7 @@ mod new_archive;
 mod new_credentials;
 pub mod notes;
 pub mod pause;
+pub mod restart;
 pub mod resume;
 pub mod start;
 pub mod status;

@@ -14,6 +14,8 @@ pub const OWNER_LABEL: &str = "tikv-pitr.io/owner";
 const APPLIED: &str = "tikv-pitr.io/applied";
 /// Longest name that a Job and the label with it can have.
 const MAX_NAME: usize = 63;
+/// The same for a CronJob, whose Jobs get 11 more characters.
+const MAX_CRON_JOB_NAME: usize = 52;
 
 /// An object of ours that owns others: they are deleted with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,15 +41,35 @@ impl Owner {
 
     /// The name of an object that belongs to this one. A long one is cut and ends with a digest, so that two stay different.
     pub fn name_of(&self, purpose: &str) -> String {
+        self.name_within(purpose, MAX_NAME)
+    }
+
+    /// The same for a CronJob.
+    pub fn cron_job_name(&self, purpose: &str) -> String {
+        self.name_within(purpose, MAX_CRON_JOB_NAME)
+    }
+
+    /// The same for a Service, whose name has to begin with a letter before Kubernetes 1.36.
+    pub fn service_name(&self, purpose: &str) -> String {
+        if self
+            .name
+            .starts_with(|first: char| first.is_ascii_lowercase())
+        {
+            return self.name_of(purpose);
+        }
+        format!("x{}", self.name_within(purpose, MAX_NAME - 1))
+    }
+
+    fn name_within(&self, purpose: &str, limit: usize) -> String {
         let name = format!("{}-{purpose}", self.name);
-        if name.len() <= MAX_NAME && !name.contains('.') {
+        if name.len() <= limit && !name.contains('.') {
             return name;
         }
         let digest = hex::encode(&Sha256::digest(&name)[..5]);
         let begin: String = name
             .chars()
             .map(|c| if c == '.' { '-' } else { c })
-            .take(MAX_NAME - digest.len() - 1)
+            .take(limit - digest.len() - 1)
             .collect();
         format!("{begin}-{digest}")
     }

@@ -28,14 +28,14 @@ pub struct Objects<'a> {
     pub moment: &'a str,
 }
 
-/// Name of the Deployment, the Service and the Secret.
+/// Name of the Deployment and the Secret.
 pub fn name(owner: &Owner) -> String {
     owner.name_of("view")
 }
 
 /// Where clients connect.
 pub fn pd_address(owner: &Owner, namespace: &str) -> String {
-    format!("{}.{namespace}:{PD_PORT}", name(owner))
+    format!("{}.{namespace}:{PD_PORT}", owner.service_name("view"))
 }
 
 /// Name of the PersistentVolume. It has no namespace, so its name has that of the view; names with a dot are not ambiguous then.
@@ -122,7 +122,7 @@ impl Objects<'_> {
         json!({
             "apiVersion": "v1",
             "kind": "Service",
-            "metadata": owner.metadata(&name),
+            "metadata": owner.metadata(&owner.service_name("view")),
             "spec": {
                 "selector": {"tikv-pitr.io/process": name},
                 "ports": [{"name": "pd", "port": PD_PORT, "protocol": "TCP", "targetPort": PD_PORT}],
@@ -218,5 +218,17 @@ mod tests {
         let view = view(None);
         assert_eq!(objects(&view).namespaced().len(), 2);
         assert_eq!(objects(&view).persistent_volume(), None);
+    }
+
+    #[test]
+    fn a_view_that_is_named_after_a_date_has_a_valid_service() {
+        let mut view = view(None);
+        view.metadata.name = Some("2026-11-22".to_owned());
+        let service = &objects(&view).namespaced()[0];
+        assert_eq!(service["metadata"]["name"], "x2026-11-22-view");
+        assert_eq!(
+            pd_address(&Owner::of(&view), "ns"),
+            "x2026-11-22-view.ns:2379"
+        );
     }
 }

@@ -32,7 +32,7 @@ pub enum LogChange {
     Pause,
     /// Its pause ends.
     Resume,
-    /// It is removed, so that it can be started with other credentials.
+    /// It is removed, so that it can be started with other credentials. That is checked first.
     Stop,
 }
 
@@ -69,7 +69,7 @@ pub fn start_job(owner: &Owner, storage: &Storage) -> String {
 
 /// Name of the CronJob that removes what is too old.
 pub fn retention_job(owner: &Owner) -> String {
-    owner.name_of("retention")
+    owner.cron_job_name("retention")
 }
 
 /// Decides.
@@ -101,6 +101,18 @@ pub fn plan(
         (Err(problem), _) => return plan.unknown(object, "StorageUnknown", problem, now),
         (_, Err(problem)) => return plan.unknown(object, "ClusterUnreachable", problem, now),
     };
+    if let (None, Some(other)) = (&cluster.log, &cluster.other_log) {
+        plan.delete_deployments = facts
+            .deployments
+            .iter()
+            .map(|deployed| deployed.name.clone())
+            .collect();
+        let problem = Problem::new(
+            format!("the cluster has the log {other:?} already, and can have only one"),
+            "delete this object, or stop that log: a name NAMESPACE_NAME is that of another ProtectedCluster",
+        );
+        return plan.conclude(object, Truth::False, "OtherLog", &problem, now);
+    }
     // Who writes a log that runs does not change because a store is silent for a moment.
     let writer = match (&cluster.writer, before.written_by) {
         (Ok(writer), _) => *writer,
@@ -137,11 +149,15 @@ pub fn plan(
         writer,
     };
     plan.deploy(&objects, cluster, facts);
+    if before.started_with.as_ref() == Some(&storage.former_version) {
+        plan.status.started_with = Some(storage.version.clone());
+    }
+    let started_with = plan.status.started_with.clone();
     plan.change_log(
         &objects,
         cluster.log.as_ref(),
         &facts.start,
-        before.started_with.as_deref(),
+        started_with.as_deref(),
     );
     plan.describe(object, cluster.log.as_ref(), facts, now);
     plan
@@ -280,7 +296,8 @@ impl Plan {
             (Some(_), JobState::Absent)
                 if has_other_credentials && objects.writer == LogWriter::TiKV =>
             {
-                self.log = Some(LogChange::Stop);
+                // A paused one would not be started again.
+                self.log = (!objects.spec.paused).then_some(LogChange::Stop);
             }
             (Some(_), JobState::Succeeded(_)) => self.status.started_with = Some(wanted.clone()),
             // Somebody stopped it since.
@@ -383,20 +400,35 @@ impl Plan {
 
     /// The plan while something cannot be found out: nothing changes, and what was known of the archive stays.
     fn unknown(
-        mut self,
+        self,
         object: &ProtectedCluster,
         reason: &'static str,
         problem: &Problem,
         now: Timestamp,
     ) -> Self {
-        let finding = |kind| Finding {
+        self.conclude(object, Truth::Unknown, reason, problem, now)
+    }
+
+    /// The plan of an object that cannot do its work. Whether its archive can be restored is not known then.
+    fn conclude(
+        mut self,
+        object: &ProtectedCluster,
+        is_protected: Truth,
+        reason: &'static str,
+        problem: &Problem,
+        now: Timestamp,
+    ) -> Self {
+        let finding = |kind, truth| Finding {
             kind,
-            truth: Truth::Unknown,
+            truth,
             reason,
             message: problem.what.clone(),
         };
         let status = &mut self.status;
-        let findings = vec![finding(PROTECTED), finding(RECOVERABLE)];
+        let findings = vec![
+            finding(PROTECTED, is_protected),
+            finding(RECOVERABLE, Truth::Unknown),
+        ];
         status.conditions = conditions(
             &status.conditions,
             findings,

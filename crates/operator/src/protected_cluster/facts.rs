@@ -39,8 +39,10 @@ pub struct Storage {
     pub url: String,
     /// How pods get into it.
     pub access: StorageAccess,
-    /// Changes with the URL and with the Secret.
+    /// Changes with the URL and with the data of the Secret.
     pub version: String,
+    /// What earlier versions of the operator have stored for the same.
+    pub former_version: String,
 }
 
 /// A Deployment that exists.
@@ -61,6 +63,8 @@ pub struct ClusterFacts {
     pub writer: Result<LogWriter, Problem>,
     /// The log; `None` if it is not registered.
     pub log: Option<LogFacts>,
+    /// Another log of the cluster, which keeps this one from starting.
+    pub other_log: Option<String>,
 }
 
 /// What is known of a log.
@@ -96,7 +100,10 @@ impl ClusterFacts {
             own_log_backup::read_all(cluster, &stores),
             LogFacts::read(cluster, task, clouds)
         );
+        let (tasks, _) = cluster.tasks.list().await?;
+        let mut names = tasks.into_iter().map(|other| other.name);
         Ok(ClusterFacts {
+            other_log: names.find(|other| other != task),
             stores: stores.iter().map(|store| store.id).collect(),
             writer: writer(&answers),
             log: log?,

@@ -95,10 +95,17 @@ pub async fn reconcile(
         &facts,
         Timestamp::now(),
     );
-    carry_out(&plan, api, &existing).await?;
-    if let (Some(change), Ok(cluster)) = (plan.log, &cluster) {
+    match carry_out(&plan, api, &existing).await {
+        Err(error) if error.is_invalid() => {
+            plan.status.problem = Some(error.to_string());
+            plan.status.next_step = Some("correct the spec, or create the object again with a shorter name that begins with a letter".to_owned());
+            plan.log = plan.log.filter(|change| *change != LogChange::Stop);
+        }
+        done => done?,
+    }
+    if let (Some(change), Ok(cluster), Some(location)) = (plan.log, &cluster, &location) {
         let task = decide::task_name(api.namespace(), &name);
-        if let Err(failure) = change_log(cluster, &task, change).await {
+        if let Err(failure) = change_log(cluster, &task, change, location).await {
             let problem = Problem::from(failure);
             plan.status.problem = Some(problem.what);
             plan.status.next_step = Some(problem.next_step);
@@ -158,12 +165,13 @@ async fn read_storage(
         Ok(location) => location,
         Err(problem) => return Ok((None, Err(problem))),
     };
+    let digest =
+        |secret: &str| hex::encode(&Sha256::digest(format!("{} {secret}", location.url))[..5]);
     let storage = Storage {
         url: location.url.clone(),
         access: location.access.clone(),
-        version: hex::encode(
-            &Sha256::digest(format!("{} {}", location.url, location.secret_version))[..5],
-        ),
+        version: digest(&location.secret_version),
+        former_version: digest(&location.secret_revision),
     };
     Ok((Some(location), Ok(storage)))
 }
@@ -231,7 +239,12 @@ async fn carry_out(plan: &Plan, api: &KubernetesApi, existing: &Existing) -> Res
     Ok(())
 }
 
-async fn change_log(cluster: &Cluster, task: &str, change: LogChange) -> Result<(), Failure> {
+async fn change_log(
+    cluster: &Cluster,
+    task: &str,
+    change: LogChange,
+    location: &Location,
+) -> Result<(), Failure> {
     match change {
         LogChange::Pause => {
             log::pause::pause(cluster, task, PAUSE_TTL, Some(PAUSED_BY_SPEC)).await?;
@@ -239,7 +252,13 @@ async fn change_log(cluster: &Cluster, task: &str, change: LogChange) -> Result<
         LogChange::Resume => {
             log::resume::resume(cluster, task, None).await?;
         }
-        LogChange::Stop => stop_log(cluster, task).await?,
+        LogChange::Stop => {
+            log::restart::check(cluster, &location.url, &location.clouds).await.map_err(|failure| {
+                let what = format!("the log keeps its former storage and credentials, because it could not be started again: {}", failure.what);
+                Failure { what, ..failure }
+            })?;
+            stop_log(cluster, task).await?;
+        }
     }
     Ok(())
 }

@@ -88,6 +88,8 @@ fn manifest(restore: &Restore, owner: &Owner, image: &str, path: &Path) -> Value
     .to_vec();
     if let Some(volume) = &spec.volume {
         args.extend(["--volume".to_owned(), volume.clone()]);
+        // A pod that was killed stays registered for some minutes, and the refusal of the next one would fail the Job.
+        args.extend(["--wait-for-imports", "1h"].map(str::to_owned));
     }
     if let Some(name) = &spec.new_name {
         args.extend(["--as".to_owned(), name.clone()]);
@@ -141,7 +143,7 @@ mod tests {
         let Plan { create, status } = planned(&JobState::Absent);
         assert_eq!(
             args_of(&create.unwrap()),
-            "restore point -s s3://b/p --restored-ts 2026-11-22T10:00:00Z --volume photos --as before -u new:2379 --json"
+            "restore point -s s3://b/p --restored-ts 2026-11-22T10:00:00Z --volume photos --wait-for-imports 1h --as before -u new:2379 --json"
         );
         assert_eq!(status.phase, Phase::Pending);
     }

@@ -56,11 +56,13 @@ fn facts(writer: LogWriter, log: Option<LogFacts>, start: JobState) -> Facts {
                 service_account: None,
             },
             version: "v1".to_owned(),
+            former_version: "f1".to_owned(),
         }),
         cluster: Ok(ClusterFacts {
             stores: vec![1, 4],
             writer: Ok(writer),
             log,
+            other_log: None,
         }),
         start,
         deployments: Vec::new(),
@@ -379,4 +381,54 @@ fn the_lag_changes_rarely() {
     assert_eq!(rounded(11.0), "20s");
     assert_eq!(rounded(119.0), "1m");
     assert_eq!(rounded(7_290.0), "2h 1m");
+}
+
+fn started_with(version: &str, is_paused: bool) -> ProtectedCluster {
+    object(|object| {
+        object.spec.paused = is_paused;
+        object.status = Some(ProtectedClusterStatus {
+            started_with: Some(version.to_owned()),
+            ..ProtectedClusterStatus::default()
+        });
+    })
+}
+
+#[test]
+fn a_log_is_not_stopped_by_an_upgrade_of_the_operator_or_while_it_is_paused() {
+    let running = facts(LogWriter::TiKV, Some(log()), JobState::Absent);
+    let upgraded = planned(&started_with("f1", false), &running);
+    assert_eq!(
+        (upgraded.log, upgraded.status.started_with.as_deref()),
+        (None, Some("v1"))
+    );
+    assert_eq!(applied(&upgraded), ["Deployment main-coordinator"]);
+    let paused = planned(&started_with("v0", true), &running);
+    assert_eq!(paused.log, Some(LogChange::Pause));
+}
+
+#[test]
+fn the_cron_job_of_a_long_name_is_short_enough() {
+    let name = |length| {
+        let long = object(|object| object.metadata.name = Some("n".repeat(length)));
+        retention_job(&Owner::of(&long))
+    };
+    assert_eq!(name(42), format!("{}-retention", "n".repeat(42)));
+    assert_eq!([name(43).len(), name(200).len()], [52, 52]);
+    assert_ne!(name(43), name(44));
+}
+
+#[test]
+fn a_second_object_for_a_cluster_gets_a_status_and_no_pod() {
+    let mut facts = facts(LogWriter::Sidecars, None, JobState::Absent);
+    facts.cluster.as_mut().unwrap().other_log = Some("ns_first".to_owned());
+    facts.deployments = vec![Deployed {
+        name: "main-store-1".to_owned(),
+        is_ready: false,
+    }];
+    let plan = planned(&object(|_| {}), &facts);
+    assert_eq!(
+        (plan.apply.len(), &plan.delete_deployments[..]),
+        (0, &["main-store-1".to_owned()][..])
+    );
+    assert!(plan.status.problem.unwrap().contains("ns_first"));
 }
