@@ -134,8 +134,7 @@ class Operator(OperatorTest):
 
             wait_until(f"the log is {word}", 60, reached)
         started_with = self.status("protectedcluster", "main")["startedWith"]
-        # A new version of the Secret, though with the same keys.
-        self.kubectl("label secret backup-keys changed=yes")
+        self.kubectl(f"""patch secret backup-keys --type=merge --patch '{{"stringData":{{"AWS_REGION":"us-east-1"}}}}'""")
         renewed = lambda: self.status("protectedcluster", "main")["startedWith"] != started_with  # noqa: E731
         wait_until("the log is started with the new Secret", 60, renewed)
         self.assertEqual(self.tasks(source), [f"{self.namespace}_main"])

@@ -1,0 +1,113 @@
+"""JuiceFS judges `diff`, `volumes check` and `volumes recover` after random operations.
+
+PITR_JUICEFS_SEEDS selects the seeds, as FIRST..END."""
+
+import contextlib
+import os
+import random
+import unittest
+from typing import Any
+
+from interop.juicefs.logged_volume import LoggedVolume, Tree, comparable, path_of, read_tree
+from interop.juicefs.random_operations import Operations
+
+FIRST, END = map(int, (os.environ.get("PITR_JUICEFS_SEEDS") or "0..4").split(".."))
+OPERATIONS = 200
+# Contents that `diff` says were written.
+ANY = object()
+
+
+def apply(tree: Tree, lines: list[dict[str, Any]]) -> dict[bytes, tuple[Any, ...]]:
+    """Type, size, mode, owner and contents by path, after the changes that `diff` has printed."""
+    changes = [(line["change"], path_of(line["path"]), line) for line in lines]
+    gone = {path: line["moved_to"] and path_of(line["moved_to"]) for change, path, line in changes if change in ("deleted", "moved")}
+    assert gone.keys() <= tree.keys(), f"not in the first tree: {gone.keys() - tree.keys()}"
+    replaced = {path for change, path, line in changes if change == "changed" and line["contents_changed"]}
+    result: dict[bytes, tuple[Any, ...]] = {}
+    for path, entry in tree.items():
+        nearest = max((above for above in gone if (path + b"/").startswith(above + b"/")), key=len, default=None)
+        if nearest is not None and gone[nearest] is None:
+            assert nearest == path, f"{path!r} is left in a deleted folder"
+            continue
+        new = path if nearest is None else gone[nearest] + path[len(nearest):]
+        assert new not in result or new in replaced, f"two files are at {new!r}"
+        result[new] = entry[:5]
+    for wanted in "added", "changed":
+        for change, path, line in changes:
+            if change == wanted:
+                assert (path in result) == (change == "changed"), line
+                kind, after = line["file_type"], line["after"]
+                size = 0 if kind == "folder" else after["bytes"]
+                is_written = change == "added" or line["contents_changed"] or size != result[path][1]
+                result[path] = kind, size, int(after["mode"], 8), after["uid"], ANY if is_written else result[path][4]
+    return result
+
+
+class RandomTrees(unittest.TestCase):
+    def test_juicefs_agrees_after_random_operations(self) -> None:
+        for seed in range(FIRST, END):
+            with self.subTest(seed=seed), contextlib.ExitStack() as cleanups:
+                self.volume, self.chance = LoggedVolume(cleanups.callback), random.Random(seed)
+                self.run_operations(seed)
+                self.check_differences()
+                self.check_deletions()
+                self.check_contents()
+                print(f"  seed {seed} holds", flush=True)
+
+    def run_operations(self, seed: int) -> None:
+        root = self.volume.format(trash_days=seed % 2)
+        operations = Operations(root, self.chance)
+        self.times, self.trees, self.emptied = [self.volume.now()], [Tree()], {}
+        for step in range(OPERATIONS):
+            _, folder = operations.step(self.trees[-1])
+            self.times.append(self.volume.now())
+            self.trees.append(read_tree(root, self.trees[-1]))
+            if folder and len(self.trees[-1]) < len(self.trees[-2]):
+                self.emptied[step] = folder
+        # Nothing deletes objects from here on.
+        self.volume.live.end()
+        self.volume.logged()
+
+    def check_differences(self) -> None:
+        for span in 1, 3, 8, 20, 50, 120:
+            first = self.chance.randrange(OPERATIONS - span)
+            *lines, _ = self.volume.lines("diff", "--volume", "vol", "--from", self.times[first], "--to", self.times[first + span])
+            found, expected = apply(self.trees[first], lines), self.trees[first + span]
+            found = {path: (*entry[:4], expected[path].contents) if entry[4] is ANY and path in expected else entry for path, entry in found.items()}
+            self.assertEqual(found, {path: entry[:5] for path, entry in expected.items()}, f"steps {first} to {first + span}: {lines}")
+
+    def check_deletions(self) -> None:
+        """A candidate lies just before the deletion, or before earlier ones that nothing separates from it."""
+        for step, folder in self.chance.sample(sorted(self.emptied.items()), min(3, len(self.emptied))):
+            span = "--from", self.times[max(step - 15, 0)], "--to", self.times[min(step + 15, OPERATIONS)]
+            [found] = self.volume.lines("diff", *span, "--deleted", folder.replace(b"\\", rb"\x5C"))
+            candidates = [candidate["complete_until"]["tso"] for candidate in (found, *found["other_candidates"])]
+            at = max((at for at in candidates if at < self.times[step + 1]), default=None)
+            self.assertIsNotNone(at, f"step {step}: {found}")
+            names = [{path for path in tree if (path + b"/").startswith(folder + b"/")} for tree in self.trees]
+            began = max(number for number, time in enumerate(self.times) if time <= at)
+            for earlier in range(began + 1, step):
+                self.assertLessEqual(names[earlier + 1], names[earlier], f"step {step}: {found}")
+            if began == step:
+                *lines, _ = self.volume.lines("diff", "--volume", "vol", "--from", self.times[step], "--to", at)
+                self.assertEqual([line for line in lines if line["change"] != "changed"], [], f"step {step}: {found}")
+
+    def check_contents(self) -> None:
+        for block in self.volume.blocks():
+            harm = self.chance.randrange(12)
+            if harm == 0:
+                block.unlink()
+            elif harm == 1:
+                written = block.stat().st_mtime
+                os.truncate(block, 0)
+                os.utime(block, (written, written))
+        at = self.times[self.chance.randrange(OPERATIONS // 2, OPERATIONS + 1)]
+        seen = read_tree(self.volume.mount_view(at, "past"))
+        unreadable = {path for path, entry in seen.items() if entry.contents is None}
+        *lines, total = self.volume.lines("volumes", "check", "--volume", "vol", "--at", at, ends=(20,) if unreadable else (0,))
+        self.assertEqual({path_of(line["path"]) for line in lines if line["state"] != "endangered"}, unreadable)
+        self.assertEqual(sum(amount["count"] for amount in total["files"].values()), sum(entry.type == "file" for entry in seen.values()))
+        copy = self.volume.place.path("copy")
+        *lines, _ = self.volume.lines("volumes", "recover", "/", "--to", copy, "--at", at, ends=(20,) if unreadable else (0,))
+        self.assertEqual({path_of(line["path"]) for line in lines}, unreadable)
+        self.assertEqual(comparable(read_tree(copy)), comparable({path: entry for path, entry in seen.items() if path not in unreadable}))
