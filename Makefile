@@ -2,7 +2,7 @@
 include scripts/env.mk
 SHELL := bash
 
-.PHONY: setup build package test embedded lint demo playground soak bench bench-history sim fuzz interop interop-build
+.PHONY: setup build package test embedded lint demo playground soak bench bench-history bench-volume sim fuzz interop interop-build
 
 setup:
 	@scripts/setup
@@ -77,6 +77,10 @@ bench-history: build
 	scripts/interop build pd minio
 	cargo build --locked --workspace --bin tikv-pitr-bench
 	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.long_history --megabytes $${PITR_HISTORY_MB:-20}
+
+# `diff` and `volumes check` of JuiceFS volumes with 100,000 and a million files.
+bench-volume: build
+	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.large_volume 100000 1000000
 
 # What each path costs against what the machine allows; BENCH=capture-grpc runs what begins so.
 # Seconds per bench: BENCH_SECONDS.

@@ -8,7 +8,7 @@ import sys
 import unittest
 
 from harness.workplace import ROOT
-from interop.benchmarks import operator_scale
+from interop.benchmarks import large_volume, operator_scale
 from interop.launchers.programs import program
 
 
@@ -29,3 +29,12 @@ class OperatorScale(unittest.TestCase):
         with contextlib.redirect_stdout(io.StringIO()) as printed:
             operator_scale.main(2, period_seconds=0.2)
         self.assertEqual(len(re.findall(r"API requests, [1-9]\d* MiB", printed.getvalue())), operator_scale.PERIODS)
+
+
+class LargeVolume(unittest.TestCase):
+    peer = "juicefs"
+
+    def test_two_sizes_are_compared(self) -> None:
+        with contextlib.redirect_stdout(io.StringIO()) as printed:
+            large_volume.main([10, 2500])
+        self.assertEqual(printed.getvalue().count("times as long"), 3)

@@ -236,5 +236,42 @@ class Phases(OperatorTest):
         self.assertEqual(self.kubectl(f"get deployments {own}").split(), ["deployment.apps/main-coordinator"])
         self.wait("protectedcluster/main", "Protected")
         self.wait_logged(self.now(fleet))
+        self.change_the_secret(fleet)
         self.delete("protectedcluster main")
         self.assertEqual(self.tasks(fleet), [])
+
+    def change_the_secret(self, fleet):
+        """The log is stopped only for other data, and only if it can be started again."""
+
+        def began():
+            tasks = json.loads(self.place.tikv_pitr("log", "status", "-u", fleet.pd, "--json", ends=(0, 21)))["tasks"]
+            return [task["start_ts"] for task in tasks]
+
+        def set_key(secret_key):
+            data = {"stringData": {"AWS_SECRET_ACCESS_KEY": secret_key, "AWS_REGION": "us-east-1"}}
+            self.kubectl(f"patch secret backup-keys --type=merge --patch '{json.dumps(data)}'")
+
+        wait_until("the start is recorded", 60, lambda: "startedWith" in self.status("protectedcluster", "main"))
+        first = began()
+        self.kubectl("annotate secret backup-keys reviewed=yes")
+        self.wait_logged(self.now(fleet))
+        self.assertEqual(began(), first)
+        set_key("a wrong key")
+        self.has_problem("protectedcluster", "main", "could not be started again")
+        self.assertEqual(began(), first)
+        set_key(self.minio.KEY)
+        wait_until("the log runs with the new Secret", 120, lambda: began() > first)
+
+    def test_unusual_names_work_and_a_second_object_for_a_cluster_has_no_pod(self):
+        self.install()
+        source, _ = self.source()
+        long_name = "a-cluster-whose-name-has-more-than-42-characters"
+        self.apply(self.location(), self.protected(source, retention="72h") | {"metadata": {"name": long_name}})
+        self.wait(f"protectedcluster/{long_name}", "Recoverable")
+        self.assertEqual(len(self.kubectl("get cronjobs --output name").split()), 1)
+        self.apply(self.location_of("second"), self.protected_as("second", source, "second"))
+        self.has_problem("protectedcluster", "second", long_name)
+        self.assertNotIn("second", self.kubectl("get deployments,jobs --output name"))
+        self.apply(self.object("PastView", "2026-11-22", {"source": {"protectedCluster": long_name}}))
+        self.wait("pastview/2026-11-22", "Ready")
+        self.assertIn("service/x2026-11-22-view", self.kubectl("get services --output name"))

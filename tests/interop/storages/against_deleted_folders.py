@@ -190,7 +190,7 @@ class Manual(VolumeTest):
     def test_the_steps_of_the_manual_bring_a_folder_back_also_when_its_contents_were_deleted(self):
         steps = (ROOT / "docs" / "juicefs.md").read_text().partition("## Somebody deleted a folder\n")[2]
         steps, _, more = steps.partition("## The contents are gone too\n")
-        diff, view, *copy = re.findall(r"^\$ (.*)", steps, re.M)
+        recover, diff, view, *copy = re.findall(r"^\$ (.*)", steps, re.M)
         check, undelete, hide = re.findall(r"^\$ (.*)", more.partition("\n### ")[0], re.M)
         before = self.place.path("before")
         before.mkdir()
@@ -227,6 +227,8 @@ class Manual(VolumeTest):
             self.assertEqual(view, "tikv-pitr view -s s3://ARCHIVE/vol --at 470648220876799999")
             past = View(self.place, self.archive, moment)
             names |= {"470648220876799999": moment, "127.0.0.1:2379": past.pd}
+            run(recover.replace("/mnt/vol/photos", f"{self.place.path('recovered')}-{contents_are_gone}"))
+            self.assertEqual(digests(f"{self.place.path('recovered')}-{contents_are_gone}"), expected)
             if contents_are_gone:
                 self.assertIn("2 hidden", run(check, ends=20))
                 run(undelete)

@@ -12,6 +12,7 @@ import unittest
 from typing import Any
 
 from harness.import_client import new
+from harness.parts import Volume
 from harness.txn_client import Mixture, Refused
 from harness.workplace import end, wait_until
 from interop.launchers.fleet import http
@@ -178,6 +179,43 @@ class Snapshots(Sealed):
 
     def is_delete_reported(self) -> bool:
         return "a range of keys was deleted" in json.dumps(self.fleet.log_status())
+
+
+class Volumes(Sealed):
+    def test_a_volume_is_restored_next_to_a_live_one_that_is_being_written_to(self) -> None:
+        self.begin()
+        volume = Volume(self.place, self.fleet, "live")
+        volume.format()
+        volume.mdtest("before", 20)
+        volume.webdav_round("kept")
+        tree, ts = volume.tree("then"), self.wait_logged()
+        stop, rounds = threading.Event(), []
+
+        def load() -> None:
+            while not stop.is_set():
+                volume.mdtest(f"load-{len(rounds)}", 2)
+                rounds.append(time.monotonic())
+
+        writer = threading.Thread(target=load)
+        writer.start()
+        self.addCleanup(stop.set)
+        wait_until("the load runs", LIMIT, lambda: rounds)
+        restore = "restore", "point", "-u", self.fleet.pd, "-s", self.url, "--volume", "live", "--as", "copy", "--json"
+        report = json.loads(self.place.tikv_pitr(*restore, "--restored-ts", ts))
+        ended = time.monotonic()
+        wait_until("the load has continued", LIMIT, lambda: rounds[-1] > ended)
+        stop.set()
+        writer.join()
+        self.assertTrue(report["verified"])
+        self.assertEqual(Volume(self.place, self.fleet, "copy").tree("copy"), tree)
+        if re.search(r"\b(7\.5\.7|8\.5\.[3-7])\b", version()):
+            self.assertEqual(self.counter("tikv_import_ingest_count_count"), 0)
+        self.assertIsNone(json.loads(self.place.tikv_pitr(*restore, "--abort"))["written_since"])
+        print(f"  {report['keys']} keys", flush=True)
+        wait_until("a snapshot follows", 2 * LIMIT, lambda: list(self.place.path("archive/bases").glob("*/backupmeta")))
+        self.restores_equal("archive", self.wait_logged())
+        # The past of the log has not changed.
+        self.restores_equal("archive", ts, "past")
 
 
 if __name__ == "__main__":

@@ -1,0 +1,100 @@
+"""Time and memory of `diff` and `volumes check` for volumes of several sizes: `python -m interop.benchmarks.large_volume 100000 1000000`.
+
+The keys are written as JuiceFS writes them, because creating so many files with it would take hours. Files are dealt out to the folders in
+turn, so that the order of the tree is unlike that of the inodes and of the objects."""
+
+import contextlib
+import json
+import os
+import struct
+import subprocess
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from itertools import islice
+
+from harness.txn_client import TxnClient
+from interop.juicefs.logged_volume import LoggedVolume
+
+FILES_PER_FOLDER = 1000
+FILE, FOLDER = 1, 2
+
+
+def key(inode: int, rest: bytes) -> bytes:
+    return b"vol\xfdA" + struct.pack("<Q", inode) + rest
+
+
+def attributes(kind: int, mode: int, parent: int) -> bytes:
+    return struct.pack(">BH8x36xIQIQ", 0, kind << 12 | mode, 1, 1, 0, parent)
+
+
+def node(inode: int, kind: int, parent: int) -> Iterator[tuple[bytes, bytes]]:
+    yield key(inode, b"I"), attributes(kind, 0o755, parent)
+    yield key(parent, b"Dname-%d" % inode), struct.pack(">BQ", kind, inode)
+    if kind == FILE:
+        yield key(inode, b"C\0\0\0\0"), struct.pack(">IQIII", 0, inode, 1, 0, 1)
+
+
+def write(client: TxnClient, pairs: Iterable[tuple[bytes, bytes]]) -> None:
+    rest = iter(pairs)
+    while batch := dict(islice(rest, 5000)):
+        client.begin().put_together(list(batch), list(batch.values()))
+
+
+def measure(volume: LoggedVolume, *args: object) -> tuple[float, float, dict[str, object]]:
+    """Seconds of processor time, MiB of memory, and the last line."""
+    with subprocess.Popen(volume.command(*args, "--json", "--volume", "vol"), stdout=subprocess.PIPE) as process:
+        assert process.stdout
+        *_, last = process.stdout
+        _, status, usage = os.wait4(process.pid, 0)
+        process.returncode = os.waitstatus_to_exitcode(status)
+    assert process.returncode == 0, args
+    return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024, json.loads(last)
+
+
+def run(files: int) -> dict[str, float]:
+    folders = range(2, 2 + max(files // FILES_PER_FOLDER, 1))
+    inodes = range(folders.stop, folders.stop + files)
+    with contextlib.ExitStack() as cleanups:
+        volume = LoggedVolume(cleanups.callback)
+        client = TxnClient(volume.cluster.pd)
+        setting = {"Name": "vol", "UUID": "u", "Storage": "file", "Bucket": f"{volume.objects}/", "BlockSize": 4096}
+        write(client, [(b"vol\xfdsetting", json.dumps(setting).encode()), (key(1, b"I"), attributes(FOLDER, 0o755, 1))])
+        empty = volume.now()
+        for inode in inodes:
+            path = f"{volume.objects}/vol/chunks/{inode // 1_000_000}/{inode // 1000}/{inode}_0_1"
+            if inode % 1000 == 0 or inode == inodes.start:
+                os.makedirs(os.path.dirname(path))
+                with open(first := path, "wb") as file:
+                    file.write(b"x")
+            else:
+                os.link(first, path)
+        write(client, (pair for folder in folders for pair in node(folder, FOLDER, 1)))
+        write(client, (pair for inode in inodes for pair in node(inode, FILE, folders[inode % len(folders)])))
+        created = volume.now()
+        write(client, ((key(inode, b"I"), attributes(FILE, 0o600, folders[inode % len(folders)])) for inode in inodes))
+        changed = volume.now()
+        while volume.sidecar.checkpoint() < changed:
+            time.sleep(1)
+        volume.place.stop_all()
+        seconds = {}
+        for name, args, expected in [
+            ("diff, all added", ("diff", "--count", "--from", empty, "--to", created), {"added": files + len(folders)}),
+            ("diff, all changed", ("diff", "--count", "--from", created, "--to", changed), {"changed": files}),
+            ("volumes check", ("volumes", "check", "--at", created), {"intact": {"count": files, "bytes": files}}),
+        ]:
+            seconds[name], memory, total = measure(volume, *args)
+            assert total["files"] == expected, total
+            print(f"{name}, {files} files: {seconds[name]:.1f} s, {memory:.0f} MiB", flush=True)
+        return seconds
+
+
+def main(sizes: list[int]) -> None:
+    first, *others = map(run, sizes)
+    for files, seconds in zip(sizes[1:], others, strict=True):
+        for name in first:
+            print(f"{name}, {files} to {sizes[0]} files: {seconds[name] / first[name]:.1f} times as long")
+
+
+if __name__ == "__main__":
+    main([int(size) for size in sys.argv[1:]])
