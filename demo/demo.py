@@ -19,6 +19,7 @@ from harness.parts import Cluster, Sidecar, Volume
 from harness.workplace import JUICEFS, ROOT, Failure, Workplace, say
 
 VOLUME = "demo"  # outside of m, t, r, x: those first bytes mean something to TiKV or TiDB
+REPORTS = {f"week-{week}.txt": f"report {week}\n".encode() * 500 for week in range(1, 11)}
 
 
 def main():
@@ -74,9 +75,9 @@ def run(place, args, cluster=Cluster):
     sidecar.show()
     digest_before = source.scan_digest(ts)
     say("source scanned at T")
-    volume.webdav(lambda dav: dav.must("DELETE", "kept-0"))
+    volume.webdav(write_and_delete_reports)
     sidecar.wait_checkpoint(sidecar.now())
-    say("somebody deletes the folder kept-0")
+    say("a folder is written, and deleted by accident")
     sidecar.stop()
     say("sidecar stopped after a last flush")
 
@@ -96,12 +97,19 @@ def run(place, args, cluster=Cluster):
     return same_tree and same_scan, archive, ts
 
 
+def write_and_delete_reports(dav):
+    dav.must("MKCOL", "reports")
+    for name, contents in REPORTS.items():
+        dav.must("PUT", f"reports/{name}", contents)
+    dav.must("DELETE", "reports")
+
+
 def recover(place, archive):
     """Finds the deleted folder in the archive and copies it, without any cluster."""
     folder = place.path("recovered")
-    say(place.tikv_pitr("volumes", "recover", "/kept-0", "--to", folder, "-s", archive, "--juicefs", JUICEFS).strip())
-    if (folder / "moved-6").read_bytes() != b"kept-0 6\n" * 301:
-        raise Failure("a recovered file has other contents")
+    say(place.tikv_pitr("volumes", "recover", "/reports", "--to", folder, "-s", archive, "--juicefs", JUICEFS).strip())
+    if {file.name: file.read_bytes() for file in folder.iterdir()} != REPORTS:
+        raise Failure("the recovered files differ from the deleted ones")
 
 
 def verify(place, archive):

@@ -2,6 +2,7 @@
 //!
 //! `rm -rf` deletes the files first, so each run of deletions begins at such a time. A busy folder has many runs. They are ranked by how
 //! far the number of names fell from there, so that the files which an application creates and deletes do not hide an accident.
+//! A rename in the folder is no deletion. A rename of the folder itself counts as one, because it may have been deleted under its new name.
 
 use std::cmp::Reverse;
 
@@ -13,7 +14,7 @@ use pitr_volume::path::VolumePath;
 
 use crate::diff::Differences;
 use crate::folder_deletions::is_near;
-use crate::model::events::{Action, Event};
+use crate::model::events::{Action, Event, Level};
 use crate::model::tree::Tree;
 use crate::model::volumes;
 
@@ -33,6 +34,8 @@ pub struct DeletedFolder {
     pub names: u64,
     /// The folder itself was not deleted in that time.
     pub is_left: bool,
+    /// It left the path as a whole, by a rename.
+    pub was_renamed: bool,
     /// More of it may have been deleted before the time that was searched.
     pub may_begin_before: bool,
 }
@@ -62,15 +65,10 @@ impl Differences {
             for volume in &volumes {
                 let tree = Tree::new(self.data(), volume, from);
                 let events = tree.events(path, to).await?;
-                found.extend(candidates(volume, &events, from));
-                let is_rename =
-                    |event: &&Event| event.is_of_path && event.action == Action::RenamedAway;
-                if let Some(renamed) = events.iter().rfind(is_rename) {
-                    advice = Some(format!(
-                        "it was renamed at {}: `tikv-pitr diff` without `--deleted` shows the new path",
-                        time::line(renamed.at)
-                    ));
-                } else if advice.is_none() && tree.at(to).find(path).await?.is_none() {
+                let existed = tree.find(path).await?.is_some();
+                found.extend(candidates(volume, &events, existed.then_some(from)));
+                found.extend(renames(&tree, path, &events).await?);
+                if advice.is_none() && tree.at(to).find(path).await?.is_none() {
                     advice = Some(tree.advice_for(path).await?);
                 }
             }
@@ -98,8 +96,36 @@ impl Differences {
     }
 }
 
+/// The last times at which a rename took away what was at the path.
+async fn renames(
+    tree: &Tree<'_>,
+    path: &VolumePath,
+    events: &[Event],
+) -> Result<Vec<DeletedFolder>, Failure> {
+    let is_rename = |event: &&Event| {
+        event.level != Level::Below
+            && matches!(event.action, Action::RenamedAway | Action::Replaced)
+    };
+    let mut found = Vec::new();
+    for event in events.iter().rev().filter(is_rename).take(MAX_CANDIDATES) {
+        found.push(DeletedFolder {
+            volume: tree.volume().to_owned(),
+            first: event.at,
+            last: event.at,
+            names: tree.at(event.at.prev()).count(path).await?,
+            is_left: false,
+            was_renamed: true,
+            may_begin_before: false,
+        });
+    }
+    found.retain(|rename| rename.names > 0);
+    Ok(found)
+}
+
 fn keep_largest(found: &mut Vec<DeletedFolder>) {
-    found.sort_by_key(|candidate| Reverse((candidate.names, candidate.first)));
+    found.sort_by_key(|candidate| {
+        Reverse((candidate.names, !candidate.was_renamed, candidate.first))
+    });
     found.truncate(MAX_CANDIDATES);
 }
 
@@ -114,7 +140,8 @@ struct Fall {
     removed: Option<Ts>,
 }
 
-fn candidates(volume: &str, events: &[Event], from: Ts) -> Vec<DeletedFolder> {
+/// `since`: the start of the search, if the path existed then.
+fn candidates(volume: &str, events: &[Event], since: Option<Ts>) -> Vec<DeletedFolder> {
     let (mut found, mut falls) = (Vec::new(), Vec::<Fall>::new());
     let mut end_falls = |falls: &mut Vec<Fall>, size: i64| {
         while let Some(fall) = falls.pop_if(|fall| fall.peak <= size) {
@@ -129,16 +156,18 @@ fn candidates(volume: &str, events: &[Event], from: Ts) -> Vec<DeletedFolder> {
                 last,
                 names: fall.peak.abs_diff(low),
                 is_left: fall.removed.is_none_or(|removed| removed > last),
-                may_begin_before: is_near(from, fall.first),
+                was_renamed: false,
+                may_begin_before: since.is_some_and(|since| is_near(since, fall.first)),
             });
             if found.len() > 100 * MAX_CANDIDATES {
                 keep_largest(&mut found);
             }
         }
     };
-    let (mut size, mut last_deletion, mut is_in_run) = (0, from, false);
+    let (mut size, mut last_deletion, mut is_in_run) = (0, Ts::ZERO, false);
     for event in events {
         match event.action {
+            _ if event.level == Level::Above => {}
             Action::Deleted => {
                 if !is_near(last_deletion, event.at) {
                     end_falls(&mut falls, i64::MAX);
@@ -154,7 +183,9 @@ fn candidates(volume: &str, events: &[Event], from: Ts) -> Vec<DeletedFolder> {
                 (size, last_deletion) = (size - 1, event.at);
                 if let Some(fall) = falls.last_mut() {
                     fall.low = fall.low.min((size, event.at));
-                    fall.removed = fall.removed.or(event.is_of_path.then_some(event.at));
+                    fall.removed = fall
+                        .removed
+                        .or((event.level == Level::Path).then_some(event.at));
                 }
             }
             Action::RenamedAway => size -= 1,
@@ -164,7 +195,7 @@ fn candidates(volume: &str, events: &[Event], from: Ts) -> Vec<DeletedFolder> {
             }
             Action::Replaced => {}
         }
-        is_in_run = event.action == Action::Deleted;
+        is_in_run = event.action == Action::Deleted && event.level != Level::Above;
     }
     end_falls(&mut falls, i64::MAX);
     keep_largest(&mut found);
@@ -192,10 +223,14 @@ mod tests {
             events.push(Event {
                 at,
                 action,
-                is_of_path: letter == 'x',
+                level: if letter == 'x' {
+                    Level::Path
+                } else {
+                    Level::Below
+                },
             });
         }
-        let found = candidates("vol", &events, Ts::ZERO).into_iter();
+        let found = candidates("vol", &events, None).into_iter();
         found
             .map(|it| {
                 (

@@ -3,6 +3,7 @@
 //!
 //! Nothing is read but the objects themselves, and what has no counterpart is named in a note.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -57,10 +58,18 @@ pub fn import(text: &str) -> Result<Imported, ImportError> {
         clusters: BTreeSet::new(),
     };
     // A schedule says more than the log that it owns.
-    let (schedules, logs): (Vec<_>, Vec<_>) = objects
+    let (mut schedules, logs): (Vec<&Value>, Vec<_>) = objects
         .iter()
         .filter(|object| is_of_tidb_operator(object))
         .partition(|object| object["kind"] == "BackupSchedule");
+    // Of several for one cluster, the one that retains most is imported.
+    schedules.sort_by_key(|schedule| {
+        Reverse(
+            retention_of(schedule)
+                .and_then(Result::ok)
+                .unwrap_or(Duration::MAX),
+        )
+    });
     for schedule in schedules {
         import.schedule(schedule)?;
     }
@@ -115,8 +124,8 @@ impl Import<'_> {
                 "its schedule is not known here: snapshots are taken daily",
             ),
         }
-        if let Some(kept) = text_at(spec, "/maxReservedTime") {
-            match humantime::parse_duration(kept) {
+        if let Some(kept) = retention_of(object) {
+            match kept {
                 Ok(kept) => protected["retention"] = json!(format!("{}h", hours(kept))),
                 Err(_) => self.note(object, "maxReservedTime cannot be read: nothing is removed"),
             }
@@ -175,7 +184,14 @@ impl Import<'_> {
         let own = text_at(object, "/metadata/namespace").unwrap_or("default");
         let namespace = find("/br/clusterNamespace").unwrap_or(own);
         let identity = (namespace.to_owned(), cluster.to_owned());
+        let has_namesake = self.clusters.iter().any(|(_, other)| other == cluster);
         if !self.clusters.insert(identity) {
+            if object["kind"] == "BackupSchedule" {
+                self.note(
+                    object,
+                    "it is left out: another schedule of its cluster retains at least as much",
+                );
+            }
             return Ok(());
         }
         spec["cluster"] = if group_of(object) == "br.pingcap.com" {
@@ -183,10 +199,16 @@ impl Import<'_> {
         } else {
             json!({"tidbCluster": {"name": cluster, "namespace": namespace}})
         };
-        let url = storage.url(&self.safe_place(&storage, &format!("tikv-pitr-{cluster}"))?);
-        let location = self.location(object, cluster, &url, &storage);
-        spec["storage"] = json!(cluster);
-        let protected = manifest(object, "ProtectedCluster", cluster, spec);
+        // Names of namespaces have no dot.
+        let name = if has_namesake {
+            format!("{cluster}.{namespace}")
+        } else {
+            cluster.to_owned()
+        };
+        let url = storage.url(&self.safe_place(&storage, &format!("tikv-pitr-{name}"))?);
+        let location = self.location(object, &name, &url, &storage);
+        spec["storage"] = json!(name);
+        let protected = manifest(object, "ProtectedCluster", &name, spec);
         self.made.manifests.extend([location, protected]);
         self.note(
             object,
@@ -239,8 +261,8 @@ impl Import<'_> {
             .objects
             .iter()
             .find(is_wanted)
-            .and_then(|object| text_at(object, "/status/pd"));
-        let url = url.ok_or_else(|| ImportError::NoPdAddress(cluster.to_owned()))?;
+            .and_then(|object| text_at(object, "/status/pd"))
+            .ok_or_else(|| ImportError::NoPdAddress(cluster.to_owned()))?;
         Ok(url
             .split_once("://")
             .map_or(url, |(_, address)| address)
@@ -309,14 +331,14 @@ impl Storage {
             Some((&source[known.0], *known))
         })?;
         let text = |field: &str| cloud[field].as_str().filter(|text| !text.is_empty());
-        let place = match (text(bucket), text("prefix"), text("path")) {
+        let given = match (text(bucket), text("prefix"), text("path")) {
             (Some(bucket), Some(prefix), _) => format!("{bucket}/{}", prefix.trim_matches('/')),
             (Some(bucket), None, _) => bucket.to_owned(),
             (None, _, path) => path?.to_owned(),
         };
-        let place = place
+        let place = given
             .split_once("://")
-            .map_or(&*place, |(_, place)| place)
+            .map_or(&*given, |(_, place)| place)
             .trim_matches('/')
             .to_owned();
         let options = OPTIONS
@@ -358,6 +380,10 @@ fn schedule_of(schedule: &str) -> Option<(&'static str, String)> {
     let known: Result<pitr_operations::time::Schedule, _> = fields.parse();
     known.ok()?;
     Some(("snapshotSchedule", fields.to_owned()))
+}
+
+fn retention_of(schedule: &Value) -> Option<Result<Duration, humantime::DurationError>> {
+    text_at(schedule, "/spec/maxReservedTime").map(humantime::parse_duration)
 }
 
 fn hours(time: Duration) -> u64 {
@@ -486,6 +512,38 @@ items:
         assert!(
             imported.notes[0].contains("stopped the old one"),
             "{imported:?}"
+        );
+    }
+
+    #[test]
+    fn no_cluster_and_no_retention_is_lost_among_similar_objects() {
+        let schedule = |namespace: &str, hours: u32| {
+            format!(
+                "{{apiVersion: pingcap.com/v1alpha1, kind: BackupSchedule, metadata: {{name: s{hours}}}, spec: {{schedule: '@daily', \
+                 maxReservedTime: {hours}h, backupTemplate: {{br: {{cluster: main, clusterNamespace: {namespace}}}, s3: {{bucket: b}}}}}}}}"
+            )
+        };
+        let imported = import(
+            &[
+                schedule("prod", 24),
+                schedule("prod", 2160),
+                schedule("test", 48),
+            ]
+            .join("\n---\n"),
+        )
+        .unwrap();
+        for (name, retention) in [("main", "2160h"), ("main.test", "48h")] {
+            let spec: ProtectedClusterSpec = spec_of(&imported, "ProtectedCluster", name);
+            assert_eq!(spec.retention.as_deref(), Some(retention));
+            let location: StorageLocationSpec =
+                spec_of(&imported, "StorageLocation", &spec.storage);
+            assert_eq!(location.url, format!("s3://b/tikv-pitr-{name}"));
+        }
+        assert!(
+            imported
+                .notes
+                .iter()
+                .any(|note| note.contains("\"s24\": it is left out"))
         );
     }
 }

@@ -20,11 +20,11 @@ impl S3Address {
         };
         let url = Url::parse(&format!("{scheme}{address}")).ok()?;
         let host = url.host_str()?;
-        let path = url.path().trim_matches('/');
-        let path = path
+        let whole_path = url.path().trim_matches('/');
+        let path = whole_path
             .strip_prefix("minio/")
             .filter(|_| is_minio)
-            .unwrap_or(path);
+            .unwrap_or(whole_path);
         // JuiceFS ignores the rest of the path.
         let (bucket, server) = match path.split('/').next() {
             Some(bucket) if !bucket.is_empty() => (bucket, host),
@@ -43,8 +43,9 @@ impl S3Address {
             let given = url
                 .query_pairs()
                 .find(|(name, _)| is_minio && name == "region");
-            let region = given.map(|(_, region)| region.into_owned());
-            let region = region.or_else(|| region_in_name(server).map(str::to_owned));
+            let region = given
+                .map(|(_, region)| region.into_owned())
+                .or_else(|| region_in_name(server).map(str::to_owned));
             parameters.extend(region.map(|region| ("region", region)));
         }
         Some(S3Address {

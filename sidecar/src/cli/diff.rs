@@ -168,6 +168,8 @@ pub(super) struct DeletedFolder {
     last_deletion: time::Shown,
     /// The folder is still there.
     is_left: bool,
+    /// It left the path as a whole, by a rename.
+    was_renamed: bool,
     /// How many files and folders fewer it had afterwards.
     deleted: u64,
     /// Smaller deletions in the same time, oldest first; the 9 largest at most.
@@ -206,7 +208,7 @@ impl fmt::Display for Candidate {
         } = self;
         write!(
             f,
-            "{} deleted after {}: --volume {} --at {}",
+            "{} gone after {}: --volume {} --at {}",
             deleted,
             complete_until.local,
             shell_word(volume),
@@ -303,6 +305,7 @@ async fn find_deleted(
         first_deletion: time::show(found.first),
         last_deletion: time::show(found.last),
         is_left: found.is_left,
+        was_renamed: found.was_renamed,
         deleted: found.names,
         other_candidates: others.iter().map(Candidate::from).collect(),
         archive: differences.data().plan().slices.uri.clone(),
@@ -474,11 +477,15 @@ impl fmt::Display for DeletedFolder {
         let (until, tso) = (&self.complete_until.local, self.complete_until.tso);
         let (first, last) = (&self.first_deletion.local, &self.last_deletion.local);
         writeln!(f, "{volume}:{path} was complete until {until}")?;
-        writeln!(
-            f,
-            "{} of its files and folders were deleted from {first} to {last}",
-            self.deleted
-        )?;
+        if self.was_renamed {
+            writeln!(f, "it was renamed or replaced at {first}")?;
+        } else {
+            writeln!(
+                f,
+                "{} of its files and folders were deleted from {first} to {last}",
+                self.deleted
+            )?;
+        }
         if !self.other_candidates.is_empty() {
             writeln!(f, "\nother candidates:")?;
         }

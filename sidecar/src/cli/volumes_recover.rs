@@ -168,9 +168,14 @@ impl Display<'_> {
         match event {
             Event::Found(found, others) => {
                 let until = time::line(found.whole_until());
+                let then = if found.was_renamed {
+                    "it was renamed or replaced".to_owned()
+                } else {
+                    format!("{} files and folders were deleted", found.names)
+                };
                 say(format!(
-                    "{}:{} was complete until {until}; then {} files and folders were deleted",
-                    found.volume, self.path, found.names
+                    "{}:{} was complete until {until}; then {then}",
+                    found.volume, self.path
                 ));
                 for other in others {
                     say(format!("another candidate: {}", Candidate::from(other)));

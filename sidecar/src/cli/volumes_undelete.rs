@@ -2,7 +2,7 @@
 
 use pitr_format::Ts;
 use pitr_juicefs::contents::check::State;
-use pitr_juicefs::contents::undelete::{Undeleted, undelete};
+use pitr_juicefs::contents::undelete::{Undeleted, adopt_from_recoveries, undelete};
 use pitr_juicefs::diff::Differences;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
@@ -100,6 +100,7 @@ pub async fn run(args: Args) -> Outcome {
 async fn show(args: &Args, log: &Differences, report: &mut Report) -> Outcome {
     let contents = args.volume.contents(log, &args.path).await?;
     report.bucket = contents.bucket().uri();
+    adopt_from_recoveries(contents.bucket(), args.copy.as_deref()).await?;
     let mut check = contents.check();
     let mut hidden = 0;
     // What cannot come back is known before anything is changed.

@@ -355,8 +355,9 @@ fn a_log_that_begins_in_the_past_is_refused_while_a_stranger_raises_checkpoints(
     start(&cluster, &archive).json();
     // The operator asks this before it stops a log.
     let checked = Client::of(&cluster).ask(async |_| {
-        let connected = pitr_operations::cluster::Cluster::connect(&cluster.pds(), &cluster.security()).await?;
-        pitr_operations::log::restart::check(&connected, &url, &Default::default()).await
+        let connected =
+            pitr_operations::cluster::Cluster::connect(&cluster.pds(), &cluster.security()).await?;
+        pitr_operations::log::restart::check(&connected, "t", &url, &Default::default()).await
     });
     assert_eq!(checked.unwrap_err().code.to_string(), "PITR1114");
     cluster

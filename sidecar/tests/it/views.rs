@@ -282,7 +282,15 @@ fn a_view_whose_time_was_truncated_names_the_truncation() {
 fn the_result_of_an_earlier_run_is_not_taken_for_that_of_a_view_that_has_not_started() {
     let result = NamedTempFile::new().unwrap();
     std::fs::write(&result, r#"{"address": "earlier"}"#).unwrap();
-    let ran = tikv_pitr(&["--result-file", result.path().to_str().unwrap(), "view", "-s", &Storage::new().url(), "--listen", "127.0.0.1:0"]);
+    let ran = tikv_pitr(&[
+        "--result-file",
+        result.path().to_str().unwrap(),
+        "view",
+        "-s",
+        &Storage::new().url(),
+        "--listen",
+        "127.0.0.1:0",
+    ]);
     assert_ne!(ran.code, 0);
     assert!(!std::fs::read_to_string(result).unwrap().contains("earlier"));
 }

@@ -11,7 +11,7 @@ import subprocess
 import time
 import unittest
 
-from harness.workplace import JUICEFS, say, wait_until
+from harness.workplace import JUICEFS, say
 from interop.juicefs.logged_volume import LoggedVolume, comparable, read_tree
 from interop.launchers.storages import Minio
 
@@ -62,8 +62,6 @@ class Recoveries(unittest.TestCase):
         (self.copy / "other").write_text("mine")
         os.utime(self.copy / "other", ns=(0, expected[b"/other"].modified))
         recover = "volumes", "recover", "/photos", "--at", at, "--to", self.copy
-        # Change times have the resolution of a clock tick.
-        wait_until("the clock has advanced", 5, lambda: time.time() > (self.copy / "other").stat().st_ctime + 0.05)
         *lines, total = self.volume.lines(*recover, ends=(11,))
         self.assertEqual({line["path"] for line in lines}, {"/photos/other", "/photos/folder", "/photos/folder/inner", "/photos/was-a-file"})
         self.assertEqual((total["unchanged"], (self.copy / "other").read_text()), (1, "mine"))
@@ -83,6 +81,78 @@ class Recoveries(unittest.TestCase):
         self.assertEqual((refused.returncode, "--juicefs" in refused.stderr, self.copy.exists()), (3, True, False), refused.stderr)
         self.volume.run("volumes", "recover", "plan.txt", "--to", self.copy)
         self.assertEqual({path.name: path.read_text() for path in self.copy.iterdir()}, {"plan.txt": "plan"})
+
+    def test_all_names_of_a_file_get_its_contents_and_only_its_attributes(self) -> None:
+        photos = self.volume.format(trash_days=1) / "photos"
+        (photos / "Icon").mkdir(parents=True)
+        (photos / "Icon\r").write_text("icon")
+        (photos / "x").write_text("good")
+        for name in "y", "z":
+            os.link(photos / "x", photos / name)
+        expected, at = read_tree(photos), self.volume.now()
+        (photos / "z").unlink()
+        self.volume.logged()
+        recover = "volumes", "recover", "/photos", "--at", at, "--to", photos
+        self.volume.run(*recover)
+        self.assertEqual(comparable(read_tree(photos)), comparable(expected))
+        (photos / "x").write_text("evil")
+        os.utime(photos / "x", ns=(0, expected[b"/x"].modified))
+        os.setxattr(photos / "Icon\r", "user.later", b"1")
+        os.setxattr(photos, "system.posix_acl_default", ACL)
+        self.volume.run(*recover, "--overwrite")
+        self.assertEqual(comparable(read_tree(photos)), comparable(expected))
+        self.assertEqual([os.listxattr(path) for path in (photos, *photos.iterdir())], [[]] * 6)
+
+
+class Times(unittest.TestCase):
+    """The folder has a small deletion before the accident."""
+
+    def setUp(self) -> None:
+        self.volume = LoggedVolume(self.addCleanup)
+        self.folder, self.copy = self.volume.format(trash_days=1) / "a", self.volume.place.path("copy")
+        self.folder.mkdir()
+        (self.folder / "temporary").touch()
+        (self.folder / "temporary").unlink()
+
+    def fill(self) -> None:
+        for name in "1", "2":
+            (self.folder / name).write_text(name)
+
+    def recover(self, *flags: object, ends: int = 0) -> str:
+        self.volume.logged()
+        return self.volume.run("volumes", "recover", "/a", "--volume", "vol", *flags, ends=(ends,)).stderr
+
+    def test_a_folder_that_was_deleted_under_another_name_is_found(self) -> None:
+        self.fill()
+        shutil.rmtree(self.folder.rename(self.folder.with_name("a.old")))
+        self.assertIn("it was renamed", self.recover("--to", self.copy))
+        self.assertEqual(sorted(os.listdir(self.copy)), ["1", "2"])
+
+    def test_the_gap_of_another_volume_does_not_end_the_search(self) -> None:
+        self.volume.logged()
+        self.volume.run("restore", "point", "-u", self.volume.cluster.pd, "--volume", "vol", "--as", "other")
+        self.fill()
+        shutil.rmtree(self.folder)
+        self.recover("--to", self.copy)
+        self.assertEqual(sorted(os.listdir(self.copy)), ["1", "2"])
+
+    def test_an_earlier_recovery_into_the_volume_is_no_deletion(self) -> None:
+        self.fill()
+        for name in "1", "2":
+            (self.folder / name).unlink()
+        (self.folder / "1").write_text("other")
+        self.recover("--to", self.folder, ends=11)
+        self.recover("--to", self.folder, "--overwrite")
+        self.assertEqual({path.name: path.read_text() for path in self.folder.iterdir()}, {"1": "1", "2": "2"})
+
+    def test_a_deletion_that_began_before_the_archive_gets_a_warning(self) -> None:
+        self.fill()
+        (self.folder / "1").unlink()
+        self.volume.logged()
+        self.volume.place.tikv_pitr("snapshot", "create", "-u", self.volume.cluster.pd, "--task-name", "demo")
+        self.volume.run("log", "truncate", "--until", self.volume.logged(), "--yes")
+        shutil.rmtree(self.folder)
+        self.assertIn("may have begun before", self.recover("--to", self.copy))
 
 
 class LargeFolder(unittest.TestCase):
@@ -109,9 +179,7 @@ class LargeFolder(unittest.TestCase):
     def test_it_comes_back_after_garbage_collection_and_a_kill(self) -> None:
         at = self.volume.logged()
         self.compare_speed(at)
-        self.volume.place.run(JUICEFS, "rmr", self.album, timeout=3600)
-        self.volume.place.run("env", "JFS_GC_SKIPPEDTIME=0", JUICEFS, "gc", "--delete", self.volume.volume.url, timeout=3600)
-        self.volume.logged()
+        self.delete()
         self.assertEqual(self.volume.states(at), {"hidden": FILES})
         copy = self.volume.place.path("copy")
         recover = "volumes", "recover", "/album", "--to", copy
@@ -129,6 +197,23 @@ class LargeFolder(unittest.TestCase):
         self.assertGreaterEqual(total["unchanged"], FILES // 2)
         self.assertEqual((total["copied"] + total["unchanged"], self.digests(copy)), (FILES, self.expected))
         self.assertEqual(self.volume.states(at), {"hidden": FILES})
+
+    def test_what_it_has_shown_stays_for_a_copy_of_the_volume(self) -> None:
+        at = self.volume.logged()
+        self.delete()
+        recover = "volumes", "recover", "/album", "--at", at, "--to", self.volume.place.path("copy")
+        with subprocess.Popen(self.volume.command(*recover), stderr=subprocess.PIPE, text=True) as process:
+            assert process.stderr
+            next(line for line in process.stderr if line.startswith("copying"))
+            process.kill()
+        self.volume.run("volumes", "undelete", "/album", "--volume", "vol", "--at", at, "--as", "before", "-u", self.volume.cluster.pd)
+        self.volume.run(*recover)
+        self.assertEqual(self.volume.states(at), {"endangered": FILES})
+
+    def delete(self) -> None:
+        self.volume.place.run(JUICEFS, "rmr", self.album, timeout=3600)
+        self.volume.place.run("env", "JFS_GC_SKIPPEDTIME=0", JUICEFS, "gc", "--delete", self.volume.volume.url, timeout=3600)
+        self.volume.logged()
 
     def compare_speed(self, at: int) -> None:
         """Prints the times of both ways; neither is asserted."""

@@ -134,7 +134,7 @@ class Operator(OperatorTest):
 
             wait_until(f"the log is {word}", 60, reached)
         started_with = self.status("protectedcluster", "main")["startedWith"]
-        self.kubectl(f"""patch secret backup-keys --type=merge --patch '{{"stringData":{{"AWS_REGION":"us-east-1"}}}}'""")
+        self.kubectl("""patch secret backup-keys --type=merge --patch '{"stringData":{"AWS_REGION":"us-east-1"}}'""")
         renewed = lambda: self.status("protectedcluster", "main")["startedWith"] != started_with  # noqa: E731
         wait_until("the log is started with the new Secret", 60, renewed)
         self.assertEqual(self.tasks(source), [f"{self.namespace}_main"])

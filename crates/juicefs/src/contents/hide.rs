@@ -33,7 +33,7 @@ pub struct HiddenAgain {
     pub bucket: String,
 }
 
-/// Hides what was shown of a volume for this copy; for `view` if there is none. `url`: of the bucket, if the settings of the volume do not say
+/// Hides what was shown of a volume for this copy; if there is none, for `view` and by recoveries that did not end. `url`: of the bucket, if the settings of the volume do not say
 /// where it is.
 pub async fn hide(
     cluster: &Cluster,
@@ -49,16 +49,19 @@ pub async fn hide(
             .action("name the volume whose contents were shown, by the path in its metadata URL"));
     };
     let bucket = Bucket::open(&setting, url, clouds)?;
-    hide_unused(&bucket, copy, async |asked| {
+    let readers =
+        |other: Option<&str>| other == copy || copy.is_none() && records::is_of_recovery(other);
+    hide_unused(&bucket, copy, &readers, async |asked| {
         used_slices(cluster, volume, asked).await
     })
     .await
 }
 
-/// The same with the bucket at hand. `used_among` returns those of some slices that have to stay.
+/// The same for the records of `readers`. What stays is recorded for `copy`. `used_among` returns those of some slices that have to stay.
 pub(crate) async fn hide_unused(
     bucket: &Bucket,
     copy: Option<&str>,
+    readers: records::Readers<'_>,
     used_among: impl AsyncFn(&BTreeSet<u64>) -> Result<BTreeSet<u64>, Failure>,
 ) -> Result<HiddenAgain, Failure> {
     let mut hidden = HiddenAgain {
@@ -68,7 +71,7 @@ pub(crate) async fn hide_unused(
     let (mut objects, mut done) = (BTreeSet::new(), Vec::new());
     let mut paths = records::list(bucket).await?.into_iter().peekable();
     while let Some(path) = paths.next() {
-        if let Some(found) = records::read(bucket, &path, copy).await? {
+        if let Some(found) = records::read(bucket, &path, readers).await? {
             objects.extend(found);
             done.push(path);
         }

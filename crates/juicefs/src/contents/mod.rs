@@ -12,6 +12,6 @@
 pub mod bucket;
 pub mod check;
 pub mod hide;
-mod records;
+pub(crate) mod records;
 pub mod trial;
 pub mod undelete;

@@ -25,6 +25,22 @@ struct Record {
     objects: Vec<String>,
 }
 
+/// Begins the name under which a recovery records its objects, in the place of that of a restored volume.
+const RECOVERY: &str = "tikv-pitr-recover-";
+
+/// Whose records are meant, by the name of their copy.
+pub type Readers<'a> = &'a dyn Fn(Option<&str>) -> bool;
+
+/// A name for the records of a new recovery.
+pub fn recovery_reader() -> String {
+    format!("{RECOVERY}{}", Uuid::new_v4().simple())
+}
+
+/// Whether these are the records of a recovery.
+pub fn is_of_recovery(copy: Option<&str>) -> bool {
+    copy.is_some_and(|copy| copy.starts_with(RECOVERY))
+}
+
 /// Objects of one record.
 pub const MAX_OBJECTS: usize = 10_000;
 
@@ -53,11 +69,11 @@ pub async fn list(bucket: &Bucket) -> Result<Vec<String>, Failure> {
         .collect())
 }
 
-/// The objects of a record; `None` if they were shown for another copy than this.
+/// The objects of a record; `None` if they were shown for others.
 pub async fn read(
     bucket: &Bucket,
     path: &str,
-    copy: Option<&str>,
+    readers: Readers<'_>,
 ) -> Result<Option<Vec<String>>, Failure> {
     let text = bucket.storage().get(path).await?;
     let damaged = |why: String| {
@@ -71,5 +87,5 @@ pub async fn read(
     if record.version != VERSION {
         return Err(damaged(format!("it has the form {}", record.version)));
     }
-    Ok((record.copy.as_deref() == copy).then_some(record.objects))
+    Ok(readers(record.copy.as_deref()).then_some(record.objects))
 }

@@ -70,3 +70,14 @@ async fn show(
     }
     Ok(())
 }
+
+/// Takes over the objects that recoveries have shown and not hidden yet. They would hide them at their end, although `copy` may use them.
+pub async fn adopt_from_recoveries(bucket: &Bucket, copy: Option<&str>) -> Result<(), Failure> {
+    for path in records::list(bucket).await? {
+        if let Some(objects) = records::read(bucket, &path, &records::is_of_recovery).await? {
+            records::write(bucket, copy, objects).await?;
+            bucket.storage().delete(&path).await?;
+        }
+    }
+    Ok(())
+}

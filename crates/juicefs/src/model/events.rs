@@ -3,6 +3,8 @@
 //! The versions of an entry say during which time it stood for which inode. So the search descends from the root, and reads each
 //! folder only for the time in which it was below the path. That also finds folders that were deleted, renamed or created meanwhile.
 
+use std::cmp::Ordering;
+
 use pitr_format::{EncodedRange, Ts};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
@@ -17,6 +19,9 @@ use super::{MAX_DEPTH, damaged};
 /// Events that are held in memory, at 16 bytes each.
 const MAX_EVENTS: usize = 10_000_000;
 
+/// The folder that a recovery has in its destination, which may be in the volume. What happens there is no event.
+pub const RECOVERY_FOLDER: &str = ".tikv-pitr-recover";
+
 /// What happened to a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Action {
@@ -26,8 +31,19 @@ pub enum Action {
     RenamedAway,
     /// It appeared: as a new file, as a hard link, or by a rename.
     Added,
-    /// It stands for another file now: a rename onto it, or a change of a folder above the path.
+    /// It stands for another file now, which was renamed onto it.
     Replaced,
+}
+
+/// Where a name is, seen from the path that is searched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// It is one of the folders of the path.
+    Above,
+    /// It is the path itself.
+    Path,
+    /// It is in that folder, at any depth.
+    Below,
 }
 
 /// A change of a name.
@@ -37,8 +53,8 @@ pub struct Event {
     pub at: Ts,
     /// What happened.
     pub action: Action,
-    /// The name is the path itself.
-    pub is_of_path: bool,
+    /// Where the name is.
+    pub level: Level,
 }
 
 /// A folder, and the time after `from` and up to `to` in which it had one path.
@@ -82,18 +98,22 @@ impl Tree<'_> {
                 let newest = entries.into_iter().filter_map(|entry| {
                     Some((entry.key, entry.found.into_iter().next()??, visit.to))
                 });
-                let mut versions: Vec<_> = newest.collect();
+                let mut versions: Vec<_> = newest
+                    .filter(|(key, ..)| !key.ends_with(RECOVERY_FOLDER.as_bytes()))
+                    .collect();
                 while !versions.is_empty() {
                     let changes = self.step_back(visit, &mut versions, &mut visits).await?;
                     let actions = self.classify(&changes).await?;
-                    let (is_above, is_of_path) = (
-                        visit.depth + 1 < names.len(),
-                        visit.depth + 1 == names.len(),
-                    );
-                    events.extend(changes.iter().zip(actions).map(|(change, action)| Event {
-                        at: change.at,
-                        action: if is_above { Action::Replaced } else { action },
-                        is_of_path,
+                    let level = match (visit.depth + 1).cmp(&names.len()) {
+                        Ordering::Less => Level::Above,
+                        Ordering::Equal => Level::Path,
+                        Ordering::Greater => Level::Below,
+                    };
+                    let events_of = changes.iter().zip(actions);
+                    events.extend(events_of.map(|(Change { at, .. }, action)| Event {
+                        at: *at,
+                        action,
+                        level,
                     }));
                     if events.len() + visits.len() > MAX_EVENTS {
                         let what = format!(

@@ -204,6 +204,18 @@ impl<'a> Tree<'a> {
         }
     }
 
+    /// Counts the names at and below a path.
+    pub async fn count(&self, path: &VolumePath) -> Result<u64, Failure> {
+        let Some(top) = self.find(path).await? else {
+            return Ok(0);
+        };
+        let (mut walk, mut count) = (self.walk(top), 0);
+        while let Some(nodes) = walk.next().await? {
+            count += nodes.len() as u64;
+        }
+        Ok(count)
+    }
+
     /// Where a symbolic link leads.
     pub async fn link_target(&self, inode: u64) -> Result<Option<Vec<u8>>, Failure> {
         self.value(keys::link_key(&self.volume, inode)).await

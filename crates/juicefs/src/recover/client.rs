@@ -142,9 +142,10 @@ impl Reader {
         write: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         let unreadable = |why: String| io::Error::other(format!("JuiceFS cannot read it: {why}"));
+        // WebDAV answers POST like GET. For GET, JuiceFS first looks for a folder with the same name but for line breaks.
         self.runtime.block_on(async {
             let response =
-                timeout(RESPONSE_TIMEOUT, self.send(Method::GET, path.as_bytes())?).await?;
+                timeout(RESPONSE_TIMEOUT, self.send(Method::POST, path.as_bytes())?).await?;
             let response = response.map_err(|error| unreadable(chain(&error)))?;
             if response.status() != StatusCode::OK {
                 return Err(unreadable(response.status().to_string()));

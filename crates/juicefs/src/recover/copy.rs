@@ -35,10 +35,9 @@ pub(super) struct Copier<'a> {
     request: &'a Request,
     tree: &'a Tree<'a>,
     top: &'a Node,
-    work: &'a WorkDir,
+    work: WorkDir,
     client: Client,
     events: &'a dyn Fn(Event<'_>),
-    destination: Destination,
     /// Folders that the recovery has created.
     created: HashSet<u64>,
     /// Folders that it could not create, and why.
@@ -51,7 +50,7 @@ impl<'a> Copier<'a> {
         request: &'a Request,
         tree: &'a Tree<'a>,
         top: &'a Node,
-        work: &'a WorkDir,
+        work: WorkDir,
         client: Client,
         events: &'a dyn Fn(Event<'_>),
     ) -> Self {
@@ -59,15 +58,10 @@ impl<'a> Copier<'a> {
             request,
             tree,
             top,
+            created: work.folders.earlier.clone(),
             work,
             client,
             events,
-            destination: Destination {
-                work: work.path.clone(),
-                began: work.began,
-                overwrites: request.overwrites,
-            },
-            created: work.created_folders(),
             blocked: HashMap::new(),
             tally: Tally::default(),
         }
@@ -108,10 +102,10 @@ impl<'a> Copier<'a> {
             let is_new = if is_top {
                 Some(self.work.is_destination_new)
             } else {
-                self.destination.prepare_folder(&path)?
+                self.destination().prepare_folder(&path)?
             };
             if is_new == Some(true) {
-                self.work.record_folder(node.inode)?;
+                self.work.folders.add(node.inode)?;
                 self.created.insert(node.inode);
                 // Nobody else may read it before it has its permissions.
                 DirBuilder::new()
@@ -136,14 +130,19 @@ impl<'a> Copier<'a> {
             .zip(inodes)
             .map(|(names, inode)| {
                 let paths: Vec<_> = names.iter().map(|node| self.path_of(node)).collect();
-                let (destination, reader) = (self.destination.clone(), self.client.reader.clone());
+                let (destination, reader) = (self.destination(), self.client.reader.clone());
                 move || {
                     let place = |(node, path): (Node, PathBuf)| {
                         let placed = destination
                             .place(&inode, &path, &|write| reader.read(&node.path, write));
                         (node, placed)
                     };
-                    names.into_iter().zip(paths).map(place).collect::<Vec<_>>()
+                    let mut names: Vec<_> = names.into_iter().zip(paths).collect();
+                    if names.len() > 1 {
+                        // A name that has survived comes first, so that the others are linked to it.
+                        names.sort_by_cached_key(|(_, path)| path.symlink_metadata().is_err());
+                    }
+                    names.into_iter().map(place).collect::<Vec<_>>()
                 }
             })
             .collect();
@@ -161,7 +160,8 @@ impl<'a> Copier<'a> {
                         self.tally.without_attributes += u64::from(!has_attributes);
                         (self.events)(Event::Progress(1, bytes_of(&node)));
                     }
-                    Ok(Placed::Unchanged) => {
+                    Ok(Placed::Unchanged(has_attributes)) => {
+                        self.tally.without_attributes += u64::from(!has_attributes);
                         self.tally.unchanged += 1;
                         (self.events)(Event::Progress(1, bytes_of(&node)));
                     }
@@ -227,6 +227,14 @@ impl<'a> Copier<'a> {
             });
         }
         Ok(described)
+    }
+
+    fn destination(&self) -> Destination {
+        Destination {
+            work: self.work.path.clone(),
+            written: self.work.files.clone(),
+            overwrites: self.request.overwrites,
+        }
     }
 
     /// A folder becomes the destination, and a file is put into it.

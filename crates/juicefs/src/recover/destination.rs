@@ -9,16 +9,20 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use pitr_volume::keys::{Attributes, FileTime, Kind};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::work_dir::InodeList;
 use crate::model::tree::ExtendedAttributes;
 
 const TYPE_BITS: u32 = 0o170_000;
 const SET_ID_BITS: u32 = 0o6000;
+/// The limit of Linux.
+const ATTRIBUTE_LIST_BYTES: usize = 64 << 10;
 const READ_BYTES: u64 = 1 << 20;
 
 /// Passes the contents of a file to its argument.
@@ -36,19 +40,17 @@ pub(super) struct Inode {
 
 /// What became of a name.
 pub(super) enum Placed {
-    /// The field is the result of [`set_attributes`].
+    /// The field is false if [`set_attributes`] could not set all of them.
     Copied(bool),
-    Unchanged,
+    Unchanged(bool),
     /// Something else is there.
     Conflict,
 }
 
 /// Where files are prepared, and what may be replaced.
-#[derive(Clone)]
 pub(super) struct Destination {
     pub work: PathBuf,
-    /// When the recovery began. A file that has changed since, and has the right size and time, is from an earlier run of it.
-    pub began: (i64, i64),
+    pub written: Arc<InodeList>,
     pub overwrites: bool,
 }
 
@@ -62,15 +64,23 @@ impl Destination {
     ) -> io::Result<Placed> {
         let complete = self.work.join(inode.number.to_string());
         let is_linked = inode.attributes.links > 1;
+        let staged = if is_linked {
+            metadata_of(&complete)?.filter(|staged| has_size_and_time(inode, staged))
+        } else {
+            None
+        };
         if let Some(existing) = metadata_of(path)? {
-            if self.is_same(inode, path, &existing, contents)? {
-                if self.overwrites {
-                    set_attributes(path, inode)?;
+            let is_staged = staged
+                .as_ref()
+                .is_some_and(|staged| staged.ino() == existing.ino());
+            // With the same contents in another inode, it is not the link that it was.
+            let is_relinked = self.overwrites && staged.is_some() && !is_staged;
+            if is_staged || !is_relinked && self.is_same(inode, path, &existing, contents)? {
+                let has_attributes = !self.overwrites || set_attributes(path, inode)?;
+                if is_linked && staged.is_none() {
+                    relink(path, &complete)?;
                 }
-                if is_linked && self.is_own(inode, &existing) && metadata_of(&complete)?.is_none() {
-                    fs::hard_link(path, &complete)?;
-                }
-                return Ok(Placed::Unchanged);
+                return Ok(Placed::Unchanged(has_attributes));
             }
             if existing.is_dir() || !self.overwrites {
                 return Ok(Placed::Conflict);
@@ -81,14 +91,14 @@ impl Destination {
             fs::remove_file(&part)?;
         }
         let mut has_attributes = true;
-        if is_linked && metadata_of(&complete)?.is_some_and(|staged| self.is_own(inode, &staged)) {
+        if staged.is_some() {
             fs::hard_link(&complete, &part)?;
         } else {
             create(&part, inode, contents)?;
             has_attributes = set_attributes(&part, inode)?;
+            self.written.add(fs::symlink_metadata(&part)?.ino())?;
             if is_linked {
-                let _ = fs::remove_file(&complete);
-                fs::hard_link(&part, &complete)?;
+                relink(&part, &complete)?;
             }
         }
         match self.rename(&part, path) {
@@ -107,17 +117,6 @@ impl Destination {
         }
     }
 
-    /// Whether this recovery has written a file.
-    fn is_own(&self, inode: &Inode, file: &Metadata) -> bool {
-        let FileTime {
-            seconds,
-            nanoseconds,
-        } = inode.attributes.modified;
-        (file.ctime(), file.ctime_nsec()) >= self.began
-            && (file.mtime(), file.mtime_nsec()) == (seconds, nanoseconds.into())
-            && (inode.attributes.kind != Kind::File || file.len() == inode.attributes.length)
-    }
-
     fn is_same(
         &self,
         inode: &Inode,
@@ -132,7 +131,12 @@ impl Destination {
         match attributes.kind {
             Kind::Link => Ok(fs::read_link(path)?.as_os_str().as_bytes() == inode.target),
             Kind::File if existing.len() != attributes.length => Ok(false),
-            Kind::File if self.is_own(inode, existing) => Ok(true),
+            Kind::File
+                if self.written.earlier.contains(&existing.ino())
+                    && has_size_and_time(inode, existing) =>
+            {
+                Ok(true)
+            }
             Kind::File => {
                 Ok(receive(attributes.length, contents, |_, _| Ok(()))? == digest_of(path)?)
             }
@@ -152,6 +156,23 @@ impl Destination {
             renamed => Ok(renamed?),
         }
     }
+}
+
+fn has_size_and_time(inode: &Inode, file: &Metadata) -> bool {
+    let FileTime {
+        seconds,
+        nanoseconds,
+    } = inode.attributes.modified;
+    (file.mtime(), file.mtime_nsec()) == (seconds, nanoseconds.into())
+        && (inode.attributes.kind != Kind::File || file.len() == inode.attributes.length)
+}
+
+/// Gives a file a name in the work directory, which another one may have.
+fn relink(file: &Path, name: &Path) -> io::Result<()> {
+    if metadata_of(name)?.is_some() {
+        fs::remove_file(name)?;
+    }
+    fs::hard_link(file, name)
 }
 
 fn metadata_of(path: &Path) -> io::Result<Option<Metadata>> {
@@ -240,6 +261,15 @@ pub(super) fn set_attributes(path: &Path, inode: &Inode) -> io::Result<bool> {
     let attributes = &inode.attributes;
     let has_owner = lchown(path, Some(attributes.uid), Some(attributes.gid)).is_ok();
     let mut is_complete = has_owner;
+    // A new file inherits the default ACL of its folder, and an existing one may have got attributes since.
+    let mut names = vec![0; ATTRIBUTE_LIST_BYTES];
+    let listed = rustix::fs::llistxattr(path, &mut names[..]).unwrap_or_default();
+    for name in names[..listed].split(|byte| *byte == 0) {
+        let is_recovered = name.starts_with(b"user.") || name.starts_with(b"system.posix_acl_");
+        if is_recovered && inode.extended.iter().all(|(own, _)| own != name) {
+            is_complete &= rustix::fs::lremovexattr(path, name).is_ok();
+        }
+    }
     for (name, value) in &inode.extended {
         is_complete &= rustix::fs::lsetxattr(path, &name[..], value, XattrFlags::empty()).is_ok();
     }

@@ -222,10 +222,11 @@ impl Recovery<'_> {
             let (contents, unusable) = self.prepare_contents(work.reader()).await?;
             let (names, bytes) = self.measure(&top).await?;
             events(Event::Copying(names, bytes));
-            let mut copier = Copier::new(request, tree, &top, &work, client, *events);
+            let reader = work.reader().to_owned();
+            let mut copier = Copier::new(request, tree, &top, work, client, *events);
             copier.copy(&unusable).await?;
             if let Some(contents) = &contents {
-                self.hide(contents, work.reader()).await;
+                self.hide(contents, &reader).await;
             }
             copier.finish().await
         };
@@ -327,10 +328,17 @@ impl Recovery<'_> {
                 .flatten()
                 .collect())
         };
-        if let Err(failure) = hide_unused(contents.bucket(), Some(reader), used_among).await {
+        if let Err(failure) = hide_unused(
+            contents.bucket(),
+            None,
+            &|copy| copy == Some(reader),
+            used_among,
+        )
+        .await
+        {
             let (why, volume) = (failure.one_line(), latest.volume());
             (self.events)(Event::Warning(&format!(
-                "objects that were shown again may still be there ({why}): `tikv-pitr volumes hide --volume {volume} --as {reader}` hides them"
+                "objects that were shown again may still be there ({why}): `tikv-pitr volumes hide --volume {volume}` hides them"
             )));
         }
     }

@@ -1,13 +1,11 @@
 //! Finds the volume and the point in time of a recovery.
 
-use std::time::Duration;
-
 use pitr_format::{EncodedRange, Ts};
 use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
+use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::juicefs::range_of;
 use pitr_operations::past::PastData;
-use pitr_operations::time::Point;
+use pitr_operations::time::{self, Point};
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_operations::timeline::{KeySelection, LogSource, When};
 use pitr_restore_worker::restore::Versions;
@@ -18,7 +16,7 @@ use crate::diff::Differences;
 use crate::model::volumes;
 
 /// The end of the archive that is searched first, so that an old clean-up is not taken for the accident.
-const RECENT: Duration = Duration::from_secs(24 * 3600);
+const RECENT_MS: u64 = 24 * 3600 * 1000;
 
 /// Returns the volume, and its log from the point in time on. `begun`: the recovery that was interrupted in the destination.
 pub(super) async fn find(
@@ -96,50 +94,95 @@ async fn only_volume(request: &Request) -> Result<String, Failure> {
     Err(failure.at(&data.plan().slices.uri))
 }
 
-/// Searches the last day of the archive, and then as far back as it has no gap.
+/// Searches the last day of the archive, and then as far back as the volume has no gap.
 async fn search(
     request: &Request,
     source: &LogSource,
     volume: &str,
     events: &dyn Fn(Event<'_>),
 ) -> Result<Ts, Failure> {
+    let end = source
+        .timeline
+        .choice_for(&When::default(), &source.keys, &source.policy)
+        .await?
+        .restored;
     let stretches = ArchiveFacts::read(&source.timeline)
         .await?
         .window()
         .stretches();
-    let Some((first, last)) = stretches.into_iter().rfind(|(first, last)| first < last) else {
-        // It fails with the reason.
-        source.clone().open().await?;
-        return Err(Failure::new(
-            Code::NoCheckpoint,
-            "the archive has no log that could be searched",
-        )
-        .action("give the point in time with `--at`"));
-    };
-    let source = LogSource {
-        when: When::at(last),
-        ..source.clone()
-    };
-    let mut from = first.max(last.earlier(RECENT.as_millis() as u64));
+    let starts: Vec<_> = stretches
+        .into_iter()
+        .map(|(start, _)| start)
+        .filter(|start| *start < end)
+        .collect();
+    let first = starts.first().copied().unwrap_or(end);
+    let mut from = first.max(end.earlier(RECENT_MS));
+    let warn = |text: String| events(Event::Warning(&text));
     loop {
-        let log =
-            Differences::open(source.clone(), &Point::Tso(from), request.options.clone()).await?;
-        match log.find_deleted(&request.path, Some(volume)).await {
-            Err(failure) if failure.code == Code::KeyNotInLog && from > first => from = first,
-            Ok((found, _)) if found.may_begin_before && from > first => {
-                from = first.max(from.earlier(RECENT.as_millis() as u64))
+        let log = open_since(request, source, from, &starts, end).await?;
+        let searched = log.moments()[0];
+        let can_widen = searched == from && from > first;
+        let result = log.find_deleted(&request.path, Some(volume)).await;
+        match &result {
+            Err(failure) if failure.code == Code::KeyNotInLog && can_widen => from = first,
+            Ok((found, _)) if found.may_begin_before && can_widen => {
+                from = first.max(from.earlier(RECENT_MS))
             }
-            Ok((found, others)) => {
+            _ => {
+                if searched > from {
+                    warn(format!(
+                        "only the time since {} was searched, because changes are missing before it",
+                        time::line(searched)
+                    ));
+                }
+                let (found, others) = result.map_err(|failure| {
+                    let action = format!(
+                        "{}. With `--at`, the path is recovered as it was at any point in time",
+                        failure.action
+                    );
+                    failure.action(action)
+                })?;
                 events(Event::Found(&found, &others));
+                if found.may_begin_before {
+                    warn(format!(
+                        "the deletion may have begun before {}, where the search began: files may be missing",
+                        time::line(searched)
+                    ));
+                }
+                if others
+                    .iter()
+                    .any(|other| found.first < other.first && other.first <= found.last)
+                {
+                    warn("the folder was also written during this deletion: recover a later candidate with `--at` to get those files".to_owned());
+                }
                 return Ok(found.whole_until());
-            }
-            Err(failure) => {
-                let action = format!(
-                    "{}. With `--at`, the path is recovered as it was at any point in time",
-                    failure.action
-                );
-                return Err(failure.action(action));
             }
         }
     }
+}
+
+/// Opens the log from `from` to `end`. If that has a gap, it begins at the first of the later `starts` from which it has none. These are
+/// the starts of the restorable times of all keys, so most gaps between them do not concern the volume.
+async fn open_since(
+    request: &Request,
+    source: &LogSource,
+    from: Ts,
+    starts: &[Ts],
+    end: Ts,
+) -> Result<Differences, Failure> {
+    let open = async |from| {
+        let source = LogSource {
+            when: When::at(end),
+            ..source.clone()
+        };
+        Differences::open(source, &Point::Tso(from), request.options.clone()).await
+    };
+    let mut opened = open(from).await;
+    for start in starts.iter().filter(|start| **start > from) {
+        match &opened {
+            Err(failure) if failure.exit() != Exit::TryAgain => opened = open(*start).await,
+            _ => break,
+        }
+    }
+    opened
 }

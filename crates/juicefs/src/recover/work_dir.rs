@@ -3,15 +3,17 @@
 //! | file | contents |
 //! |---|---|
 //! | `recovery.json` | the [`Identity`], so that a recovery never continues with another point in time |
-//! | `folders` | the inodes of the folders that it has created, 8 bytes each. They get their attributes at the end |
+//! | `folders` | the inodes in the volume of the folders that it has created. They get their attributes at the end |
+//! | `files` | the inodes in the destination of the files that it has written. They are not compared again |
 //! | `INODE.part` | a file that is being written |
 //! | `INODE` | a complete file, to which its other names are linked |
 
 use std::collections::HashSet;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use pitr_format::Ts;
 use pitr_operations::codes::Code;
@@ -19,14 +21,14 @@ use pitr_operations::failure::Failure;
 use pitr_operations::foundation::json;
 use pitr_operations::time;
 use serde::{Deserialize, Serialize};
-use uuid::Uuid;
 
 use super::Request;
+use crate::contents::records::recovery_reader;
+use crate::model::events::RECOVERY_FOLDER as NAME;
 
-/// Its name in the destination.
-const NAME: &str = ".tikv-pitr-recover";
 const IDENTITY: &str = "recovery.json";
 const FOLDERS: &str = "folders";
+const FILES: &str = "files";
 
 /// What is recovered.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -46,7 +48,7 @@ impl Identity {
             volume: volume.to_owned(),
             path: request.path.to_string(),
             at: at.get(),
-            reader: format!("recover-{}", Uuid::new_v4().simple()),
+            reader: recovery_reader(),
         }
     }
 
@@ -71,16 +73,46 @@ impl Identity {
     }
 }
 
+/// A file with numbers of 8 bytes each.
+pub(super) struct InodeList {
+    file: File,
+    /// What earlier runs of the recovery have added.
+    pub earlier: HashSet<u64>,
+}
+
+impl InodeList {
+    /// Locks the file until it is dropped; `None` if another process has it.
+    fn open(path: &Path) -> io::Result<Option<Self>> {
+        let mut file = File::options()
+            .read(true)
+            .append(true)
+            .create(true)
+            .open(path)?;
+        // Some file systems have no locks.
+        if let Err(TryLockError::WouldBlock) = file.try_lock() {
+            return Ok(None);
+        }
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        let (inodes, _) = bytes.as_chunks();
+        file.set_len(8 * inodes.len() as u64)?;
+        let earlier = inodes.iter().copied().map(u64::from_le_bytes).collect();
+        Ok(Some(InodeList { file, earlier }))
+    }
+
+    pub fn add(&self, inode: u64) -> io::Result<()> {
+        (&self.file).write_all(&inode.to_le_bytes())
+    }
+}
+
 /// The directory, which is locked for as long as this exists.
 pub(super) struct WorkDir {
     pub path: PathBuf,
-    /// When the recovery began, by the clock of the destination: seconds and nanoseconds.
-    pub began: (i64, i64),
     /// The destination had nothing else.
     pub is_destination_new: bool,
+    pub folders: InodeList,
+    pub files: Arc<InodeList>,
     identity: Identity,
-    folders: File,
-    created: HashSet<u64>,
 }
 
 impl WorkDir {
@@ -113,41 +145,32 @@ impl WorkDir {
             .recursive(true)
             .create(&path)
             .map_err(failed)?;
-        let mut folders = File::options()
-            .read(true)
-            .append(true)
-            .create(true)
-            .open(path.join(FOLDERS))
-            .map_err(failed)?;
-        // Some file systems have no locks.
-        if let Err(TryLockError::WouldBlock) = folders.try_lock() {
-            let failure = Failure::of_path(
-                Code::FilesInTheWay,
-                destination,
-                "another recovery into this directory is running",
-            );
-            return Err(failure
-                .effect("nothing was changed")
-                .action("wait for its end"));
-        }
+        let list = |name| {
+            InodeList::open(&path.join(name))
+                .map_err(failed)?
+                .ok_or_else(|| {
+                    Failure::of_path(
+                        Code::FilesInTheWay,
+                        destination,
+                        "another recovery into this directory is running",
+                    )
+                    .effect("nothing was changed")
+                    .action("wait for its end")
+                })
+        };
+        let (folders, files) = (list(FOLDERS)?, Arc::new(list(FILES)?));
         let identity = match Self::identity_in(destination)? {
             Some(begun) => begun.refuse_other(identity, destination).map(|()| begun)?,
             None => write_identity(&path, identity)
                 .map(|()| identity.clone())
                 .map_err(failed)?,
         };
-        let written = fs::metadata(path.join(IDENTITY)).map_err(failed)?;
-        let mut inodes = Vec::new();
-        folders.read_to_end(&mut inodes).map_err(failed)?;
-        let (inodes, _) = inodes.as_chunks();
-        folders.set_len(8 * inodes.len() as u64).map_err(failed)?;
         Ok(WorkDir {
-            began: (written.ctime(), written.ctime_nsec()),
             is_destination_new: fs::read_dir(destination).map_err(failed)?.take(2).count() == 1,
-            created: inodes.iter().copied().map(u64::from_le_bytes).collect(),
             path,
             identity,
             folders,
+            files,
         })
     }
 
@@ -156,21 +179,13 @@ impl WorkDir {
         &self.identity.reader
     }
 
-    /// The folders that earlier runs of this recovery have created.
-    pub fn created_folders(&self) -> HashSet<u64> {
-        self.created.clone()
-    }
-
-    /// Records a folder before it is created.
-    pub fn record_folder(&self, inode: u64) -> io::Result<()> {
-        (&self.folders).write_all(&inode.to_le_bytes())
-    }
-
     /// The identity goes last: files that are left belong to it.
-    pub fn remove(&self) -> io::Result<()> {
+    pub fn remove(self) -> io::Result<()> {
+        // NFS keeps files that are open.
+        drop((self.folders, self.files));
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
-            if entry.file_name() != IDENTITY && entry.file_name() != FOLDERS {
+            if entry.file_name() != IDENTITY {
                 fs::remove_file(entry.path())?;
             }
         }

@@ -25,22 +25,8 @@ pub(super) async fn resume(
     mut info: ArchiveInfo,
     started: &mut Started,
 ) -> Result<(), Failure> {
-    if let Some(reached) = catalog::open(storage).await?.closed_at() {
-        let uri = info.uri;
-        return Err(AuthorityError::Closed { uri, reached }.into());
-    }
     inspection.preflight.continue_log();
-    begin_at_end(cluster, request, &info, started)?;
-    for restore in LastRestore::read_all(cluster).await? {
-        let began = Ts::new(restore.began_ts);
-        // An earlier one leaves no gap in the log that is retained.
-        if restore.concerns(&request.ranges)
-            && began >= info.truncate_safepoint
-            && !ingest_notes::has_note(storage, began).await?
-        {
-            refuse_restored_since(&info, &restore)?;
-        }
-    }
+    inspect(cluster, request, storage, &info, started).await?;
     // A storage that does not answer is no reason to stop: the log was written there before.
     if let Ok(rights) = storage_rights::rights(storage).await {
         for (requirement, result) in rights.requirements() {
@@ -59,6 +45,32 @@ pub(super) async fn resume(
     let preflight = &mut inspection.preflight;
     hold_gc(cluster, preflight, &request.task, started.start_ts).await?;
     archive::write_lost_head(storage, &info, inspection.cluster_version.clone()).await
+}
+
+/// The part of [`resume`] that changes nothing, and that does not need the log to be stopped.
+pub(super) async fn inspect(
+    cluster: &Cluster,
+    request: &Request,
+    storage: &SharedStorage,
+    info: &ArchiveInfo,
+    started: &mut Started,
+) -> Result<(), Failure> {
+    if let Some(reached) = catalog::open(storage).await?.closed_at() {
+        let uri = info.uri.clone();
+        return Err(AuthorityError::Closed { uri, reached }.into());
+    }
+    begin_at_end(cluster, request, info, started)?;
+    for restore in LastRestore::read_all(cluster).await? {
+        let began = Ts::new(restore.began_ts);
+        // An earlier one leaves no gap in the log that is retained.
+        if restore.concerns(&request.ranges)
+            && began >= info.truncate_safepoint
+            && !ingest_notes::has_note(storage, began).await?
+        {
+            refuse_restored_since(info, &restore)?;
+        }
+    }
+    Ok(())
 }
 
 fn begin_at_end(

@@ -1,39 +1,59 @@
 //! Checks that a log of TiKV's own can be started again before it is stopped. TiKV reads credentials only when it loads a task, so a
 //! change of the storage needs a restart, and nothing holds back GC for a log that stays stopped.
 
-use pitr_authority::{AuthorityError, archive_identity};
-use pitr_storage::Location;
+use pitr_format::place::is_same_place;
 use pitr_storage::cloud::CloudAccess;
 
+use super::continued_archive;
+use super::start::{self, Destination, Request};
 use crate::cluster::{Cluster, advancer};
+use crate::codes::Code;
 use crate::failure::Failure;
-use crate::preflight::{storage_rights, tikv_version};
-use crate::restore::registration;
-use crate::storage::refuse_archive_tiers;
+use crate::preflight::storage_rights;
+use crate::ranges::RawRange;
+use crate::source::Source;
 use crate::timeline::archive::{self, Found};
-use crate::timeline::catalog;
 
-/// Fails if `log start --source builtin` into this storage would be refused once the running log has stopped.
-pub async fn check(cluster: &Cluster, url: &str, clouds: &CloudAccess) -> Result<(), Failure> {
-    let place = Location::parse(url)?;
-    refuse_archive_tiers(&place.to_backend()?)?;
-    let storage = clouds.open(&place)?;
-    tikv_version::refuse_own_log_too_old(&cluster.tikv_stores().await?)?;
-    registration::refuse_imports(cluster).await?;
-    if let Found::Archive(info) = archive::look(&storage).await? {
+/// Fails if `log start --source builtin` of all keys into this storage might be refused once the running task has stopped.
+pub async fn check(
+    cluster: &Cluster,
+    task: &str,
+    url: &str,
+    clouds: &CloudAccess,
+) -> Result<(), Failure> {
+    let request = Request {
+        task: task.to_owned(),
+        storage_url: url.to_owned(),
+        clouds: clouds.clone(),
+        start: None,
+        end: None,
+        ranges: vec![RawRange::default()],
+        source: Source::Builtin,
+        exceptions: Vec::new(),
+        take_over: false,
+        same_history: false,
+        sends_credentials: false,
+        metadata_urls: Default::default(),
+    };
+    let destination = Destination::open(&request).await?;
+    let (mut inspection, mut started) = start::inspect(cluster, &request, &destination).await?;
+    let storage = &destination.storage;
+    if let Found::Archive(info) = archive::look(storage).await? {
+        let running = cluster
+            .tasks
+            .find(task)
+            .await?
+            .and_then(|(task, _)| task.info.storage);
+        // Whether its history is that of this cluster is known only after a stop.
+        if !running.is_some_and(|running| is_same_place(&running, &destination.backend)) {
+            return Err(Failure::new(Code::TaskExists, "the storage holds another archive than that of the running log")
+                .at(storage.uri())
+                .action(format!("give an empty storage; or run `tikv-pitr log stop --task-name {task}` to try to continue that archive")));
+        }
         advancer::refuse_for_log_from_the_past(cluster).await?;
-        let (found, own) = (
-            archive_identity::cluster_of(&storage).await?,
-            cluster.pd.cluster_id(),
-        );
-        let uri = info.uri.clone();
-        if found != own {
-            return Err(AuthorityError::OtherCluster { uri, found, own }.into());
-        }
-        if let Some(reached) = catalog::open(&storage).await?.closed_at() {
-            return Err(AuthorityError::Closed { uri, reached }.into());
-        }
+        continued_archive::inspect(cluster, &request, storage, &info, &mut started).await?;
+        start::hold_gc(cluster, &mut inspection.preflight, task, started.start_ts).await?;
     }
-    let requirements = storage_rights::rights(&storage).await?.requirements();
+    let requirements = storage_rights::rights(storage).await?.requirements();
     requirements.into_iter().try_for_each(|(_, result)| result)
 }

@@ -107,7 +107,7 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    async fn open(request: &Request) -> Result<Self, Failure> {
+    pub async fn open(request: &Request) -> Result<Self, Failure> {
         let mut place = Location::parse(&request.storage_url)?;
         let mut notes = Vec::new();
         if let Location::Cloud(cloud) = &mut place {
@@ -163,6 +163,7 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
     if let Some(running) = already_running::find(cluster, &request, (backend, storage)).await? {
         return Ok(running);
     }
+    refuse_running(cluster, &request, backend).await?;
     let (mut inspection, mut started) = inspect(cluster, &request, &destination).await?;
     let found = archive::look(storage).await?;
     let from_the_past = matches!(found, Found::Archive(_)) || started.start_ts < inspection.now;
@@ -208,7 +209,7 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
 }
 
 /// Looks at everything that could keep the log from being complete, and changes nothing.
-async fn inspect(
+pub(super) async fn inspect(
     cluster: &Cluster,
     request: &Request,
     destination: &Destination,
@@ -217,7 +218,6 @@ async fn inspect(
     let stores = cluster.tikv_stores().await?;
     reachability::require_any(&stores).await?;
     require_versions(&mut preflight, &stores, request.source)?;
-    refuse_running(cluster, request, &destination.backend).await?;
     let imports = registration::refuse_imports(cluster).await;
     let imports_checked_at = imports.map_err(|failure| {
         failure.effect("nothing was changed; what it writes would not be in the log")

@@ -253,7 +253,7 @@ async fn change_log(
             log::resume::resume(cluster, task, None).await?;
         }
         LogChange::Stop => {
-            log::restart::check(cluster, &location.url, &location.clouds).await.map_err(|failure| {
+            log::restart::check(cluster, task, &location.url, &location.clouds).await.map_err(|failure| {
                 let what = format!("the log keeps its former storage and credentials, because it could not be started again: {}", failure.what);
                 Failure { what, ..failure }
             })?;
