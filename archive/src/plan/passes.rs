@@ -46,7 +46,16 @@ pub(super) struct Planner<'a> {
 
 impl Planner<'_> {
     pub async fn run(&self) -> Result<(Plan, ProofScope), PlanError> {
-        let mut sorted = self.find_sorted().await;
+        let sorted = self.find_sorted().await;
+        let has_parts = sorted.first_flush().is_some();
+        match self.run_with(sorted).await {
+            // A part also holds commits after the window, whose values may be in a damaged meta that the window does not need.
+            Err(PlanError::Damage(_)) if has_parts => self.run_with(Candidates::default()).await,
+            planned => planned,
+        }
+    }
+
+    async fn run_with(&self, mut sorted: Candidates) -> Result<(Plan, ProofScope), PlanError> {
         // The index still has what a compaction removed, and the chain has holes there.
         if self.migrations.compactions.is_empty() {
             // Whether a part fits is known only from all of its metas.

@@ -65,6 +65,7 @@ pub(super) async fn sorted_until(
 }
 
 /// Parts by store, for finding those of a flush.
+#[derive(Default)]
 struct Places(BTreeMap<u64, Vec<Place>>);
 
 /// The time of a part.
@@ -119,6 +120,7 @@ enum Content {
 }
 
 /// Parts that may take the place of metas. What cannot be read is no part: the log has the same.
+#[derive(Default)]
 pub struct Candidates {
     parts: Vec<(SortedPartName, ObjectInfo)>,
     contents: Vec<Content>,

@@ -93,8 +93,10 @@ impl World {
         let [first] = &self.target.unfinished[..] else {
             return Ok(false);
         };
-        let mut must = !self.target.may_refuse && first.is_same_command(attempt);
         let world = self.world_of(attempt.request);
+        // A restore of a time without data is refused, interrupted or not.
+        let has_data = !world.model.at(first.at).is_empty();
+        let mut must = has_data && !self.target.may_refuse && first.is_same_command(attempt);
         for at in [first.at, attempt.at] {
             must = must && world.probe(at, Begin::Newest).await?.is_ok();
         }

@@ -4,7 +4,7 @@ use pitr_archive::{Archive, Env};
 use pitr_format::claim::CLAIM_DIR;
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR, TRUNCATE_SAFEPOINT};
 use pitr_format::{Ts, truncate_safepoint};
-use pitr_lifecycle::steps::{Command, Reader, Sealing, Time};
+use pitr_lifecycle::steps::{Command, Harm, Reader, Sealing, Time};
 use pitr_lifecycle::{Setup, Step, World};
 
 const TRUNCATE: Step = Step::Run(Command::TruncateUntil(Time::End));
@@ -99,4 +99,30 @@ fn a_wrong_safepoint_does_not_become_final_while_the_snapshot_before_it_lacks_it
         .unwrap();
     let archive = world.block_on(Archive::open(world.shared(), Env::default()));
     assert_eq!(archive.unwrap().info.log_min(), snapshot);
+}
+
+#[test]
+fn a_compaction_does_not_make_a_restore_depend_on_a_damaged_meta() {
+    let mut world = World::new(Setup {
+        has_older_data: true,
+        is_begun_by_released: true,
+        ..Setup::default()
+    });
+    let held = world.run(&[
+        Step::BeginLongTransaction(159),
+        Step::Flush,
+        Step::Snapshot,
+        Step::Flush,
+        Step::Write(105),
+        Step::Flush,
+        Step::Damage(Harm::Changed, 2, 114, 33799),
+    ]);
+    assert!(held.is_ok(), "{held:?}");
+    let harmed: Vec<_> = world.storage.contents().harmed.keys().cloned().collect();
+    assert_eq!(
+        harmed,
+        paths(&world, |path| path.starts_with(META_DIR))[..1]
+    );
+    let compacted = world.run(&[Step::Run(Command::Compact)]);
+    assert!(compacted.is_ok(), "{compacted:?}");
 }
