@@ -61,6 +61,7 @@ mod moving_regions;
 #[path = "it/new_credentials.rs"]
 mod new_credentials;
 #[path = "it/other_tools.rs"]
+mod one_command;
 mod other_tools;
 #[path = "it/outputs.rs"]
 mod outputs;

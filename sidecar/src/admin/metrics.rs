@@ -556,6 +556,10 @@ pub enum Upkeep {
     Snapshots,
     /// Sorted parts of the log.
     Sorting,
+    /// Deletion of what is outside the retention period.
+    Retention,
+    /// Test restores.
+    Verification,
 }
 
 impl Upkeep {
@@ -564,6 +568,8 @@ impl Upkeep {
             Upkeep::Index => "index",
             Upkeep::Snapshots => "snapshots",
             Upkeep::Sorting => "sorting",
+            Upkeep::Retention => "retention",
+            Upkeep::Verification => "verification",
         }
     }
 }

@@ -15,16 +15,15 @@ use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr base make -s s3://BUCKET/daily
-  tikv-pitr base make --at -7d -s s3://BUCKET/daily
+  tikv-pitr base make -s s3://BUCKET/prod
 
-Afterwards `log truncate` can remove older snapshots and the log before them.";
+This is the earlier name of `snapshot create --from-archive`.";
 
 /// Arguments of `base make`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The moment: TSO, Unix time, `2026-11-22T09:10:28+08:00`, `-10m` or `latest`. Default: `latest`.
+    /// The point in time of the snapshot. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     #[command(flatten)]
@@ -35,18 +34,34 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// Runs the verb.
+/// Runs the command.
 pub async fn run(args: Args) -> Outcome {
-    let point = optional_point(args.at.as_deref())?;
-    let storage = storage::open_existing(&args.storage.storage)?;
-    let temp_dir = args.room.temp_dir();
-    let timeline = storage::timeline(storage, args.room.env(), temp_dir.clone()).await?;
+    make(
+        &args.storage.storage,
+        args.at.as_deref(),
+        &args.room,
+        args.output,
+    )
+    .await
+}
+
+/// Creates a snapshot from the archive at `url`, and prints the result.
+pub(super) async fn make(
+    url: &str,
+    at: Option<&str>,
+    room: &RoomArgs,
+    format: OutputArgs,
+) -> Outcome {
+    let point = optional_point(at)?;
+    let storage = storage::open_existing(url)?;
+    let temp_dir = room.temp_dir();
+    let timeline = storage::timeline(storage, room.env(), temp_dir.clone()).await?;
     let source = LogSource::at(timeline, When::given(point));
     let shown = Arc::new(Progress::default());
     let making = derived_snapshot::make(source, temp_dir, shown.clone());
     let made = progress::restoring(making, &shown).await?;
     output::warn_of(&made.warnings);
-    args.output.show(&made, || text(&made))?;
+    format.show(&made, || text(&made))?;
     Ok(Exit::Ok)
 }
 
@@ -59,7 +74,7 @@ fn text(made: &MadeSnapshot) -> String {
     }
     let began_with = match &made.began_with {
         Some(snapshot) => format!("the snapshot of {}", snapshot.local),
-        None => "the begin of the log".to_owned(),
+        None => "the start of the log".to_owned(),
     };
     let referenced = match made.referenced_files {
         0 => String::new(),

@@ -13,19 +13,25 @@ use super::args::{OutputArgs, PdArgs};
 use crate::config::{Config, findings};
 use crate::storage::{environment, environment_of};
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr check -u PD:2379 -s s3://BUCKET/prod
+  tikv-pitr check --config /etc/tikv-pitr/tikv-pitr.toml";
+
 /// Arguments of `check`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
-    /// Also the configuration of a sidecar, and the disk that it names; PD is where that says, unless told otherwise.
+    /// Also check this configuration file and its temporary directory. It supplies the defaults of `-u` and `-s`.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Also a storage that no task names yet.
+    /// Also check a storage that no task uses yet.
     #[arg(short = 's', long = "storage", value_name = "URL")]
     storage: Option<String>,
-    /// End as plugins of Nagios do: 0 for OK, 1 for a warning, 2 for a failure.
-    #[arg(long)]
+    /// Use the exit codes of Nagios plugins: 0 for OK, 1 for a warning, 2 for a failure.
+    #[arg(long, hide_short_help = true)]
     nagios: bool,
     #[command(flatten)]
     output: OutputArgs,
@@ -45,6 +51,9 @@ pub async fn run(args: Args) -> Outcome {
             Ok((config, security)) => {
                 seen = findings::look(&config, &security);
                 request.clouds = environment_of(&config.storage);
+                if let (None, Some(url)) = (&request.storage, &config.storage.url) {
+                    request.storage = Some(Location::parse(url.with_credentials())?);
+                }
                 if !args.pd.is_given() {
                     (request.endpoints, request.security) = (config.pd_endpoints, security);
                 }

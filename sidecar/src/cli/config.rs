@@ -13,10 +13,16 @@ use super::args::OutputArgs;
 use crate::config::effective::{self, Setting, Source};
 use crate::config::{self, Config, ConfigError, findings};
 
+const FILE_EXAMPLES: &str = "\
+Examples:
+  tikv-pitr config check --config /etc/tikv-pitr/tikv-pitr.toml
+  tikv-pitr config show --config /etc/tikv-pitr/tikv-pitr.toml";
+
 /// Arguments of `config check` and `config show`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = FILE_EXAMPLES)]
 pub struct FileArgs {
-    /// The configuration, TOML.
+    /// The configuration file (TOML).
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
     #[command(flatten)]
@@ -25,6 +31,7 @@ pub struct FileArgs {
 
 /// Arguments of `config schema`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  tikv-pitr config schema")]
 pub struct SchemaArgs {
     #[command(flatten)]
     output: OutputArgs,

@@ -32,6 +32,15 @@ use pitr_operations::snapshot::derived_snapshot::MadeSnapshot;
 use pitr_operations::snapshot::snapshot_export::ExportedSnapshot;
 use pitr_operations::status::sidecar_status::SidecarStatus;
 
+/// A new snapshot: of the cluster, or with `--from-archive` from the archive.
+#[derive(JsonSchema)]
+#[serde(untagged)]
+#[expect(dead_code)]
+enum CreatedSnapshot {
+    OfCluster(Box<SnapshotReport>),
+    FromArchive(Box<MadeSnapshot>),
+}
+
 /// Name and schema of every document.
 pub fn schemas() -> Vec<(&'static str, Schema)> {
     vec![
@@ -82,7 +91,9 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         ("scan", schema::<scan::Entry>()),
         ("serve", schema::<logs::Line>()),
         ("sidecar-status", schema::<SidecarStatus>()),
-        ("snapshot-create", schema::<SnapshotReport>()),
+        ("snapshot-create", schema::<CreatedSnapshot>()),
+        ("snapshot-export", schema::<ExportedSnapshot>()),
+        ("snapshot-list", schema::<super::snapshot_list::Report>()),
         ("speed-test", schema::<speed_test::Report>()),
         ("status", schema::<status::Printed>()),
         ("verify-data", schema::<verify_data::Report<'static>>()),
@@ -174,6 +185,88 @@ mod tests {
     fn the_reference_of_error_codes_in_docs_is_that_of_the_table() {
         let page = ("errors.md".to_owned(), codes::reference());
         same_in_docs("", "errors.md", BTreeMap::from([page]));
+    }
+
+    /// Appends the section of a command, and those of its subcommands.
+    fn describe(command: &clap::Command, page: &mut String) {
+        let is_listed = |sub: &&clap::Command| !sub.is_hide_set() && sub.get_name() != "help";
+        if let Some(examples) = command.get_after_help() {
+            let name = command
+                .get_bin_name()
+                .unwrap()
+                .trim_start_matches("tikv-pitr ");
+            let about = command.get_about().unwrap();
+            let examples = examples.to_string();
+            let (commands, text) = examples.split_once("\n\n").unwrap_or((&examples, ""));
+            let commands = commands
+                .replace("Examples:", "")
+                .replace("\n  tikv-pitr", "\n$ tikv-pitr");
+            *page += &format!("\n## {name}\n\n{about}.\n\n```console{commands}\n```\n\n");
+            if !text.is_empty() {
+                *page += &format!("{text}\n\n");
+            }
+            *page += "| Argument | Description |\n|---|---|\n";
+            for arg in command
+                .get_arguments()
+                .filter(|arg| !arg.is_hide_set() && arg.get_id() != "help")
+            {
+                let short = arg
+                    .get_short()
+                    .map_or(String::new(), |short| format!("`-{short}`, "));
+                let help = arg.get_long_help().or(arg.get_help()).unwrap().to_string();
+                let defaults = arg
+                    .get_default_values()
+                    .iter()
+                    .filter(|_| arg.get_action().takes_values());
+                let default: String = defaults
+                    .map(|value| format!(" (default: `{}`)", value.display()))
+                    .collect();
+                *page += &format!(
+                    "| {short}`{arg}` | {}{default} |\n",
+                    help.replace('\n', " ").replace('|', "\\|")
+                );
+            }
+        }
+        for sub in command.get_subcommands().filter(is_listed) {
+            describe(sub, page);
+        }
+    }
+
+    #[test]
+    fn the_reference_of_commands_in_docs_is_that_of_the_help() {
+        let mut program = super::super::Cli::command();
+        program.build();
+        let mut page = "# Commands\n\nThis page is generated from `--help`.\n".to_owned();
+        describe(&program, &mut page);
+        same_in_docs(
+            "",
+            "commands.md",
+            BTreeMap::from([("commands.md".to_owned(), page)]),
+        );
+    }
+
+    #[test]
+    fn every_command_has_an_example_of_itself() {
+        let mut found = Vec::new();
+        verbs(&super::super::Cli::command(), "", &mut found);
+        found.retain(|(name, command)| {
+            let examples = command
+                .get_after_help()
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            let own = format!(
+                "tikv-pitr-{}",
+                name.replace("base-export", "snapshot-export")
+            );
+            !examples.starts_with("Examples:\n") || !examples.replace(' ', "-").contains(&own)
+        });
+        assert_eq!(
+            found
+                .iter()
+                .map(|(name, _)| name.as_str())
+                .collect::<Vec<_>>(),
+            [""; 0]
+        );
     }
 
     /// Paths of all verbs, `log start` as `log-start`.

@@ -11,7 +11,7 @@ use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::log::already_running;
 use pitr_operations::log::notes::Note;
 use pitr_operations::log::start::{self, Request, Started};
-use pitr_operations::preflight::{Exception, prefix_overlap};
+use pitr_operations::preflight::{Exception, own_log_backup, prefix_overlap};
 use pitr_operations::ranges;
 use pitr_operations::snapshot::backup::{self, Progress, SnapshotReport};
 use pitr_operations::snapshot::due;
@@ -23,8 +23,16 @@ use serde::Serialize;
 use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_end, optional_point};
 use super::{Outcome, backup_txn, output};
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr log start -u PD:2379 --task-name daily -s s3://BUCKET/daily --with-snapshot
+  tikv-pitr log start -u PD:2379 --task-name home -s s3://BUCKET/home --volume home --with-snapshot
+
+The log advances only while `serve` runs. For a log of all keys, `tikv-pitr serve -u PD:2379 -s URL` is enough.";
+
 /// Arguments of `log start`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
@@ -33,51 +41,62 @@ pub struct Args {
     /// Name of the task.
     #[arg(long, value_name = "NAME")]
     task_name: String,
-    /// Begin of the log: TSO, time, `-10m`. Default: now.
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    /// Start of the log: a TSO, a time, or `-10m`. Default: now.
+    #[arg(
+        long,
+        value_name = "TIME",
+        allow_hyphen_values = true,
+        hide_short_help = true
+    )]
     start_ts: Option<String>,
-    /// End of the log: TSO or time. The archive never promises more, and nothing is tailed once it
-    /// reaches it. Default: none.
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    /// End of the log: a TSO or a time. Later changes are not logged. Default: none.
+    #[arg(
+        long,
+        value_name = "TIME",
+        allow_hyphen_values = true,
+        hide_short_help = true
+    )]
     end_ts: Option<String>,
     #[command(flatten)]
     ranges: RangeArgs,
-    /// Who tails the stores and writes the log: sidecars, or TiKV's own log backup (`builtin`), for which one
-    /// `serve` with the same `source` coordinates. Asks each store whether it fits.
-    #[arg(long, value_enum, value_name = "SOURCE", default_value_t)]
-    source: Source,
-    /// Start although the TiKV (7.5.5, 8.4.0 to 8.5.3, betas of 9.0) can abort while its changes are tailed.
-    #[arg(long)]
+    /// Who writes the log. Default: `builtin` if the log backup of TiKV is enabled, otherwise `cdc`.
+    #[arg(long, value_enum, value_name = "SOURCE", hide_short_help = true)]
+    source: Option<Source>,
+    /// Start on a TiKV version (7.5.5, 8.4.0 to 8.5.3, betas of 9.0) that can abort while sidecars read its changes.
+    #[arg(long, hide_short_help = true)]
     allow_unsafe_version: bool,
-    /// Start although there are keys that begin with `r`, whose changes TiKV's change stream loses.
-    #[arg(long)]
+    /// Start although there are keys that begin with `r`, whose changes sidecars cannot log.
+    #[arg(long, hide_short_help = true)]
     allow_r: bool,
-    /// Start although the regions hold RawKV keys shorter than 8 bytes: a write to one of them ends the TiKV
-    /// while its changes are tailed. Such keys are looked for, for 10 s at most.
-    #[arg(long)]
+    /// Start although there are RawKV keys shorter than 8 bytes. A write to such a key crashes TiKV while a log runs. The search for them
+    /// takes at most 10 s.
+    #[arg(long, hide_short_help = true)]
     allow_raw_keys: bool,
-    /// Start although the storage ignores the condition that an object is written only if there is none, so that it
-    /// cannot keep two tasks apart. No other one may ever be given this storage.
-    #[arg(long)]
+    /// Start although the storage does not support conditional writes. No other task may ever use this storage.
+    #[arg(long, hide_short_help = true)]
     single_writer: bool,
-    /// Go on with an archive into which another cluster wrote: this one at its old addresses, or a copy of it. What a
-    /// copy wrote is taken out. Waits 2 minutes for a sign of it.
-    #[arg(long)]
+    /// Continue an archive that this cluster wrote at other addresses, or that a copy of it wrote to. The files of a copy are moved out
+    /// of the log. Waits 2 minutes to see whether the copy is still running.
+    #[arg(long, hide_short_help = true)]
     take_over: bool,
-    /// Go on with an archive into which another tool logged this very cluster since the last `log stop`, such as `br`.
-    /// Never after disks were set back to an older copy.
-    #[arg(long)]
+    /// Continue an archive that another tool, such as `br`, wrote for this cluster since the last `log stop`. Never use this after disks
+    /// were rolled back.
+    #[arg(long, hide_short_help = true)]
     same_history: bool,
-    /// Give the TiKVs the keys that this process has for the storage, as BR does: they write snapshots into it, and with
-    /// `--source builtin` the log. They are kept in PD. Default: only keys in the URL.
+    /// Give the TiKVs the storage credentials of this process, as BR does. They are stored in PD. Default: only credentials in the URL.
     #[arg(long)]
     send_credentials_to_tikv: bool,
-    /// Also take a snapshot into the archive, so that it brings back data from before the log too. Given again, it
-    /// finishes one that was interrupted. `--source builtin` and sidecars alike.
-    #[arg(long)]
+    /// Also take a snapshot, so that data from before the log can be restored. Run the command again to finish an interrupted snapshot.
+    #[arg(long = "with-snapshot", alias = "with-base")]
     with_base: bool,
-    /// MiB a second that each store may write for the snapshot. Default: as fast as it can.
-    #[arg(long, value_name = "MIB", default_value_t = 0, requires = "with_base")]
+    /// MiB per second that each store may write for the snapshot. Default: no limit.
+    #[arg(
+        long,
+        value_name = "MIB",
+        default_value_t = 0,
+        requires = "with_base",
+        hide_short_help = true
+    )]
     ratelimit: u64,
     #[command(flatten)]
     output: OutputArgs,
@@ -128,6 +147,10 @@ pub async fn run(args: Args) -> Outcome {
     let start = optional_point(args.start_ts.as_deref())?;
     let end = optional_end(args.end_ts.as_deref())?;
     let cluster = args.pd.connect().await?;
+    let source = match args.source {
+        Some(source) => source,
+        None => own_log_backup::detect_source(&cluster).await?,
+    };
     let request = Request {
         task: args.task_name.clone(),
         storage_url: args.storage.storage.clone(),
@@ -135,7 +158,7 @@ pub async fn run(args: Args) -> Outcome {
         start,
         end,
         ranges: wanted,
-        source: args.source,
+        source,
         exceptions: args.exceptions(),
         take_over: args.take_over,
         same_history: args.same_history,
@@ -149,7 +172,7 @@ pub async fn run(args: Args) -> Outcome {
         }
         started => started?,
     };
-    for trouble in check::of_new_log(&cluster, args.source).await.troubles() {
+    for trouble in check::of_new_log(&cluster, source).await.troubles() {
         output::say(&format!("check: {trouble}"));
     }
     // The task is there: what else could be said of its prefixes must not make it a failure.
@@ -194,10 +217,12 @@ async fn snapshot(
         written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
     };
     let Some(due) = due::find_due(cluster, &request, None).await? else {
-        output::say("the log runs, and the archive has a snapshot already");
+        output::say(
+            "the log is running, and the archive already has a snapshot; `tikv-pitr snapshot create` takes another",
+        );
         return Ok(None);
     };
-    output::say("the log runs; the stores write a snapshot now");
+    output::say("the log is running; taking a snapshot");
     backup_txn::announce(cluster, &request).await;
     let taking = due::take(cluster, request, due, &how_far);
     let taken = backup_txn::shown(taking, &how_far).await?;

@@ -16,8 +16,9 @@ use super::{Cli, Outcome};
 
 /// Arguments of `man`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  tikv-pitr man --dir /usr/local/share/man/man1")]
 pub struct Args {
-    /// Write one file a verb here; without it all pages are printed.
+    /// Write one file per command to this directory. Default: print all pages.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     #[command(flatten)]
@@ -70,7 +71,7 @@ fn render(command: &Command, pages: &mut Vec<Page>) -> io::Result<()> {
         file: man.get_filename(),
         roff: Some(String::from_utf8_lossy(&roff).into_owned()),
     });
-    for sub in command.get_subcommands().filter(|sub| !sub.is_hide_set()) {
+    for sub in command.get_subcommands() {
         if sub.get_name() != "help" {
             render(sub, pages)?;
         }

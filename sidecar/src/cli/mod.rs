@@ -19,6 +19,7 @@ mod estimate;
 mod explain;
 mod gaps;
 mod get;
+mod help;
 mod history;
 mod interrupt;
 mod keep;
@@ -38,6 +39,8 @@ mod operator;
 pub(crate) mod output;
 mod past_args;
 mod progress;
+#[cfg(test)]
+mod quoted_commands;
 mod reading;
 mod repeated_warnings;
 mod restore_abort;
@@ -50,6 +53,7 @@ mod result_file;
 mod scan;
 mod serve;
 mod snapshot_create;
+mod snapshot_list;
 mod speed_test;
 mod status;
 mod verify_data;
@@ -85,14 +89,13 @@ const STUCK_OUTPUT: Duration = Duration::from_secs(5);
 /// Name of the binary.
 const NAME: &str = "tikv-pitr";
 
-/// Point-in-time recovery for TiKV: keeps a log of every change in object storage and brings a
-/// store back to a chosen second.
+/// Point-in-time recovery for TiKV: logs every change to object storage, and restores the data to any second.
 #[derive(Debug, Parser)]
-#[command(name = NAME, version, max_term_width = 100)]
+#[command(name = NAME, version, max_term_width = 100, help_template = help::overview::<Verb>())]
 struct Cli {
-    /// Also write the JSON document that the verb prints last into this file, in at most 4096 bytes. For containers: Kubernetes
-    /// shows `/dev/termination-log` in the status of the pod.
-    #[arg(long, value_name = "FILE")]
+    /// Also write the last JSON document to this file, shortened to 4096 bytes. Kubernetes shows `/dev/termination-log` in the status of
+    /// a pod.
+    #[arg(long, value_name = "FILE", hide_short_help = true)]
     result_file: Option<PathBuf>,
     #[command(subcommand)]
     verb: Verb,
@@ -100,70 +103,70 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Run the sidecar of one store.
+    /// Protect a cluster: log changes, take snapshots, apply retention.
     Serve(serve::Args),
-    /// Show everything on one page: lag and what holds it, rate, memory, recoverable window.
+    /// Show whether the cluster is protected, and what can be restored.
     Status(status::Args),
-    /// Say whether everything is there that a log and a restore need, and how to mend what is not.
+    /// Check the cluster, the storage and the configuration.
     Check(check::Args),
-    /// Life cycle of a log backup.
+    /// Start, stop, pause and truncate logs by hand.
     #[command(subcommand)]
     Log(LogVerb),
-    /// Copy a living cluster.
+    /// Take a standalone snapshot of a running cluster.
     #[command(subcommand)]
     Backup(BackupVerb),
-    /// Take snapshots of a running cluster into its archive.
+    /// Create, list and export the snapshots of an archive.
     #[command(subcommand)]
     Snapshot(SnapshotVerb),
-    /// Make snapshots of an archive, without its cluster.
-    #[command(subcommand)]
+    /// Earlier names of `snapshot create --from-archive` and `snapshot export`.
+    #[command(subcommand, hide = true)]
     Base(BaseVerb),
-    /// Bring data back.
+    /// Restore a cluster or a JuiceFS volume to a point in time.
     #[command(subcommand)]
     Restore(RestoreVerb),
-    /// Check an archive or a cluster.
+    /// Verify an archive, or test a restore.
     #[command(subcommand)]
     Verify(VerifyVerb),
-    /// Serve an archive as a read-only cluster of a moment, without a restore.
+    /// Serve a point in time as a read-only cluster.
     View(Box<view::Args>),
-    /// Print the value that a key had.
+    /// Print the value of a key at a point in time.
     Get(Box<get::Args>),
-    /// List the keys and values of a moment.
+    /// List keys and values at a point in time.
     Scan(Box<scan::Args>),
-    /// List every value that a key had, with its time.
+    /// List all versions of a key.
     History(Box<history::Args>),
-    /// List what changed between two moments, or find when a folder was last complete.
+    /// List changes between two times, or find when a folder was deleted.
     Diff(Box<diff::Args>),
-    /// Say whether an archive holds every change, and what is missing.
+    /// Report changes that are missing from an archive.
     Gaps(gaps::Args),
-    /// Say what an archive costs in a month, and about how long a restore takes.
+    /// Estimate the monthly cost and the restore time.
     Estimate(estimate::Args),
-    /// Hold a moment of an archive against `log truncate`; without a name, list what is held.
+    /// Protect a point in time from deletion, or list such holds.
     Keep(keep::Args),
-    /// Let go of a moment that `keep` holds.
+    /// Remove a hold that `keep` created.
     Release(keep::ReleaseArgs),
-    /// Look into an archive: objects, totals, records.
+    /// Inspect the objects and records of an archive.
     #[command(subcommand)]
     Archive(archive::Verb),
-    /// List the JuiceFS volumes of a cluster.
+    /// List JuiceFS volumes, and recover deleted files.
     Volumes(Box<volumes::Args>),
-    /// Write what a bug report needs into one file, without secrets.
+    /// Collect a support bundle without secrets.
     Diagnose(diagnose::Args),
-    /// Measure this machine and a storage.
+    /// Measure the speed of this machine and a storage.
     SpeedTest(speed_test::Args),
-    /// Look at a configuration file without starting anything.
+    /// Check or show a configuration file.
     #[command(subcommand)]
     Config(ConfigVerb),
     /// Protect clusters on Kubernetes.
     #[command(subcommand)]
     Operator(operator::Verb),
-    /// Print the page of an error code; without a code, list all.
+    /// Explain an error code, or list all codes.
     Explain(explain::Args),
-    /// Print the script that completes verbs and flags in a shell.
+    /// Print a shell completion script.
     Completions(completions::Args),
-    /// Print the manual pages, or write them to a directory.
+    /// Print or install the manual pages.
     Man(man::Args),
-    /// Print version, commit and the forms of data that this binary knows.
+    /// Print the version and the supported formats.
     Version(version::Args),
 }
 
@@ -180,31 +183,31 @@ impl Verb {
 
 #[derive(Debug, Subcommand)]
 enum LogVerb {
-    /// Register a task, so that the sidecars begin to write its log.
+    /// Start or continue a log.
     Start(log_start::Args),
-    /// Stop tailing for a while; GC is held and the checkpoint stays.
+    /// Pause a log. GC stays blocked at its checkpoint.
     Pause(log_pause::Args),
-    /// Go on with a paused task from its checkpoint.
+    /// Resume a paused log from its checkpoint.
     Resume(log_resume::Args),
-    /// List the registered tasks.
+    /// List the log tasks.
     List(log_list::Args),
-    /// Show the tasks and how far their logs reach.
+    /// Show the progress of each log.
     Status(log_status::Args),
-    /// Remove a task; its archive stays.
+    /// Stop a log. Its archive remains.
     Stop(log_stop::Args),
-    /// Show the time window that an archive covers.
+    /// Show the time range of an archive.
     Metadata(log_metadata::Args),
-    /// Sort the log of an archive, so that restores of a long time read it faster.
+    /// Sort a long log, so that restores read it faster.
     Compact(log_compact::Args),
-    /// Remove what of an archive no kept moment needs: old log files and snapshots.
+    /// Delete log files and snapshots outside the retention period.
     Truncate(log_truncate::Args),
 }
 
 #[derive(Debug, Subcommand)]
 enum ConfigVerb {
-    /// Check a file.
+    /// Check a configuration file.
     Check(config::FileArgs),
-    /// Show every key with its value and where that comes from.
+    /// Show every setting with its value and origin.
     Show(config::FileArgs),
     /// Print the JSON schema of the configuration.
     Schema(config::SchemaArgs),
@@ -212,49 +215,53 @@ enum ConfigVerb {
 
 #[derive(Debug, Subcommand)]
 enum BackupVerb {
-    /// Take a snapshot of transactional data, as `br restore txn` reads it.
+    /// Take a snapshot of a running cluster, in the format of `br backup txn`.
     Txn(backup_txn::Args),
-    /// Change how fast the stores write snapshots that are being taken.
+    /// Change the rate limit of snapshots in progress.
     Ratelimit(backup_ratelimit::Args),
 }
 
 #[derive(Debug, Subcommand)]
 enum SnapshotVerb {
-    /// Take a snapshot of the cluster now, into the archive of a running log.
+    /// Add a snapshot to an archive now.
     Create(snapshot_create::Args),
+    /// List the snapshots of an archive.
+    List(snapshot_list::Args),
+    /// Copy a snapshot out of an archive, for `br restore txn`.
+    Export(base_export::Args),
 }
 
 #[derive(Debug, Subcommand)]
 enum BaseVerb {
-    /// Make a new snapshot in an archive, of its newest snapshot and the changes since then.
+    /// Create a snapshot from the previous one and the log.
     Make(base_make::Args),
-    /// Copy a snapshot out of an archive, with all of its files, for `br restore txn`.
+    /// Copy a snapshot out of an archive, for `br restore txn`.
     Export(base_export::Args),
 }
 
 #[derive(Debug, Subcommand)]
 enum RestoreVerb {
-    /// Restore an archive into an empty cluster, up to a point in time.
+    /// Restore an archive to a point in time.
     Point(Box<restore_point::Args>),
-    /// Restore a snapshot alone into an empty cluster: of `backup txn`, ours or BR's.
+    /// Restore a standalone snapshot into an empty cluster.
     Txn(restore_txn::Args),
-    /// Show how far a restore is that runs or was interrupted.
+    /// Show the progress of a running or interrupted restore.
     Status(restore_status::Args),
-    /// Give up a restore that runs or was interrupted; what was written stays.
+    /// Abort a restore. Data that it has written remains.
     Abort(restore_status::AbortArgs),
-    /// Change how fast restores that run send to the stores.
+    /// Change the rate limit of running restores.
     Ratelimit(restore_ratelimit::Args),
 }
 
 #[derive(Debug, Subcommand)]
 enum VerifyVerb {
-    /// Check every object of an archive: digests, counts, bounds, what is missing or too much.
+    /// Read every object of an archive and check its checksum.
     Data(verify_data::Args),
-    /// Restore a moment into a temporary directory, piece by piece, and see whether it is what the archive holds.
+    /// Test a restore in a temporary directory.
     Restore(Box<verify_restore::Args>),
-    /// The same, and compare it with what a running cluster showed then.
+    /// Test a restore, and compare the result with the running cluster.
     Live(Box<verify_restore::LiveArgs>),
-    /// Print the digest over what a running cluster shows at one moment.
+    /// Print a digest of the data in a cluster at a point in time.
     Scan(verify_scan::Args),
 }
 
@@ -335,7 +342,12 @@ async fn dispatch(verb: Verb) -> Outcome {
             interruptible(|| snapshot_create::run(args)).await
         }
         Verb::Base(BaseVerb::Make(args)) => interruptible(|| base_make::run(args)).await,
-        Verb::Base(BaseVerb::Export(args)) => interruptible(|| base_export::run(args)).await,
+        Verb::Snapshot(SnapshotVerb::List(args)) => {
+            interruptible(|| snapshot_list::run(args)).await
+        }
+        Verb::Snapshot(SnapshotVerb::Export(args)) | Verb::Base(BaseVerb::Export(args)) => {
+            interruptible(|| base_export::run(args)).await
+        }
         Verb::Restore(RestoreVerb::Txn(args)) => boxed(|| restore_txn::run(args)).await,
         Verb::Restore(RestoreVerb::Point(args)) => boxed(|| restore_point::run(*args)).await,
         Verb::Restore(RestoreVerb::Status(args)) => {
@@ -400,7 +412,7 @@ async fn interruptible<F: Future<Output = Outcome>>(verb: impl FnOnce() -> F) ->
     let outcome = tokio::select! {
         outcome = boxed(verb) => outcome,
         () = interrupt.received() => Err(Failure::new(Code::Interrupted, "interrupted")
-            .effect("what was written so far stays; the verb can be run again")),
+            .effect("data that was written remains; the command can be run again")),
     };
     watch.abort();
     outcome

@@ -16,6 +16,8 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
+/// The client of object storages logs each retry, at the level INFO.
+const STORAGE_RETRIES: &str = "object_store";
 /// Warnings of one kind that are written before any is left out.
 const BURST: u32 = 10;
 /// After that, one is written this often.
@@ -76,7 +78,10 @@ impl Repeats {
 impl<S: Subscriber> Layer<S> for RepeatedWarnings {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         LEFT_OUT.set(0);
-        if *event.metadata().level() > Level::WARN {
+        let metadata = event.metadata();
+        let is_retry =
+            *metadata.level() == Level::INFO && metadata.target().starts_with(STORAGE_RETRIES);
+        if *metadata.level() > Level::WARN && !is_retry {
             return true;
         }
         let mut task = TaskName::default();
@@ -89,7 +94,7 @@ impl<S: Subscriber> Layer<S> for RepeatedWarnings {
         if kinds.len() >= MAX_KINDS {
             kinds.clear();
         }
-        let kind = (event.metadata().callsite(), task.0);
+        let kind = (metadata.callsite(), task.0);
         let repeats = kinds.entry(kind).or_insert_with(|| Repeats::new(now));
         let admitted = repeats.admit(now);
         LEFT_OUT.set(admitted.unwrap_or_default());
@@ -127,5 +132,29 @@ mod tests {
         let next = began + Duration::from_secs(90_000);
         let again = (0..20).filter_map(|at| repeats.admit(next + Duration::from_secs(at)));
         assert_eq!(again.count(), 10);
+    }
+
+    #[test]
+    fn retries_of_the_storage_client_are_limited_like_warnings() {
+        use std::sync::Arc;
+        use std::sync::atomic::{AtomicU32, Ordering};
+
+        use tracing_subscriber::layer::SubscriberExt;
+
+        struct Count(Arc<AtomicU32>);
+        impl<S: Subscriber> Layer<S> for Count {
+            fn on_event(&self, _: &Event<'_>, _: Context<'_, S>) {
+                self.0.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        let written = Arc::new(AtomicU32::new(0));
+        let log = tracing_subscriber::registry().with(RepeatedWarnings::default());
+        tracing::subscriber::with_default(log.with(Count(written.clone())), || {
+            for _ in 0..100 {
+                tracing::info!(target: "object_store::client::retry", "retrying");
+                tracing::info!("progress");
+            }
+        });
+        assert_eq!(written.load(Ordering::Relaxed), BURST + 100);
     }
 }

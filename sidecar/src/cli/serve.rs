@@ -1,4 +1,4 @@
-//! `serve`: runs the sidecar until a signal. The first one makes a last flush, the second ends the
+//! `serve`: runs the daemon until a signal. The first one makes a last flush, the second ends the
 //! process at once.
 
 use std::path::PathBuf;
@@ -9,25 +9,127 @@ use tokio::sync::watch;
 
 use super::Outcome;
 use super::interrupt::Interrupt;
-use crate::config::{self, Config};
+use crate::config::{self, Config, Overrides};
 use crate::serve;
+
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --retention 7d
+  tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --store-address STORE:20160
+  tikv-pitr serve --config /etc/tikv-pitr/tikv-pitr.toml
+
+Keep it running. With `-s` it starts or continues the log, takes snapshots, and tests a restore every day. Nothing is deleted without
+`--retention`.";
 
 /// Arguments of `serve`.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = config::help())]
+#[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{}", config::help()))]
 pub struct Args {
-    /// The configuration, TOML.
+    /// Client URLs of PD, separated by commas. The default port is 2379.
+    #[arg(
+        short = 'u',
+        long,
+        value_name = "URL",
+        value_delimiter = ',',
+        required_unless_present = "config"
+    )]
+    pd: Vec<String>,
+    /// The archive, for example `s3://BUCKET/prod`. Without it, only tasks of `log start` are served.
+    #[arg(short = 's', long, value_name = "URL")]
+    storage: Option<String>,
+    /// How far back the archive must be restorable, for example `7d`. Older data is deleted.
+    #[arg(long, value_name = "DURATION")]
+    retention: Option<String>,
+    /// Give the TiKVs the storage credentials of this process, as BR does. They are stored in PD.
+    #[arg(long)]
+    send_credentials_to_tikv: bool,
+    /// Run as the sidecar of this store and write its log. Default: TiKV writes the log.
+    #[arg(long, value_name = "HOST:PORT")]
+    store_address: Option<String>,
+    /// Listen address of the status page and the metrics. Default: 127.0.0.1:20190.
+    #[arg(long, value_name = "IP:PORT")]
+    status_addr: Option<String>,
+    /// A configuration file (TOML). Flags take precedence.
     #[arg(long, value_name = "FILE")]
-    config: PathBuf,
-    /// Write the log as JSON, one object a line.
+    config: Option<PathBuf>,
+    /// Any setting of the configuration file. May be repeated.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_setting)]
+    set: Vec<(String, String)>,
+    /// Name of a new task. Default: `pitr`.
+    #[arg(long, value_name = "NAME", hide_short_help = true)]
+    task_name: Option<String>,
+    /// Who writes the log. Default: `cdc` with a store address, otherwise `builtin`.
+    #[arg(long, value_name = "SOURCE", value_parser = ["builtin", "cdc"], hide_short_help = true)]
+    source: Option<String>,
+    /// Directory for temporary files, used by this process only.
+    #[arg(long, value_name = "DIR", hide_short_help = true)]
+    temp_dir: Option<String>,
+    /// CA certificate of a cluster with TLS (PEM).
+    #[arg(long, value_name = "FILE", hide_short_help = true)]
+    ca: Option<String>,
+    /// Certificate of this process (PEM).
+    #[arg(long, value_name = "FILE", hide_short_help = true)]
+    cert: Option<String>,
+    /// Private key of the certificate (PEM, not encrypted).
+    #[arg(long, value_name = "FILE", hide_short_help = true)]
+    key: Option<String>,
+    /// The name in the certificates of PD and the stores, if it differs from their host names.
+    #[arg(long, value_name = "NAME", hide_short_help = true)]
+    tls_domain_name: Option<String>,
+    /// Write the log of the process as JSON, one object per line.
     #[arg(long)]
     pub(super) json: bool,
 }
 
-/// Runs the verb.
+fn parse_setting(text: &str) -> Result<(String, String), &'static str> {
+    let (key, value) = text
+        .split_once('=')
+        .ok_or("write KEY=VALUE, for example `snapshot-interval=12h`")?;
+    Ok((key.trim().to_owned(), value.trim().to_owned()))
+}
+
+impl Args {
+    fn into_config(self) -> Result<Config, Failure> {
+        let mut flags = Overrides::default();
+        for (key, value) in &self.set {
+            flags.set_text(key, value);
+        }
+        flags.set("pd-endpoints", Some(self.pd).filter(|pd| !pd.is_empty()));
+        flags.set(
+            "storage.send-credentials-to-tikv",
+            self.send_credentials_to_tikv.then_some(true),
+        );
+        for (key, value) in [
+            ("storage.url", self.storage),
+            ("retention", self.retention),
+            ("task-name", self.task_name),
+            ("source", self.source),
+            ("store-address", self.store_address),
+            ("status-addr", self.status_addr),
+            ("temp-path", self.temp_dir),
+            ("security.ca-path", self.ca),
+            ("security.cert-path", self.cert),
+            ("security.key-path", self.key),
+            ("security.domain-name", self.tls_domain_name),
+        ] {
+            flags.set(key, value);
+        }
+        let Some(file) = &self.config else {
+            return Config::parse_with("", &flags).map_err(|error| {
+                Failure::from_error(Code::BadConfig, &error)
+                    .at("the command line")
+                    .action("correct the flag; `tikv-pitr serve --help` lists all settings")
+            });
+        };
+        config::read(file)
+            .and_then(|text| Config::parse_with(&text, &flags))
+            .map_err(|error| super::config::bad(file, &error))
+    }
+}
+
+/// Runs the command.
 pub async fn run(args: Args) -> Outcome {
-    let config =
-        Config::load(&args.config).map_err(|error| super::config::bad(&args.config, &error))?;
+    let config = args.into_config()?;
     let (stop, stopped) = watch::channel(false);
     let mut interrupt = Interrupt::listen()?;
     let serving = serve::serve(config, stopped);
@@ -43,7 +145,7 @@ pub async fn run(args: Args) -> Outcome {
             return Err(Failure::new(Code::Interrupted, "ended by a second signal")
                 .effect("what was not flushed is read again at the next start"));
         }
-        tracing::info!("stopping after a last flush; a second signal ends at once");
+        tracing::info!("stopping after a last flush; a second signal stops immediately");
         // The sidecar may have ended by itself at the same moment.
         let _ = stop.send(true);
     }

@@ -1,49 +1,84 @@
-//! `snapshot create`: a snapshot of the cluster into the archive of a running log.
+//! `snapshot create`: a new snapshot in an archive, of the cluster or from the archive itself.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use pitr_operations::failure::Exit;
+use pitr_cluster::tasks::Task;
+use pitr_format::place::is_same_place;
+use pitr_operations::cluster::Cluster;
+use pitr_operations::codes::Code;
+use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::log;
 use pitr_operations::snapshot::backup::{Progress, Request};
 use pitr_operations::snapshot::due;
+use pitr_storage::Location;
 
-use super::args::{OutputArgs, TaskArgs};
-use super::{Outcome, backup_txn};
+use super::args::{OutputArgs, PdArgs};
+use super::verify_restore::RoomArgs;
+use super::{Outcome, backup_txn, base_make};
 use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr snapshot create -u PD:2379 --task-name daily
+  tikv-pitr snapshot create -u PD:2379
+  tikv-pitr snapshot create --from-archive -s s3://BUCKET/prod --at -7d
 
-A restore to a later time begins with this snapshot, so it needs nothing that the log lacks before. After an interruption, run the same
-command again.";
+Restores to a later time begin with the new snapshot. After an interruption, run the command again.";
 
 /// Arguments of `snapshot create`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
-    task: TaskArgs,
-    /// MiB a second that each store may write. Default: no limit.
-    #[arg(long, value_name = "MIB", default_value_t = 0)]
-    ratelimit: u64,
+    pd: PdArgs,
+    /// The task whose archive gets the snapshot. Default: the only task.
+    #[arg(long, value_name = "NAME")]
+    task_name: Option<String>,
+    /// The archive that gets the snapshot.
+    #[arg(short = 's', long, value_name = "URL")]
+    storage: Option<String>,
+    /// Build the snapshot from the previous one and the log, without the cluster. It lacks changes that are in no log.
+    #[arg(long, requires = "storage", conflicts_with_all = ["pd", "task_name", "ratelimit"])]
+    from_archive: bool,
+    /// With `--from-archive`: the point in time of the snapshot. Default: `latest`.
+    #[arg(
+        long,
+        value_name = "TIME",
+        allow_hyphen_values = true,
+        requires = "from_archive"
+    )]
+    at: Option<String>,
+    /// MiB per second that each store may write. Default: no limit.
+    #[arg(long, value_name = "MIB")]
+    ratelimit: Option<u64>,
+    #[command(flatten)]
+    room: RoomArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// Runs the verb.
+/// Runs the command.
 pub async fn run(args: Args) -> Outcome {
-    let cluster = args.task.pd.connect().await?;
-    let task = log::find_task(&cluster, &args.task.task_name).await?;
+    if let Some(url) = args.storage.as_deref().filter(|_| args.from_archive) {
+        return Box::pin(base_make::make(
+            url,
+            args.at.as_deref(),
+            &args.room,
+            args.output,
+        ))
+        .await;
+    }
+    let cluster = args.pd.connect().await?;
+    let task = choose_task(&cluster, &args).await?;
+    let rate_limit = args.ratelimit.unwrap_or_default().saturating_mul(1 << 20);
     let request = Request {
         storage: task.info.storage.unwrap_or_default(),
         clouds: storage::environment(),
         ranges: task.ranges,
         at: None,
         archive: None,
-        rate_limit: Arc::new(AtomicU64::new(args.ratelimit.saturating_mul(1 << 20))),
+        rate_limit: Arc::new(AtomicU64::new(rate_limit)),
         written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
     };
     backup_txn::announce(&cluster, &request).await;
@@ -54,4 +89,34 @@ pub async fn run(args: Args) -> Outcome {
         args.output.show(&report, || backup_txn::text(&report))?;
     }
     Ok(Exit::Ok)
+}
+
+/// The only task that matches `--task-name` and `-s`.
+async fn choose_task(cluster: &Cluster, args: &Args) -> Result<Task, Failure> {
+    let mut tasks = match &args.task_name {
+        Some(name) => vec![log::find_task(cluster, name).await?],
+        None => cluster.tasks.list().await?.0,
+    };
+    let mut missing = "no log is running".to_owned();
+    if let Some(url) = &args.storage {
+        let location = Location::parse(url)?;
+        let wanted = location.to_backend()?;
+        tasks.retain(|task| {
+            task.info
+                .storage
+                .as_ref()
+                .is_some_and(|used| is_same_place(used, &wanted))
+        });
+        missing = format!("no such task writes to {}", location.uri());
+    }
+    if tasks.len() > 1 {
+        let names: Vec<_> = tasks.iter().map(|task| &task.name).collect();
+        let what = format!("the cluster has several tasks: {names:?}");
+        return Err(Failure::new(Code::BadArguments, what).action("choose one with `--task-name`"));
+    }
+    tasks.pop().ok_or_else(|| {
+        Failure::new(Code::TaskNotFound, missing).action(
+            "`tikv-pitr serve -u PD:2379 -s URL` starts a log with a snapshot; `tikv-pitr backup txn -u PD:2379 -s URL` takes a snapshot without a log",
+        )
+    })
 }

@@ -3,11 +3,35 @@
 use std::path::Path;
 
 use pitr_cluster::tls::{Security, Standing};
+use pitr_operations::Source;
 use pitr_operations::preflight::report::{Report, Verdict};
 use pitr_operations::time;
 use rustix::fs::statvfs;
 
+use super::effective::{self, Source as Origin};
 use super::{ByteSize, Config};
+
+/// Keys that only the sidecar of a store uses.
+const SIDECAR_KEYS: &[&str] = &[
+    "allow-unsafe-version",
+    "front-status-addr",
+    "store-status-addr",
+    "log-backup-addr",
+    "advertise-log-backup-addr",
+    "temp-file-quota",
+    "log-backup.file-size-limit",
+    "log-backup.num-threads",
+];
+/// Keys that only a process uses which may be elected as coordinator.
+const COORDINATOR_KEYS: &[&str] = &[
+    "retention",
+    "snapshot-interval",
+    "snapshot-schedule",
+    "base-make-after",
+    "verify-restore-interval",
+    "pause-lag-limit",
+    "unlogged-check-interval",
+];
 
 /// The first lines of `check`.
 pub fn look(config: &Config, security: &Security) -> Report {
@@ -19,8 +43,10 @@ pub fn look(config: &Config, security: &Security) -> Report {
     for (warning, action) in warnings {
         report.mend("configuration", Verdict::Warn, warning, action);
     }
-    let dir = config.temp_path.clone().unwrap_or_else(std::env::temp_dir);
-    disk(&mut report, &dir, config.temp_file_quota);
+    if config.source == Source::Cdc {
+        let dir = config.temp_path.clone().unwrap_or_else(std::env::temp_dir);
+        disk(&mut report, &dir, config.temp_file_quota);
+    }
     report
 }
 
@@ -30,7 +56,7 @@ pub fn warnings(config: &Config, security: &Security) -> Vec<String> {
     let mut found: Vec<_> = of_keys.map(|(warning, _)| warning).collect();
     if let Some(standing) = security.standing().filter(Standing::ends_soon) {
         found.push(format!(
-            "`security.cert-path`: the certificate ends {}",
+            "`security.cert-path`: the certificate expires {}",
             time::utc_second(standing.not_after)
         ));
     }
@@ -43,18 +69,75 @@ fn warnings_of_keys(config: &Config, security: &Security) -> Vec<(String, &'stat
     if !security.is_on() && !config.status_addr.ip().is_loopback() {
         found.push((
             format!(
-                "`status-addr` = {}: everybody who reaches it can read the status and change the log level",
+                "`status-addr` = {}: anyone who can connect can read the status and change the log level",
                 config.status_addr
             ),
-            "take an address that only your own machines reach, or give certificates in `[security]`",
+            "use an address that only your own machines can reach, or set certificates in `[security]`",
         ));
     }
     if config.pd_endpoints.len() == 1 {
         found.push((
-            "`pd-endpoints` names one member: a sidecar that starts while it is away waits for it"
-                .to_owned(),
+            "`pd-endpoints` names one member: if it is down, `serve` cannot start".to_owned(),
             "name all members of PD",
         ));
+    }
+    let remove = |warning| (warning, "remove the setting");
+    found.extend(without_effect(config).into_iter().map(remove));
+    //SCHEDULE
+    found
+}
+
+/// Describes the settings that differ from their default and change nothing.
+fn without_effect(config: &Config) -> Vec<String> {
+    let is_builtin = config.source == Source::Builtin;
+    let reason = |key: &str| {
+        let is_storage_key = matches!(key, "task-name" | "storage.send-credentials-to-tikv");
+        let reasons = [
+            (
+                is_builtin && SIDECAR_KEYS.contains(&key),
+                "TiKV writes the log",
+            ),
+            (
+                !is_builtin && key == "lock-standstill",
+                "sidecars write the log",
+            ),
+            (
+                !config.coordinator && COORDINATOR_KEYS.contains(&key),
+                "`coordinator` is false",
+            ),
+            (
+                config.storage.url.is_none() && is_storage_key,
+                "`storage.url` is not set",
+            ),
+            (
+                !config.log_sorting.enable && key.starts_with("log-sorting."),
+                "`log-sorting.enable` is false",
+            ),
+            (
+                !config.gc_driver.enable && key.starts_with("gc-driver."),
+                "`gc-driver.enable` is false",
+            ),
+        ];
+        reasons
+            .into_iter()
+            .find_map(|(applies, reason)| applies.then_some(reason))
+    };
+    let settings = effective::of_config(config).into_iter();
+    let mut found: Vec<_> = settings
+        .filter(|setting| setting.source == Origin::File)
+        .filter_map(|setting| {
+            Some(format!(
+                "`{}` has no effect, because {}",
+                setting.key,
+                reason(&setting.key)?
+            ))
+        })
+        .collect();
+    let makes_snapshots = !config.snapshot_interval.get().is_zero()
+        || config.snapshot_schedule.is_some()
+        || config.base_make_after.is_some();
+    if config.coordinator && config.retention.is_some() && !makes_snapshots {
+        found.push("`retention` has no effect, because `snapshot-interval` is 0s: only a newer snapshot lets old data be deleted".to_owned());
     }
     found
 }
@@ -72,7 +155,7 @@ fn disk(report: &mut Report, dir: &Path, quota: ByteSize) {
             "disk",
             Verdict::Warn,
             format!("{found}, and `temp-file-quota` is {quota}"),
-            "make room, or set `temp-path` to a larger disk: changes wait there while the storage is away",
+            "free space, or set `temp-path` to a larger disk: changes are buffered there while the storage is unavailable",
         ),
         false => report.add("disk", found),
     }
@@ -98,5 +181,49 @@ mod tests {
         };
         assert_eq!(verdict(ByteSize::mib(0)), Verdict::Ok);
         assert_eq!(verdict(ByteSize::mib(u64::MAX >> 20)), Verdict::Warn);
+    }
+
+    #[test]
+    fn settings_without_effect_are_reported_with_the_reason() {
+        let found = |lines: &str| {
+            without_effect(&Config::parse(&format!("pd-endpoints = [\"pd\"]\n{lines}")).unwrap())
+        };
+        let protected = "storage.url = \"local:///backup\"\nretention = \"7d\"\n";
+        for fine in [
+            "",
+            "store-id = 1\ntemp-file-quota = \"1GiB\"",
+            "base-make-after = \"50%\"",
+            protected,
+        ] {
+            assert_eq!(found(fine), [""; 0], "{fine}");
+        }
+        for (lines, warning) in [
+            (
+                "temp-file-quota = \"1GiB\"",
+                "`temp-file-quota` has no effect, because TiKV writes",
+            ),
+            (
+                "store-id = 1\nlock-standstill = \"1m\"",
+                "`lock-standstill` has no effect",
+            ),
+            (
+                "store-id = 1\ncoordinator = false\nbase-make-after = \"50%\"",
+                "`coordinator` is false",
+            ),
+            ("task-name = \"daily\"", "`storage.url` is not set"),
+            (
+                "log-sorting.cpu-limit = \"50%\"",
+                "`log-sorting.enable` is false",
+            ),
+            (
+                &format!("{protected}snapshot-interval = \"0s\""),
+                "`retention` has no effect",
+            ),
+        ] {
+            assert!(
+                matches!(&found(lines)[..], [only] if only.contains(warning)),
+                "{lines}"
+            );
+        }
     }
 }

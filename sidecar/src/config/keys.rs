@@ -22,253 +22,278 @@ pub const KEYS: &[KeyDoc] = &[
         key: "pd-endpoints",
         unit: "list of URLs",
         default: None,
-        doc: "Client URLs of PD, `host:port`, with or without `http://` or `https://`: whether TLS is spoken is a matter of `security`. Without a port it is 2379. One is enough; more help where one is down at the start. The members are looked up from then on, and may all be replaced.",
+        doc: "Client URLs of PD (`-u`): `host:port`, with or without a scheme. The default port is 2379, and `[security]` decides whether TLS is used. One member is enough, but with more `serve` can start while one is down. Members are discovered afterwards, and may all be replaced.",
+    },
+    KeyDoc {
+        key: "storage.url",
+        unit: "URL",
+        default: None,
+        doc: "The archive (`-s`). At its start, `serve` starts or continues a log of all keys there, or adopts the task that already writes there. It then takes snapshots and verifies them. Without it, `serve` only serves the tasks of `log start`.",
+    },
+    KeyDoc {
+        key: "retention",
+        unit: "duration",
+        default: None,
+        doc: "How far back the archive in `storage.url` must be restorable, for example `7d`; at least 1h. Older snapshots and log files are deleted once a newer snapshot can replace them. Times protected by `keep` remain. Without it, nothing is deleted. Use the same value on every sidecar.",
+    },
+    KeyDoc {
+        key: "task-name",
+        unit: "name",
+        default: None,
+        doc: "Name of a new task in `storage.url`. Default: `pitr`.",
+    },
+    KeyDoc {
+        key: "storage.send-credentials-to-tikv",
+        unit: "boolean",
+        default: Some("false"),
+        doc: "Give the TiKVs the credentials that this process has for `storage.url`, as BR does. They are stored in PD. Without it, the TiKVs use their own credentials or those in the URL.",
     },
     KeyDoc {
         key: "source",
         unit: "cdc or builtin",
-        default: Some("cdc"),
-        doc: "Who tails the stores and writes the log: `cdc`, a process like this beside each store; `builtin`, TiKV's own log backup (`log-backup.enable = true` there), for which one process like this coordinates, without a store of its own. `log-backup.max-flush-interval` is then that of TiKV.",
+        default: None,
+        doc: "Who writes the log. `builtin`: TiKV's own log backup (`log-backup.enable = true` in TiKV), coordinated by one `serve` per cluster. `cdc`: one `serve` next to each store. Default: `cdc` if `store-id` or `store-address` is set, otherwise `builtin`.",
     },
     KeyDoc {
         key: "allow-unsafe-version",
         unit: "boolean",
         default: Some("false"),
-        doc: "Whether a task that another tool registered begins although a TiKV can abort while its changes are tailed (`PITR1107`). `log start` has a flag for its own tasks, and a log that has run before continues in any case, with a warning.",
+        doc: "Start the task in `storage.url`, or one that another tool registered, on a TiKV version that can abort while its changes are read (`PITR1107`). `log start` has its own flag. A log that has run before continues in any case, with a warning.",
     },
     KeyDoc {
         key: "store-id",
         unit: "integer",
         default: None,
-        doc: "The store to tail, by id. Give this or `store-address`.",
+        doc: "The store whose changes this sidecar logs, by ID. Set this or `store-address`.",
     },
     KeyDoc {
         key: "store-address",
         unit: "host:port",
         default: None,
-        doc: "The store to tail, by the address that PD knows; its id is asked from PD.",
+        doc: "The store whose changes this sidecar logs, by the address that PD has for it.",
     },
     KeyDoc {
         key: "status-addr",
         unit: "ip:port",
         default: Some("127.0.0.1:20190"),
-        doc: "Where the admin pages are served: /, /status.json, /metrics, /healthz, /readyz, /config, /loglevel.",
+        doc: "Listen address of the admin pages: /, /status.json, /metrics, /healthz, /readyz, /config, /loglevel.",
     },
     KeyDoc {
         key: "advertise-status-addr",
         unit: "host:port",
         default: None,
-        doc: "Where others find the admin pages, told in PD's etcd. Without it: `status-addr`, with the host of the store's address if that listens on every address.",
+        doc: "Address of the admin pages that is published in PD. Default: `status-addr`, with the host of the store if it listens on all addresses.",
     },
     KeyDoc {
         key: "front-status-addr",
         unit: "ip:port",
         default: None,
-        doc: "Where a reverse proxy before the store's status address listens: it passes everything to `store-status-addr`, says `log-backup.enable = true` in /config and adds the log backup metrics of this process to /metrics. Stock `br log start` and `br log status` need it where TiKV's own log backup is off; make it the store's `advertise-status-addr`. Without it there is none.",
+        doc: "Listen address of a reverse proxy for the status address of the store. It forwards to `store-status-addr`, reports `log-backup.enable = true` in /config, and adds the log backup metrics of this process to /metrics. Stock `br log start` and `br log status` need it if TiKV's own log backup is off. Use it as the `advertise-status-addr` of the store.",
     },
     KeyDoc {
         key: "store-status-addr",
         unit: "host:port",
         default: None,
-        doc: "The store's own status address, behind `front-status-addr`. Needed with `front-status-addr`.",
+        doc: "The status address of the store itself. Required with `front-status-addr`.",
     },
     KeyDoc {
         key: "log-backup-addr",
         unit: "ip:port",
         default: None,
-        doc: "Where the log backup service (gRPC) is served, which tells the coordinator, TiDB or `br log advancer` what is durable here. Without it: a free port at the address of `status-addr`, or at the store's own address where `status-addr` is for this machine only; it is told in PD's etcd.",
+        doc: "Listen address of the log backup service (gRPC), which reports flushes to the coordinator, TiDB or `br log advancer`. Default: a free port on the address of `status-addr`, or on that of the store if `status-addr` is a loopback address.",
     },
     KeyDoc {
         key: "advertise-log-backup-addr",
         unit: "host:port",
         default: None,
-        doc: "Where others find the log backup service. Without it: where it listens, with the host of the store's address if that is every address.",
+        doc: "Address of the log backup service that is published in PD. Default: its listen address, with the host of the store if it listens on all addresses.",
     },
     KeyDoc {
         key: "coordinator",
         unit: "boolean",
         default: Some("true"),
-        doc: "Whether this process stands for election as coordinator of the checkpoints. One of all candidates leads, a TiDB or `br log advancer` among them.",
+        doc: "Take part in the election of the coordinator, which advances checkpoints and runs the background jobs. TiDB and `br log advancer` are candidates too.",
     },
     KeyDoc {
         key: "pause-lag-limit",
         unit: "duration",
         default: Some("2days"),
-        doc: "Lag at which the coordinator pauses a task, so that GC is not held for ever; at least 1m. It warns from a quarter of it on, and asks every store to flush from half of it on. A task that is resumed with a larger lag has a quarter of the limit to catch up.",
+        doc: "Lag at which the coordinator pauses a task, so that GC is not blocked forever; at least 1m. It warns at a quarter of this lag, and asks all stores to flush at half of it. A task that is resumed with a larger lag has a quarter of the limit to catch up.",
     },
     KeyDoc {
         key: "claim-renewal",
         unit: "duration",
         default: Some("30s"),
-        doc: "How often the coordinator renews the claim on each archive, by which a copy of the cluster is kept from writing there. After a renewal it is written for twice that time; where all who know of the claim have died at once, their successor waits four times that time.",
+        doc: "How often the coordinator renews its claim on each archive, which keeps a copy of the cluster from writing there. A renewal permits writes for twice this time. If all processes fail at once, their successor waits four times this time.",
     },
     KeyDoc {
         key: "snapshot-interval",
         unit: "duration",
         default: Some("0s"),
-        doc: "How old the newest snapshot in the archive of each task may get before the coordinator takes a new one; 0s: only where a truncation went past all that there were. Restores begin with a snapshot, so a young one makes them faster.",
+        doc: "Maximum age of the newest snapshot of each task; the coordinator then takes a new one. Recent snapshots make restores faster. 0s: only to replace a snapshot that can no longer be used. With `storage.url` and no `snapshot-schedule`, the default is a seventh of `retention`, at most 7 days.",
     },
     KeyDoc {
         key: "snapshot-schedule",
         unit: "schedule",
         default: None,
-        doc: "When the coordinator takes a new snapshot into the archive of each task: minute, hour, day, month and weekday as in cron, then a time zone, UTC without one. `0 3 * * * Europe/Berlin` is every night. A time that was missed is made up for once. With `snapshot-interval` too, whichever comes first counts.",
+        doc: "When the coordinator takes a snapshot of each task: a cron expression and an optional time zone (default UTC), for example `0 3 * * * Europe/Berlin`. Missed times result in one snapshot. If `snapshot-interval` is set too, whichever is due first applies.",
     },
     KeyDoc {
         key: "base-make-after",
         unit: "share",
         default: None,
-        doc: "When the coordinator makes a new snapshot of the archive of each task, as `base make` does: once the log since the newest snapshot has this share of its size, for example `50%`. The cluster is not read. It takes 64MiB of memory beside `memory-budget`, works on one processor, and needs room in `temp-path`. Without it, none is made. It has no effect with `source = \"builtin\"`, because the logs of TiKV do not prove that they are complete.",
+        doc: "Create a snapshot from the archive of each task, like `snapshot create --from-archive`, once the log since the newest snapshot reaches this share of its size, for example `50%`. The cluster is not read. It uses one processor, and space in `temp-path`.",
     },
     KeyDoc {
         key: "verify-restore-interval",
         unit: "duration",
         default: Some("0s"),
-        doc: "How often the coordinator verifies that a random moment of the archive of each task can be restored, as `verify restore` does; 0s: never. It reads the newest snapshot before that moment and the log after it, on one processor, with 64MiB of memory beside `memory-budget`, and needs a few hundred MiB in `temp-path`.",
+        doc: "How often the coordinator test-restores a random point in time of each task, like `verify restore`; 0s: never. With `storage.url`, the default is 1 day. It reads one snapshot and the log after it, and uses one processor and a few hundred MiB in `temp-path`.",
     },
     KeyDoc {
         key: "restore-time-limit",
         unit: "duration",
         default: Some("0s"),
-        doc: "How long a restore to the present may take. Above it, the alert `TikvPitrRestoreSlow` fires; 0s: never. The time is an estimate, as fast as the last `verify restore` was, so it needs `verify-restore-interval` or runs of that command.",
+        doc: "The alert `TikvPitrRestoreSlow` fires if a restore to the present would take longer; 0s: never. The estimate uses the speed of the last `verify restore`, so it needs `verify-restore-interval` or runs of that command.",
     },
     KeyDoc {
         key: "lock-standstill",
         unit: "duration",
         default: Some("3m"),
-        doc: "With `source = \"builtin\"`: how long a checkpoint stands still before the coordinator resolves the locks that hold it, those whose transactions are dead.",
+        doc: "If TiKV writes the log: how long a checkpoint may stall before the coordinator resolves the locks of dead transactions.",
     },
     KeyDoc {
         key: "unlogged-check-interval",
         unit: "duration",
         default: Some("15s"),
-        doc: "How often the coordinator reads the metrics of the stores to notice range deletes and ingested files, which no log contains. It then records the time and takes a snapshot; 0s: never.",
+        doc: "How often the coordinator reads the metrics of the stores to detect range deletes and ingested files, which no log contains. It then records the time and takes a snapshot; 0s: never.",
     },
     KeyDoc {
         key: "lag-limit",
         unit: "duration",
         default: Some("10m"),
-        doc: "Lag above which /healthz says no.",
+        doc: "Lag above which /healthz fails.",
     },
     KeyDoc {
         key: "memory-budget",
         unit: "bytes",
         default: Some("512MiB"),
-        doc: "Memory for rows on their way from the store into the archive: queues, slices, compression, uploads; at least 32MiB. The process needs up to 64MiB more. What has no room goes to temporary files, then subscriptions are given back and scanned again.",
+        doc: "Memory for changes on their way to the archive and for background jobs; at least 32MiB. The process needs up to 64MiB more. Jobs that read data run one at a time, with 64MiB or half of the budget, whichever is less. Changes that do not fit go to temporary files; if those are full, they are read from the store again later.",
     },
     KeyDoc {
         key: "temp-path",
         unit: "path",
         default: None,
-        doc: "Directory for temporary files, of this sidecar alone; what a dead one left there is removed at start. Without it: `tikv-pitr-store-ID.N` in the system's temporary directory. A file system in memory defeats its purpose.",
+        doc: "Directory for temporary files (`--temp-dir`), used by this process only. A sidecar removes leftovers at its start. Default: the temporary directory of the system, for a sidecar `tikv-pitr-store-ID.N` in it. Do not use a file system in memory.",
     },
     KeyDoc {
         key: "temp-file-quota",
         unit: "bytes",
         default: Some("8GiB"),
-        doc: "Disk for temporary files, used while the storage is slower than the store or away.",
+        doc: "Disk space in which a sidecar buffers changes while the storage is slow or unavailable.",
     },
     KeyDoc {
         key: "log-backup.max-flush-interval",
         unit: "duration",
         default: Some("3m"),
-        doc: "Longest time between two flushes; at least 1s. Shorter = smaller loss window, more objects: each flush writes at least one.",
+        doc: "Maximum time between two flushes; at least 1s. A shorter interval loses less data with the cluster, and writes more objects. If TiKV writes the log, set the interval in TiKV, and the same value here.",
     },
     KeyDoc {
         key: "log-backup.file-size-limit",
         unit: "bytes",
         default: Some("256MiB"),
-        doc: "Buffered plaintext that starts a flush before its time, and the size at which merged objects are cut; at least 64KiB. Memory grows with it.",
+        doc: "Amount of buffered changes that starts an early flush, and the maximum size of a log file before compression; at least 64KiB. Memory use grows with it.",
     },
     KeyDoc {
         key: "log-backup.num-threads",
         unit: "integer",
         default: Some("2"),
-        doc: "Threads that sort changes into slices; 1 to 64.",
+        doc: "Threads that sort changes for log files; 1 to 64.",
     },
     KeyDoc {
         key: "log-sorting.enable",
         unit: "boolean",
         default: Some("false"),
-        doc: "Whether the log of this store is sorted in the background once it is an hour old, as `log compact` does it. Restores and `view` of a long time read it faster, and the log takes up to twice as much room. With `source = \"builtin\"`, the process that coordinates sorts the log of all stores. It takes 64MiB of memory beside `memory-budget`, and up to 1GiB in `temp-path`.",
+        doc: "Sort the log in the background once it is an hour old, like `log compact`. Restores and `view` read a long sorted log faster, and it takes up to twice the space. Each sidecar sorts the log of its store; if TiKV writes the log, the coordinator sorts all of it. It uses up to 1GiB in `temp-path`.",
     },
     KeyDoc {
         key: "log-sorting.cpu-limit",
         unit: "share",
         default: Some("25%"),
-        doc: "How much of one processor that may take; at most 100%.",
+        doc: "Share of one processor for sorting; at most 100%.",
     },
     KeyDoc {
         key: "log-sorting.rate-limit",
         unit: "bytes",
         default: Some("32MiB"),
-        doc: "How many bytes it may read and write in a second, on average; 0: any number.",
+        doc: "Average bytes per second that sorting reads and writes; 0: no limit.",
     },
     KeyDoc {
         key: "log-sorting.max-requests",
         unit: "integer",
         default: Some("20"),
-        doc: "How many requests it may send to the storage in a second; 0: any number.",
+        doc: "Requests per second that sorting sends to the storage; 0: no limit.",
     },
     KeyDoc {
         key: "gc-driver.enable",
         unit: "boolean",
         default: Some("false"),
-        doc: "Whether the elected coordinator moves GC. Only for clusters in which nobody else may: no TiDB (refused while one is registered), and every JuiceFS mount with `gc-interval=0`. It never passes a checkpoint, a service safepoint or a barrier. Locks older than `gc-driver.life-time` are rolled back, alive or not. The same on every sidecar: any of them may be elected.",
+        doc: "Let the coordinator advance GC. Only for clusters in which nothing else does: no TiDB (refused while one is registered), and every JuiceFS mount with `gc-interval=0`. GC never passes a checkpoint, a service safepoint or a barrier. Locks older than `gc-driver.life-time` are rolled back, even those of running transactions. Use the same value on every sidecar.",
     },
     KeyDoc {
         key: "gc-driver.life-time",
         unit: "duration",
         default: Some("1day"),
-        doc: "Versions that were replaced longer ago than this may be removed; at least 10m, and four times `log-backup.max-flush-interval`. A sidecar that is away for longer breaks its task, unless its safepoint still holds.",
+        doc: "Versions that were replaced longer ago may be removed; at least 10m, and four times `log-backup.max-flush-interval`. A sidecar that is down for longer causes a gap, unless its safepoint is still valid.",
     },
     KeyDoc {
         key: "gc-driver.run-interval",
         unit: "duration",
         default: Some("10m"),
-        doc: "Time between two rounds of GC; at least 1s.",
+        doc: "Time between two runs of GC; at least 1s.",
     },
     KeyDoc {
         key: "security.ca-path",
         unit: "path",
         default: None,
-        doc: "The CA of a cluster with TLS (PEM). With it everything is encrypted: PD, the stores, and what this process serves, which then asks for a certificate of the same CA. Changed files are used for new connections, without a restart. Needed with `security.cert-path` and `security.key-path`; without the three nothing is encrypted.",
+        doc: "CA certificate of a cluster with TLS (PEM; `--ca`). Connections to PD and the stores are then encrypted, and the servers of this process require a client certificate of the same CA. New connections use changed files without a restart. Required with `security.cert-path` and `security.key-path`.",
     },
     KeyDoc {
         key: "security.cert-path",
         unit: "path",
         default: None,
-        doc: "Our certificate (PEM), shown to servers and clients. It must name the hosts under which this process is dialled, and its common name must be among the `cert-allowed-cn` of TiKV, where that is set.",
+        doc: "Certificate of this process (PEM; `--cert`). It must name the hosts under which the process is reached. If TiKV sets `cert-allowed-cn`, that list must contain its common name.",
     },
     KeyDoc {
         key: "security.key-path",
         unit: "path",
         default: None,
-        doc: "The key of our certificate (PEM, not encrypted).",
+        doc: "Private key of the certificate (PEM, not encrypted; `--key`).",
     },
     KeyDoc {
         key: "security.cert-allowed-cn",
         unit: "list of names",
         default: Some("[]"),
-        doc: "Common names of the clients that this process serves; empty = everyone with a certificate of the CA.",
+        doc: "Common names of the clients that may connect; empty: any certificate of the CA.",
     },
     KeyDoc {
         key: "security.domain-name",
         unit: "host name",
         default: None,
-        doc: "The name that the certificates of PD and the stores have, where it is not the host that is dialled. Certificates are always checked.",
+        doc: "The name in the certificates of PD and the stores, if it differs from their host names. Certificates are always verified.",
     },
     KeyDoc {
         key: "storage.ca-path",
         unit: "path",
         default: None,
-        doc: "Certificate authorities (PEM) that are trusted for object storages, beside those of the system: a company's own. A changed file is used without a restart.",
+        doc: "Additional certificate authorities (PEM) for object storages. A changed file is used without a restart.",
     },
 ];
 
 /// All keys with unit, default and meaning, for `--help`.
 pub fn help() -> String {
-    let mut out = String::from("Keys of the configuration:\n");
+    let mut out =
+        String::from("Settings (in the configuration file, or with `--set KEY=VALUE`):\n");
     for KeyDoc {
         key,
         unit,
@@ -353,13 +378,23 @@ mod tests {
 
     #[test]
     fn the_reference_in_docs_has_every_key_as_it_is_here_and_no_other() {
-        let page = include_str!("../../../docs/configuration.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
         let row = |doc: &KeyDoc| {
             let default = doc.default.map_or("–".to_owned(), |d| format!("`{d}`"));
-            format!("| `{}` | {} | {default} | {} |", doc.key, doc.unit, doc.doc)
+            format!(
+                "| `{}` | {} | {default} | {} |\n",
+                doc.key, doc.unit, doc.doc
+            )
         };
-        let section = page.split("\n## Keys\n").nth(1).unwrap();
-        let rows: Vec<_> = section.lines().filter(|l| l.starts_with("| `")).collect();
-        assert_eq!(rows, KEYS.iter().map(row).collect::<Vec<_>>());
+        let rows: String = KEYS.iter().map(row).collect();
+        let page = std::fs::read_to_string(path).unwrap();
+        let (before, _) = page.split_once("\n## Keys\n").unwrap();
+        let expected = format!(
+            "{before}\n## Keys\n\n| Key | Type | Default | Description |\n|---|---|---|---|\n{rows}"
+        );
+        if std::env::var_os("PITR_UPDATE_DOCS").is_some() {
+            return std::fs::write(path, expected).unwrap();
+        }
+        assert_eq!(page, expected, "run with PITR_UPDATE_DOCS=1");
     }
 }

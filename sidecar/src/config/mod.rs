@@ -4,8 +4,11 @@
 pub mod effective;
 pub mod findings;
 mod keys;
+mod overrides;
 mod schema;
 mod security;
+mod storage_url;
+mod syntax;
 mod units;
 
 use std::net::SocketAddr;
@@ -13,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use axum::http::uri::Authority;
 use pitr_cluster::net::pd_address;
+use pitr_cluster::tasks::Task;
 use pitr_operations::Source;
 use pitr_operations::preflight::Exception;
 use pitr_operations::time::Schedule;
@@ -20,9 +24,17 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use keys::{KEYS, KeyDoc, help};
+pub use overrides::Overrides;
 pub use schema::schema;
 pub use security::SecurityConfig;
+pub use storage_url::StorageUrl;
 pub use units::{ByteSize, Percent, Span};
+
+/// Unless `snapshot-interval` is set, a protected archive gets this many snapshots in a retention period.
+const SNAPSHOTS_PER_RETENTION: u64 = 7;
+const DAY_SECS: u64 = 24 * 3600;
+/// The longest `snapshot-interval` that a protected archive gets by default.
+const MAX_DEFAULT_SNAPSHOT_INTERVAL_SECS: u64 = 7 * DAY_SECS;
 
 /// What `serve` needs to know. Keys, units and defaults: [`KEYS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -33,6 +45,12 @@ pub struct Config {
     /// Who tails the stores.
     #[serde(default)]
     pub source: Source,
+    /// Name of the task that is started in `storage.url`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task_name: Option<String>,
+    /// How far back the archive in `storage.url` can be restored; `None`: nothing is deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Span>,
     /// Whether tasks of other tools begin although a TiKV can abort while its changes are tailed.
     #[serde(default)]
     pub allow_unsafe_version: bool,
@@ -122,10 +140,16 @@ pub struct Config {
     pub storage: StorageConfig,
 }
 
-/// `[storage]`: what no task can say, because each process has its own.
+/// `[storage]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct StorageConfig {
+    /// The archive that this process protects the cluster in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub url: Option<StorageUrl>,
+    /// Whether the TiKVs get the credentials of this process for it.
+    pub send_credentials_to_tikv: bool,
     /// Authorities that are trusted beside those of the system.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_path: Option<PathBuf>,
@@ -260,6 +284,9 @@ pub enum ConfigError {
     /// Not TOML, a wrong type, or a key that is needed is missing.
     #[error("{0}")]
     Syntax(String),
+    /// `storage.url` is not a storage. The text has no credentials.
+    #[error("`storage.url`: {0}")]
+    Storage(String),
     /// A value outside of what the key allows.
     #[error("`{key}` = {value}: {rule}")]
     Value {
@@ -288,6 +315,14 @@ impl Config {
             .allow_unsafe_version
             .then_some(Exception::UnsafeVersion);
         unsafe_version.into_iter().collect()
+    }
+
+    /// Whether a task writes to `storage.url`.
+    pub fn protects(&self, task: &Task) -> bool {
+        self.storage
+            .url
+            .as_ref()
+            .is_some_and(|url| url.is_storage_of(task))
     }
 
     fn default_status_addr() -> SocketAddr {
@@ -345,15 +380,77 @@ impl Config {
 
     /// Reads and checks the text of a file.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let syntax = |error: toml::de::Error| ConfigError::Syntax(error.to_string());
-        let table: toml::Table = text.parse().map_err(syntax)?;
-        keys::check(&table)?;
-        let mut config: Config = toml::from_str(text).map_err(syntax)?;
+        Config::parse_with(text, &Overrides::default())
+    }
+
+    /// The same with settings of the command line, which take precedence.
+    pub fn parse_with(text: &str, overrides: &Overrides) -> Result<Self, ConfigError> {
+        let invalid = |error| syntax::error(text, &error);
+        let mut given: toml::Table = text.parse().map_err(invalid)?;
+        overrides.apply_to(&mut given);
+        keys::check(&given)?;
+        let mut config: Config = if overrides.is_empty() {
+            // Errors then name the line.
+            toml::from_str(text).map_err(invalid)?
+        } else {
+            given.clone().try_into().map_err(invalid)?
+        };
+        config.derive_defaults(&given);
         config.check()?;
         for endpoint in &mut config.pd_endpoints {
             *endpoint = pd_address(endpoint);
         }
         Ok(config)
+    }
+
+    /// Sets the defaults that depend on other settings.
+    fn derive_defaults(&mut self, given: &toml::Table) {
+        let is_given = |key| given.contains_key(key);
+        if !is_given("source") && self.store_id.is_none() && self.store_address.is_none() {
+            self.source = Source::Builtin;
+        }
+        let Some(url) = &self.storage.url else {
+            return;
+        };
+        if self.storage.ca_path.is_none() {
+            self.storage.ca_path = url.ca_path();
+        }
+        if !self.coordinator {
+            return;
+        }
+        if !is_given("snapshot-interval") && !is_given("snapshot-schedule") {
+            let period = self
+                .retention
+                .map_or(u64::MAX, |period| period.get().as_secs());
+            let interval = period / SNAPSHOTS_PER_RETENTION;
+            self.snapshot_interval =
+                Span::from_secs(interval.min(MAX_DEFAULT_SNAPSHOT_INTERVAL_SECS));
+        }
+        if !is_given("verify-restore-interval") {
+            self.verify_restore_interval = Span::from_secs(DAY_SECS);
+        }
+    }
+
+    fn check_protection(&self) -> Result<(), ConfigError> {
+        if let Some(url) = &self.storage.url {
+            url.check()?;
+        }
+        let Some(period) = self.retention else {
+            return Ok(());
+        };
+        let rule = if self.storage.url.is_none() {
+            "needs `storage.url` (`-s`), which names the archive to delete from"
+        } else if period < Span::from_secs(3600) {
+            // `7m` is more likely a mistake for months or days than a wish.
+            "at least 1h (`m` is minutes; a week is `7d`). Omit it to delete nothing"
+        } else {
+            return Ok(());
+        };
+        Err(ConfigError::Value {
+            key: "retention",
+            value: period.to_string(),
+            rule,
+        })
     }
 
     fn check(&self) -> Result<(), ConfigError> {
@@ -410,6 +507,7 @@ impl Config {
             let value = self.claim_renewal.to_string();
             return refuse("claim-renewal", value, "1s to 10m");
         }
+        self.check_protection()?;
         self.log_sorting.check()?;
         self.gc_driver.check(&self.log_backup, self.coordinator)?;
         self.security.check()?;
@@ -465,6 +563,56 @@ mod tests {
         );
     }
 
+    fn protecting(lines: &str) -> Result<Config, ConfigError> {
+        Config::parse(&format!(
+            "pd-endpoints = [\"pd\"]\nstorage.url = \"s3://bucket/prod\"\n{lines}"
+        ))
+    }
+
+    #[test]
+    fn a_storage_turns_on_snapshots_and_verification_but_no_deletion() {
+        let days = |count| Span::from_secs(count * DAY_SECS);
+        let config = protecting("").unwrap();
+        assert_eq!((config.source, config.retention), (Source::Builtin, None));
+        assert_eq!(
+            (config.snapshot_interval, config.verify_restore_interval),
+            (days(7), days(1))
+        );
+        for (lines, interval) in [
+            ("retention = \"7d\"", 1),
+            ("retention = \"1y\"", 7),
+            ("retention = \"7d\"\nsnapshot-interval = \"2d\"", 2),
+            ("snapshot-schedule = \"0 3 * * *\"", 0),
+        ] {
+            assert_eq!(
+                protecting(lines).unwrap().snapshot_interval,
+                days(interval),
+                "{lines}"
+            );
+        }
+        let released = Config::parse(SMALLEST).unwrap();
+        assert_eq!(
+            (released.snapshot_interval, released.verify_restore_interval),
+            (days(0), days(0))
+        );
+    }
+
+    #[test]
+    fn a_retention_that_is_probably_a_mistake_is_refused() {
+        for period in ["0s", "6m"] {
+            let refused = protecting(&format!("retention = \"{period}\"")).unwrap_err();
+            assert!(refused.to_string().contains("at least 1h"), "{refused}");
+        }
+        assert!(error(&format!("retention = \"7d\"\n{SMALLEST}")).contains("needs `storage.url`"));
+    }
+
+    #[test]
+    fn a_character_that_looks_like_another_is_named() {
+        assert!(error("store-id =\u{a0}1\n").contains("no-break space (U+00A0)"));
+        assert!(error("store-address = \u{201c}a:1\u{201d}\n").contains("U+201C"));
+        assert!(!error("# \u{a0}\nstore-id = \n").contains("U+00A0"));
+    }
+
     #[test]
     fn human_units_are_read() {
         let text = format!(
@@ -505,7 +653,7 @@ mod tests {
         assert!(error(&with("num-threads = 0")).contains("1 to 64"));
         assert!(error(&with("max-flush-interval = \"soon\"")).contains("soon"));
         assert!(error("pd-endpoints = []\nstore-id = 1\n").contains("client URL of PD"));
-        assert!(error("pd-endpoints = [\"a\"]\n").contains("exactly one of"));
+        assert!(error("pd-endpoints = [\"a\"]\nsource = \"cdc\"\n").contains("exactly one of"));
         assert!(
             error("pd-endpoints = [\"a\"]\nstore-id = 1\nstore-address = \"b\"\n")
                 .contains("exactly one")
@@ -562,6 +710,9 @@ mod tests {
             ..SecurityConfig::default()
         };
         config.storage.ca_path = Some("/ca".into());
+        config.storage.url = Some("local:///backup".to_owned().into());
+        config.task_name = Some("daily".to_owned());
+        config.retention = Some(Span::from_secs(DAY_SECS));
         let written = toml::Table::try_from(&config).unwrap();
         let mut found = Vec::new();
         keys::walk(&written, "", &mut |key, _| found.push(key.to_owned()));

@@ -3,10 +3,12 @@
 //! ```text
 //! serve
 //! ├─ startup         listens, connects to PD, finds the store, opens memory and temporary files
+//! ├─ protection      starts or continues the log in `storage.url`
 //! ├─ authority       takes the store; permits for archives and checkpoints
 //! ├─ supervisor      follows the task registry, with one runner per task
 //! │  └─ capture      the change stream of the store → observer → archive
 //! ├─ coordination    the coordinator, if this process is elected
+//! ├─ jobs            snapshots, retention, verification, sorting, index
 //! └─ reporting       status page and metrics
 //! ```
 //!
@@ -17,8 +19,9 @@ mod builtin;
 mod capture;
 mod coordination;
 mod foreign_imports;
-mod log_sorting;
+mod jobs;
 mod own_thread;
+mod protection;
 mod reporting;
 mod startup;
 mod supervisor;
@@ -26,6 +29,7 @@ mod supervisor;
 use std::sync::Arc;
 
 use pitr_authority::claim::Periods;
+use pitr_cluster::tls::Security;
 use pitr_operations::Source;
 use pitr_operations::failure::Failure;
 use pitr_proto::backup::StreamBackupTaskInfo;
@@ -39,7 +43,7 @@ use authority::archive_access::ArchiveAccess;
 use authority::archive_claims::ArchiveClaims;
 use capture::{Capture, Settings};
 use coordination::Coordination;
-use log_sorting::LogSorting;
+use jobs::JobRunner;
 use reporting::Reports;
 use reporting::recovery_windows::RecoveryWindows;
 use reporting::temp_disk;
@@ -65,23 +69,43 @@ pub async fn serve_with(
 ) -> Result<(), Failure> {
     let security = config.security.load()?;
     let reports = Reports::new(&config, &security)?;
-    let admin = listeners::admin(&config, &security, &reports).await?;
+    let (end, ending) = watch::channel(*stop.borrow());
+    let mut service = Box::pin(run_service(
+        &config,
+        &security,
+        reports.clone(),
+        ending,
+        open_storage,
+    ));
+    let mut refused = Ok(());
+    tokio::select! {
+        biased;
+        ended = &mut service => return ended,
+        () = stopped(&mut stop) => {}
+        // A process that cannot protect what it was asked to must not look healthy.
+        Err(failure) = Box::pin(protection::start_log(&config, &security, &reports)) => refused = Err(failure),
+    }
+    end.send_replace(true);
+    let ended = service.await;
+    refused.and(ended)
+}
+
+async fn run_service(
+    config: &Config,
+    security: &Security,
+    reports: Reports,
+    mut stop: watch::Receiver<bool>,
+    open_storage: OpenStorage,
+) -> Result<(), Failure> {
+    let admin = listeners::admin(config, security, &reports).await?;
     if config.source == Source::Builtin {
         let address = admin.addr();
-        return builtin::serve(
-            &config,
-            &security,
-            reports,
-            open_storage,
-            address,
-            &mut stop,
-        )
-        .await;
+        return builtin::serve(config, security, reports, open_storage, address, &mut stop).await;
     }
-    let _front = listeners::status_front(&config, &security, &reports).await?;
+    let _front = listeners::status_front(config, security, &reports).await?;
     let service = ServiceState::default();
     let connected = tokio::select! {
-        connected = startup::connect(&config, &security, &reports, &service, admin.addr()) => connected?,
+        connected = startup::connect(config, security, &reports, &service, admin.addr()) => connected?,
         () = stopped(&mut stop) => return Ok(()),
     };
     let ConnectedStore {
@@ -108,8 +132,10 @@ pub async fn serve_with(
         config.source,
     );
     let daemon = seat.daemon().to_owned();
-    let coordination = Coordination::start(&config, &cluster, &daemon, claims, &reports);
-    let _check = startup_check::start(&config, &security, &cluster);
+    let jobs = JobRunner::new(config, &cluster, &reports, env.budget.clone());
+    let coordination =
+        Coordination::start(config, &cluster, &daemon, claims, jobs.clone(), &reports);
+    let _check = startup_check::start(config, security, &cluster);
     let _windows = RecoveryWindows::watch(&cluster, open_storage.clone(), &reports);
     let _temp_disk = env
         .spill
@@ -117,10 +143,10 @@ pub async fn serve_with(
         .and_then(|dir| temp_disk::watch(dir.path(), dir.quota(), &reports));
     let archives = ArchiveAccess::new(&cluster, &seat, open_storage, &service.grants, periods);
     let settings = Settings {
-        log_sorting: LogSorting::of(&config, &reports),
+        jobs,
         exceptions: config.exceptions(),
-        store_status_addr: config.store_status_addr,
-        log_backup: config.log_backup,
+        store_status_addr: config.store_status_addr.clone(),
+        log_backup: config.log_backup.clone(),
     };
     let capture = Capture::new(
         (cluster, store, seat.clone()),

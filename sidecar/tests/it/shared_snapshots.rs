@@ -373,6 +373,6 @@ fn a_sidecar_makes_a_snapshot_of_the_archive_once_the_log_has_grown_enough() {
     wait_until("the sidecar reports it", || {
         sidecar
             .said()
-            .contains("a snapshot was made of the archive")
+            .contains("a snapshot was created from the archive")
     });
 }

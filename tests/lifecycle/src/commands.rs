@@ -155,6 +155,10 @@ impl World {
                 self.truncate(Keep::Since(self.resolve(time)), promised_from)
                     .await?
             }
+            Command::Retain(time) => {
+                self.truncate(Keep::Period(self.resolve(time)), promised_from)
+                    .await?
+            }
             Command::KeepDaily(days) => {
                 self.truncate(Keep::Daily(days.into()), promised_from)
                     .await?
@@ -193,7 +197,7 @@ impl World {
         let planned = Retention::plan(self.timeline(self.shared()).await?, keep).await?;
         let days_logged = (self.checkpoint.physical_ms() - self.start.physical_ms()) / DAY_MS;
         *promised_from = Some(match keep {
-            Keep::Since(ts) => ts,
+            Keep::Since(ts) | Keep::Period(ts) => ts,
             Keep::Daily(days) if days > 1 && days_logged < days as u64 => Ts::ZERO,
             Keep::Daily(_) => planned
                 .report()

@@ -185,7 +185,10 @@ fn command(rng: &mut StdRng) -> Command {
 
 fn truncation(rng: &mut StdRng) -> Command {
     if rng.random() {
-        Command::TruncateUntil(time(rng))
+        match time(rng) {
+            start @ Time::Back(steps) if steps % 3 == 0 => Command::Retain(start),
+            until => Command::TruncateUntil(until),
+        }
     } else {
         Command::KeepDaily([1, 1, 2, 7][rng.random_range(0..4)])
     }

@@ -62,6 +62,8 @@ pub enum Command {
     Compact,
     /// `log truncate --until`.
     TruncateUntil(Time),
+    /// The retention job of `serve`, for a period that begins at this time.
+    Retain(Time),
     /// `log truncate --keep-daily`.
     KeepDaily(u8),
     /// `keep`, with the number of the name.

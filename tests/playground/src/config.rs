@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use pitr_cluster::tls::{TlsConfig, TlsError};
@@ -27,6 +29,9 @@ pub struct PlaygroundConfig {
     /// URLs of a real PD that the stores register at; with none, the default, the playground's own
     /// PD and etcd are served.
     pub real_pd: Vec<String>,
+    /// Milliseconds that the timestamps of the own PD are behind the clock of the machine. A test lowers it to let time pass; leases
+    /// and safepoints expire by the clock of the machine.
+    pub clock_delay_ms: Arc<AtomicU64>,
     /// Where the own PD and etcd listen; port 0 takes a free one.
     pub pd_addr: SocketAddr,
     /// Number of stores, 1 to 100.
@@ -72,6 +77,7 @@ impl PlaygroundConfig {
         PlaygroundConfig {
             data_dir: data_dir.into(),
             real_pd: Vec::new(),
+            clock_delay_ms: Arc::default(),
             pd_addr: free,
             stores: 1,
             store_addr: free,

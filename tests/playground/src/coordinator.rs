@@ -3,6 +3,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use pitr_cluster::tls::Security;
 use pitr_endpoint::listen::{reachable, serve_grpc};
@@ -131,7 +132,9 @@ impl OwnPd {
         let dir = &config.data_dir;
         let state = StateFile::open(dir, config.cluster_id).map_err(OwnPdError::State)?;
         let state = Arc::new(state);
-        let oracle = Arc::new(TimestampOracle::new(state.clone(), clock.clone()));
+        let (machine, delay) = (clock.clone(), config.clock_delay_ms.clone());
+        let delayed = move || machine().saturating_sub(delay.load(Ordering::Relaxed));
+        let oracle = Arc::new(TimestampOracle::new(state.clone(), Arc::new(delayed)));
         let etcd = EtcdStore::open(dir, state.cluster_id(), ETCD_HISTORY, clock.clone())
             .map_err(OwnPdError::Etcd)?;
         Ok(OwnPd {

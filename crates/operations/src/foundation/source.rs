@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub enum Source {
-    /// A sidecar beside each store, through the change stream.
+    /// A sidecar next to each store, from its change stream.
     #[default]
     Cdc,
-    /// TiKV's own log backup; this process only coordinates.
+    /// TiKV's own log backup, which one `serve` coordinates.
     Builtin,
 }

@@ -16,7 +16,7 @@ use pitr_proto::metapb::Store;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::cluster::members::StoreStatus;
+use crate::cluster::members::{self, StoreStatus};
 use crate::cluster::pages;
 use crate::cluster::task_state::{StateOnStore, TaskOnStore};
 use crate::codes::Code;
@@ -24,6 +24,7 @@ use crate::failure::Failure;
 use crate::juicefs;
 use crate::preflight::{FREQUENT_FLUSHES, Preflight};
 use crate::ranges::RawRange;
+use crate::source::Source;
 
 /// Beside `log-backup.enable` where it is true of the sidecar and not of TiKV, so that our own tools can
 /// tell the two.
@@ -75,6 +76,22 @@ pub async fn read_all(
 pub async fn is_on_everywhere(cluster: &Cluster, stores: &[Store]) -> bool {
     let answers = read_all(cluster, stores).await;
     !answers.is_empty() && stores_with(&answers, true).len() == answers.len()
+}
+
+/// Finds out who would write a new log: TiKV if its own log backup is on, because no sidecar can serve such a store.
+pub async fn detect_source(cluster: &Cluster) -> Result<Source, Failure> {
+    let answers = read_all(cluster, &cluster.tikv_stores().await?).await;
+    let is_builtin = if answers.iter().any(|(_, answer)| answer.is_ok()) {
+        // With both kinds of stores, the start then names those on which it is off.
+        !stores_with(&answers, true).is_empty()
+    } else {
+        !members::coordinators(&cluster.etcd).await?.is_empty()
+    };
+    Ok(if is_builtin {
+        Source::Builtin
+    } else {
+        Source::Cdc
+    })
 }
 
 /// The stores which say that their own log backup is on, or that it is off.

@@ -46,6 +46,7 @@ impl History {
     pub fn choose(&self, keep: Keep) -> Choice {
         let (mut choice, retained_from) = match keep {
             Keep::Since(ts) => (self.since(ts), ts),
+            Keep::Period(ts) => (self.starting_at(self.snapshot_for(ts), None), ts),
             Keep::Daily(days) => {
                 let choice = self.daily(days);
                 let from = choice.log_begins.unwrap_or_default();
@@ -259,6 +260,9 @@ pub(super) mod tests {
         // And where that has not everything, whoever asks has a copy elsewhere.
         let choice = history(&usable, false).choose(Keep::Since(at(0, 5)));
         assert_eq!(choice.log_begins, Some(at(0, 5)));
+        // A job cannot know that.
+        let choice = history(&usable, false).choose(Keep::Period(at(0, 5)));
+        assert_eq!((choice.log_begins, &choice.kept[..]), (None, &usable[..]));
     }
 
     #[test]

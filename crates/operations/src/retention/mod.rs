@@ -44,6 +44,8 @@ const BATCH: usize = 128;
 pub enum Keep {
     /// Every moment from here on.
     Since(Ts),
+    /// The same for a job that nobody watches: the log is cut only at a snapshot, never on the assumption that one exists elsewhere.
+    Period(Ts),
     /// The newest snapshot of each of the last so many days that have one, and every moment since the oldest of them.
     Daily(usize),
 }
@@ -106,7 +108,7 @@ impl Retention {
         let log = info.recoverable().ok_or_else(|| {
             Failure::new(Code::NoCheckpoint, "the archive has no checkpoint").at(&info.uri)
         })?;
-        if let Keep::Since(ts) = keep
+        if let Keep::Since(ts) | Keep::Period(ts) = keep
             && ts > log.to
         {
             let what = format!("{} is later than the log", time::line(ts));

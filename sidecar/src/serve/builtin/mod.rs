@@ -19,12 +19,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use pitr_authority::claim::Periods;
+use pitr_budget::MemoryBudget;
 use pitr_cluster::tls::Security;
 use pitr_operations::failure::Failure;
 use tokio::sync::watch;
 
 use super::authority::archive_claims::ArchiveClaims;
 use super::coordination::Coordination;
+use super::jobs::JobRunner;
 use super::reporting::Reports;
 use super::reporting::recovery_windows::RecoveryWindows;
 use super::startup::{connect_to_pd, introduce_coordinator, startup_check};
@@ -62,7 +64,9 @@ pub(super) async fn serve(
         periods,
         config.source,
     );
-    let coordination = Coordination::start(config, &cluster, &daemon, claims, &reports);
+    let budget = MemoryBudget::new(config.memory_budget.get());
+    let jobs = JobRunner::new(config, &cluster, &reports, budget);
+    let coordination = Coordination::start(config, &cluster, &daemon, claims, jobs, &reports);
     let announcement = Announcement {
         cluster: cluster.clone(),
         me,

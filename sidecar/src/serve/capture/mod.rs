@@ -25,7 +25,7 @@ use pitr_proto::metapb;
 
 use super::authority::archive_access::ArchiveAccess;
 use super::authority::store_seat::StoreSeat;
-use super::log_sorting::LogSorting;
+use super::jobs::JobRunner;
 use super::reporting::Reports;
 use crate::config::LogBackupConfig;
 use crate::log_backup::ServiceState;
@@ -41,8 +41,8 @@ pub(super) struct Settings {
     pub exceptions: Vec<Exception>,
     /// Where the store's own status is, if what PD says is a front.
     pub store_status_addr: Option<String>,
-    /// Sorts the log of the store, if that is wanted.
-    pub log_sorting: Option<LogSorting>,
+    /// Runs the background jobs for the log of the store.
+    pub jobs: JobRunner,
 }
 
 /// The parts that all tasks on a store share.

@@ -33,7 +33,6 @@ use super::source::{Lost, Source};
 use crate::log_backup::orders::Orders;
 use crate::serve::authority::checkpoint_sink::CheckpointSink;
 use crate::serve::authority::log_host::{SidecarLogHost, check_clock};
-use crate::serve::log_sorting::Flushes;
 use crate::serve::reporting::BackgroundTask;
 use crate::serve::reporting::checkpoint_blockers::Rate;
 use crate::serve::reporting::lag::{self, LagClock};
@@ -246,11 +245,12 @@ impl Session {
             clock: clock.clone(),
             is_closing: false,
         };
-        let mut background = vec![BackgroundTask::spawn(safepoint), BackgroundTask::spawn(lag)];
-        if let Some(sorting) = capture.settings.log_sorting.clone() {
-            let sorting = sorting.keep(task.clone(), Flushes::of_store(capture.store.id));
-            background.push(BackgroundTask::spawn(sorting));
-        }
+        let jobs = capture.settings.jobs.clone();
+        let background = vec![
+            BackgroundTask::spawn(safepoint),
+            BackgroundTask::spawn(lag),
+            BackgroundTask::spawn(jobs.run_for_store(task.clone(), capture.store.id)),
+        ];
         let log = &capture.settings.log_backup;
         let (interval, limit) = (log.max_flush_interval.get(), log.file_size_limit.get());
         let schedule = FlushSchedule::new(interval, limit, env.clock.now());

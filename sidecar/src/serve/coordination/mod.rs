@@ -1,22 +1,18 @@
 //! The coordinator in this process: a candidate like that of every other store. It ends after the last flush of this store was reported, and
 //! gives its place up so that the next one leads at once.
 
-mod derived_snapshots;
 mod import_gaps;
 mod seals;
-mod snapshots;
 mod store_counts;
 mod task_recovery;
 mod unlogged_changes;
-mod upkeep;
-mod verifications;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_cluster::kv::{LockMode, LockReport, resolve_locks};
 use pitr_cluster::stores::StoreChannels;
-use pitr_coordinator::leadership::Locks;
+use pitr_coordinator::leadership::{Beside, Locks};
 use pitr_coordinator::own_log::MetricsPage;
 use pitr_coordinator::{Coordinator, GcDriver, Options, Policy};
 use pitr_operations::Source;
@@ -27,16 +23,13 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::authority::archive_claims::ArchiveClaims;
-use super::log_sorting::with_log_sorting;
+use super::jobs::JobRunner;
 use super::reporting::Reports;
 use crate::config::Config;
 use crate::storage;
-use derived_snapshots::with_derived_snapshots;
-use snapshots::{SnapshotTimes, with_snapshots};
+use import_gaps::ImportGaps;
 use task_recovery::SidecarRecovery;
 use unlogged_changes::with_unlogged_changes;
-use upkeep::with_upkeep;
-use verifications::with_verifications;
 
 /// How long leaving the election may take; the lease ends by itself.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -55,6 +48,7 @@ impl Coordination {
         cluster: &Cluster,
         daemon: &str,
         claims: Arc<ArchiveClaims>,
+        jobs: JobRunner,
         reports: &Reports,
     ) -> Self {
         let (stop, inbox) = watch::channel(false);
@@ -81,31 +75,11 @@ impl Coordination {
             }),
             locks: builtin.then(|| locks(cluster, LockMode::LeaveAlive)),
             metrics: metrics_page(cluster),
-            beside: Some(with_snapshots(
+            beside: Some(with_jobs(
                 cluster,
-                &config.storage,
-                SnapshotTimes {
-                    interval: config.snapshot_interval.get(),
-                    schedule: config.snapshot_schedule.clone(),
-                },
-                reports,
-                with_log_sorting(
-                    config,
-                    reports,
-                    with_upkeep(
-                        &config.storage,
-                        reports,
-                        with_derived_snapshots(
-                            config,
-                            reports,
-                            with_verifications(
-                                config,
-                                reports,
-                                with_unlogged_changes(cluster, config, claims.beside()),
-                            ),
-                        ),
-                    ),
-                ),
+                config,
+                jobs,
+                with_unlogged_changes(cluster, config, claims.beside()),
             )),
             history_unwatched: builtin,
             sealers: builtin.then(|| seals::sealers(cluster, storage::opener(&config.storage))),
@@ -153,6 +127,26 @@ impl Coordination {
         }
         self.claims.leave().await;
     }
+}
+
+/// `others`, the background jobs, and the record of what other tools write past the log.
+fn with_jobs(cluster: &Cluster, config: &Config, jobs: JobRunner, others: Beside) -> Beside {
+    let (cluster, open_storage) = (cluster.clone(), storage::opener(&config.storage));
+    Arc::new(move |coordinated| {
+        let gaps = ImportGaps {
+            cluster: cluster.clone(),
+            open_storage: open_storage.clone(),
+            task: coordinated.task.clone(),
+            registered: coordinated.registered,
+        };
+        let jobs = jobs.clone().run_for_coordinator(coordinated.task.clone());
+        let others = others(coordinated);
+        Box::pin(async move {
+            // `others` allows the checkpoint to rise.
+            let since = gaps.last_raise().await;
+            tokio::join!(jobs, gaps.run(since), others);
+        })
+    })
 }
 
 /// Reads the metrics of the store at a status address.

@@ -4,7 +4,7 @@ mod addresses;
 pub(super) mod listeners;
 mod memory;
 pub(super) mod startup_check;
-mod startup_retry;
+pub(super) mod startup_retry;
 pub(super) mod store;
 
 use std::net::SocketAddr;

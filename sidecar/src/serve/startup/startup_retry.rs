@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use crate::admin::Board;
 
 /// Repeats `attempt` until it succeeds or fails for good. Meanwhile the status page says that the sidecar waits for `what`, and why.
-pub(super) async fn retry_startup<T, F>(
+pub(in crate::serve) async fn retry_startup<T, F>(
     what: &str,
     board: &Board,
     attempt: impl Fn() -> F,

@@ -2,29 +2,25 @@
 //! that coordinates what others left.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_archive::Archive;
 use pitr_archive::sorted::pace::Limits;
 use pitr_archive::sorted::{SortRequest, remove_useless};
-use pitr_archive::{Archive, Env};
-use pitr_budget::MemoryBudget;
 use pitr_cluster::tasks::Task;
-use pitr_coordinator::leadership::Beside;
 use pitr_format::Ts;
 use pitr_operations::Source;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::compact;
 use pitr_storage::SharedStorage;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::OpenStorage;
-use super::own_thread::on_own_thread;
-use super::reporting::Reports;
-use crate::admin::metrics::Upkeep;
+use super::JobRunner;
+use super::memory::Workspace;
+use super::runner::Job;
+use crate::admin::metrics::{Metrics, Upkeep};
 use crate::config::Config;
-use crate::storage;
 
 /// How often to look for something to sort, at first.
 const INTERVAL: Duration = Duration::from_secs(900);
@@ -34,8 +30,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const AGE: Duration = Duration::from_secs(3600);
 /// How old it is if its sidecar does not sort it.
 const LEFT_AGE: Duration = Duration::from_secs(24 * 3600);
-/// Beside that of the log.
-const MEMORY: u64 = 64 << 20;
 
 /// Which flushes are sorted.
 #[derive(Clone, Debug)]
@@ -54,88 +48,104 @@ impl Flushes {
             age: AGE,
         }
     }
+
+    /// Those that no sidecar has sorted.
+    pub fn of_coordinator(source: Source) -> Self {
+        let age = match source {
+            Source::Cdc => LEFT_AGE,
+            Source::Builtin => AGE,
+        };
+        Flushes { stores: None, age }
+    }
 }
 
-/// How the log is sorted.
 #[derive(Clone)]
 pub(super) struct LogSorting {
-    open_storage: OpenStorage,
     limits: Limits,
-    temp_dir: PathBuf,
-    reports: Reports,
+    flushes: Flushes,
+    interval: Duration,
+    /// When all flushes were last compared with the parts.
+    checked: Instant,
+}
+
+impl Job for LogSorting {
+    const WORK: Option<Upkeep> = Some(Upkeep::Sorting);
+    const FAILURE: &'static str = "the log was not sorted";
+
+    fn pause(&self) -> Duration {
+        self.interval
+    }
+
+    async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
+        let storage = (runner.open_storage)(&task.info)?;
+        let is_check_due = self.checked.elapsed() >= CHECK_INTERVAL;
+        if is_check_due {
+            self.checked = Instant::now();
+        }
+        let (job, name) = (self.clone(), task.name.clone());
+        let metrics = Arc::clone(&runner.reports.metrics);
+        let sorting = runner.memory.run_on_data(async move |workspace| {
+            job.sort(&name, storage, is_check_due, workspace, &metrics)
+                .await
+        });
+        self.interval = if sorting.await? > 0 {
+            INTERVAL
+        } else {
+            // To see whether there is enough to sort, all metas since the last part are read.
+            CHECK_INTERVAL.min(self.interval * 2)
+        };
+        Ok(())
+    }
 }
 
 impl LogSorting {
-    /// As configured; `None` if it is not wanted.
-    pub fn of(config: &Config, reports: &Reports) -> Option<Self> {
+    pub fn new(config: &Config, flushes: Flushes) -> Option<Self> {
         let sorting = &config.log_sorting;
         sorting.enable.then(|| LogSorting {
-            open_storage: storage::opener(&config.storage),
             limits: Limits {
                 cpu_percent: sorting.cpu_limit.get(),
                 bytes_per_second: sorting.rate_limit.get(),
                 requests_per_second: sorting.max_requests,
             },
-            temp_dir: config.temp_path.clone().unwrap_or_else(std::env::temp_dir),
-            reports: reports.clone(),
+            flushes,
+            interval: INTERVAL,
+            checked: Instant::now(),
         })
     }
 
-    /// Sorts the log of a task as it grows older.
-    pub async fn keep(self, task: Task, flushes: Flushes) {
-        let metrics = &self.reports.metrics;
-        let failures = metrics.count_upkeep_failures(&task.name, Upkeep::Sorting);
-        let (mut checked, mut interval) = (Instant::now(), INTERVAL);
-        loop {
-            // Not at once, so that a log that has just begun has its archive.
-            sleep(interval).await;
-            let is_check_due = checked.elapsed() >= CHECK_INTERVAL;
-            if is_check_due {
-                checked = Instant::now();
-            }
-            let (sorting, of_task, flushes) = (self.clone(), task.clone(), flushes.clone());
-            let sorted = on_own_thread(move || sorting.sort(of_task, flushes, is_check_due)).await;
-            failures.count(&sorted);
-            if let Err(failure) = &sorted {
-                let reason = failure.one_line();
-                tracing::warn!(task = task.name, reason, "the log was not sorted");
-            }
-            interval = if sorted.is_ok_and(|parts| parts > 0) {
-                INTERVAL
-            } else {
-                // To see whether there is enough to sort, all metas since the last part are read.
-                CHECK_INTERVAL.min(interval * 2)
-            };
-        }
-    }
-
     /// Returns how many parts it made. `is_check_due`: whether all flushes are compared with the parts, which takes a listing of all metas.
-    async fn sort(self, task: Task, flushes: Flushes, is_check_due: bool) -> Result<u64, Failure> {
-        let storage: SharedStorage = (self.open_storage)(&task.info)?;
-        let archive = Archive::open(storage, Env::system(MemoryBudget::new(MEMORY))).await?;
+    async fn sort(
+        self,
+        task: &str,
+        storage: SharedStorage,
+        is_check_due: bool,
+        workspace: Workspace,
+        metrics: &Metrics,
+    ) -> Result<u64, Failure> {
+        let archive = Archive::open(storage, workspace.env).await?;
         let Some(checkpoint) = archive.info.log_max else {
             return Ok(0);
         };
         // A sidecar need not be allowed to delete.
         if is_check_due && let Err(error) = remove_useless(archive.storage()).await {
-            tracing::info!(task = task.name, %error, "sorted parts that are of no use any more stay");
+            tracing::info!(task, %error, "obsolete sorted parts cannot be deleted");
         }
-        let age = u64::try_from(flushes.age.as_millis()).unwrap_or(u64::MAX);
+        let age = u64::try_from(self.flushes.age.as_millis()).unwrap_or(u64::MAX);
         let request = SortRequest {
-            stores: flushes.stores,
+            stores: self.flushes.stores,
             looks_back: is_check_due,
             until: Ts::compose(checkpoint.physical_ms().saturating_sub(age), 0),
             part_bytes: compact::PART_BYTES,
             least_bytes: compact::LEAST_BYTES,
-            temp_dir: self.temp_dir,
+            temp_dir: workspace.temp_dir,
             limits: self.limits,
         };
         let mut parts = 0;
         compact::sort_all(&archive, &request, |part| {
             parts += 1;
-            self.reports.metrics.count_sorted(part);
+            metrics.count_sorted(part);
             tracing::info!(
-                task = task.name,
+                task,
                 object = part.object,
                 bytes = part.read_bytes,
                 "a part of the log was sorted"
@@ -144,29 +154,6 @@ impl LogSorting {
         .await?;
         Ok(parts)
     }
-}
-
-/// `beside`, and what the sidecars of the stores did not sort.
-pub(super) fn with_log_sorting(config: &Config, reports: &Reports, beside: Beside) -> Beside {
-    let Some(sorting) = LogSorting::of(config, reports) else {
-        return beside;
-    };
-    let flushes = Flushes {
-        stores: None,
-        age: match config.source {
-            Source::Cdc => LEFT_AGE,
-            Source::Builtin => AGE,
-        },
-    };
-    Arc::new(move |coordinated| {
-        let sorting = sorting
-            .clone()
-            .keep(coordinated.task.clone(), flushes.clone());
-        let others = beside(coordinated);
-        Box::pin(async move {
-            tokio::join!(sorting, others);
-        })
-    })
 }
 
 #[cfg(test)]
@@ -178,7 +165,6 @@ mod tests {
     use pitr_format::object_name::{self, MetaName};
     use pitr_format::slice::{SliceBuilder, SliceId};
     use pitr_format::{Cf, EncodedKey, KvRecord, OpKind, RecordBatch};
-    use pitr_proto::backup::StreamBackupTaskInfo;
 
     use super::*;
 
@@ -235,21 +221,15 @@ mod tests {
         let storage = log(9).await;
         let text = "pd-endpoints = [\"127.0.0.1:2379\"]\nstore-id = 4\n[log-sorting]\nenable = true\ncpu-limit = \"100%\"\nrate-limit = \"0B\"\n";
         let config = Config::parse(text).unwrap();
-        let reports = Reports::new(&config, &Security::default()).unwrap();
-        let opened = storage.clone();
-        let sorting = LogSorting {
-            open_storage: Arc::new(move |_| Ok(opened.clone())),
-            ..LogSorting::of(&config, &reports).unwrap()
-        };
+        let metrics = Metrics::new(Security::default()).unwrap();
         let sort = async |flushes: Flushes, is_check_due| {
-            let task = Task {
-                name: "daily".to_owned(),
-                info: StreamBackupTaskInfo::default(),
-                ranges: Vec::new(),
-                paused: false,
+            let workspace = Workspace {
+                env: pitr_archive::Env::default(),
+                temp_dir: std::env::temp_dir(),
             };
-            let sorted = sorting.clone().sort(task, flushes, is_check_due).await;
-            sorted.unwrap()
+            let job = LogSorting::new(&config, flushes).unwrap();
+            let sorted = job.sort("daily", storage.clone(), is_check_due, workspace, &metrics);
+            sorted.await.unwrap()
         };
         let young = Flushes {
             stores: None,
@@ -261,7 +241,7 @@ mod tests {
         for is_check_due in [false, true] {
             assert_eq!(sort(Flushes::of_store(STORE), is_check_due).await, 0);
         }
-        let metrics = reports.metrics.text().unwrap();
+        let metrics = metrics.text().unwrap();
         assert!(
             !metrics.contains("tikv_pitr_sorted_log_bytes 0"),
             "{metrics}"

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use pitr_cluster::tasks::Task;
-use pitr_coordinator::leadership::Beside;
 use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::failure::Failure;
@@ -24,25 +23,26 @@ use pitr_operations::timeline::ingest_notes;
 use pitr_operations::timeline::past_log;
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_storage::Location;
-use tokio::time::{Instant, sleep};
 
-use super::import_gaps::ImportGaps;
-use crate::config::StorageConfig;
+use super::runner::Job;
+use super::{CHECK_INTERVAL, JobRunner};
+use crate::admin::metrics::Upkeep;
+use crate::config::Config;
 use crate::serve::reporting::Reports;
 use crate::storage;
 
-/// How often the age of the newest snapshot is checked, at least.
-const AGE_CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// The archive that `serve` protects by itself gets its first snapshot this soon.
+const FIRST_CHECK_DELAY: Duration = Duration::from_secs(1);
 /// How often to check whether a restore bypassed the log, which takes one listing.
 const BYPASS_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// When snapshots are taken. With neither, only in place of one that became useless.
 #[derive(Clone, Debug)]
-pub(super) struct SnapshotTimes {
+struct SnapshotTimes {
     /// Age at which the newest one is followed by another; zero: none.
-    pub interval: Duration,
+    interval: Duration,
     /// Times at which there has to be a new one.
-    pub schedule: Option<Schedule>,
+    schedule: Option<Schedule>,
 }
 
 impl SnapshotTimes {
@@ -64,116 +64,109 @@ impl SnapshotTimes {
     }
 }
 
-/// `beside`, and new snapshots. Also notes of what other tools write past the log.
-pub(super) fn with_snapshots(
-    cluster: &Cluster,
-    config: &StorageConfig,
+pub(super) struct Snapshots {
     times: SnapshotTimes,
-    reports: &Reports,
-    beside: Beside,
-) -> Beside {
-    let (cluster, config, reports) = (cluster.clone(), config.clone(), reports.clone());
-    Arc::new(move |coordinated| {
-        let gaps = ImportGaps {
-            cluster: cluster.clone(),
-            open_storage: storage::opener(&config),
-            task: coordinated.task.clone(),
-            registered: coordinated.registered,
-        };
-        let keeping = keep(
-            cluster.clone(),
-            config.clone(),
-            coordinated.task.clone(),
-            times.clone(),
-            reports.clone(),
-        );
-        let beside = beside(coordinated);
-        Box::pin(async move {
-            // `beside` allows the checkpoint to rise.
-            let since = gaps.last_raise().await;
-            tokio::join!(keeping, gaps.run(since), beside);
-        })
-    })
+    /// Time between two checks of the age of the newest snapshot.
+    age_check_interval: Duration,
+    /// The last of them by the clock of PD, or the first run.
+    age_checked: Option<Ts>,
+    /// The next run checks the age in any case.
+    is_urgent: bool,
+    /// The last run by the clock of this machine, which the schedule follows.
+    last_run: Timestamp,
+    failures: u64,
+    reports: Reports,
+    task: String,
 }
 
-async fn keep(
-    cluster: Cluster,
-    config: StorageConfig,
-    task: Task,
-    times: SnapshotTimes,
-    reports: Reports,
-) {
-    let _reported = Reported {
-        reports: &reports,
-        task: &task.name,
-    };
-    let mut failures = 0;
-    reports.show_snapshots(&task.name, failures, None);
-    let period = if times.interval.is_zero() {
-        AGE_CHECK_INTERVAL
-    } else {
-        AGE_CHECK_INTERVAL.min(times.interval / 4)
-    };
-    let uri = uri_of_task(&task.info);
-    // Not at once, so that a log that has just begun has its archive.
-    let mut due = Instant::now() + period;
-    let mut checked = Timestamp::now();
-    loop {
-        sleep(BYPASS_CHECK_INTERVAL.min(period)).await;
-        let now = Timestamp::now();
-        let is_due = due <= Instant::now() || times.has_come(checked, now);
-        if due <= Instant::now() {
-            due += period;
+impl Snapshots {
+    pub fn new(config: &Config, task: &Task, reports: &Reports) -> Self {
+        let interval = config.snapshot_interval.get();
+        reports.show_snapshots(&task.name, 0, None);
+        Snapshots {
+            times: SnapshotTimes {
+                interval,
+                schedule: config.snapshot_schedule.clone(),
+            },
+            age_check_interval: if interval.is_zero() {
+                CHECK_INTERVAL
+            } else {
+                CHECK_INTERVAL.min(interval / 4)
+            },
+            age_checked: None,
+            is_urgent: config.protects(task),
+            last_run: Timestamp::now(),
+            failures: 0,
+            reports: reports.clone(),
+            task: task.name.clone(),
         }
-        checked = now;
+    }
+
+    /// Whether this run checks the age of the newest snapshot.
+    fn is_age_check_due(&mut self, pd_now: Ts, now: Timestamp) -> bool {
+        let checked = *self.age_checked.get_or_insert(pd_now);
+        let is_due = std::mem::take(&mut self.is_urgent)
+            || time::lag(pd_now, checked) >= self.age_check_interval
+            || self.times.has_come(self.last_run, now);
+        self.last_run = now;
+        if is_due {
+            self.age_checked = Some(pd_now);
+        }
+        is_due
+    }
+}
+
+impl Job for Snapshots {
+    const WORK: Option<Upkeep> = None;
+    const FAILURE: &'static str = "no snapshot was taken";
+
+    fn pause(&self) -> Duration {
+        if self.is_urgent {
+            FIRST_CHECK_DELAY
+        } else {
+            BYPASS_CHECK_INTERVAL.min(self.age_check_interval)
+        }
+    }
+
+    fn pause_after_failures(&self, _: u32) -> Duration {
+        self.pause()
+    }
+
+    async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
+        let (cluster, now) = (&runner.cluster, Timestamp::now());
+        let is_due = self.is_age_check_due(cluster.now().await?, now);
         let request = Request {
             storage: task.info.storage.clone().unwrap_or_default(),
-            clouds: storage::environment_of(&config),
+            clouds: storage::environment_of(&runner.config.storage),
             ranges: task.ranges.clone(),
             at: None,
             archive: None,
             rate_limit: Arc::new(AtomicU64::new(0)),
             written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
         };
-        let regular = times.max_age(now).filter(|_| is_due);
-        let wanted = wanted(&cluster, &request, &uri, is_due).await;
+        // A protected archive gets a first snapshot whatever the schedule is.
+        let any = Some(Duration::MAX).filter(|_| runner.config.protects(task));
+        let regular = self.times.max_age(now).or(any).filter(|_| is_due);
+        let wanted = wanted(cluster, &request, &uri_of_task(&task.info), is_due).await;
         let Some(age) = wanted.into_iter().chain(regular).min() else {
-            continue;
+            return Ok(());
         };
-        match due::protect(&cluster, request, Some(age), &Progress::default()).await {
-            Ok(None) => {
-                failures = 0;
-                reports.show_snapshots(&task.name, failures, None);
-            }
-            Ok(Some(taken)) => {
-                failures = 0;
-                reports.show_snapshots(&task.name, failures, None);
-                let (at, bytes) = (taken.at.to_string(), taken.stored_bytes);
-                tracing::info!(task = task.name, at, bytes, "a snapshot was taken");
-            }
-            Err(failure) => {
-                let reason = failure.one_line();
-                failures += 1;
-                reports.show_snapshots(&task.name, failures, Some(&failure));
-                tracing::warn!(
-                    task = task.name,
-                    reason,
-                    "no snapshot was taken; it is tried again"
-                );
-            }
+        let taken = due::protect(cluster, request, Some(age), &Progress::default()).await;
+        self.failures = if taken.is_ok() { 0 } else { self.failures + 1 };
+        self.reports
+            .show_snapshots(&task.name, self.failures, taken.as_ref().err());
+        if let Some(taken) = taken? {
+            let (at, bytes) = (taken.at.to_string(), taken.stored_bytes);
+            tracing::info!(task = task.name, at, bytes, "a snapshot was taken");
         }
+        Ok(())
     }
 }
 
-/// Takes the report back when another process coordinates the task.
-struct Reported<'a> {
-    reports: &'a Reports,
-    task: &'a str,
-}
-
-impl Drop for Reported<'_> {
+impl Drop for Snapshots {
+    /// Another process coordinates the task now, and reports its snapshots.
     fn drop(&mut self) {
-        self.reports.forget_snapshots(self.task);
+        self.reports.forget_snapshots(&self.task);
     }
 }
 

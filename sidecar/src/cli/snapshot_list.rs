@@ -1,0 +1,119 @@
+//! `snapshot list`: the snapshots of an archive, and whether a restore can use each.
+
+use pitr_archive::Env;
+use pitr_operations::failure::Exit;
+use pitr_operations::time;
+use pitr_operations::timeline::base::{Snapshot, SnapshotState};
+use pitr_operations::timeline::recovery_window::ArchiveFacts;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::args::{OutputArgs, StorageArgs};
+use super::{Outcome, output};
+use crate::storage;
+
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr snapshot list -s s3://BUCKET/prod
+
+This checks that all files exist. `verify data` reads their contents.";
+
+/// Arguments of `snapshot list`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    storage: StorageArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// The snapshots of an archive.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct Report {
+    /// The archive, without credentials.
+    archive: String,
+    /// Oldest first.
+    snapshots: Vec<Entry>,
+}
+
+/// One snapshot.
+#[derive(Debug, Serialize, JsonSchema)]
+struct Entry {
+    /// Its point in time.
+    at: time::Shown,
+    /// Its folder in the archive.
+    folder: String,
+    /// Size of its files, including those that it shares with other snapshots.
+    bytes: u64,
+    /// Whether it was created from the archive instead of the cluster.
+    from_archive: bool,
+    /// Why a restore cannot rely on it; null if it can.
+    problem: Option<String>,
+}
+
+impl Entry {
+    fn of(snapshot: &Snapshot, facts: &ArchiveFacts) -> Self {
+        let problem = match &snapshot.state {
+            SnapshotState::Usable => facts
+                .distorted
+                .contains(&snapshot.at)
+                .then(|| "taken during a restore or an import".to_owned()),
+            SnapshotState::InDoubt(reason) | SnapshotState::Damaged(reason) => {
+                Some(format!("damaged: {reason}"))
+            }
+            SnapshotState::Vanished => Some("missing".to_owned()),
+            SnapshotState::Unsuited(reason) => Some(format!("does not match the log: {reason}")),
+        };
+        Entry {
+            at: time::show(snapshot.at),
+            folder: snapshot.folder.clone(),
+            bytes: snapshot.bytes,
+            from_archive: snapshot.derivation.is_some(),
+            problem,
+        }
+    }
+}
+
+/// Runs the command.
+pub async fn run(args: Args) -> Outcome {
+    let archive = storage::open_existing(&args.storage.storage)?;
+    let timeline = storage::timeline(archive, Env::default(), std::env::temp_dir()).await?;
+    let facts = ArchiveFacts::read(&timeline).await?;
+    let snapshots = facts.examined.iter();
+    let report = Report {
+        archive: timeline.info().uri.clone(),
+        snapshots: snapshots
+            .map(|snapshot| Entry::of(snapshot, &facts))
+            .collect(),
+    };
+    args.output.show(&report, || table(&report))?;
+    Ok(Exit::Ok)
+}
+
+fn table(report: &Report) -> String {
+    if report.snapshots.is_empty() {
+        return format!(
+            "{} has no snapshots; `tikv-pitr snapshot create -u PD:2379` takes one",
+            report.archive
+        );
+    }
+    let row = |time: &str, tso: &str, size: &str, source: &str, state: &str| {
+        format!("{time:29}  {tso:18}  {size:>10}  {source:7}  {state}")
+    };
+    let mut lines = vec![row("TIME", "TSO", "SIZE", "SOURCE", "STATE")];
+    lines.extend(report.snapshots.iter().map(|entry| {
+        row(
+            &entry.at.local,
+            &entry.at.tso.to_string(),
+            &output::bytes(entry.bytes),
+            if entry.from_archive {
+                "archive"
+            } else {
+                "cluster"
+            },
+            entry.problem.as_deref().unwrap_or("ok"),
+        )
+    }));
+    lines.join("\n")
+}

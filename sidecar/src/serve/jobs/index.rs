@@ -1,0 +1,71 @@
+//! Keeps the archives quick to read: copies new metas into [their index](pitr_archive::meta_index), adopts into the catalog what other
+//! versions and tools have added, and measures once a day what an archive costs. Only in the process that coordinates the task, but two at a time do no harm.
+
+use std::time::{Duration, Instant};
+
+use pitr_archive::{Env, meta_index};
+use pitr_cluster::tasks::Task;
+use pitr_operations::failure::Failure;
+use pitr_operations::timeline::archive_cost::measure_daily;
+use pitr_operations::timeline::catalog;
+use pitr_storage::SharedStorage;
+
+use super::runner::Job;
+use super::{CHECK_INTERVAL, JobRunner};
+use crate::admin::metrics::Upkeep;
+
+/// Metas that are newer than the index are read one by one, so it follows them closely. With nothing to do this takes two requests.
+const INTERVAL: Duration = Duration::from_secs(30);
+/// Steps that are done without a pause: the first index of an archive takes one for 4,096 metas. A server that does not list what was
+/// written would want them for ever.
+const ROUNDS: usize = 64;
+/// How often to check whether the archive was measured today. Another process may have done it.
+const MEASURE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+
+#[derive(Default)]
+pub(super) struct Index {
+    measured: Option<Instant>,
+}
+
+impl Job for Index {
+    const WORK: Option<Upkeep> = Some(Upkeep::Index);
+    const FAILURE: &'static str = "the index or the catalog of the archive is not up to date, so restores may take longer to begin";
+
+    fn pause(&self) -> Duration {
+        INTERVAL
+    }
+
+    fn pause_after_failures(&self, _: u32) -> Duration {
+        CHECK_INTERVAL
+    }
+
+    async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
+        let storage = (runner.open_storage)(&task.info)?;
+        let measures = self
+            .measured
+            .is_none_or(|at| at.elapsed() >= MEASURE_CHECK_INTERVAL);
+        let task = task.clone();
+        let working = runner.memory.run_on_metadata(async move |workspace| {
+            index_metas(&storage, &workspace.env).await?;
+            if measures {
+                catalog::maintain(&storage, &task.name, &task.ranges).await?;
+                measure_daily(&storage).await?;
+            }
+            Ok(())
+        });
+        working.await?;
+        if measures {
+            self.measured = Some(Instant::now());
+        }
+        Ok(())
+    }
+}
+
+async fn index_metas(storage: &SharedStorage, env: &Env) -> Result<(), Failure> {
+    for _ in 0..ROUNDS {
+        if meta_index::extend(storage, env).await?.is_done {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,132 @@
+//! Starts or continues the log in `storage.url`, once per process: a log that is stopped later stays stopped. Its snapshots, retention and
+//! verification are [jobs](super::jobs).
+
+use pitr_cluster::tls::Security;
+use pitr_operations::cluster::Cluster;
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
+use pitr_operations::log::notes::Note;
+use pitr_operations::log::start::{self, Request, Started};
+use pitr_operations::{juicefs, ranges, time};
+
+use super::reporting::Reports;
+use super::startup::startup_retry::retry_startup;
+use crate::config::{Config, StorageUrl};
+use crate::storage;
+
+/// The name of a new task without `task-name`.
+const DEFAULT_TASK: &str = "pitr";
+/// What the status page waits for meanwhile.
+const STEP: &str = "the start of the log";
+
+/// Returns once the log is registered, or at once without `storage.url`. Waits for a cluster or a storage that is unavailable.
+pub(super) async fn start_log(
+    config: &Config,
+    security: &Security,
+    reports: &Reports,
+) -> Result<(), Failure> {
+    let Some(url) = &config.storage.url else {
+        return Ok(());
+    };
+    let attempt = || register(config, url, security);
+    retry_startup(STEP, &reports.board, attempt).await?;
+    reports.board.update(|page| {
+        if page.waiting_for.starts_with(STEP) {
+            page.waiting_for.clear();
+        }
+    });
+    match config.retention {
+        Some(period) => tracing::info!("data is retained for {period}"),
+        None => tracing::info!("nothing is deleted, because `--retention` is not set"),
+    }
+    Ok(())
+}
+
+async fn register(config: &Config, url: &StorageUrl, security: &Security) -> Result<(), Failure> {
+    let cluster = &Cluster::connect(&config.pd_endpoints, security).await?;
+    let (tasks, _) = cluster.tasks.list().await?;
+    let mut request = new_log(config, url);
+    let Some(running) = tasks.into_iter().find(|task| config.protects(task)) else {
+        let name = request.task.clone();
+        let started = start::start(cluster, request).await.map_err(advise)?;
+        report(&name, &started);
+        return Ok(());
+    };
+    if config.task_name.is_some() && request.task != running.name {
+        tracing::warn!(
+            task = running.name,
+            "`task-name` has no effect: this task already writes to the storage"
+        );
+    }
+    request.task.clone_from(&running.name);
+    request.ranges = running.ranges;
+    // This renews the credentials where that is possible. A running log needs this process whatever it finds.
+    match start::start(cluster, request).await {
+        Ok(started) => report(&running.name, &started),
+        Err(failure) => tracing::warn!(
+            task = running.name,
+            reason = failure.one_line(),
+            action = failure.action,
+            "the task continues with the settings that it was started with"
+        ),
+    }
+    Ok(())
+}
+
+fn new_log(config: &Config, url: &StorageUrl) -> Request {
+    let security = &config.security;
+    let certificates = [&security.ca_path, &security.cert_path, &security.key_path];
+    let parameters = ["ca", "cert", "key"]
+        .into_iter()
+        .zip(certificates)
+        .filter_map(|(name, file)| Some((name, file.as_ref()?.display().to_string())));
+    Request {
+        task: config
+            .task_name
+            .as_deref()
+            .unwrap_or(DEFAULT_TASK)
+            .to_owned(),
+        storage_url: url.with_credentials().to_owned(),
+        clouds: storage::environment_of(&config.storage),
+        start: None,
+        end: None,
+        ranges: vec![ranges::everything()],
+        source: config.source,
+        exceptions: config.exceptions(),
+        take_over: false,
+        same_history: false,
+        sends_credentials: config.storage.send_credentials_to_tikv,
+        metadata_urls: juicefs::MetadataUrls::new(&config.pd_endpoints, parameters.collect()),
+    }
+}
+
+/// The advice of a refused start may name flags that only `log start` has.
+fn advise(failure: Failure) -> Failure {
+    if !failure.action.contains("`--") || failure.code == Code::NoOwnLogBackup {
+        return failure;
+    }
+    let action = format!(
+        "{}. A flag that `serve` lacks belongs to `tikv-pitr log start`: run that once with the same storage, then start `serve` again",
+        failure.action.trim_end_matches('.')
+    );
+    failure.action(action)
+}
+
+fn report(task: &str, started: &Started) {
+    let action = if started.restarted {
+        "continues"
+    } else {
+        "has started"
+    };
+    tracing::info!(
+        task,
+        storage = started.storage,
+        start = time::line(started.start_ts),
+        "the log {action}"
+    );
+    // The first snapshot covers the data from before the log.
+    let is_useful = |note: &&Note| !matches!(note, Note::OlderData | Note::AlreadyRunning);
+    for note in started.notes.iter().filter(is_useful) {
+        tracing::info!(task, "note: {note}");
+    }
+}
