@@ -60,7 +60,7 @@ SECTIONS = {
         Metric("tikv_log_backup_store_checkpoint_ts", "gauge", "TSO", ("task",), "the global checkpoint, a TSO"),
         Metric(
             "tikv_pitr_store_state", "gauge", "0 or 1", ("store", "task", "state"),
-            "1 for the [state](operating.md#how-does-it-stand) that a task is in on each store of the cluster: `loading`, `running`, `paused`, "
+            "1 for the [state](guides/monitor.md#task-states) that a task is in on each store of the cluster: `loading`, `running`, `paused`, "
             "`finished`, `failing`, `not_loaded`, `no_sidecar`, `logged_by_tikv`, `not_coordinated`",
         ),
         Metric(

@@ -15,7 +15,7 @@ from interop.kubernetes.operator_test import IMAGE, OperatorTest
 
 class Operator(OperatorTest):
     def test_the_commands_of_the_page_lead_to_a_verified_restore(self):
-        page = (ROOT / "docs" / "kubernetes.md").read_text()
+        page = (ROOT / "docs" / "guides" / "kubernetes.md").read_text()
         section = page.partition("\n## From a running cluster")[2].partition("\n## ")[0]
         commands = re.findall(r"^\$ (.*)", section.partition("`credentials.env`")[0], re.M)
         self.assertLessEqual(len(commands), 5)

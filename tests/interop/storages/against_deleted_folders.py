@@ -188,14 +188,14 @@ class Manual(VolumeTest):
     NAME = "vol"
 
     def test_the_steps_of_the_manual_bring_a_folder_back_also_when_its_contents_were_deleted(self):
-        steps = (ROOT / "docs" / "juicefs.md").read_text().partition("## Somebody deleted a folder\n")[2]
-        steps, _, more = steps.partition("## The contents are gone too\n")
+        guides = ROOT / "docs" / "guides"
+        steps = (guides / "deleted-data.md").read_text().partition("## Recover a JuiceFS folder\n")[2].partition("\n## ")[0]
         recover, diff, view, *copy = re.findall(r"^\$ (.*)", steps, re.M)
-        check, undelete, hide = re.findall(r"^\$ (.*)", more.partition("\n### ")[0], re.M)
+        check, undelete, hide = re.findall(r"^\$ (.*)", (guides / "deleted-contents.md").read_text(), re.M)
         before = self.place.path("before")
         before.mkdir()
         names = {
-            "s3://ARCHIVE/vol": self.archive, "PD:2379": self.source.pd, "/mnt/vol": self.live.path,
+            "s3://BUCKET/prod": self.archive, "PD:2379": self.source.pd, "/mnt/vol": self.live.path,
             "/mnt/before": before, "juicefs mount": f"juicefs mount {' '.join(self.live.flags('before'))}",
         }
 
@@ -224,7 +224,7 @@ class Manual(VolumeTest):
             self.collect_garbage()
             self.sidecar.wait_checkpoint(self.sidecar.now())
             moment = re.search(r"view --at (\d+)", run(diff))[1]
-            self.assertEqual(view, "tikv-pitr view -s s3://ARCHIVE/vol --at 470648220876799999")
+            self.assertEqual(view, "tikv-pitr view -s s3://BUCKET/prod --at 470648220876799999")
             past = View(self.place, self.archive, moment)
             names |= {"470648220876799999": moment, "127.0.0.1:2379": past.pd}
             run(recover.replace("/mnt/vol/photos", f"{self.place.path('recovered')}-{contents_are_gone}"))

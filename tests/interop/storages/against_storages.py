@@ -178,7 +178,7 @@ class PermissionsOfS3(LeastPermissions, unittest.TestCase):
         if permissions == self.needs["serve"]:
             page = (ROOT / "docs" / "storages" / self.PAGE).read_text()
             policy = re.search(r"```json\n(.*?)```", page, re.S)[1]
-            policy = policy.replace("BUCKET/daily", f"{self.server.BUCKET}/{self.ARCHIVE}").replace("BUCKET", self.server.BUCKET)
+            policy = policy.replace("BUCKET/prod", f"{self.server.BUCKET}/{self.ARCHIVE}").replace("BUCKET", self.server.BUCKET)
             return self.server.keys_for(json.loads(policy))
         of_bucket = permissions & {"s3:ListBucket"}
         bucket = f"arn:aws:s3:::{self.server.BUCKET}"

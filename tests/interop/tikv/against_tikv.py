@@ -321,7 +321,7 @@ class Rates(WithTikv):
 
 
 class ExistingData(WithTikv):
-    """What docs/existing-data.md says for data that is older than its log."""
+    """What docs/guides/log-tasks.md says for data that is older than its log."""
 
     # This br is older than a TiKV that was built from master, and would refuse it for that alone.
     ANY_VERSION = "--check-requirements=false"

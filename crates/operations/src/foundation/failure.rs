@@ -442,8 +442,8 @@ mod tests {
                 "{exit:?} is the end of some failure"
             );
             let row = format!("\n| {number} |");
-            let page = include_str!("../../../../docs/verbs.md");
-            assert!(page.contains(&row), "{number} is not in docs/verbs.md");
+            let page = include_str!("../../../../docs/conventions.md");
+            assert!(page.contains(&row), "{number} is not in docs/conventions.md");
         }
     }
 }
