@@ -420,7 +420,7 @@ codes! {
     ArchiveDamaged = 1407 {
         title: "The archive is damaged",
         cause: "The bytes of an object differ from what its metadata says, or it is missing.",
-        effect: "A restore that needs the object stops before it writes.",
+        effect: "A restore that needs the object fails. Partitions that do not need it may already be written.",
         action: "Bring the object back from a copy, or restore to a time before it was written; `tikv-pitr verify data` lists all damage."
     }
     UnsupportedArchive = 1408 {
