@@ -70,6 +70,8 @@ mod over_http;
 mod parsing;
 #[path = "it/past_queries.rs"]
 mod past_queries;
+#[path = "it/pasting.rs"]
+mod pasting;
 #[path = "it/pauses.rs"]
 mod pauses;
 #[path = "../../tests/interop/launchers/pd_servers.rs"]

@@ -15,25 +15,26 @@ use pitr_operations::ranges::{self, RawRange};
 use pitr_operations::time::{self, Point, TimeError};
 use serde::Serialize;
 
+use super::archive::key;
 use super::output;
 
 /// How to reach the cluster.
 #[derive(Clone, Debug, Args)]
 pub struct PdArgs {
-    /// Client URLs of PD, separated by commas; the port is 2379 unless given. Default: 127.0.0.1.
+    /// PD addresses, separated by commas. The default port is 2379. Default: 127.0.0.1.
     #[arg(short = 'u', long = "pd", value_name = "URL", value_delimiter = ',')]
     pd: Vec<String>,
-    /// The CA of a cluster with TLS (PEM): its servers' certificates are checked against it.
-    #[arg(long, value_name = "FILE", requires_all = ["cert", "key"])]
+    /// CA certificate for verifying the servers of a TLS cluster (PEM).
+    #[arg(long, value_name = "FILE", requires_all = ["cert", "key"], hide_short_help = true)]
     ca: Option<PathBuf>,
-    /// Our certificate for a cluster with TLS (PEM).
-    #[arg(long, value_name = "FILE", requires_all = ["ca", "key"])]
+    /// Client certificate for a TLS cluster (PEM).
+    #[arg(long, value_name = "FILE", requires_all = ["ca", "key"], hide_short_help = true)]
     cert: Option<PathBuf>,
-    /// The key of our certificate (PEM, not encrypted).
-    #[arg(long, value_name = "FILE", requires_all = ["ca", "cert"])]
+    /// Private key of the client certificate (PEM, unencrypted).
+    #[arg(long, value_name = "FILE", requires_all = ["ca", "cert"], hide_short_help = true)]
     key: Option<PathBuf>,
-    /// The name that servers' certificates have, where it is not the host that is dialled.
-    #[arg(long, value_name = "NAME", requires_all = ["ca", "cert", "key"])]
+    /// Name to expect in server certificates, if it differs from the host name.
+    #[arg(long, value_name = "NAME", requires_all = ["ca", "cert", "key"], hide_short_help = true)]
     tls_domain_name: Option<String>,
 }
 
@@ -89,7 +90,7 @@ pub struct TaskArgs {
     /// The cluster.
     #[command(flatten)]
     pub pd: PdArgs,
-    /// Name of the task.
+    /// Name of the log backup task.
     #[arg(long, value_name = "NAME")]
     pub task_name: String,
 }
@@ -97,7 +98,7 @@ pub struct TaskArgs {
 /// Where the archive is.
 #[derive(Clone, Debug, Args)]
 pub struct StorageArgs {
-    /// The archive, for example `local:///backup/log`.
+    /// Storage URL, for example `s3://BUCKET/prod` or `local:///backup/log`.
     #[arg(short = 's', long = "storage", value_name = "URL")]
     pub storage: String,
 }
@@ -105,13 +106,14 @@ pub struct StorageArgs {
 /// Which keys are meant.
 #[derive(Clone, Debug, Args)]
 pub struct RangeArgs {
-    /// A range of keys, hex, either side may be empty. May be repeated. Default: everything.
-    #[arg(long = "range", value_name = "START_HEX:END_HEX", value_parser = ranges::parse_range)]
+    /// Select a key range, in hex. Either bound may be empty. Can be repeated. Default: all keys.
+    #[arg(long = "range", value_name = "START_HEX:END_HEX", value_parser = ranges::parse_range, hide_short_help = true)]
     ranges: Vec<RawRange>,
-    /// All keys that begin with this text, also those of longer names. May be repeated.
+    /// Select all keys with this prefix; `vol` also matches `vol2`. Can be repeated. `scan` and `diff` also accept `\xFD` escapes, `hex:`
+    /// and `encoded:`.
     #[arg(long = "prefix", value_name = "TEXT")]
     pub prefixes: Vec<String>,
-    /// A JuiceFS volume, by the path in its metadata URL. May be repeated.
+    /// Select a JuiceFS volume, named by the path in its metadata URL. Can be repeated.
     #[arg(long = "volume", value_name = "NAME")]
     pub volumes: Vec<String>,
 }
@@ -119,8 +121,18 @@ pub struct RangeArgs {
 impl RangeArgs {
     /// The ranges, sorted; none if none were given.
     pub fn sorted(&self) -> Result<Vec<RawRange>, Failure> {
+        self.sorted_with(|prefix| prefix.as_bytes().to_vec())
+    }
+
+    /// Like [`RangeArgs::sorted`], but a prefix may be written as keys are printed. Commands that decide which keys are backed up take
+    /// prefixes literally, so that an existing command line never protects different keys.
+    pub fn sorted_with_escapes(&self) -> Result<Vec<RawRange>, Failure> {
+        self.sorted_with(key::parse_prefix)
+    }
+
+    fn sorted_with(&self, parse: fn(&str) -> Vec<u8>) -> Result<Vec<RawRange>, Failure> {
         let prefixes = self.prefixes.iter();
-        let prefixes = prefixes.map(|prefix| ranges::prefix_range(prefix.as_bytes()));
+        let prefixes = prefixes.map(|prefix| ranges::prefix_range(&parse(prefix)));
         let volumes = self.volumes.iter().map(|volume| juicefs::range_of(volume));
         let given = self.ranges.iter().cloned().chain(prefixes).chain(volumes);
         match given.collect::<Vec<_>>() {
@@ -130,7 +142,7 @@ impl RangeArgs {
         }
     }
 
-    /// The same; everything if none were given.
+    /// Like [`RangeArgs::sorted`]; everything if none were given.
     pub fn sorted_or_everything(&self) -> Result<Vec<RawRange>, Failure> {
         Ok(match self.sorted()? {
             none if none.is_empty() => vec![ranges::everything()],
@@ -142,22 +154,29 @@ impl RangeArgs {
 /// What opens an archive that is encrypted, in BR's words.
 #[derive(Clone, Debug, Default, Args)]
 pub struct KeyArgs {
-    /// Method with which the log was encrypted: `aes128-ctr`, `aes192-ctr`, `aes256-ctr`.
+    /// Encryption method of the log: `aes128-ctr`, `aes192-ctr` or `aes256-ctr`.
     #[arg(
         long = "log.crypter.method",
         value_name = "METHOD",
-        requires = "log_key_file"
+        requires = "log_key_file",
+        hide_short_help = true
     )]
     log_method: Option<String>,
-    /// File with the key of the log, in hex.
+    /// File that contains the encryption key of the log, in hex.
     #[arg(
         long = "log.crypter.key-file",
         value_name = "FILE",
-        requires = "log_method"
+        requires = "log_method",
+        hide_short_help = true
     )]
     log_key_file: Option<PathBuf>,
-    /// Master keys of the log, `local:///FILE` with 32 bytes in hex, separated by commas.
-    #[arg(long = "master-key", value_name = "URL", value_delimiter = ',')]
+    /// Master keys of the log, separated by commas. Each is a `local:///FILE` that contains 32 bytes in hex.
+    #[arg(
+        long = "master-key",
+        value_name = "URL",
+        value_delimiter = ',',
+        hide_short_help = true
+    )]
     master_keys: Vec<String>,
 }
 
@@ -183,18 +202,20 @@ impl KeyArgs {
 /// What opens a snapshot that is encrypted, in BR's words.
 #[derive(Clone, Debug, Default, Args)]
 pub struct SnapshotKeyArgs {
-    /// Method with which the snapshot was encrypted: `aes128-ctr`, `aes192-ctr`, `aes256-ctr`.
+    /// Encryption method of the snapshot: `aes128-ctr`, `aes192-ctr` or `aes256-ctr`.
     #[arg(
         long = "crypter.method",
         value_name = "METHOD",
-        requires = "snapshot_key_file"
+        requires = "snapshot_key_file",
+        hide_short_help = true
     )]
     snapshot_method: Option<String>,
-    /// File with the key of the snapshot, in hex.
+    /// File that contains the encryption key of the snapshot, in hex.
     #[arg(
         long = "crypter.key-file",
         value_name = "FILE",
-        requires = "snapshot_method"
+        requires = "snapshot_method",
+        hide_short_help = true
     )]
     snapshot_key_file: Option<PathBuf>,
 }
@@ -216,9 +237,12 @@ impl SnapshotKeyArgs {
 /// How results are printed.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct OutputArgs {
-    /// Print one JSON document instead of text.
+    /// Print JSON instead of text.
     #[arg(long)]
     pub json: bool,
+    /// Add internal counters to the text output, if the command has any.
+    #[arg(long, hide_short_help = true)]
+    pub verbose: bool,
 }
 
 impl OutputArgs {
@@ -239,7 +263,25 @@ impl OutputArgs {
 /// Reads a point in time. How one was understood that leaves something open is said on stderr, so that an hour too much is
 /// seen before anything is restored.
 pub fn point(text: &str) -> Result<Point, Failure> {
-    understood(text, Point::read(text))
+    match printed_tso(text) {
+        Some(ts) => Ok(Point::Tso(ts)),
+        None => understood(text, Point::read(text)),
+    }
+}
+
+/// Reads a TSO followed by its time, as commands print it: `TSO (LOCAL)`, `TSO (LOCAL; UTC)` or `TSO LOCAL`. `None` if a time disagrees
+/// with the TSO, because the user may have edited either.
+fn printed_tso(text: &str) -> Option<Ts> {
+    let (number, times) = text.trim().split_once(' ')?;
+    let Ok(Point::Tso(ts)) = Point::parse(number) else {
+        return None;
+    };
+    let agrees = |time: &str| Point::parse(time.trim()) == Ok(Point::Instant(ts.physical_ms()));
+    times
+        .trim_matches(['(', ')', ' '])
+        .split(';')
+        .all(agrees)
+        .then_some(ts)
 }
 
 /// [`point`] of a flag that may be absent.
@@ -261,7 +303,36 @@ fn understood(text: &str, read: Result<(Point, bool), TimeError>) -> Result<Poin
         Point::Tso(_) | Point::Latest => return Ok(point),
     };
     if is_open {
-        output::say(&format!("note: `{text}` is taken for {meaning}"));
+        output::say(&format!("note: `{text}` is interpreted as {meaning}"));
     }
     Ok(point)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TS: Ts = Ts::new(470_630_700_887_572_485);
+
+    #[test]
+    fn a_time_is_accepted_as_it_is_printed() {
+        let shown = time::show(TS);
+        let time::Shown { tso, local, utc } = &shown;
+        for text in [
+            shown.to_string(),
+            format!("{tso} ({local}; {utc})"),
+            format!("{tso} {local}"),
+        ] {
+            assert_eq!(point(&text), Ok(Point::Tso(TS)), "{text}");
+        }
+        for text in [local, utc] {
+            assert_eq!(point(text), Ok(Point::Instant(TS.physical_ms())), "{text}");
+        }
+        assert!(point(&shown.to_second()).is_ok());
+    }
+
+    #[test]
+    fn a_tso_is_not_used_if_the_time_next_to_it_was_edited() {
+        assert_eq!(printed_tso(&format!("{TS} (2020-01-01T00:00:00Z)")), None);
+    }
 }

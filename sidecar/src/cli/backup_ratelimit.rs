@@ -8,22 +8,28 @@ use serde::Serialize;
 use super::Outcome;
 use super::args::{OutputArgs, PdArgs};
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr backup ratelimit 50 -u PD:2379
+  tikv-pitr backup ratelimit 0 -u PD:2379";
+
 /// Arguments of `backup ratelimit`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
-    /// MiB a second that each store may write from its next region on; 0: as fast as it can.
+    /// Maximum write rate of each store in MiB/s, from its next region on. 0 means no limit.
     #[arg(value_name = "MIB")]
     rate: u32,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// What the verb prints.
+/// The new rate limit.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report {
-    /// MiB a second for each store; 0 = no limit.
+    /// MiB/s for each store; 0 means no limit.
     ratelimit: u32,
 }
 
@@ -35,8 +41,8 @@ pub async fn run(args: Args) -> Outcome {
         ratelimit: args.rate,
     };
     args.output.show(&report, || match args.rate {
-        0 => "snapshots that are being taken: no limit".to_owned(),
-        rate => format!("snapshots that are being taken: {rate} MiB/s for each store"),
+        0 => "running snapshots: no limit".to_owned(),
+        rate => format!("running snapshots: {rate} MiB/s for each store"),
     })?;
     Ok(Exit::Ok)
 }

@@ -4,18 +4,31 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use indicatif::ProgressBar;
+use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
-use pitr_operations::failure::Exit;
+use pitr_operations::codes::Code;
+use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::snapshot::backup::estimate::Estimate;
 use pitr_operations::snapshot::backup::{self, Progress, Request, SnapshotReport, folders};
+use pitr_operations::time::{self, Point};
 use pitr_operations::timeline::snapshot_head::wanted;
 
-use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs};
+use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_point};
+use super::verify_scan::resolve_in_cluster;
 use super::{Outcome, output, progress};
 use crate::storage;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr backup txn -u PD:2379 -s s3://BUCKET/copy
+  tikv-pitr backup txn --at -5m --volume vol -u PD:2379 -s s3://BUCKET/copy
+
+This takes a standalone snapshot. To add a snapshot to the archive of a running log, use
+`snapshot create`. After an interruption, run the same command again.";
+
 /// Arguments of `backup txn`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
@@ -23,7 +36,15 @@ pub struct Args {
     storage: StorageArgs,
     #[command(flatten)]
     ranges: RangeArgs,
-    /// MiB a second that each store may write. Default: as fast as it can.
+    /// Point in time of the snapshot: a date and time, `-10m` or a TSO. It must not be before the GC safepoint. Default: now.
+    #[arg(
+        long,
+        visible_alias = "backupts",
+        value_name = "TIME",
+        allow_hyphen_values = true
+    )]
+    at: Option<String>,
+    /// Maximum write rate of each store, in MiB/s. 0 means no limit.
     #[arg(long, value_name = "MIB", default_value_t = 0)]
     ratelimit: u64,
     #[command(flatten)]
@@ -32,15 +53,20 @@ pub struct Args {
 
 /// Runs the verb. Given again after it was ended, it goes on.
 pub async fn run(args: Args) -> Outcome {
+    let point = optional_point(args.at.as_deref())?;
     let wanted = args.ranges.sorted()?;
     let (backend, clouds) = storage::for_stores(&args.storage.storage).await?;
     let cluster = args.pd.connect().await?;
+    let at = match point {
+        Some(point) => Some(snapshot_time(&cluster, point).await?),
+        None => None,
+    };
     folders::create(&cluster, &backend).await?;
     let request = Request {
         storage: backend,
         clouds,
         ranges: wanted,
-        at: None,
+        at,
         archive: None,
         rate_limit: Arc::new(AtomicU64::new(args.ratelimit << 20)),
         written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
@@ -48,14 +74,43 @@ pub async fn run(args: Args) -> Outcome {
     announce(&cluster, &request).await;
     let how_far = Progress::default();
     let report = shown(backup::take(&cluster, request, &how_far), &how_far).await?;
-    output::say("restore it with `br restore txn`, or give it to `tikv-pitr restore point --base`");
-    args.output.show(&report, || text(&report))?;
+    output::say(
+        "to restore it, run `tikv-pitr restore txn -u PD:2379 -s URL` or `br restore txn`, or pass it to `restore point` as `--base`",
+    );
+    args.output.show(&report, || {
+        if args.output.verbose {
+            verbose_text(&report)
+        } else {
+            text(&report)
+        }
+    })?;
+    if at.is_some_and(|at| at != report.at.ts()) {
+        output::say(&format!(
+            "WARNING: `--at` was ignored: an unfinished snapshot of {} in this storage was completed instead",
+            report.at
+        ));
+    }
     if report.keys == 0 {
         output::say(
-            "WARNING: there was no key in these ranges: nothing can be restored from this snapshot",
+            "WARNING: the selected ranges contain no keys: nothing can be restored from this snapshot",
         );
     }
     Ok(Exit::Ok)
+}
+
+/// Resolves `--at`. A time that is too old is refused here, before the snapshot occupies the storage.
+async fn snapshot_time(cluster: &Cluster, point: Point) -> Result<Ts, Failure> {
+    let at = resolve_in_cluster(cluster, point).await?;
+    let safe_point = cluster.pd.gc_safe_point().await?;
+    if at < safe_point {
+        let what = format!(
+            "{} is before the GC safepoint, {}",
+            time::line(at),
+            time::line(safe_point)
+        );
+        return Err(Failure::new(Code::BadTime, what).action("choose a later time, or omit `--at`"));
+    }
+    Ok(at)
 }
 
 /// Says how much there is to do, and how long that takes at the rate that was asked for.
@@ -68,12 +123,12 @@ pub(super) async fn announce(cluster: &Cluster, request: &Request) {
     let time = estimate.takes(rate).map_or(String::new(), |takes| {
         let rate = output::bytes(rate);
         format!(
-            "; at {rate}/s for each store {} at most",
+            "; takes at most {} at {rate}/s for each store",
             humantime::format_duration(takes)
         )
     });
     output::say(&format!(
-        "{} in {} regions, by PD's count: all versions, not compressed{time}",
+        "{} in {} regions according to PD (all versions, uncompressed){time}",
         output::bytes(estimate.bytes),
         estimate.regions
     ));
@@ -88,22 +143,26 @@ pub(super) async fn shown<T>(taking: impl Future<Output = T>, how_far: &Progress
     progress::drawn(taking, progress::steps("regions"), draw).await
 }
 
+/// The result of a snapshot.
 pub(super) fn text(report: &SnapshotReport) -> String {
-    let mut text = format!(
-        "snapshot:  {}\nof:        {}\nkeys:      {}\nbytes:     {} in {} files ({} of keys and values)\ntime:      {:.1} s",
+    format!(
+        "snapshot:  {}\nas of:     {}\nkeys:      {}\nsize:      {}\nduration:  {:.1} s",
         report.archive,
         report.at,
         report.keys,
+        output::bytes(report.stored_bytes),
+        report.seconds
+    )
+}
+
+/// [`text`] with the counters of `--verbose`.
+pub(super) fn verbose_text(report: &SnapshotReport) -> String {
+    format!(
+        "{}\nbytes:     {} in {} files ({} of keys and values)\nunused:    {} bytes in unreferenced files",
+        text(report),
         report.stored_bytes,
         report.files,
         report.bytes,
-        report.seconds
-    );
-    if report.unused_bytes > 0 {
-        text.push_str(&format!(
-            "\nunused:    {} bytes of files that belong to nothing",
-            report.unused_bytes
-        ));
-    }
-    text
+        report.unused_bytes
+    )
 }

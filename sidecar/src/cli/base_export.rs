@@ -1,4 +1,4 @@
-//! `base export`: a copy of a snapshot that needs no other files.
+//! `snapshot export`: a copy of a snapshot that needs no other files.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -16,21 +16,23 @@ use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr base export -s s3://BUCKET/daily --to s3://OTHER/copy
-  tikv-pitr base export --at -7d -s s3://BUCKET/daily --to local:///backup/copy
+  tikv-pitr snapshot export -s s3://BUCKET/prod --to s3://OTHER/copy
+  tikv-pitr snapshot export --at -7d -s s3://BUCKET/prod --to local:///backup/copy
 
-`br restore txn` and `tikv-pitr restore txn` restore the copy. After an interruption, give the same command again.";
+Restore the copy with `restore txn` or `br restore txn`. After an interruption, run the same
+command again.";
 
-/// Arguments of `base export`.
+/// Arguments of `snapshot export`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Copy the newest snapshot up to this moment: TSO, Unix time, `2026-11-22T09:10:28+08:00`, `-10m`. Default: the newest one.
+    /// Export the newest snapshot at or before this point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset),
+    /// `20:48`, `-10m`, Unix time, a TSO. Default: the newest snapshot.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     #[command(flatten)]
     storage: StorageArgs,
-    /// The storage of the copy, which has to be empty: `s3://bucket/prefix`, `local:///directory`.
+    /// Destination, which must be empty: `s3://BUCKET/copy` or `local:///backup/copy`.
     #[arg(long, value_name = "URL")]
     to: String,
     #[command(flatten)]
@@ -72,10 +74,10 @@ pub async fn run(args: Args) -> Outcome {
 fn text(exported: &ExportedSnapshot) -> String {
     let there = match exported.files_there {
         0 => String::new(),
-        files => format!("; {files} were there already"),
+        files => format!("; {files} existed already"),
     };
     format!(
-        "copy:   {}\nof:     the snapshot of {} in {}\nstored: {} in {} files{there}\ntime:   {:.1} s",
+        "copy:     {}\nsource:   the snapshot of {} in {}\nsize:     {} in {} files{there}\nduration: {:.1} s",
         exported.copy,
         exported.at,
         exported.archive,

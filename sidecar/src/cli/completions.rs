@@ -9,10 +9,18 @@ use serde::Serialize;
 use super::args::OutputArgs;
 use super::{Cli, NAME, Outcome};
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr completions bash
+  tikv-pitr completions zsh
+
+Save the output in the completion directory of your shell, or source it from your profile.";
+
 /// Arguments of `completions`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Which shell.
+    /// The shell to generate the script for.
     #[arg(value_name = "SHELL")]
     shell: Shell,
     #[command(flatten)]
@@ -24,7 +32,7 @@ pub struct Args {
 pub(super) struct Report {
     /// The shell.
     shell: String,
-    /// What it has to source.
+    /// The script to source.
     script: String,
 }
 

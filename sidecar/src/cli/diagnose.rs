@@ -15,27 +15,33 @@ use super::args::{OutputArgs, PdArgs};
 use crate::json;
 use crate::storage::environment;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr diagnose -u PD:2379
+  tikv-pitr diagnose --sidecar 127.0.0.1:20190 -o report.json";
+
 /// Arguments of `diagnose`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
-    /// Admin address of a sidecar, for when PD is away. Those that PD knows are asked too.
+    /// Admin address of a sidecar, for use when PD is unavailable. Sidecars registered in PD are also queried.
     #[arg(long, value_name = "HOST:PORT")]
     sidecar: Option<String>,
-    /// Where it is written. Default: `tikv-pitr-diagnose-TIME.json` here.
+    /// Output file. Default: `tikv-pitr-diagnose-TIME.json` in the current directory.
     #[arg(short = 'o', long = "output", value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// What the verb prints.
+/// The result of `diagnose`.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report {
     /// The file that was written.
     file: String,
-    /// Sidecars that are in it.
+    /// Number of sidecars in the file.
     sidecars: usize,
 }
 
@@ -64,8 +70,8 @@ pub async fn run(args: Args) -> Outcome {
     };
     args.output.show(&report, || {
         format!(
-            "{} has what {} sidecars and PD say. It has no passwords and keys of storages, but names of hosts, tasks and \
-             buckets: read it before you publish it.",
+            "wrote {} with the state of PD and {} sidecars. It contains no passwords or storage credentials, but does \
+             contain host, task and bucket names: review it before you share it.",
             report.file, report.sidecars
         )
     })?;

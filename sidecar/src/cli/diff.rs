@@ -20,23 +20,24 @@ use super::{Outcome, archive, output};
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr diff --from -1h -s local:///backup/log
-  tikv-pitr diff --from 20:00 --to 21:00 --volume photos -s local:///backup/log
-  tikv-pitr diff --from -1d --deleted /projects -s local:///backup/log
+  tikv-pitr diff --from -1h -s s3://BUCKET/prod
+  tikv-pitr diff --from 20:00 --to 21:00 --volume photos -s s3://BUCKET/prod
+  tikv-pitr diff --from -1d --deleted /projects -s s3://BUCKET/prod
 
-Files of JuiceFS volumes are shown by their paths. The last line finds the moment at which the folder was complete.";
+Files of JuiceFS volumes are shown by path. The last example finds the point in time just before
+the folder was deleted.";
 
 /// Arguments of `diff`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The first moment: TSO, Unix time, `2026-11-22T09:10:28+08:00` or `-10m`.
+    /// Start of the comparison: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     from: String,
-    /// The second moment, in the same forms. Default: `latest`.
+    /// End of the comparison, in the same formats. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
-    /// Find the last moment at which this folder of a JuiceFS volume was complete.
+    /// Find the last point in time at which this folder of a JuiceFS volume was complete.
     #[arg(long, value_name = "PATH", value_parser = volume_path(), conflicts_with_all = ["ranges", "prefixes", "by_key", "count"])]
     deleted: Option<VolumePath>,
     #[command(flatten)]
@@ -44,7 +45,7 @@ pub struct Args {
     /// Show the keys of JuiceFS volumes instead of their files.
     #[arg(long)]
     by_key: bool,
-    /// Print only how much changed.
+    /// Print only the number of changes.
     #[arg(long)]
     count: bool,
     #[command(flatten)]
@@ -53,7 +54,7 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// One difference, or how many there are. With `--json` there is one document per line.
+/// One difference, or the totals. With `--json` there is one document per line.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub(super) enum Line {
@@ -61,7 +62,7 @@ pub(super) enum Line {
     Key(Key),
     /// A file or folder of a JuiceFS volume.
     File(Box<File>),
-    /// How much changed: the last line.
+    /// The totals: the last line.
     Total(Total),
     /// The answer to `--deleted`.
     DeletedFolder(DeletedFolder),
@@ -70,13 +71,13 @@ pub(super) enum Line {
 /// A key that changed.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Key {
-    /// What happened to it.
+    /// Type of change.
     change: ShownChange,
     /// The key, hex.
     key: String,
     #[serde(skip)]
     readable_key: String,
-    /// When it was written last.
+    /// Time of the last write.
     committed: time::Shown,
     /// Bytes of its value before; null if there was none.
     bytes_before: Option<u64>,
@@ -87,25 +88,25 @@ pub(super) struct Key {
 /// A file or folder that changed.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct File {
-    /// What happened to it.
+    /// Type of change.
     change: ShownChange,
     /// The volume, by the path in its metadata URL.
     volume: String,
-    /// Where it is in the volume, or was if it is not there any more. `\xNN` stands for one byte.
+    /// Path in the volume; the former path if it was deleted. `\xNN` stands for one byte.
     path: String,
-    /// What it is.
+    /// Type of file.
     file_type: FileType,
-    /// When it was written last.
+    /// Time of the last write.
     committed: time::Shown,
-    /// Where it is now, if it was moved.
+    /// The new path, if it was moved.
     moved_to: Option<String>,
     /// It was deleted, and is in the trash of the volume.
     in_trash: bool,
     /// Its contents were written.
     contents_changed: bool,
-    /// What it was before; null if it was not there.
+    /// Attributes before the change; null if it did not exist.
     before: Option<FileState>,
-    /// What it is after; null if it is not there.
+    /// Attributes after the change; null if it no longer exists.
     after: Option<FileState>,
 }
 
@@ -140,39 +141,39 @@ enum FileType {
     Special,
 }
 
-/// How much changed.
+/// Number of changes.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Total {
-    /// The first moment.
+    /// Start of the comparison.
     from: time::Shown,
-    /// The second moment.
+    /// End of the comparison.
     to: time::Shown,
-    /// Keys that belong to no file, by what happened to them.
+    /// Keys that belong to no file, by type of change.
     keys: BTreeMap<ShownChange, u64>,
-    /// Files and folders, by what happened to them.
+    /// Files and folders, by type of change.
     files: BTreeMap<ShownChange, u64>,
 }
 
-/// When a folder was last complete.
+/// The last point in time at which a folder was complete.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct DeletedFolder {
     /// The volume, by the path in its metadata URL.
     volume: String,
     /// The folder.
     path: String,
-    /// The last moment at which everything in it was there.
+    /// The last point in time before any of its contents were deleted.
     complete_until: time::Shown,
-    /// When the first thing in it was deleted.
+    /// Time of the first deletion in the folder.
     first_deletion: time::Shown,
-    /// When the last thing in it was deleted, or the folder itself.
+    /// Time of the last deletion in the folder, or of the folder itself.
     last_deletion: time::Shown,
-    /// The folder is still there.
+    /// The folder still exists.
     is_left: bool,
-    /// It left the path as a whole, by a rename.
+    /// The whole folder was renamed.
     was_renamed: bool,
-    /// How many files and folders fewer it had afterwards.
+    /// Number of files and folders that were deleted.
     deleted: u64,
-    /// Smaller deletions in the same time, oldest first; the 9 largest at most.
+    /// Smaller deletions in the same period, oldest first; at most the 9 largest.
     other_candidates: Vec<Candidate>,
     #[serde(skip)]
     archive: String,
@@ -185,7 +186,7 @@ pub(super) struct Candidate {
     volume: String,
     /// The last point in time before the deletion.
     complete_until: time::Shown,
-    /// How many files and folders fewer there were afterwards.
+    /// Number of files and folders that were deleted.
     deleted: u64,
 }
 
@@ -208,7 +209,7 @@ impl fmt::Display for Candidate {
         } = self;
         write!(
             f,
-            "{} gone after {}: --volume {} --at {}",
+            "{} deleted after {}: --volume {} --at {}",
             deleted,
             complete_until.local,
             shell_word(volume),
@@ -236,7 +237,7 @@ pub async fn run(args: Args) -> Outcome {
         .past
         .source(optional_point(args.to.as_deref())?)
         .await?;
-    source.keys = KeySelection::of(args.ranges.sorted()?);
+    source.keys = KeySelection::of(args.ranges.sorted_with_escapes()?);
     let differences = Differences::open(source, &from, args.past.options()).await?;
     output::warn_of(differences.warnings());
     let mut out = Lines::new(args.output.json);
@@ -297,7 +298,7 @@ async fn find_deleted(
     let (found, others) = differences.find_deleted(path, volume).await?;
     if found.may_begin_before {
         output::say(
-            "note: more of it may have been deleted before that: search again with an earlier `--from`",
+            "note: the deletion may have started earlier: search again with an earlier `--from`",
         );
     }
     Ok(Line::DeletedFolder(DeletedFolder {
@@ -343,7 +344,7 @@ impl From<Difference> for Line {
                 let [bytes_before, bytes_after] = key.bytes;
                 Line::Key(Key {
                     change: key.change.into(),
-                    readable_key: archive::key::readable(&key.key),
+                    readable_key: archive::key::printed(&key.key),
                     key: hex::encode(&key.key),
                     committed: time::show(key.committed),
                     bytes_before,
@@ -495,11 +496,11 @@ impl fmt::Display for DeletedFolder {
         let [archive, volume, path] = [&self.archive, volume, path].map(|text| shell_word(text));
         writeln!(
             f,
-            "\nto see it as it was: tikv-pitr view --at {tso} -s {archive}"
+            "\nto browse it: `tikv-pitr view --at {tso} -s {archive}`"
         )?;
         write!(
             f,
-            "to copy it: tikv-pitr volumes recover {path} --volume {volume} --at {tso} -s {archive} --to DIR"
+            "to copy it: `tikv-pitr volumes recover {path} --volume {volume} --at {tso} -s {archive} --to DIR`"
         )
     }
 }

@@ -2,18 +2,39 @@
 
 use std::time::Duration;
 
+use indicatif::HumanCount;
 use pitr_operations::failure::Exit;
-use pitr_operations::timeline::archive_cost::ArchiveCost;
+use pitr_operations::storage::quoted;
+use pitr_operations::timeline::archive_cost::{ArchiveCost, Confidence, Price, Rates};
 
 use super::args::{OutputArgs, StorageArgs};
 use super::{Outcome, output, progress};
 use crate::storage;
 
+/// Above any real rate in any currency, and low enough that no price overflows.
+const MAX_RATE: f64 = 1e9;
+
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr estimate -s s3://BUCKET/prod
+  tikv-pitr estimate --storage-price 0.01 --request-price 0 -s s3://BUCKET/prod
+
+The default rates are examples in US dollars; use those of your provider. Monthly figures are
+extrapolated from the last day of the log. Reads, data transfer and future snapshots are not
+included.";
+
 /// Arguments of `estimate`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     storage: StorageArgs,
+    /// Price of storing one GiB for a month, in the currency of your provider.
+    #[arg(long, value_name = "PRICE", default_value_t = 0.023, value_parser = rate)]
+    storage_price: f64,
+    /// Price of 1000 write requests, in the same currency.
+    #[arg(long, value_name = "PRICE", default_value_t = 0.005, value_parser = rate)]
+    request_price: f64,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -22,7 +43,11 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let storage = storage::open_existing(&args.storage.storage)?;
     let bar = progress::spinner("listing the archive");
-    let cost = ArchiveCost::read(&storage).await;
+    let rates = Rates {
+        gib_month: args.storage_price,
+        thousand_writes: args.request_price,
+    };
+    let cost = ArchiveCost::read(&storage, rates).await;
     bar.finish_and_clear();
     let cost = cost?;
     args.output.show(&cost, || text(&cost))?;
@@ -33,27 +58,172 @@ fn lasting(seconds: u64) -> String {
     humantime::format_duration(Duration::from_secs(seconds)).to_string()
 }
 
+fn rate(text: &str) -> Result<f64, String> {
+    text.parse::<f64>()
+        .ok()
+        .filter(|rate| (0.0..=MAX_RATE).contains(rate))
+        .ok_or_else(|| "expected a price of 0 or more, such as 0.023".to_owned())
+}
+
+/// A number rounded to significant digits, with thousands separators.
+pub(super) fn rounded(value: f64, digits: i32) -> String {
+    if value <= 0.0 {
+        return "0".to_owned();
+    }
+    let exponent = value.log10().floor() as i32 + 1 - digits;
+    let step = 10_f64.powi(exponent);
+    let nearest = (value / step).round() * step;
+    if exponent < 0 {
+        let decimals = exponent.unsigned_abs() as usize;
+        return format!("{nearest:.decimals$}");
+    }
+    HumanCount(nearest.round() as u64).to_string()
+}
+
+/// A size rounded to significant digits.
+pub(super) fn rounded_bytes(bytes: u64, digits: i32) -> String {
+    let (mut value, mut unit) = (bytes as f64, "B");
+    for larger in ["KiB", "MiB", "GiB", "TiB"] {
+        if value >= 1024.0 {
+            (value, unit) = (value / 1024.0, larger);
+        }
+    }
+    format!("{} {unit}", rounded(value, digits))
+}
+
+fn money(amount: f64, digits: i32) -> String {
+    if amount > 0.0 && amount < 0.01 {
+        return "less than 0.01".to_owned();
+    }
+    format!("about {}", rounded(amount, digits))
+}
+
+fn price_text(price: &Price, digits: i32) -> String {
+    let storage = money(price.storage, 2);
+    let (Some(requests), Some(growth)) = (price.requests, price.growth) else {
+        return format!("{storage} per month for storage; the price of requests is not known yet");
+    };
+    format!(
+        "{} per month (storage: {storage}, write requests: {}); each month of retained log adds {}",
+        money(price.storage + requests, digits),
+        money(requests, digits),
+        money(growth, digits)
+    )
+}
+
 fn text(cost: &ArchiveCost) -> String {
     let stored = &cost.stored_bytes;
-    let monthly = cost.monthly.map_or_else(
-        || "unknown: the log has just begun".to_owned(),
-        |monthly| {
+    let measured = lasting(cost.measured_seconds);
+    let (digits, confidence) = match cost.confidence {
+        Confidence::Low => (
+            1,
             format!(
-                "{} more, {} write requests, if the log goes on as in its last {}",
-                output::bytes(monthly.log_bytes),
-                monthly.write_requests,
-                lasting(cost.measured_seconds)
-            )
-        },
-    );
-    let restore = cost.restore_seconds.map_or_else(
-        || "unknown: run `verify restore`, which measures it".to_owned(),
-        |seconds| format!("about {} to the present", lasting(seconds)),
-    );
-    format!(
-        "stored:  {} of log, {} of snapshots, {} of indexes\nmonthly: {monthly}\nrestore: {restore}",
+                "low: extrapolated from only {measured} of log, and may be far off; repeat after a day"
+            ),
+        ),
+        Confidence::Medium => (
+            2,
+            format!(
+                "medium: extrapolated from {measured} of log, which is less than a daily cycle"
+            ),
+        ),
+        Confidence::High => (2, "high, if the last day of the log was typical".to_owned()),
+    };
+    let mut lines = vec![format!(
+        "stored:     {} of log, {} of snapshots, {} of indexes",
         output::bytes(stored.log),
         output::bytes(stored.snapshots),
         output::bytes(stored.indexes)
-    )
+    )];
+    if let Some(monthly) = cost.monthly {
+        lines.push(format!(
+            "monthly:    about {} of new log and {} write requests",
+            rounded_bytes(monthly.log_bytes, digits),
+            rounded(monthly.write_requests as f64, digits)
+        ));
+        lines.push(format!("confidence: {confidence}"));
+    } else {
+        lines.push("monthly:    unknown: the log has just started".to_owned());
+    }
+    lines.push(format!("price:      {}", price_text(&cost.price, digits)));
+    lines.push(format!(
+        "rates:      {} per GiB per month (`--storage-price`), {} per 1000 write requests (`--request-price`)",
+        cost.price.rates.gib_month, cost.price.rates.thousand_writes
+    ));
+    lines.push(match cost.restore_seconds {
+        Some(seconds) => format!(
+            "restore:    about {} to the latest point in time",
+            lasting(seconds)
+        ),
+        None => format!(
+            "restore:    unknown; to measure it, run `tikv-pitr verify restore -s {}`",
+            quoted(&cost.archive)
+        ),
+    });
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_operations::timeline::archive_cost::{Monthly, StoredBytes};
+
+    use super::*;
+
+    #[test]
+    fn numbers_are_rounded_to_significant_digits() {
+        for (value, digits, expected) in [
+            (1_555_217.0, 1, "2,000,000"),
+            (1_555_217.0, 2, "1,600,000"),
+            (999.0, 2, "1,000"),
+            (7.776, 2, "7.8"),
+            (0.0234, 2, "0.023"),
+            (0.0, 1, "0"),
+        ] {
+            assert_eq!(rounded(value, digits), expected);
+        }
+        assert_eq!(rounded_bytes(1234 << 20, 2), "1.2 GiB");
+        assert_eq!(rounded_bytes(17, 1), "20 B");
+    }
+
+    #[test]
+    fn a_short_log_gives_a_rough_price_with_its_rates_and_a_warning() {
+        let stored_bytes = StoredBytes {
+            log: 100 << 30,
+            ..StoredBytes::default()
+        };
+        let monthly = Some(Monthly {
+            log_bytes: 200 << 30,
+            write_requests: 1_555_217,
+        });
+        let rates = Rates {
+            gib_month: 0.02,
+            thousand_writes: 0.005,
+        };
+        let text = text(&ArchiveCost {
+            archive: "s3://b/p".to_owned(),
+            stored_bytes,
+            monthly,
+            measured_seconds: 5,
+            restore_seconds: None,
+            confidence: Confidence::Low,
+            price: Price::new(rates, stored_bytes, monthly),
+        });
+        for part in [
+            "about 200 GiB of new log and 2,000,000 write requests",
+            "low: extrapolated from only 5s",
+            "about 10 per month (storage: about 2.0, write requests: about 8)",
+            "adds about 4",
+            "0.02 per GiB",
+        ] {
+            assert!(text.contains(part), "no {part:?} in {text}");
+        }
+    }
+
+    #[test]
+    fn a_rate_is_a_finite_number_that_is_not_negative() {
+        assert_eq!(rate("0"), Ok(0.0));
+        for text in ["-1", "NaN", "inf", "1e300", "$1", ""] {
+            assert!(rate(text).is_err(), "{text}");
+        }
+    }
 }

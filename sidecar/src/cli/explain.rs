@@ -8,17 +8,23 @@ use serde::Serialize;
 use super::Outcome;
 use super::args::OutputArgs;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr explain PITR1302
+  tikv-pitr explain";
+
 /// Arguments of `explain`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The code, for example `PITR1302` or `1302`.
+    /// Error code, for example `PITR1302` or `1302`. Without a code, all codes are listed.
     #[arg(value_name = "CODE")]
     code: Option<String>,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// The pages asked for.
+/// The requested error codes.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report {
     /// One page, or all of them.
@@ -30,15 +36,15 @@ pub(super) struct Report {
 pub(super) struct Explained {
     /// `PITRnnnn`.
     code: String,
-    /// What happened, in a few words.
+    /// Short description.
     title: &'static str,
-    /// Why it happens.
+    /// Possible causes.
     cause: &'static str,
-    /// What it means for the data.
+    /// Effect on the data.
     effect: &'static str,
-    /// What to do.
+    /// Recommended action.
     action: &'static str,
-    /// Exit code of a verb that ends so.
+    /// Exit code of a command that fails with this error.
     exit_code: u8,
 }
 
@@ -47,7 +53,7 @@ pub fn run(args: Args) -> Outcome {
     let wanted = match &args.code {
         None => codes::ALL.to_vec(),
         Some(text) => vec![Code::parse(text).ok_or_else(|| {
-            Failure::new(Code::UnknownCode, format!("there is no code {text:?}"))
+            Failure::new(Code::UnknownCode, format!("unknown error code {text:?}"))
         })?],
     };
     let report = Report {

@@ -9,21 +9,35 @@ use super::args::{OutputArgs, StorageArgs, optional_point};
 use super::{Outcome, output, progress};
 use crate::storage;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr gaps -s s3://BUCKET/prod
+  tikv-pitr gaps --at -1h -s s3://BUCKET/prod
+
+This reads only metadata. `verify data` also checks the contents of every object.";
+
 /// Arguments of `gaps`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pub(super) storage: StorageArgs,
-    /// Look up to this moment only, which a restore would go to. Default: `latest`.
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    restored_ts: Option<String>,
+    /// Check only up to this point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix
+    /// time, a TSO or `latest`. Default: `latest`.
+    #[arg(
+        long,
+        alias = "restored-ts",
+        value_name = "TIME",
+        allow_hyphen_values = true
+    )]
+    at: Option<String>,
     #[command(flatten)]
     output: OutputArgs,
 }
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let point = optional_point(args.restored_ts.as_deref())?;
+    let point = optional_point(args.at.as_deref())?;
     let url = &args.storage.storage;
     let timeline = storage::timeline(
         storage::open_existing(url)?,

@@ -18,19 +18,20 @@ use super::{Outcome, archive, output, progress};
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr get user-0001 --at -10m -s local:///backup/log
-  tikv-pitr get user-0001 --at 20:48 --raw -s local:///backup/log > value";
+  tikv-pitr get user-0001 --at -10m -s s3://BUCKET/prod
+  tikv-pitr get 'vol\\xFDsetting' --at 20:48 --raw -s s3://BUCKET/prod";
 
 /// Arguments of `get`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The key: text as it is, `hex:6B6579`, or `encoded:` with the hex of an encoded key.
+    /// The key: plain text, text with `\xFD` escapes as `scan` prints it, `hex:6B6579`, or `encoded:` followed by an encoded key in hex.
     key: String,
-    /// The moment: TSO, Unix time, `2026-11-22T09:10:28+08:00`, `-10m` or `latest`. Default: `latest`.
+    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO or
+    /// `latest`. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
-    /// Print the bytes of the value and nothing else. Otherwise bytes that are no text are printed as `\xFD`.
+    /// Print only the raw bytes of the value. By default, non-printable bytes are escaped as `\xFD`.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
     #[command(flatten)]
@@ -39,14 +40,14 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// The value of a key at a moment.
+/// The value of a key at a point in time.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report {
     /// The key, hex.
     key: String,
-    /// The moment.
+    /// The point in time.
     at: time::Shown,
-    /// The value that it had then.
+    /// The value at that time.
     #[serde(flatten)]
     version: Version,
 }
@@ -70,10 +71,11 @@ pub async fn run(args: Args) -> Outcome {
         _ => {
             let what = format!(
                 "the key {} had no value at {}",
-                archive::key::readable(&key),
+                archive::key::printed(&key),
                 time::line(at)
             );
-            return Err(Failure::new(Code::KeyHadNoValue, what).at(&data.plan().slices.uri));
+            let failure = Failure::new(Code::KeyHadNoValue, what).at(&data.plan().slices.uri);
+            return Err(archive::key::with_spelling_hint(failure, &args.key));
         }
     };
     let value = version.bytes.clone().unwrap_or_default();

@@ -11,24 +11,26 @@ use super::output::Lines;
 use super::past_args::PastArgs;
 pub(super) use super::versions::Version;
 use super::versions::parse_key;
-use super::{Outcome, output};
+use super::{Outcome, archive, output};
 
 const EXAMPLES: &str = "\
-Example:
-  tikv-pitr history user-0001 -s local:///backup/log
+Examples:
+  tikv-pitr history user-0001 -s s3://BUCKET/prod
+  tikv-pitr history hex:6B6579 --limit 10 -s s3://BUCKET/prod
 
-The newest version comes first. The archive may know one version that is older than its log, from a snapshot.";
+Versions are listed newest first. The oldest one may come from a snapshot and predate the log.";
 
 /// Arguments of `history`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The key: text as it is, `hex:6B6579`, or `encoded:` with the hex of an encoded key.
+    /// The key: plain text, text with `\xFD` escapes as `scan` prints it, `hex:6B6579`, or `encoded:` followed by an encoded key in hex.
     key: String,
-    /// Leave out what is newer: TSO, Unix time, `2026-11-22T09:10:28+08:00`, `-10m` or `latest`. Default: `latest`.
+    /// Omit versions after this point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`,
+    /// Unix time, a TSO or `latest`. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
-    /// End after so many versions.
+    /// Print at most this many versions.
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
     #[command(flatten)]
@@ -75,7 +77,8 @@ pub async fn run(args: Args) -> Outcome {
     }
     if shown == 0 && limit > 0 {
         let what = "the archive has no version of the key";
-        return Err(Failure::new(Code::KeyHadNoValue, what).at(uri));
+        let failure = Failure::new(Code::KeyHadNoValue, what).at(uri);
+        return Err(archive::key::with_spelling_hint(failure, &args.key));
     }
     Ok(Exit::Ok)
 }

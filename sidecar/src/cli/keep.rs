@@ -12,14 +12,25 @@ use super::Outcome;
 use super::args::{OutputArgs, StorageArgs, optional_point};
 use crate::storage;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr keep before-upgrade -s s3://BUCKET/prod
+  tikv-pitr keep audit --at -3d -s s3://BUCKET/prod
+  tikv-pitr keep -s s3://BUCKET/prod
+
+A pin protects its point in time, and all later ones, from `log truncate` and from the retention
+period of `serve`.";
+
 /// Arguments of `keep`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     storage: StorageArgs,
-    /// What to call it. Without a name all that is held is listed.
+    /// Name of the pin to create. Without a name, all pins are listed.
     name: Option<String>,
-    /// The first moment that has to stay restorable: a TSO, `2026-11-22 20:48`, `-7d`. Default: `latest`.
+    /// Earliest point in time that must remain restorable: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`,
+    /// `-10m`, Unix time, a TSO or `latest`. Default: `latest`.
     #[arg(
         long,
         value_name = "TIME",
@@ -31,21 +42,28 @@ pub struct Args {
     output: OutputArgs,
 }
 
+const RELEASE_EXAMPLES: &str = "\
+Examples:
+  tikv-pitr release before-upgrade -s s3://BUCKET/prod
+
+Nothing is deleted until the next truncation.";
+
 /// Arguments of `release`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = RELEASE_EXAMPLES)]
 pub struct ReleaseArgs {
     #[command(flatten)]
     storage: StorageArgs,
-    /// What it was called.
+    /// Name of the pin to remove.
     name: String,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// What both print.
+/// The pins of an archive.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report {
-    /// All that is held now, earliest first.
+    /// All current pins, earliest first.
     held: Vec<Hold>,
 }
 
@@ -56,9 +74,10 @@ pub async fn run(args: Args) -> Outcome {
     if let Some(name) = &args.name {
         let at = optional_point(args.at.as_deref())?;
         let at = checkpoint_or(&archive, at.as_ref(), local_now())?;
-        holds::keep(&archive, name, at).await?;
+        let pin = holds::keep(&archive, name, at).await?;
+        return show(archive.storage(), args.output, |_| line(&pin)).await;
     }
-    show(archive.storage(), args.output).await
+    show(archive.storage(), args.output, list).await
 }
 
 /// Runs `release`.
@@ -69,21 +88,34 @@ pub async fn release(args: ReleaseArgs) -> Outcome {
     )
     .await?;
     holds::release(&archive, &args.name).await?;
-    show(archive.storage(), args.output).await
+    let text = |remaining: &[Hold]| format!("released {}\n{}", args.name, list(remaining));
+    show(archive.storage(), args.output, text).await
 }
 
-async fn show(storage: &pitr_storage::SharedStorage, output: OutputArgs) -> Outcome {
+async fn show(
+    storage: &pitr_storage::SharedStorage,
+    output: OutputArgs,
+    text: impl FnOnce(&[Hold]) -> String,
+) -> Outcome {
     // With the catalog as it is now.
     let archive = Archive::open(storage.clone(), Env::default()).await?;
     let report = Report {
         held: holds::list(&archive).await?,
     };
-    output.show(&report, || match &report.held[..] {
-        [] => "nothing is held".to_owned(),
-        held => {
-            let line = |hold: &Hold| format!("{}: every moment from {} on", hold.name, hold.at);
-            held.iter().map(line).collect::<Vec<_>>().join("\n")
-        }
-    })?;
+    output.show(&report, || text(&report.held))?;
     Ok(Exit::Ok)
+}
+
+fn line(pin: &Hold) -> String {
+    format!(
+        "{} protects {} and all later points in time from deletion",
+        pin.name, pin.at
+    )
+}
+
+fn list(pins: &[Hold]) -> String {
+    if pins.is_empty() {
+        return "the archive has no pins".to_owned();
+    }
+    pins.iter().map(line).collect::<Vec<_>>().join("\n")
 }

@@ -13,10 +13,10 @@ use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr log compact -s s3://BUCKET/daily
-  tikv-pitr log compact --rate-limit 50MiB -s s3://BUCKET/daily
+  tikv-pitr log compact -s s3://BUCKET/prod
+  tikv-pitr log compact --rate-limit 50MiB -s s3://BUCKET/prod
 
-`log-sorting.enable` in the configuration of `serve` does the same in the background.";
+`serve` does this in the background if `log-sorting.enable` is set.";
 
 /// Arguments of `log compact`.
 #[derive(Debug, clap::Args)]
@@ -24,14 +24,14 @@ Examples:
 pub struct Args {
     #[command(flatten)]
     storage: StorageArgs,
-    /// How much of one processor it may take, for example `50%`. Default: as many processors as it can use.
+    /// CPU limit as a share of one core, for example `50%`. Default: no limit.
     #[arg(long, value_name = "SHARE")]
     cpu_limit: Option<Percent>,
-    /// Bytes that it may read and write in a second, on average. Default: any number.
+    /// Limit on the average bytes read and written per second. Default: no limit.
     #[arg(long, value_name = "SIZE")]
     rate_limit: Option<ByteSize>,
-    /// Requests that it may send to the storage in a second. Default: any number.
-    #[arg(long, value_name = "N")]
+    /// Limit on storage requests per second. Default: no limit.
+    #[arg(long, value_name = "N", hide_short_help = true)]
     max_requests: Option<u32>,
     #[command(flatten)]
     room: RoomArgs,
@@ -55,20 +55,25 @@ pub async fn run(args: Args) -> Outcome {
     let sorted = sorting.await;
     bar.finish_and_clear();
     let report = sorted?;
-    args.output.show(&report, || text(&report))?;
+    args.output
+        .show(&report, || text(&report, args.output.verbose))?;
     Ok(Exit::Ok)
 }
 
-fn text(report: &CompactReport) -> String {
+fn text(report: &CompactReport, verbose: bool) -> String {
     let Some(until) = &report.until else {
         return "there is nothing to sort".to_owned();
     };
-    format!(
-        "sorted:  {} of the log, {} flushes up to {until}\nstored:  {} in {} parts\nremoved: {} parts that were of no use any more",
+    let mut text = format!(
+        "sorted:  {} of the log, up to {until}\nstored:  {}",
         output::bytes(report.read_bytes),
-        report.flushes,
-        output::bytes(report.stored_bytes),
-        report.parts,
-        report.removed_parts
-    )
+        output::bytes(report.stored_bytes)
+    );
+    if verbose {
+        text.push_str(&format!(
+            "\nflushes: {}\nparts:   {} written, {} obsolete ones deleted",
+            report.flushes, report.parts, report.removed_parts
+        ));
+    }
+    text
 }

@@ -11,8 +11,13 @@ use super::Outcome;
 use super::args::{OutputArgs, PdArgs};
 use crate::storage::environment;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr log list -u PD:2379";
+
 /// Arguments of `log list`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
@@ -34,9 +39,9 @@ pub(super) struct Report {
 pub(super) struct Listed {
     /// Its name.
     name: String,
-    /// `NORMAL`, `PAUSE` or `ERROR`, as BR says it.
+    /// `NORMAL`, `PAUSE` or `ERROR`, as in BR.
     status: &'static str,
-    /// Begin of its log.
+    /// Start of its log.
     start: time::Shown,
     /// The archive can be restored up to here.
     checkpoint: time::Shown,

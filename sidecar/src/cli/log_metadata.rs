@@ -3,6 +3,7 @@
 use pitr_format::Ts;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::storage::quoted;
 use pitr_operations::time;
 use pitr_operations::timeline::Timeline;
 use pitr_operations::timeline::recovery_window::{ArchiveFacts, Stretch};
@@ -13,8 +14,13 @@ use super::args::{OutputArgs, StorageArgs};
 use super::{Outcome, output};
 use crate::storage;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr log metadata -s s3://BUCKET/prod";
+
 /// Arguments of `log metadata`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     storage: StorageArgs,
@@ -29,20 +35,20 @@ pub(super) struct Report {
     storage: String,
     /// The cluster that it was taken from.
     cluster_id: u64,
-    /// Begin of the log.
+    /// Start of the log.
     start: time::Shown,
-    /// Smallest restored-ts.
+    /// Earliest restorable point in time.
     min: time::Shown,
-    /// Largest restored-ts: the end of the log, or a snapshot that is newer. Equal to `min` while there is neither.
+    /// Latest restorable point in time: the end of the log, or a newer snapshot. Equal to `min` if there is neither.
     max: time::Shown,
-    /// All moments that can be restored from this archive alone, in stretches.
+    /// The periods that can be restored from this archive alone.
     restorable: Vec<Stretch>,
     /// The newest snapshot with which a restore can begin; absent if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     newest_snapshot: Option<time::Shown>,
     /// Whether the archive proves that the ranges were empty at the start.
     proven_empty: bool,
-    /// What a reader should know about the archive.
+    /// Warnings about the archive.
     warnings: Vec<String>,
 }
 
@@ -55,7 +61,10 @@ pub async fn run(args: Args) -> Outcome {
         return Err(
             Failure::new(Code::NoBackupMeta, "the storage has no `backupmeta`")
                 .at(storage.uri())
-                .action("`tikv-pitr verify data` can still check what is there"),
+                .action(format!(
+                    "to check the existing objects, run `tikv-pitr verify data -s {}`",
+                    quoted(&storage.uri())
+                )),
         );
     };
     let facts = ArchiveFacts::read(&timeline).await?;
@@ -91,15 +100,15 @@ pub async fn run(args: Args) -> Outcome {
 
 fn text(report: &Report, sentence: &str) -> String {
     let base = match &report.newest_snapshot {
-        Some(newest) => format!("in the archive, of {}", newest.local),
+        Some(newest) => format!("in the archive, taken at {}", newest.local),
         None if report.proven_empty => {
             "not needed: the ranges were empty at the start".to_owned()
         }
-        None => "missing: the log began with data in the cluster. The same `log start` again, with `--with-base`, takes one"
+        None => "missing: the cluster had data when the log started. Run `tikv-pitr snapshot create -u PD:2379`"
             .to_owned(),
     };
     format!(
-        "storage: {}\ncluster: {}\nstart: {}\nmin-ts: {}\nmax-ts: {}\nbase snapshot: {base}\n{sentence}",
+        "storage: {}\ncluster: {}\nstart: {}\nmin-ts: {}\nmax-ts: {}\nsnapshot: {base}\n{sentence}",
         report.storage, report.cluster_id, report.start, report.min, report.max
     )
 }

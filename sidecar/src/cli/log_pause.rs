@@ -12,15 +12,21 @@ use serde::Serialize;
 use super::args::{OutputArgs, TaskArgs};
 use super::{Outcome, output};
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr log pause --task-name pitr -u PD:2379
+  tikv-pitr log pause --task-name pitr --gc-ttl 48h --message maintenance -u PD:2379";
+
 /// Arguments of `log pause`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     task: TaskArgs,
-    /// How long GC keeps what the task still has to read.
+    /// How long to block GC for the paused task. Resume the task within this time.
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = humantime::parse_duration)]
     gc_ttl: Duration,
-    /// Why, for those who look at the status.
+    /// Reason for the pause, shown by `status`.
     #[arg(long, value_name = "TEXT")]
     message: Option<String>,
     #[command(flatten)]
@@ -34,11 +40,11 @@ pub(super) struct Report {
     task: String,
     /// The archive can be restored up to here.
     checkpoint: time::Shown,
-    /// GC keeps what comes after the checkpoint for so long; resume before.
+    /// Seconds for which GC is blocked at the checkpoint. Resume the task within this time.
     gc_held_seconds: u64,
-    /// What the pause key says.
+    /// The pause record in PD.
     pause: Pause,
-    /// Somebody had paused it before. GC is held for the whole time from now on.
+    /// The task was already paused. GC is blocked for the full duration from now.
     was_paused: bool,
 }
 
@@ -49,7 +55,7 @@ pub async fn run(args: Args) -> Outcome {
     let paused = log::pause::pause(&cluster, name, args.gc_ttl, args.message.as_deref()).await?;
     if let Some(min) = paused.kept_after {
         output::say(&format!(
-            "note: GC may have passed the checkpoint already: PD keeps what is after {}",
+            "note: GC may have passed the checkpoint already: PD retains only versions after {}",
             time::line(min)
         ));
     }
@@ -67,7 +73,7 @@ pub async fn run(args: Args) -> Outcome {
             String::new()
         };
         format!(
-            "task {} is paused{already}\ncheckpoint: {}\nGC is held for {}; resume before that",
+            "task {} is paused{already}\ncheckpoint: {}\nGC is blocked for {}; resume the task within that time",
             report.task,
             report.checkpoint,
             humantime::format_duration(args.gc_ttl)

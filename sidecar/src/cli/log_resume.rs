@@ -11,25 +11,31 @@ use super::Outcome;
 use super::args::{OutputArgs, TaskArgs};
 use crate::storage::environment;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr log resume --task-name pitr -u PD:2379
+  tikv-pitr log resume --task-name pitr --accept-gap -u PD:2379";
+
 /// Arguments of `log resume`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     task: TaskArgs,
-    /// Also if GC has removed history that the log needs: the log continues from now, in the same archive, and its sidecars
-    /// take a new snapshot. Moments in between cannot be restored.
+    /// Resume even if GC has removed history that the log needs. The log continues from now in the same archive, and `serve` takes a new
+    /// snapshot. Points in time in the gap cannot be restored.
     #[arg(long)]
     accept_gap: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// A task that runs.
+/// A running task.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report {
     /// Its name.
     task: String,
-    /// Its log is read on from here.
+    /// The log continues from this point in time.
     checkpoint: time::Shown,
     /// The pause that ended; null if the task was not paused.
     pause: Option<Pause>,
@@ -59,7 +65,7 @@ pub async fn run(args: Args) -> Outcome {
             report.task, report.checkpoint
         );
         match &report.lost_after {
-            Some(after) => format!("{from}\nlost: everything from {after} until then"),
+            Some(after) => format!("{from}\nlost: all changes between {after} and that time"),
             None => from,
         }
     })?;

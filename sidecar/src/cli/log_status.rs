@@ -19,22 +19,28 @@ use super::Outcome;
 use super::args::{OutputArgs, PdArgs};
 use crate::storage::environment;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr log status -u PD:2379
+  tikv-pitr log status --max-lag 5m --json -u PD:2379";
+
 /// Arguments of `log status`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
-    /// Only this task.
+    /// Show only this task.
     #[arg(long, value_name = "NAME")]
     task_name: Option<String>,
-    /// End with code 21 when a task lags by more than this.
+    /// Exit with code 21 if a task lags by more than this duration.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     max_lag: Option<Duration>,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// The tasks of a cluster and how far their logs reach.
+/// The tasks of a cluster and their progress.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report {
     #[serde(flatten)]
@@ -43,7 +49,7 @@ pub(super) struct Report {
     now: u64,
     gc_safe_point: u64,
     tasks: Vec<TaskReport>,
-    /// What else an operator should know.
+    /// Additional notes for the operator.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     notes: Vec<String>,
 }

@@ -8,8 +8,15 @@ use serde::Serialize;
 use super::Outcome;
 use super::args::{OutputArgs, TaskArgs};
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr log stop --task-name pitr -u PD:2379
+
+Later changes are not logged. To suspend the log without losing changes, use `log pause`.";
+
 /// Arguments of `log stop`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     task: TaskArgs,
@@ -22,7 +29,7 @@ pub struct Args {
 pub(super) struct Report {
     /// Its name.
     task: String,
-    /// Service safepoints that do not hold GC any more.
+    /// Service safepoints that were released.
     released: Vec<String>,
 }
 
@@ -36,7 +43,7 @@ pub async fn run(args: Args) -> Outcome {
     };
     args.output.show(&report, || {
         format!(
-            "task {} is stopped and holds GC no longer; its archive stays as it is",
+            "task {} is stopped and no longer blocks GC; its archive is unchanged",
             report.task
         )
     })?;

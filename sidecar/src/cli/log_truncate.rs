@@ -11,20 +11,31 @@ use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
 use crate::storage;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr log truncate --until -7d -s s3://BUCKET/prod
+  tikv-pitr log truncate --until -7d --yes -s s3://BUCKET/prod
+  tikv-pitr log truncate --keep-daily 14 --yes -s s3://BUCKET/prod
+
+Points in time protected by `keep` are retained. `serve` truncates automatically if it has
+`--retention`.";
+
 /// Arguments of `log truncate`.
 #[derive(Debug, clap::Args)]
 #[group(id = "keep", required = true, args = ["until", "keep_daily"])]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     storage: StorageArgs,
-    /// Keep every moment from this one on: a TSO, `2026-11-22 20:48`, or `-7d`, which counts back from the end of the log.
+    /// Retain every point in time from this one on: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`,
+    /// `-10m`, Unix time, a TSO. A duration such as `-7d` counts back from the end of the log.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     until: Option<String>,
-    /// Keep the newest snapshot of each of the last N days that have one, and every moment since the oldest of them. With N above 1, a
-    /// history of less than N days is not shortened.
+    /// Retain the newest snapshot of each of the last N days that have one, and every point in time since the oldest of them. If N is above
+    /// 1, a history of less than N days is not truncated.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     keep_daily: Option<u16>,
-    /// Do it, after reading the snapshots that take the place of what goes. Without this flag the plan is printed, and nothing is removed.
+    /// Delete the data, after verifying the snapshots that replace it. Without this flag, only print the plan.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -50,46 +61,55 @@ pub async fn run(args: Args) -> Outcome {
     let planned = planned?;
     let report = match args.yes {
         true => {
-            let bar = progress::counter("flushes removed");
+            let bar = progress::counter("flushes deleted");
             planned.carry_out(|| bar.inc(1)).await?
         }
         false => planned.report().clone(),
     };
-    args.output.show(&report, || text(&report))?;
+    args.output
+        .show(&report, || text(&report, args.output.verbose))?;
     if !report.done {
-        output::say("nothing was removed yet: give the same command with `--yes`");
+        output::say("nothing was deleted yet: run the command again with `--yes`");
     }
     Ok(Exit::Ok)
 }
 
-fn text(report: &RetentionReport) -> String {
-    let list = |moments: &[time::Shown]| match moments {
+fn text(report: &RetentionReport, verbose: bool) -> String {
+    let list = |snapshots: &[time::Shown]| match snapshots {
         [] => "none".to_owned(),
         _ => {
-            let shown = moments.iter().map(|at| at.local.clone());
+            let shown = snapshots.iter().map(|at| at.local.clone());
             shown.collect::<Vec<_>>().join(", ")
         }
     };
-    let moment = |at: &Option<time::Shown>, none: &str| {
-        at.as_ref().map_or(none.to_owned(), |at| at.local.clone())
+    // With the TSO: a time alone is rounded down to the millisecond, which is before the first restorable point.
+    let point = |at: &Option<time::Shown>, none: &str| {
+        at.as_ref().map_or(none.to_owned(), ToString::to_string)
+    };
+    let deleted = if report.done {
+        "deleted:"
+    } else {
+        "to delete:"
     };
     let mut text = format!(
-        "restorable from:   {}\nlog begins:        {}\nsnapshots kept:    {}\nsnapshots removed: {}\nlog removed:       {} in {} \
-         files of {} flushes",
-        moment(
+        "restorable from:     {}\nlog starts:          {}\nsnapshots retained:  {}\nsnapshots {deleted:<10} {}\n\
+         log {deleted:<16} {} in {} files",
+        point(
             &report.restorable_from,
-            "no moment without a full copy from elsewhere"
+            "not restorable without an external snapshot"
         ),
-        moment(&report.log_begins, "as before"),
+        point(&report.log_begins, "unchanged"),
         list(&report.snapshots_kept),
         list(&report.snapshots_removed),
         output::bytes(report.log_bytes),
-        report.log_files,
-        report.flushes
+        report.log_files
     );
+    if verbose {
+        text.push_str(&format!(" of {} flushes", report.flushes));
+    }
     if report.files_kept > 0 {
         text.push_str(&format!(
-            "\nsnapshot files:    {} in {} files of removed snapshots stay, because newer ones use them",
+            "\nshared files:        {} in {} files of old snapshots are retained because newer snapshots use them",
             output::bytes(report.bytes_kept),
             report.files_kept
         ));

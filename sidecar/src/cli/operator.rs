@@ -20,87 +20,115 @@ use super::{Outcome, output};
 /// Verbs of the operator.
 #[derive(Debug, clap::Subcommand)]
 pub enum Verb {
-    /// Run the operator, in the namespace of its pod.
+    /// Run the operator in the namespace of its pod.
     Run(RunArgs),
-    /// Print the definitions of the custom resources, as JSON that `kubectl apply -f -` takes.
+    /// Print the custom resource definitions as JSON for `kubectl apply -f -`.
     Crds(CrdsArgs),
-    /// Print everything that an installation needs, as JSON that `kubectl apply -f -` takes.
+    /// Print all installation manifests as JSON for `kubectl apply -f -`.
     Manifests(ManifestsArgs),
-    /// Write the same to stdout as a Helm chart, which `helm install` takes.
+    /// Write the installation manifests to stdout as a Helm chart.
     Chart(ChartArgs),
-    /// Make objects of this operator of those of TiDB Operator. Nothing is applied.
+    /// Convert TiDB Operator backup objects to objects of this operator, without applying them.
     Import(ImportArgs),
 }
 
+const RUN_EXAMPLES: &str = "\
+Examples:
+  tikv-pitr operator run --image IMAGE --status-addr 0.0.0.0:8080";
+
 /// Arguments of `operator run`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = RUN_EXAMPLES)]
 pub struct RunArgs {
-    /// Image of the pods that it creates. Its entry point is `tikv-pitr`.
+    /// Image for the pods that the operator creates. Its entry point must be `tikv-pitr`.
     #[arg(long, value_name = "IMAGE")]
     image: String,
-    /// Namespace of the objects. Default: that of its pod, or of the kubeconfig.
+    /// Namespace to watch. Default: the namespace of the pod, or of the kubeconfig.
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
-    /// Time between two looks at an object that does not change.
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration)]
+    /// Interval at which unchanged objects are reconciled.
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration, hide_short_help = true)]
     interval: Duration,
-    /// Where `/metrics` and `/healthz` are served. Default: nowhere.
+    /// Address on which to serve `/metrics` and `/healthz`. Default: disabled.
     #[arg(long, value_name = "IP:PORT")]
     status_addr: Option<SocketAddr>,
-    /// Stop before the next write to the Kubernetes API after so many. For tests.
+    /// Stop after this many writes to the Kubernetes API. For tests.
     #[arg(long, value_name = "N", hide = true)]
     max_writes: Option<u64>,
-    /// Write the log as JSON, one object a line.
+    /// Write log messages as JSON, one object per line.
     #[arg(long)]
     pub(super) json: bool,
 }
 
+const CRDS_EXAMPLES: &str = "\
+Examples:
+  tikv-pitr operator crds
+
+Pipe the output to `kubectl apply -f -`.";
+
 /// Arguments of `operator crds`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = CRDS_EXAMPLES)]
 pub struct CrdsArgs {
     #[command(flatten)]
     output: OutputArgs,
 }
 
+const MANIFESTS_EXAMPLES: &str = "\
+Examples:
+  tikv-pitr operator manifests --image IMAGE --namespace tikv
+
+Pipe the output to `kubectl apply -f -`.";
+
 /// Arguments of `operator manifests`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = MANIFESTS_EXAMPLES)]
 pub struct ManifestsArgs {
-    /// Image of the operator and of the pods that it creates.
+    /// Image for the operator and the pods that it creates.
     #[arg(long, value_name = "IMAGE")]
     image: String,
-    /// Namespace in which the operator works. It has to exist.
+    /// Namespace of the operator. It must already exist.
     #[arg(long, value_name = "NAME", default_value = "default")]
     namespace: String,
-    /// Also let it make PersistentVolumes of JuiceFS volumes as they were. This takes a ClusterRole.
+    /// Allow the operator to create PersistentVolumes from past states of JuiceFS volumes. This requires a ClusterRole.
     #[arg(long)]
     volumes: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
 
+const CHART_EXAMPLES: &str = "\
+Examples:
+  tikv-pitr operator chart
+  tikv-pitr operator chart --json
+
+Redirect the output to a file such as `tikv-pitr.tgz`, and pass that file to `helm install`.";
+
 /// Arguments of `operator chart`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  tikv-pitr operator chart > tikv-pitr.tgz")]
+#[command(after_help = CHART_EXAMPLES)]
 pub struct ChartArgs {
-    /// Print its files as JSON, by their names, and no archive.
+    /// Print the files of the chart as JSON, keyed by name, instead of a compressed archive.
     #[arg(long)]
     json: bool,
 }
 
+const IMPORT_EXAMPLES: &str = "\
+Examples:
+  tikv-pitr operator import backups.yaml
+
+The input is the output of `kubectl get backupschedules,backups -o yaml`.";
+
 /// Arguments of `operator import`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = IMPORT_EXAMPLE)]
+#[command(after_help = IMPORT_EXAMPLES)]
 pub struct ImportArgs {
-    /// File with BackupSchedules and Backups, as YAML or JSON. Default: stdin.
+    /// YAML or JSON file that contains BackupSchedules and Backups. Default: stdin.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,
 }
-
-const IMPORT_EXAMPLE: &str = "\
-Example:
-  kubectl get backupschedules,backups -o yaml | tikv-pitr operator import > protect.json";
 
 /// Runs a verb.
 pub async fn run(verb: Verb) -> Outcome {
@@ -135,7 +163,7 @@ fn write_chart(args: &ChartArgs) -> Outcome {
             Code::BadArguments,
             "the chart is a compressed archive, and stdout is a terminal",
         )
-        .action("write it into a file: `tikv-pitr operator chart > tikv-pitr.tgz`"));
+        .action("redirect it to a file: `tikv-pitr operator chart > tikv-pitr.tgz`"));
     }
     match chart::write(&mut stdout) {
         Err(ChartError::Write(error)) => output::written(Err(error)),
@@ -155,12 +183,12 @@ fn convert(args: &ImportArgs) -> Outcome {
     };
     let refuse = |what: String| Failure::new(Code::BadArguments, what).at(&place);
     let decoded = read.and_then(text::decode);
-    let text = decoded.map_err(|error| refuse(format!("it cannot be read: {error}")))?;
+    let text = decoded.map_err(|error| refuse(format!("cannot read the input: {error}")))?;
     let imported = import::import(&text).map_err(|error| {
         refuse(error.to_string()).action(match error {
             ImportError::NoSafePrefix { .. } => "in the input, give the object that becomes the ProtectedCluster another bucket and a prefix",
-            ImportError::NoPdAddress(_) => "give the output of `kubectl get clusters.core.pingcap.com,backups.br.pingcap.com -o yaml`",
-            _ => "give the output of `kubectl get backupschedules,backups -o yaml`",
+            ImportError::NoPdAddress(_) => "pass the output of `kubectl get clusters.core.pingcap.com,backups.br.pingcap.com -o yaml`",
+            _ => "pass the output of `kubectl get backupschedules,backups -o yaml`",
         })
     })?;
     for note in &imported.notes {

@@ -23,30 +23,40 @@ use crate::storage;
 pub(super) struct PastArgs {
     #[command(flatten)]
     pub storage: StorageArgs,
-    /// A snapshot to begin with. Default: the newest one in the archive that is not later than the moment.
-    #[arg(long, value_name = "URL")]
+    /// Start from the snapshot at this URL. Default: the newest snapshot in the archive at or before the point in time.
+    #[arg(long, value_name = "URL", hide_short_help = true)]
     base: Option<String>,
-    /// Show only what was written since the log began, although there may have been data before. Without a snapshot.
-    #[arg(long, conflicts_with = "base")]
+    /// Use no snapshot, and show only data written after the log started, even if older data existed.
+    #[arg(long, conflicts_with = "base", hide_short_help = true)]
     log_only: bool,
-    /// Show what is there although changes are missing from the archive.
-    #[arg(long)]
+    /// Continue even if changes are missing from the archive.
+    #[arg(long, hide_short_help = true)]
     accept_gaps: bool,
-    /// Show what is there although a JuiceFS volume was destroyed and formatted anew in that time: files of both appear.
-    #[arg(long)]
+    /// Continue even if a JuiceFS volume was destroyed and formatted again in that period. Files of both volumes appear.
+    #[arg(long, hide_short_help = true)]
     accept_destroyed: bool,
     #[command(flatten)]
     keys: KeyArgs,
     #[command(flatten)]
     snapshot_keys: SnapshotKeyArgs,
-    /// Where the data lie that were read. Default: the system's temporary directory.
-    #[arg(long, value_name = "DIR")]
+    /// Directory for the cache of fetched data. Default: the temporary directory of the system.
+    #[arg(long, value_name = "DIR", hide_short_help = true)]
     temp_dir: Option<PathBuf>,
-    /// How much is kept there. What was read longest ago is fetched again when it is needed.
-    #[arg(long, value_name = "SIZE", default_value = "10GiB")]
+    /// Size limit of the cache. The least recently used data is evicted, and fetched again when needed.
+    #[arg(
+        long,
+        value_name = "SIZE",
+        default_value = "10GiB",
+        hide_short_help = true
+    )]
     cache_size: ByteSize,
-    /// Bound of what is fetched and sorted in memory.
-    #[arg(long, value_name = "SIZE", default_value = "512MiB")]
+    /// Memory limit for fetching and sorting.
+    #[arg(
+        long,
+        value_name = "SIZE",
+        default_value = "512MiB",
+        hide_short_help = true
+    )]
     memory: ByteSize,
 }
 

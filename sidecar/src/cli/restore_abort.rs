@@ -5,6 +5,7 @@ use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::restore::volume_removal::{self, RemovalPlan};
+use pitr_operations::storage::quoted;
 use pitr_storage::cloud::CloudAccess;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -14,12 +15,12 @@ use super::output;
 use super::restore_point::Printed;
 use crate::storage;
 
-/// What `--abort` did.
+/// The result of `--abort --yes`.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Aborted {
-    /// The volume that is gone, by the path in its metadata URL.
+    /// The deleted volume, named by the path in its metadata URL.
     removed_volume: String,
-    /// Objects in the bucket that `volumes undelete` had shown for it, and that are hidden again.
+    /// Objects in the bucket that `volumes undelete` had restored for it, and that are hidden again.
     hidden_objects: u64,
 }
 
@@ -42,7 +43,7 @@ pub(super) async fn run(
     let plan = volume_removal::plan(cluster, volume).await?;
     if !confirmed.removal {
         output.show(&Printed::ToAbort(plan.clone()), || text(&plan))?;
-        output::say("nothing was removed yet: give the same command with `--yes`");
+        output::say("nothing was deleted yet: run the command again with `--yes`");
         return Ok(());
     }
     let clouds = storage::environment();
@@ -51,10 +52,10 @@ pub(super) async fn run(
         hidden_objects: hide_contents(cluster, &clouds, &plan).await,
         removed_volume: plan.volume_to_remove,
     };
-    let mut text = format!("removed what was restored to {:?}", aborted.removed_volume);
+    let mut text = format!("deleted the restored volume {:?}", aborted.removed_volume);
     if aborted.hidden_objects > 0 {
         text.push_str(&format!(
-            "\nhid {} objects again that `volumes undelete` had shown",
+            "\n{} objects that `volumes undelete` had restored are hidden again",
             aborted.hidden_objects
         ));
     }
@@ -71,8 +72,10 @@ async fn hide_contents(cluster: &Cluster, clouds: &CloudAccess, plan: &RemovalPl
         Err(failure) => {
             let why = failure.one_line();
             output::say(&format!(
-                "note: contents that `volumes undelete` showed for it may still be there ({why}): \
-                 `tikv-pitr volumes hide --volume {live} --as {removed}` hides them"
+                "note: objects that `volumes undelete` restored for this volume may still be visible ({why}). \
+                 To hide them, run `tikv-pitr volumes hide -u PD:2379 --volume {} --as {}`",
+                quoted(live),
+                quoted(removed)
             ));
             0
         }
@@ -81,12 +84,12 @@ async fn hide_contents(cluster: &Cluster, clouds: &CloudAccess, plan: &RemovalPl
 
 fn text(plan: &RemovalPlan) -> String {
     let mut text = format!(
-        "to remove:     {:?}\nrestored from: {:?} in {}\nrestored to:   {}",
+        "to delete:     {:?}\nrestored from: {:?} in {}\nrestored to:   {}",
         plan.volume_to_remove, plan.restored_from, plan.archive, plan.restored
     );
     if let Some(written) = &plan.written_since {
         text.push_str(&format!(
-            "\nWARNING: it was written to since ({written}): that is lost with it, and needs `--discard-changes`"
+            "\nWARNING: the volume was modified after the restore ({written}). Deleting it discards these changes and requires `--discard-changes`"
         ));
     }
     text

@@ -44,56 +44,77 @@ use crate::storage;
 /// The longest time between two attempts with `--wait-for-imports`.
 const IMPORT_POLL: Duration = Duration::from_secs(15);
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr restore point -u PD:2379 -s s3://BUCKET/prod
+  tikv-pitr restore point --at 2026-11-22T09:10:28+08:00 -u PD:2379 -s s3://BUCKET/prod
+  tikv-pitr restore point --at -10m --dry-run -s s3://BUCKET/prod
+  tikv-pitr restore point --at -1h --volume vol --as vol-before -u PD:2379 -s s3://BUCKET/prod
+
+The target cluster must be empty, except with `--volume`. To resume an interrupted restore, run
+the same command again.";
+
 /// Arguments of `restore point`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
     #[command(flatten)]
     pub(super) storage: StorageArgs,
-    /// The moment: TSO, Unix time, `2026-11-22T09:10:28+08:00`, `2026-11-22 09:10:28+0800`, `-10m` or
-    /// `latest`; `20:48` or `2026-11-22 20:48` are those of this machine's clock. Default: `latest`.
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    restored_ts: Option<String>,
-    /// Restore the changes since the log's start although the archive does not prove that there
-    /// was nothing before. What was written before is missing then, until a full copy that was taken
-    /// after the log's start is restored into the same target (`br restore txn`).
-    #[arg(long)]
+    /// Point in time to restore to: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a
+    /// TSO or `latest`. Default: `latest`.
+    #[arg(
+        long,
+        visible_alias = "restored-ts",
+        value_name = "TIME",
+        allow_hyphen_values = true
+    )]
+    at: Option<String>,
+    /// Restore only the changes since the log started, even if older data may have existed. The older data is missing until you restore a
+    /// snapshot taken after the start of the log into the same target (`br restore txn`).
+    #[arg(long, hide_short_help = true)]
     log_only: bool,
-    /// A snapshot to begin with (`tikv-pitr backup txn`, `br backup txn`), taken after the log's start. Default: the
-    /// newest one in the archive that is not later than the moment.
-    #[arg(long, value_name = "URL", conflicts_with = "log_only")]
+    /// Start from the snapshot at this URL, taken by `backup txn` or `br backup txn` after the log started. Default: the newest snapshot in
+    /// the archive at or before the point in time.
+    #[arg(
+        long,
+        value_name = "URL",
+        conflicts_with = "log_only",
+        hide_short_help = true
+    )]
     base: Option<String>,
-    /// Restore what is there although changes are missing from the archive. The exit code is 23 then.
-    #[arg(long)]
+    /// Restore even if changes are missing from the archive. The exit code is then 23.
+    #[arg(long, hide_short_help = true)]
     accept_gaps: bool,
-    /// Restore although a JuiceFS volume was destroyed and formatted anew in that time: files of both come back.
-    #[arg(long)]
+    /// Restore even if a JuiceFS volume was destroyed and formatted again in that period. Files of both volumes are restored.
+    #[arg(long, hide_short_help = true)]
     accept_destroyed: bool,
-    /// Print the plan and stop.
+    /// Print the plan without writing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Restore into a new RocksDB directory instead of a cluster: `rocksdb:DIR`. It has the column families and keys of a TiKV.
-    #[arg(long, value_name = "TARGET", value_parser = directory, conflicts_with_all = ["volume", "dry_run", "staging"])]
+    /// Restore into a new RocksDB directory instead of a cluster: `rocksdb:DIR`. It has the column families and keys of a TiKV store.
+    #[arg(long, value_name = "TARGET", value_parser = directory, conflicts_with_all = ["volume", "dry_run", "staging"], hide_short_help = true)]
     to: Option<PathBuf>,
-    /// Restore this JuiceFS volume alone, by the path in its metadata URL. The cluster may be in use, and its log may run.
+    /// Restore only this JuiceFS volume, named by the path in its metadata URL. The target cluster may be in use and may have a running
+    /// log.
     #[arg(long, value_name = "NAME")]
     volume: Option<String>,
-    /// The path that the volume gets: in the cluster that it comes from, another one than its own. Default: the same.
+    /// Name of the restored volume. In the source cluster, it must differ from the original name. Default: the original name.
     #[arg(long = "as", value_name = "NAME", requires = "volume")]
     new_name: Option<String>,
-    /// Wait so long for another import or restore to end. One that was killed counts for 3 more minutes.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "0s")]
+    /// Wait up to this long for another import or restore to finish. One that was killed counts as running for 3 more minutes.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "0s", hide_short_help = true)]
     wait_for_imports: Duration,
-    /// Remove the copy that a restore with `--volume` left under the new name, whole or in part. Files in the bucket stay.
-    /// Without `--yes` nothing is removed: it shows what would be.
-    #[arg(long, requires = "volume")]
+    /// Delete the complete or partial copy that a restore with `--volume` created. Files in the bucket are not deleted. Without `--yes`,
+    /// only print the plan.
+    #[arg(long, requires = "volume", hide_short_help = true)]
     abort: bool,
-    /// Remove the copy. Without this flag `--abort` only shows it.
-    #[arg(short, long, requires = "abort")]
+    /// Confirm `--abort` and delete the copy.
+    #[arg(short, long, requires = "abort", hide_short_help = true)]
     yes: bool,
-    /// Remove the copy although it was written to since it was restored: what was written is lost.
-    #[arg(long, requires = "abort")]
+    /// Delete the copy even if it was modified after the restore. The modifications are lost.
+    #[arg(long, requires = "abort", hide_short_help = true)]
     discard_changes: bool,
     #[command(flatten)]
     keys: KeyArgs,
@@ -101,16 +122,21 @@ pub struct Args {
     snapshot_keys: SnapshotKeyArgs,
     #[command(flatten)]
     write: WriteArgs,
-    /// A storage by way of which the target's stores take the files, and write them anew themselves. Each of them must
-    /// reach it by this URL. Not the archive. Default: the files are sent to the stores as they are.
-    #[arg(long, value_name = "URL")]
+    /// Transfer files through this storage, from which the target stores download and rewrite them. Every store must be able to reach this
+    /// URL, and it must not be the archive. Default: send files directly to the stores.
+    #[arg(long, value_name = "URL", hide_short_help = true)]
     staging: Option<String>,
-    /// Where sort runs and SST files wait. Default: the system's temporary directory.
-    #[arg(long, value_name = "DIR")]
+    /// Directory for sort runs and SST files. Default: the temporary directory of the system.
+    #[arg(long, value_name = "DIR", hide_short_help = true)]
     temp_dir: Option<PathBuf>,
-    /// Bound of the list of slices to be read (a quarter of it), sort runs and fetched slices in
-    /// memory; more of the latter spills to the temporary directory.
-    #[arg(long, value_name = "SIZE", default_value = "512MiB")]
+    /// Memory limit for sorting, fetched data and the list of data to read (a quarter of the limit). Excess data spills to the temporary
+    /// directory.
+    #[arg(
+        long,
+        value_name = "SIZE",
+        default_value = "512MiB",
+        hide_short_help = true
+    )]
     memory: ByteSize,
     #[command(flatten)]
     output: OutputArgs,
@@ -119,28 +145,28 @@ pub struct Args {
 /// How the target is written to; `restore txn` has the same flags.
 #[derive(Debug, clap::Args)]
 pub(super) struct WriteArgs {
-    /// MiB a second that each store is sent at most. Default: as fast as it goes.
+    /// Maximum rate at which data is sent to each store, in MiB/s. 0 means no limit.
     #[arg(long, value_name = "MIB", default_value_t = 0)]
     ratelimit: u64,
-    /// Let restored JuiceFS volumes go on naming their files in the bucket as the living ones do. For those that replace a
-    /// volume which is gone for good.
-    #[arg(long)]
+    /// Keep the ID counters of restored JuiceFS volumes, so that new objects in the bucket get the same names as those of the original
+    /// volume. Use only if the original is permanently lost.
+    #[arg(long, hide_short_help = true)]
     keep_counters: bool,
-    /// Send the files of the snapshot to the stores. By default they fetch these themselves if they can reach the storage by the same
-    /// URL; keys that this process has are lent to them.
-    #[arg(long)]
+    /// Send snapshot files to the stores. By default, the stores download them if they can reach the storage at the same URL, using the
+    /// credentials of this process.
+    #[arg(long, hide_short_help = true)]
     send_snapshot: bool,
-    /// Which versions of each key are restored. With `all`, the target can also be read at earlier times.
-    #[arg(long, value_enum, default_value_t = VersionsArg::Newest)]
+    /// Versions of each key to restore. With `all`, the target can also be read at earlier times.
+    #[arg(long, value_enum, default_value_t = VersionsArg::Newest, hide_short_help = true)]
     versions: VersionsArg,
 }
 
 /// Values of `--versions`.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum VersionsArg {
-    /// The newest one at that moment.
+    /// The newest version at the point in time.
     Newest,
-    /// All that the archive has.
+    /// All versions in the archive.
     All,
 }
 
@@ -183,7 +209,7 @@ impl WriteArgs {
 fn directory(target: &str) -> Result<PathBuf, String> {
     match target.strip_prefix("rocksdb:") {
         Some(path) if !path.is_empty() => Ok(path.into()),
-        _ => Err("give `rocksdb:` and a directory".to_owned()),
+        _ => Err("expected `rocksdb:DIR`".to_owned()),
     }
 }
 
@@ -197,7 +223,7 @@ pub(super) fn target_of(pd: &PdArgs) -> Result<TargetCluster, Failure> {
     })
 }
 
-/// What the verb prints: the plan with `--dry-run`, what was emptied with `--abort`, else what was restored.
+/// The plan with `--dry-run`, the deleted volume with `--abort`, otherwise the result of the restore.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(untagged)]
 pub(super) enum Printed {
@@ -209,7 +235,7 @@ pub(super) enum Printed {
     Aborted(Aborted),
     /// With `--to`.
     Directory(RestoredDirectory),
-    /// Without.
+    /// A restore into a cluster.
     Restored(RestoreReport),
 }
 
@@ -277,7 +303,7 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
     }
     if restored.problem.is_none() && args.volume.is_none() {
         output::say(&format!(
-            "\nto protect the restored cluster: tikv-pitr log start -u {pd} --task-name NAME -s URL_OF_AN_EMPTY_STORAGE --with-base"
+            "\nto protect the restored cluster, run `tikv-pitr serve -u {pd} -s URL` with the URL of an empty storage"
         ));
     }
     restore_display::end(restored)
@@ -292,7 +318,7 @@ impl Args {
 
     /// Opens everything that is read.
     async fn source(&self) -> Result<(LogSource, Options), Failure> {
-        let point = optional_point(self.restored_ts.as_deref())?;
+        let point = optional_point(self.at.as_deref())?;
         let mut options = Options {
             staging: self.staging().await?,
             ..self.write.options(self.temp_dir.as_ref())
@@ -361,13 +387,13 @@ async fn abort(args: &Args) -> Outcome {
 }
 
 fn abort_interrupted(args: &Args) -> Failure {
-    let failure = Failure::new(Code::Interrupted, "ended by a signal");
+    let failure = Failure::new(Code::Interrupted, "interrupted by a signal");
     if !args.yes {
         return failure;
     }
     failure
-        .effect("a part of the restored volume may be gone")
-        .action("give the same command again, which removes the rest")
+        .effect("the restored volume may be partly deleted")
+        .action("run the command again to delete the rest")
 }
 
 async fn show_plan(args: &Args) -> Outcome {
@@ -391,7 +417,7 @@ async fn show_plan(args: &Args) -> Outcome {
             connected
                 .inspect_err(|failure| {
                     output::say(&format!(
-                        "the target cannot be asked for its free space: {}",
+                        "cannot query the free space of the target: {}",
                         failure.one_line()
                     ));
                 })
@@ -401,10 +427,14 @@ async fn show_plan(args: &Args) -> Outcome {
         };
         let estimate =
             Estimate::of(&plan, options.versions, &options.temp_dir, target.as_ref()).await;
-        let text = format!("{}\n{}", plan_text(&plan), estimate_text(&estimate));
+        let text = format!(
+            "{}\n{}",
+            plan_text(&plan, args.output.verbose),
+            estimate_text(&estimate)
+        );
         report.estimate = Some(estimate);
         args.output.show(&Printed::Plan(report), || text)?;
-        output::say("a plan only: nothing was written");
+        output::say("dry run: nothing was written");
         if changes_only {
             output::say("WARNING: changes only: data from before the log's start would be missing");
         }
@@ -412,17 +442,27 @@ async fn show_plan(args: &Args) -> Outcome {
     refusal.map_or(Ok(Exit::Ok), Err)
 }
 
-fn plan_text(plan: &RestorePlan) -> String {
+fn plan_text(plan: &RestorePlan, verbose: bool) -> String {
     let slices = &plan.slices;
     let (from, to) = (time::line(slices.start), time::line(slices.restored));
-    let base = plan.base.as_ref().map_or(String::new(), |base| {
+    let log = if verbose {
+        slices.to_string()
+    } else {
         format!(
-            "\nbase:     {} files, {} bytes",
+            "archive:  {}\nlog:      {} records, {}",
+            slices.uri,
+            slices.write.records + slices.default.records,
+            output::bytes(slices.write.stored_bytes + slices.default.stored_bytes)
+        )
+    };
+    let snapshot = plan.base.as_ref().map_or(String::new(), |base| {
+        format!(
+            "\nsnapshot: {} files, {}",
             base.files.len(),
-            base.bytes()
+            output::bytes(base.bytes())
         )
     });
-    format!("{slices}{base}\nfrom:     {from}\nto:       {to}")
+    format!("{log}{snapshot}\nfrom:     {from}\nto:       {to}")
 }
 
 fn estimate_text(estimate: &Estimate) -> String {
@@ -430,7 +470,7 @@ fn estimate_text(estimate: &Estimate) -> String {
     if let (Some(rate), Some(seconds)) = (estimate.mb_per_second, estimate.seconds) {
         let takes = humantime::format_duration(Duration::from_secs(seconds.ceil() as u64));
         text.push_str(&format!(
-            "\ntime:     {takes} or more, at the {rate:.1} MB/s with which this machine reads and sorts the archive"
+            "\ntime:     at least {takes}; this machine reads and sorts the archive at {rate:.1} MB/s"
         ));
     }
     if let (Some(needed), Some(target)) = (estimate.bytes_per_store, &estimate.target) {
@@ -448,20 +488,30 @@ fn estimate_text(estimate: &Estimate) -> String {
 
 const IN_DOUBT: &str = "against the archive, whose completeness is unknown: see the warning";
 
+/// The result of a restore. `--verbose` adds the scan digest.
+pub(super) fn result_text(
+    at: &time::Shown,
+    keys: u64,
+    digest: Option<&str>,
+    verified: &str,
+) -> String {
+    let digest = digest.map_or(String::new(), |digest| format!("\nscan digest: {digest}"));
+    format!("restored to: {at}\nkeys:        {keys}{digest}\nverified:    {verified}")
+}
+
 fn print_directory(args: &Args, restored: RestoredDirectory) -> Outcome {
+    let verified = match (restored.verified, restored.has_doubts) {
+        (true, false) => "yes",
+        (true, true) => IN_DOUBT,
+        (false, _) => "no, changes are missing from the archive",
+    };
+    let digest = args.output.verbose.then_some(restored.scan_digest.as_str());
     let text = format!(
-        "restored:    {} records, {:.1} MB in {:.1} s\nrestored to: {}\nscan digest: {} over {} keys\nverified:    {}",
+        "restored:    {} records, {:.1} MB in {:.1} s\n{}",
         restored.records_written,
         restored.bytes_written as f64 / 1e6,
         restored.seconds,
-        restored.restored.local,
-        restored.scan_digest,
-        restored.keys,
-        match (restored.verified, restored.has_doubts) {
-            (true, false) => "yes",
-            (true, true) => IN_DOUBT,
-            (false, _) => "no, changes are missing from the archive",
-        },
+        result_text(&restored.restored, restored.keys, digest, verified)
     );
     let (is_whole, warnings) = (restored.verified, restored.warnings.clone());
     args.output.show(&Printed::Directory(restored), || text)?;
@@ -471,7 +521,7 @@ fn print_directory(args: &Args, restored: RestoredDirectory) -> Outcome {
 
 fn print(args: &Args, restored: &Restored, report: RestoreReport) -> Result<(), Failure> {
     let verified = match (report.verified, report.changes_only) {
-        (true, true) => "yes, the changes; older data is missing",
+        (true, true) => "yes, but only the changes; older data is missing",
         (true, false) if restored.plan.warnings().iter().any(Warning::is_doubt) => IN_DOUBT,
         (true, false) => "yes",
         (false, _) if restored.plan.missing_changes().is_some() => {
@@ -479,13 +529,11 @@ fn print(args: &Args, restored: &Restored, report: RestoreReport) -> Result<(), 
         }
         (false, _) => "no",
     };
-    let (digest, keys) = (report.scan_digest.clone(), report.keys);
-    let older = report.older_versions;
-    args.output.show(&Printed::Restored(report), || {
-        let numbers = &restored.written.report;
-        format!(
-            "{numbers}\nleft out:    {older} older versions\nrestored to: {}\nscan digest: {digest} over {keys} keys\nverified:    {verified}",
-            time::line(numbers.restored)
-        )
-    })
+    let digest = args.output.verbose.then_some(report.scan_digest.as_str());
+    let mut text = result_text(&report.restored, report.keys, digest, verified);
+    if args.output.verbose {
+        let (counters, older) = (&restored.written.report, report.older_versions);
+        text = format!("{counters}\nskipped:     {older} older versions\n{text}");
+    }
+    args.output.show(&Printed::Restored(report), || text)
 }

@@ -8,22 +8,28 @@ use serde::Serialize;
 use super::Outcome;
 use super::args::{OutputArgs, PdArgs};
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr restore ratelimit 50 -u PD:2379
+  tikv-pitr restore ratelimit 0 -u PD:2379";
+
 /// Arguments of `restore ratelimit`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
-    /// MiB a second that each process may send to each store; 0: as fast as it can.
+    /// Maximum rate at which each restore process sends to each store, in MiB/s. 0 means no limit.
     #[arg(value_name = "MIB")]
     rate: u32,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// What the verb prints.
+/// The new rate limit.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report {
-    /// MiB a second for each store; 0 = no limit.
+    /// MiB/s for each store; 0 means no limit.
     ratelimit: u32,
 }
 
@@ -35,8 +41,8 @@ pub async fn run(args: Args) -> Outcome {
         ratelimit: args.rate,
     };
     args.output.show(&report, || match args.rate {
-        0 => "restores that run: no limit".to_owned(),
-        rate => format!("restores that run: {rate} MiB/s to each store"),
+        0 => "running restores: no limit".to_owned(),
+        rate => format!("running restores: {rate} MiB/s to each store"),
     })?;
     Ok(Exit::Ok)
 }

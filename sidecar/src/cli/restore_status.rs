@@ -9,8 +9,13 @@ use super::args::{OutputArgs, PdArgs};
 use super::progress::{spinner, ticked};
 use super::{Outcome, output};
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr restore status -u PD:2379";
+
 /// Arguments of `restore status`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
@@ -18,24 +23,32 @@ pub struct Args {
     output: OutputArgs,
 }
 
+const ABORT_EXAMPLES: &str = "\
+Examples:
+  tikv-pitr restore abort -u PD:2379
+  tikv-pitr restore abort --yes -u PD:2379
+
+Data already written remains in the cluster.";
+
 /// Arguments of `restore abort`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = ABORT_EXAMPLES)]
 pub struct AbortArgs {
     #[command(flatten)]
     pd: PdArgs,
-    /// Give the restore up. Without this flag it is only shown.
+    /// Abort the restore. Without this flag, only show its progress.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// What `restore abort` prints.
+/// The result of `restore abort`.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Aborted {
-    /// Whether the restore was given up; false without `--yes`.
+    /// Whether the restore was aborted; false without `--yes`.
     aborted: bool,
-    /// How far it was. The target keeps what was written.
+    /// Progress of the restore. Data already written remains in the target.
     restore: RestoreProgress,
 }
 
@@ -43,7 +56,8 @@ pub(super) struct Aborted {
 pub async fn run(args: Args) -> Outcome {
     let cluster = args.pd.connect().await?;
     let progress = RestoreProgress::read(&cluster).await?;
-    args.output.show(&progress, || text(&progress))?;
+    args.output
+        .show(&progress, || text(&progress, args.output.verbose))?;
     Ok(Exit::Ok)
 }
 
@@ -51,7 +65,7 @@ pub async fn run(args: Args) -> Outcome {
 pub async fn abort(args: AbortArgs) -> Outcome {
     let cluster = args.pd.connect().await?;
     let restore = if args.yes {
-        let waiting = spinner("waiting for processes that work on the restore");
+        let waiting = spinner("waiting for the restore processes to stop");
         ticked(progress::abort(&cluster), || waiting.tick()).await?
     } else {
         RestoreProgress::read(&cluster).await?
@@ -60,16 +74,25 @@ pub async fn abort(args: AbortArgs) -> Outcome {
         aborted: args.yes,
         restore,
     };
-    args.output.show(&aborted, || text(&aborted.restore))?;
+    args.output
+        .show(&aborted, || text(&aborted.restore, args.output.verbose))?;
     output::say(if args.yes {
-        "the restore was given up. The cluster keeps what was written: do not use it, and restore into a new, empty cluster"
+        "the restore was aborted. The cluster contains partial data: do not use it, and restore into a new, empty cluster"
     } else {
-        "nothing was changed yet: give the same command with `--yes`"
+        "nothing was changed yet: run the command again with `--yes`"
     });
     Ok(Exit::Ok)
 }
 
-fn text(progress: &RestoreProgress) -> String {
+fn text(progress: &RestoreProgress, verbose: bool) -> String {
+    let parts = if verbose {
+        format!(
+            "{} of {} parts, ",
+            progress.partitions_done, progress.partitions
+        )
+    } else {
+        String::new()
+    };
     let left = progress
         .seconds_left
         .map_or("unknown".to_owned(), |seconds| {
@@ -77,17 +100,15 @@ fn text(progress: &RestoreProgress) -> String {
             humantime::format_duration(left).to_string()
         });
     let processes = match progress.processes {
-        0 => "none; give the same command again to resume the restore".to_owned(),
+        0 => "none; run the restore command again to resume".to_owned(),
         count => count.to_string(),
     };
     format!(
-        "archive:   {}\nrestoring: to {}\nbegan:     {}\ndone:      {:.0} % ({} of {} parts, {:.1} MB)\ntime left: {left}\nprocesses: {processes}",
+        "archive:   {}\nrestoring: to {}\nstarted:   {}\ndone:      {:.0} % ({parts}{:.1} MB)\ntime left: {left}\nprocesses: {processes}",
         progress.archive,
         progress.restored.local,
         progress.began.local,
         progress.done * 100.0,
-        progress.partitions_done,
-        progress.partitions,
         progress.bytes_written as f64 / 1e6,
     )
 }

@@ -18,22 +18,35 @@ use super::Outcome;
 use super::args::{OutputArgs, PdArgs, SnapshotKeyArgs, StorageArgs};
 use super::interrupt::Interrupt;
 use super::restore_display::{self, Lines};
-use super::restore_point::{WriteArgs, target_of};
+use super::restore_point::{WriteArgs, result_text, target_of};
 use crate::config::ByteSize;
 use crate::storage;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr restore txn -u PD:2379 -s s3://BUCKET/copy
+
+The storage must contain a standalone snapshot from `backup txn`, `snapshot export` or
+`br backup txn`. The target cluster must be empty.";
+
 /// Arguments of `restore txn`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
     #[command(flatten)]
     storage: StorageArgs,
-    /// Where sort runs and SST files wait. Default: the system's temporary directory.
-    #[arg(long, value_name = "DIR")]
+    /// Directory for sort runs and SST files. Default: the temporary directory of the system.
+    #[arg(long, value_name = "DIR", hide_short_help = true)]
     temp_dir: Option<PathBuf>,
-    /// Bound of sort runs and fetched pieces in memory; more spills to the temporary directory.
-    #[arg(long, value_name = "SIZE", default_value = "512MiB")]
+    /// Memory limit for sorting and fetched data. Excess data spills to the temporary directory.
+    #[arg(
+        long,
+        value_name = "SIZE",
+        default_value = "512MiB",
+        hide_short_help = true
+    )]
     memory: ByteSize,
     #[command(flatten)]
     keys: SnapshotKeyArgs,
@@ -62,7 +75,8 @@ pub async fn run(args: Args) -> Outcome {
     };
     let restored = restore_display::run(job, Lines::None).await?;
     if let Some(report) = restored.snapshot_report() {
-        args.output.show(&report, || text(&report))?;
+        args.output
+            .show(&report, || text(&report, args.output.verbose))?;
     }
     restore_display::end(restored)
 }
@@ -76,17 +90,16 @@ impl Args {
     }
 }
 
-fn text(restored: &SnapshotRestored) -> String {
+fn text(restored: &SnapshotRestored, verbose: bool) -> String {
+    let digest = verbose.then_some(restored.scan_digest.as_str());
+    let verified = if restored.verified { "yes" } else { "no" };
     format!(
-        "restored:    {} records, {:.1} MB/s\nof:          {}\nscan digest: {} over {} keys\nverified:    {}",
+        "restored:    {} records, {:.1} MB/s\n{}",
         restored.records_written,
         time::mb_per_second(
             restored.bytes_written,
             Duration::from_secs_f64(restored.seconds)
         ),
-        restored.at,
-        restored.scan_digest,
-        restored.keys,
-        if restored.verified { "yes" } else { "no" }
+        result_text(&restored.at, restored.keys, digest, verified)
     )
 }

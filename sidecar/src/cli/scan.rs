@@ -17,8 +17,8 @@ use super::{Outcome, archive, output};
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr scan --prefix user- --at -10m -s local:///backup/log
-  tikv-pitr scan --range 6B31:6B39 --limit 10 -s local:///backup/log";
+  tikv-pitr scan --prefix user- --at -10m -s s3://BUCKET/prod
+  tikv-pitr scan --range 6B31:6B39 --limit 10 -s s3://BUCKET/prod";
 
 /// Arguments of `scan`.
 #[derive(Debug, clap::Args)]
@@ -26,10 +26,11 @@ Examples:
 pub struct Args {
     #[command(flatten)]
     ranges: RangeArgs,
-    /// The moment: TSO, Unix time, `2026-11-22T09:10:28+08:00`, `-10m` or `latest`. Default: `latest`.
+    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO or
+    /// `latest`. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
-    /// End after so many keys.
+    /// Print at most this many keys.
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
     #[command(flatten)]
@@ -38,14 +39,14 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// A key with its value at a moment. With `--json` there is one document per line.
+/// A key and its value at a point in time. With `--json` there is one document per line.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Entry {
     /// The key, hex.
     key: String,
     #[serde(skip)]
     readable_key: String,
-    /// The value that it had.
+    /// The value at that time.
     #[serde(flatten)]
     version: Version,
 }
@@ -58,7 +59,7 @@ impl fmt::Display for Entry {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let wanted = args.ranges.sorted()?;
+    let wanted = args.ranges.sorted_with_escapes()?;
     let mut source = args
         .past
         .source(optional_point(args.at.as_deref())?)
@@ -70,7 +71,8 @@ pub async fn run(args: Args) -> Outcome {
         none if none.is_empty() => vec![pitr_operations::ranges::everything()],
         ranges => ranges,
     };
-    let (mut left, mut out) = (args.limit.unwrap_or(u64::MAX), Lines::new(args.output.json));
+    let limit = args.limit.unwrap_or(u64::MAX);
+    let (mut left, mut out) = (limit, Lines::new(args.output.json));
     let reading = async {
         let mut scan = data.scan(&ranges, data.plan().restored);
         while left > 0
@@ -84,7 +86,7 @@ pub async fn run(args: Args) -> Outcome {
                     left -= 1;
                     out.print(&Entry {
                         key: hex::encode(&entry.key),
-                        readable_key: archive::key::readable(&entry.key),
+                        readable_key: archive::key::printed(&entry.key),
                         version: found.into(),
                     })?;
                 }
@@ -94,5 +96,12 @@ pub async fn run(args: Args) -> Outcome {
         Ok::<_, Failure>(())
     };
     data.while_read(reading).await?;
+    if limit > 0 && left == limit {
+        for prefix in &args.ranges.prefixes {
+            if let Some(hint) = archive::key::spelling_hint(prefix) {
+                output::say(&format!("note: no key starts with `{prefix}`. {hint}"));
+            }
+        }
+    }
     Ok(Exit::Ok)
 }

@@ -17,33 +17,40 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, PdArgs};
-use super::{Outcome, output};
+use super::{Outcome, estimate, output};
 use crate::storage::environment;
+
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr status -u PD:2379
+  tikv-pitr status --watch -u PD:2379
+  tikv-pitr status --max-lag 5m --json -u PD:2379";
 
 /// Arguments of `status`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
-    /// Admin address of one sidecar; when given, a sidecar that does not answer is a failure.
-    /// Default: with `-u` all that PD knows, else 127.0.0.1:20190.
+    /// Admin address of one sidecar. The command fails if it does not respond. Default: all sidecars registered in PD with `-u`, otherwise
+    /// 127.0.0.1:20190.
     #[arg(long, value_name = "HOST:PORT")]
     sidecar: Option<String>,
-    /// Only this task.
+    /// Show only this task.
     #[arg(long, value_name = "NAME")]
     task_name: Option<String>,
-    /// Print the page again and again until interrupted.
+    /// Refresh the status at this interval until interrupted. Default interval: 2s.
     #[arg(long, value_name = "INTERVAL", num_args = 0..=1, default_missing_value = "2s",
         value_parser = humantime::parse_duration)]
     watch: Option<Duration>,
-    /// End with code 21 when a task lags by more than this.
+    /// Exit with code 21 if a task lags by more than this duration.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     max_lag: Option<Duration>,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// What the verb prints: all of it, or what the sidecar says while PD cannot be reached.
+/// The full status, or the status of one sidecar if PD is unavailable.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(untagged)]
 #[expect(
@@ -182,9 +189,9 @@ fn store_line(store: &StoreStatus, report: &Report) -> String {
             "TiKV writes the log itself".to_owned()
         }
         None => {
-            let who = "no sidecar in touch with PD: none runs, or it cannot reach PD";
+            let who = "no sidecar is connected to PD: none is running, or it cannot reach PD";
             let reader = reader_of(store.store_id, &report.tasks);
-            let reader = reader.map(|id| format!("; that of store {id} reads it too"));
+            let reader = reader.map(|id| format!("; the sidecar of store {id} captures it"));
             format!("{who}{}", reader.unwrap_or_default())
         }
     };
@@ -213,7 +220,7 @@ fn sidecar_line(sidecar: &SidecarReport) -> String {
         (Some(page), _) => {
             let waits = match page.waiting_for.is_empty() {
                 true => String::new(),
-                false => format!(", waits for {}", page.waiting_for),
+                false => format!(", waiting for {}", page.waiting_for),
             };
             let store = page.store_id.map(|id| format!(", store {id}"));
             format!(
@@ -233,7 +240,7 @@ fn task_lines(task: &TaskReport, because: &str, lines: &mut Vec<String>) {
     let proof = task.archive.last_proof.as_ref();
     if task.window().has_lost_the_end() {
         lines.push(format!(
-            "  {LOSS} See: tikv-pitr gaps -s {}",
+            "  {LOSS} See `tikv-pitr gaps -s {}`",
             quoted(&task.storage)
         ));
     }
@@ -258,7 +265,7 @@ fn task_lines(task: &TaskReport, because: &str, lines: &mut Vec<String>) {
     if let Some(seconds) = task.archive.restore_seconds {
         let takes = humantime::format_duration(Duration::from_secs(seconds));
         lines.push(format!(
-            "  restore:     takes about {takes}, as fast as the last `verify restore`"
+            "  restore:     takes about {takes}, based on the last `verify restore`"
         ));
     }
     lines.push(format!("  storage:     {}", task.storage));
@@ -270,10 +277,10 @@ fn task_lines(task: &TaskReport, because: &str, lines: &mut Vec<String>) {
         } = cost.stored_bytes;
         let (size, more) = (log + snapshots + indexes, cost.monthly.log_bytes);
         lines.push(format!(
-            "  size:        {}; in a month, the log adds {} and {} write requests",
+            "  size:        {}; in a month, the log adds about {} and {} write requests",
             output::bytes(size),
-            output::bytes(more),
-            cost.monthly.write_requests
+            estimate::rounded_bytes(more, 2),
+            estimate::rounded(cost.monthly.write_requests as f64, 2)
         ));
     }
     if let Some(pause) = &task.extra_pause_information {

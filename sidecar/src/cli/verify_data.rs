@@ -13,8 +13,15 @@ use super::args::{KeyArgs, OutputArgs, StorageArgs};
 use super::{Outcome, output, progress};
 use crate::storage;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr verify data -s s3://BUCKET/prod
+
+This reads every object. The exit code is 20 if any is damaged.";
+
 /// Arguments of `verify data`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     storage: StorageArgs,
@@ -24,30 +31,30 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// What was found in an archive.
+/// The result of checking an archive.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report<'a> {
     /// The storage, without credentials.
     storage: String,
     /// Metas read.
     metas: u64,
-    /// Log objects that they name.
+    /// Log files that the metas refer to.
     objects: u64,
     /// Slices read.
     slices: u64,
     /// Records in them.
     records: u64,
-    /// Bytes read of log objects.
+    /// Bytes read from log files.
     bytes: u64,
-    /// Snapshots in the archive. Damage in them is among the problems too.
+    /// Snapshots in the archive. Their damage is also listed in `problems`.
     snapshots: &'a [SnapshotCheck],
     /// Damage; the exit code is 20 if there is any.
     problems: Vec<Problem<'a>>,
-    /// Log objects that no meta names; no fault.
+    /// Log files that no meta refers to. This is not an error.
     unreferenced: &'a [String],
-    /// What a reader should know about the archive.
+    /// Warnings about the archive.
     warnings: &'a [String],
-    /// Whether every change is there; null if the archive has no checkpoint, which says up to when.
+    /// Whether the archive contains every change; null if it has no checkpoint.
     completeness: Option<&'a CompletenessReport>,
 }
 
@@ -56,7 +63,7 @@ pub(super) struct Report<'a> {
 pub(super) struct Problem<'a> {
     /// Its name.
     object: &'a str,
-    /// What is wrong with it.
+    /// Description of the damage.
     what: &'a str,
 }
 
@@ -72,7 +79,8 @@ pub async fn run(args: Args) -> Outcome {
     let checked = checking.await?;
     bar.finish_and_clear();
     let report = report(&checked);
-    args.output.show(&report, || text(&report))?;
+    args.output
+        .show(&report, || text(&report, args.output.verbose))?;
     if !args.output.json {
         for warning in report.warnings {
             output::say(&format!("warning: {warning}"));
@@ -104,15 +112,20 @@ fn report(checked: &DataCheck) -> Report<'_> {
     }
 }
 
-fn text(report: &Report) -> String {
+fn text(report: &Report, verbose: bool) -> String {
     let mut lines = vec![
         format!("storage: {}", report.storage),
-        format!("metas: {}", report.metas),
-        format!("log objects: {}", report.objects),
-        format!("slices: {}", report.slices),
-        format!("records: {}", report.records),
-        format!("read: {}", output::bytes(report.bytes)),
+        format!(
+            "log: {} records in {} files, {}",
+            report.records,
+            report.objects,
+            output::bytes(report.bytes)
+        ),
     ];
+    if verbose {
+        lines.push(format!("metas: {}", report.metas));
+        lines.push(format!("slices: {}", report.slices));
+    }
     lines.extend(report.snapshots.iter().map(|snapshot| {
         let SnapshotCheck {
             at, files, values, ..
@@ -121,6 +134,9 @@ fn text(report: &Report) -> String {
     }));
     let problems = report.problems.iter();
     lines.extend(problems.map(|problem| format!("damaged: {}: {}", problem.object, problem.what)));
+    if report.problems.is_empty() {
+        lines.push("no damage was found".to_owned());
+    }
     let unreferenced = report.unreferenced.iter();
     lines.extend(unreferenced.map(|object| format!("unreferenced: {object}")));
     lines.extend(report.completeness.map(CompletenessReport::text));

@@ -20,21 +20,22 @@ use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr verify restore -s local:///backup/log
-  tikv-pitr verify restore --at 2026-11-22T09:10:28+08:00 -s local:///backup/log
+  tikv-pitr verify restore -s s3://BUCKET/prod
+  tikv-pitr verify restore --at 2026-11-22T09:10:28+08:00 -s s3://BUCKET/prod
 
-`verify-restore-interval` in the configuration of `serve` does the same at intervals.";
+`serve` runs this check at the interval set by `verify-restore-interval`.";
 
 const LIVE_EXAMPLES: &str = "\
 Examples:
-  tikv-pitr verify live -u 127.0.0.1:2379 -s local:///backup/log
-  tikv-pitr verify live --volume photos -u 127.0.0.1:2379 -s local:///backup/log";
+  tikv-pitr verify live -u PD:2379 -s s3://BUCKET/prod
+  tikv-pitr verify live --volume photos -u PD:2379 -s s3://BUCKET/prod";
 
 /// Arguments of `verify restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The moment: TSO, Unix time, `2026-11-22T09:10:28+08:00`, `-10m` or `latest`. Default: a random one.
+    /// Point in time to verify: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO
+    /// or `latest`. Default: a random point in time.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     #[command(flatten)]
@@ -49,8 +50,8 @@ pub struct Args {
 pub struct LiveArgs {
     #[command(flatten)]
     pd: PdArgs,
-    /// The moment: TSO, Unix time, `2026-11-22T09:10:28+08:00`, `-10m` or `latest`. The cluster must still have it: GC removes old
-    /// values. Default: `latest`.
+    /// Point in time to compare: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO
+    /// or `latest`. It must be after the GC safepoint of the cluster. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     #[command(flatten)]
@@ -75,11 +76,16 @@ struct ArchiveArgs {
 /// What may be used for reading an archive.
 #[derive(Debug, clap::Args)]
 pub(super) struct RoomArgs {
-    /// Where data wait that have no room in memory. Default: the system's temporary directory.
-    #[arg(long, value_name = "DIR")]
+    /// Directory for temporary files. Default: the temporary directory of the system.
+    #[arg(long, value_name = "DIR", hide_short_help = true)]
     temp_dir: Option<PathBuf>,
-    /// Bound of what is fetched and sorted in memory.
-    #[arg(long, value_name = "SIZE", default_value = "512MiB")]
+    /// Memory limit for fetching and sorting.
+    #[arg(
+        long,
+        value_name = "SIZE",
+        default_value = "512MiB",
+        hide_short_help = true
+    )]
     memory: ByteSize,
 }
 
@@ -138,20 +144,23 @@ pub async fn run_live(args: LiveArgs) -> Outcome {
     let (keys, cluster) = (args.ranges.sorted()?, args.pd.connect().await?);
     let archive = args.archive.open().await?;
     let verifying = args.archive.verify(archive, point, keys, Some(&cluster));
-    show(args.output, &verifying.await?, "is what the cluster showed")
+    show(args.output, &verifying.await?, "matches the cluster")
 }
 
 fn show(output: OutputArgs, verified: &Verified, what: &str) -> Outcome {
     output::warn_of(&verified.warnings);
     output.show(verified, || {
-        format!(
-            "{} {what}: {} keys, {} of records, in {:.1} s\nscan digest: {}",
-            verified.moment.local,
+        let mut text = format!(
+            "{} {what}: {} keys, {} read in {:.1} s",
+            verified.moment,
             verified.keys,
             output::bytes(verified.bytes),
-            verified.seconds,
-            verified.scan_digest
-        )
+            verified.seconds
+        );
+        if output.verbose {
+            text.push_str(&format!("\nscan digest: {}", verified.scan_digest));
+        }
+        text
     })?;
     Ok(Exit::Ok)
 }

@@ -1,7 +1,8 @@
 //! `verify scan`: the digest over what a running cluster shows at one ts. Two clusters that show
 //! the same have the same digest: that is how a restore is compared with its source.
 
-use pitr_operations::cluster::scan;
+use pitr_format::Ts;
+use pitr_operations::cluster::{Cluster, scan};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::time::{self, Point};
@@ -11,12 +12,21 @@ use serde::Serialize;
 use super::args::{OutputArgs, PdArgs, RangeArgs, optional_point};
 use super::{Outcome, progress};
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr verify scan -u PD:2379
+  tikv-pitr verify scan --at -5m --prefix user- -u PD:2379
+
+Two clusters with the same keys and values have the same digest.";
+
 /// Arguments of `verify scan`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
-    /// The moment: TSO, time, `-10m`. Default: now.
+    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO. Default:
+    /// now.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
     #[command(flatten)]
@@ -25,12 +35,12 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// What a cluster shows at one moment.
+/// The digest of a cluster at a point in time.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report {
     /// Id of the cluster.
     cluster_id: u64,
-    /// The moment.
+    /// The point in time.
     at: time::Shown,
     /// Visible keys.
     keys: u64,
@@ -43,17 +53,7 @@ pub async fn run(args: Args) -> Outcome {
     let point = optional_point(args.at.as_deref())?;
     let wanted = args.ranges.sorted_or_everything()?;
     let cluster = args.pd.connect().await?;
-    let now = cluster.now().await?;
-    let at = point.unwrap_or(Point::Tso(now)).resolve(now, Some(now));
-    let at = at.map_err(|error| Failure::from_error(Code::BadTime, &error))?;
-    if at > now {
-        // A read ahead of PD's clock can abort a TiKV.
-        return Err(Failure::new(
-            Code::BadTime,
-            format!("{} lies in the future", time::line(at)),
-        )
-        .at(format!("PD's now is {}", time::line(now))));
-    }
+    let at = resolve_in_cluster(&cluster, point.unwrap_or(Point::Latest)).await?;
     let digest = {
         let bar = progress::counter("keys read");
         scan::digest(&cluster, &wanted, at, |page| bar.inc(page.len() as u64)).await?
@@ -73,4 +73,18 @@ pub async fn run(args: Args) -> Outcome {
         )
     })?;
     Ok(Exit::Ok)
+}
+
+/// Resolves a point in time by the clock of PD, and refuses one in the future. `latest` means now.
+pub(super) async fn resolve_in_cluster(cluster: &Cluster, point: Point) -> Result<Ts, Failure> {
+    let now = cluster.now().await?;
+    let at = point.resolve(now, Some(now))?;
+    if at > now {
+        // A read ahead of PD's clock can abort a TiKV.
+        let what = format!("{} is in the future", time::line(at));
+        return Err(
+            Failure::new(Code::BadTime, what).at(format!("the time in PD is {}", time::line(now)))
+        );
+    }
+    Ok(at)
 }

@@ -8,14 +8,20 @@ use serde::Serialize;
 use super::args::OutputArgs;
 use super::{NAME, Outcome};
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr version
+  tikv-pitr version --json";
+
 /// Arguments of `version`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// What this binary is.
+/// Version information.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report {
     /// `tikv-pitr`.
@@ -24,13 +30,13 @@ pub(super) struct Report {
     version: &'static str,
     /// Commit that it was built from; null when the build did not know it.
     commit: Option<&'static str>,
-    /// What it can do that another build may not.
+    /// Optional features of this build.
     features: Vec<&'static str>,
-    /// Forms of data.
+    /// Supported data formats.
     formats: Formats,
 }
 
-/// Forms of data that are read and written.
+/// Data formats that are read and written.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Formats {
     /// Schema version in `backupmeta`.
@@ -39,7 +45,7 @@ pub(super) struct Formats {
     log_meta: u32,
     /// Compression of log objects.
     compression: &'static str,
-    /// Storages that an archive can rest on.
+    /// Supported storage types.
     storages: Vec<&'static str>,
 }
 

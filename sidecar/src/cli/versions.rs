@@ -13,10 +13,10 @@ use pitr_operations::codes::Code;
 /// Bytes of a value that lists show.
 const SHOWN_BYTES: usize = 64;
 
-/// What a transaction wrote to a key.
+/// One version of a key.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Version {
-    /// When it was committed.
+    /// Commit time.
     pub committed: time::Shown,
     /// The value, hex; null if the key was deleted.
     pub value: Option<String>,

@@ -21,48 +21,57 @@ use super::interrupt::Interrupt;
 use super::past_args::PastArgs;
 use super::{Outcome, output};
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr view --at -1h -s s3://BUCKET/prod
+  tikv-pitr view --at 20:48 --listen 127.0.0.1:12379 -s s3://BUCKET/prod
+
+The view runs until it is interrupted.";
+
 /// Arguments of `view`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     past: PastArgs,
-    /// The moment: TSO, Unix time, `2026-11-22T09:10:28+08:00`, `-10m` or `latest`; `20:48` or `2026-11-22 20:48` are those of this
-    /// machine's clock. Default: `latest`.
+    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO or
+    /// `latest`. Default: `latest`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
-    /// Show this JuiceFS volume with its newest settings, because its bucket or the keys to it have changed since. Can be repeated.
-    #[arg(long, value_name = "VOLUME")]
+    /// Serve this JuiceFS volume with its newest settings. Use this if its bucket or credentials have changed since the point in time. Can
+    /// be repeated.
+    #[arg(long, value_name = "VOLUME", hide_short_help = true)]
     latest_settings: Vec<String>,
-    /// Where clients connect, as they do to a PD. Others than this machine can only do so with certificates or with `--insecure`.
+    /// Address on which clients connect, as they would to PD. A non-loopback address requires TLS or `--insecure`.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:2379")]
     listen: SocketAddr,
-    /// The address that clients are given, `host:port`. Default: that of `--listen`.
-    #[arg(long, value_name = "ADDR")]
+    /// Address advertised to clients, as `HOST:PORT`. Default: the address of `--listen`.
+    #[arg(long, value_name = "ADDR", hide_short_help = true)]
     advertise_addr: Option<String>,
-    /// Let other machines connect without certificates. Whoever can connect reads everything, with the keys of JuiceFS's buckets.
-    #[arg(long)]
+    /// Allow remote connections without TLS. Any client can then read all data, including the bucket credentials of JuiceFS volumes.
+    #[arg(long, hide_short_help = true)]
     insecure: bool,
-    /// The CA of the certificates of clients (PEM).
-    #[arg(long, value_name = "FILE", requires_all = ["cert", "key"])]
+    /// CA certificate for verifying clients (PEM).
+    #[arg(long, value_name = "FILE", requires_all = ["cert", "key"], hide_short_help = true)]
     ca: Option<PathBuf>,
-    /// Our certificate (PEM).
-    #[arg(long, value_name = "FILE", requires_all = ["ca", "key"])]
+    /// Server certificate (PEM).
+    #[arg(long, value_name = "FILE", requires_all = ["ca", "key"], hide_short_help = true)]
     cert: Option<PathBuf>,
-    /// The key of our certificate (PEM, not encrypted).
-    #[arg(long, value_name = "FILE", requires_all = ["ca", "cert"])]
+    /// Private key of the server certificate (PEM, unencrypted).
+    #[arg(long, value_name = "FILE", requires_all = ["ca", "cert"], hide_short_help = true)]
     key: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// What is served, printed when clients can connect.
+/// The view, printed when it accepts connections.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report {
     /// The archive, without credentials.
     archive: String,
-    /// The moment that clients see.
+    /// The point in time that clients see.
     at: Shown,
-    /// The address that clients are given, as that of a PD.
+    /// The address that clients use as their PD address.
     address: String,
 }
 
@@ -76,7 +85,7 @@ impl Report {
         format!(
             "{archive} as of {}, read-only, at {address}\n\n\
              with JuiceFS: juicefs mount --read-only --no-bgjob tikv://{address}/NAME /mnt/NAME\n\
-             if the bucket or its keys have changed since, start the view with --latest-settings NAME",
+             if the bucket or its credentials have changed since then, restart the view with `--latest-settings NAME`",
             at.local
         )
     }
@@ -132,10 +141,10 @@ impl Args {
             if self.insecure || self.listen.ip().is_loopback() {
                 return Ok(Security::default());
             }
-            let what = "other machines could read everything, with the keys of JuiceFS's buckets";
+            let what = "without TLS, other machines could read all data, including JuiceFS bucket credentials";
             return Err(Failure::new(Code::BadArguments, what)
                 .at(self.listen.to_string())
-                .action("give --ca, --cert and --key, or --insecure"));
+                .action("specify `--ca`, `--cert` and `--key`, or `--insecure`"));
         };
         Ok(Security::load(TlsConfig {
             ca_path: ca.clone(),
@@ -153,7 +162,7 @@ impl Args {
         bound.map_err(|error| {
             Failure::new(
                 Code::CannotListen,
-                format!("clients cannot connect: {error}"),
+                format!("cannot listen for clients: {error}"),
             )
             .at(self.listen.to_string())
         })

@@ -20,15 +20,22 @@ use super::{
 };
 use crate::storage;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr volumes -u PD:2379
+  tikv-pitr volumes --count -u PD:2379
+  tikv-pitr volumes -s s3://BUCKET/prod";
+
 /// Arguments of `volumes`.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(subcommand)]
     verb: Option<Verb>,
     #[command(flatten)]
     pd: PdArgs,
-    /// Look into this archive instead. All of it is read and sorted, as by a restore, and every key is counted.
+    /// List the volumes in this archive instead of a cluster. This reads and sorts the whole archive, like a restore, and counts all keys.
     #[arg(
         short = 's',
         long = "storage",
@@ -36,13 +43,13 @@ pub struct Args {
         conflicts_with = "pd"
     )]
     storage: Option<String>,
-    /// With `--storage`: list them although changes are missing from the archive.
-    #[arg(long, requires = "storage")]
+    /// With `--storage`: continue even if changes are missing from the archive.
+    #[arg(long, requires = "storage", hide_short_help = true)]
     accept_gaps: bool,
-    /// With `--storage`: list them although one was destroyed and formatted anew; the keys of both are counted.
-    #[arg(long, requires = "storage")]
+    /// With `--storage`: continue even if a volume was destroyed and formatted again. The keys of both volumes are counted.
+    #[arg(long, requires = "storage", hide_short_help = true)]
     accept_destroyed: bool,
-    /// Count the keys of each volume, which reads all of its metadata.
+    /// Count the keys of each volume. This reads all of its metadata.
     #[arg(long)]
     count: bool,
     #[command(flatten)]
@@ -52,13 +59,13 @@ pub struct Args {
 /// What can be done with one of them.
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Copy a deleted folder or file, as it was, into a directory.
+    /// Copy a deleted folder or file from a point in time into a directory.
     Recover(volumes_recover::Args),
-    /// Say which files of a volume could be read as they were: whether the bucket still has their contents.
+    /// Check whether the bucket still has the contents of the files at a point in time.
     Check(volumes_check::Args),
-    /// Show contents again that were deleted, in a bucket that keeps them.
+    /// Restore deleted file contents in a bucket that retains deleted objects.
     Undelete(volumes_undelete::Args),
-    /// Hide again what `undelete` showed.
+    /// Hide the objects that `undelete` restored.
     Hide(volumes_hide::Args),
 }
 

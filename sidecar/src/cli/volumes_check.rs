@@ -23,16 +23,17 @@ use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr volumes check --volume vol --at -1d -s local:///backup/log
-  tikv-pitr volumes check /photos --volume vol --at 20:48 -s local:///backup/log
+  tikv-pitr volumes check --volume vol --at -1d -s s3://BUCKET/prod
+  tikv-pitr volumes check /photos --volume vol --at 20:48 -s s3://BUCKET/prod
 
-An archive has the metadata of files. Their contents are in the bucket of the volume, for as long as JuiceFS keeps them there.";
+The archive contains only file metadata. File contents are in the bucket of the volume until
+JuiceFS deletes them.";
 
 /// Arguments of `volumes check`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Only what lies below this path of the volume.
+    /// Check only the files under this path of the volume.
     #[arg(default_value = "/", value_parser = volume_path())]
     path: VolumePath,
     #[command(flatten)]
@@ -44,10 +45,10 @@ pub struct Args {
 /// A volume at a moment.
 #[derive(Debug, clap::Args)]
 pub(super) struct VolumeArgs {
-    /// The volume, by the path in its metadata URL.
+    /// The volume, named by the path in its metadata URL.
     #[arg(long = "volume", value_name = "NAME")]
     pub name: String,
-    /// The moment: TSO, Unix time, `2026-11-22T09:10:28+08:00` or `-10m`.
+    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     pub at: String,
     #[command(flatten)]
@@ -59,11 +60,11 @@ pub(super) struct VolumeArgs {
 /// How the bucket of a volume is read.
 #[derive(Debug, clap::Args)]
 pub(super) struct BucketArgs {
-    /// Where the bucket is, as a URL like that of an archive. Default: where the newest settings of the volume say.
-    #[arg(long, value_name = "URL")]
+    /// Bucket URL, in the format of `--storage`. Default: the bucket in the newest settings of the volume.
+    #[arg(long, value_name = "URL", hide_short_help = true)]
     bucket: Option<String>,
-    /// Trust objects that were written after the point in time, as they are by `--writeback` or by a change of their storage class.
-    #[arg(long)]
+    /// Trust objects written after the point in time, for example by the JuiceFS option `--writeback` or by a change of storage class.
+    #[arg(long, hide_short_help = true)]
     accept_newer_objects: bool,
 }
 
@@ -98,7 +99,7 @@ impl VolumeArgs {
     }
 }
 
-/// A file whose contents are not safe, or how many there are. With `--json` there is one document per line.
+/// A file whose contents are at risk or missing, or the totals. With `--json` there is one document per line.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub(super) enum Line {
@@ -111,26 +112,26 @@ pub(super) enum Line {
 /// A file.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct File {
-    /// Where it was in the volume. `\xNN` stands for one byte.
+    /// Its path in the volume. `\xNN` stands for one byte.
     path: String,
     /// Its length.
     bytes: u64,
-    /// Whether its contents are there.
+    /// State of its contents.
     state: ShownState,
 }
 
-/// All files of the moment.
+/// All files at the point in time.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Total {
-    /// The moment.
+    /// The point in time.
     at: time::Shown,
     /// The bucket, without credentials.
     bucket: String,
-    /// Whether the bucket keeps what is deleted; null if that is not known.
+    /// Whether the bucket retains deleted objects; null if unknown.
     keeps_deleted: Option<bool>,
-    /// Days for which it does; null if there is no limit, or if that is not known.
+    /// Days for which it retains them; null if unlimited or unknown.
     kept_days: Option<u32>,
-    /// Files and their bytes, by whether their contents are there.
+    /// Files and their bytes, by the state of their contents.
     files: BTreeMap<ShownState, Amount>,
 }
 
@@ -142,21 +143,21 @@ struct Amount {
     bytes: u64,
 }
 
-/// Whether the contents of a file are there.
+/// State of the contents of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum ShownState {
-    /// They are.
+    /// The contents exist.
     Intact,
-    /// They are, and the volume will delete them.
+    /// The contents exist, but the volume will delete them.
     Endangered,
-    /// They were deleted, and the bucket keeps them.
+    /// The contents were deleted, but the bucket retains them.
     Hidden,
-    /// They have to be retrieved from their storage class.
+    /// The contents must be retrieved from an archival storage class.
     Archived,
-    /// They were written after the point in time, and may be those of another file.
+    /// The objects were written after the point in time, and may belong to another file.
     Replaced,
-    /// They are gone.
+    /// The contents are permanently deleted.
     Lost,
 }
 
@@ -212,7 +213,7 @@ pub async fn run(args: Args) -> Outcome {
         return Ok(Exit::Ok);
     }
     let what = format!(
-        "files that cannot be read as they were: {}",
+        "files whose contents at that point in time cannot be read: {}",
         missing.join(", ")
     );
     Err(Failure::new(Code::ContentsMissing, what).at(bucket))
@@ -263,10 +264,10 @@ impl fmt::Display for Line {
 impl fmt::Display for Total {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kept = match (self.keeps_deleted, self.kept_days) {
-            (Some(true), Some(days)) => &*format!("keeps what is deleted for {days} days"),
-            (Some(true), None) => "keeps what is deleted",
-            (Some(false), _) => "does not keep what is deleted",
-            (None, _) => "may not keep what is deleted",
+            (Some(true), Some(days)) => &*format!("retains deleted objects for {days} days"),
+            (Some(true), None) => "retains deleted objects",
+            (Some(false), _) => "does not retain deleted objects",
+            (None, _) => "may not retain deleted objects",
         };
         write!(f, "{}: ", self.at.local)?;
         let counts = self.files.iter().map(|(state, Amount { count, bytes })| {

@@ -10,23 +10,24 @@ use super::args::{OutputArgs, PdArgs};
 use crate::storage;
 
 const EXAMPLES: &str = "\
-Example:
-  tikv-pitr volumes hide --volume vol -u PD
+Examples:
+  tikv-pitr volumes hide --volume vol -u PD:2379
 
-What the live volume uses stays. Removing the volume that `volumes undelete --as NAME` restored hides its contents too.";
+Objects that the live volume uses remain visible. Deleting a volume that `volumes undelete`
+restored with `--as` also hides its contents.";
 
 /// Arguments of `volumes hide`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The live volume, by the path in its metadata URL.
+    /// The live volume, named by the path in its metadata URL.
     #[arg(long = "volume", value_name = "NAME")]
     name: String,
-    /// Only what `volumes undelete --as NAME` showed. Default: only what it showed without `--as`.
+    /// Hide only the objects that `volumes undelete` restored with this `--as` name. Default: only those restored without `--as`.
     #[arg(long = "as", value_name = "NAME")]
     copy: Option<String>,
-    /// Where the bucket is, as a URL like that of an archive. Default: where the settings of the volume say.
-    #[arg(long, value_name = "URL")]
+    /// Bucket URL, in the format of `--storage`. Default: the bucket in the settings of the volume.
+    #[arg(long, value_name = "URL", hide_short_help = true)]
     bucket: Option<String>,
     #[command(flatten)]
     pd: PdArgs,
@@ -34,14 +35,14 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// What was hidden.
+/// The objects that were hidden.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Report {
     /// The bucket, without credentials.
     bucket: String,
     /// Objects that are hidden again.
     objects: u64,
-    /// Objects that stay, because a volume uses them.
+    /// Objects that remain visible because a volume uses them.
     used: u64,
 }
 
@@ -66,7 +67,7 @@ pub async fn run(args: Args) -> Outcome {
     args.output.show(&report, || {
         let stay = match used {
             0 => String::new(),
-            used => format!("; {used} stay, because a volume uses them"),
+            used => format!("; {used} remain visible because a volume uses them"),
         };
         format!(
             "{objects} objects in {} are hidden again{stay}",

@@ -22,37 +22,42 @@ use super::{Outcome, output, progress};
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr volumes recover /photos --to /mnt/vol/photos -s local:///backup/log
-  tikv-pitr volumes recover /notes/plan.txt --to /tmp/before --volume vol --at -1h -s local:///backup/log
+  tikv-pitr volumes recover /photos --to /mnt/vol/photos -s s3://BUCKET/prod
+  tikv-pitr volumes recover /notes/plan.txt --to /tmp/before --volume vol --at -1h -s s3://BUCKET/prod
 
-It needs the archive, the bucket of the volume and the program `juicefs`, but neither the cluster nor a mount. If it is interrupted,
-the same command continues.";
+This requires the archive, the bucket of the volume and the `juicefs` program, but no cluster or
+mount. After an interruption, run the same command again.";
 
 /// Arguments of `volumes recover`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The folder or file, from the root of the volume.
+    /// Path of the folder or file, from the root of the volume.
     #[arg(value_parser = volume_path())]
     path: VolumePath,
-    /// The directory that gets what was in the folder, or the file. It is created if it does not exist.
+    /// Destination directory for the file or the contents of the folder. It is created if it does not exist.
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
-    /// The point in time: TSO, Unix time, `2026-11-22T09:10:28+08:00` or `-10m`. Default: just before the largest deletion there, in
-    /// the last day of the archive if there was any.
+    /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO. Default:
+    /// just before the largest deletion under the path, preferring the last day of the archive.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
-    /// The volume, by the path in its metadata URL. Default: the only one in the archive.
+    /// The volume, named by the path in its metadata URL. Default: the only volume in the archive.
     #[arg(long, value_name = "NAME")]
     volume: Option<String>,
-    /// Replace files in the directory that differ, and set the attributes of those that do not.
+    /// Replace existing files that differ, and reset the attributes of identical ones.
     #[arg(long)]
     overwrite: bool,
-    /// The JuiceFS client.
-    #[arg(long, value_name = "PROGRAM", default_value = "juicefs")]
+    /// Path of the JuiceFS client.
+    #[arg(
+        long,
+        value_name = "PROGRAM",
+        default_value = "juicefs",
+        hide_short_help = true
+    )]
     juicefs: OsString,
-    /// Files that are copied at a time.
-    #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=256))]
+    /// Number of files to copy in parallel.
+    #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=256), hide_short_help = true)]
     threads: u16,
     #[command(flatten)]
     bucket: BucketArgs,
@@ -75,7 +80,7 @@ pub(super) enum Line {
 /// A file or folder that was not recovered.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct File {
-    /// Where it was in the volume. `\xNN` stands for one byte.
+    /// Its path in the volume. `\xNN` stands for one byte.
     path: String,
     /// Why: `lost`, `replaced`, `archived` or `hidden` as in `volumes check`; `exists` if another file is in the way; `failed`.
     state: &'static str,
@@ -98,7 +103,7 @@ pub(super) struct Total {
     copied: u64,
     /// Their bytes.
     bytes: u64,
-    /// Those that were there already.
+    /// Files that existed already.
     unchanged: u64,
     /// Folders.
     folders: u64,
@@ -246,7 +251,7 @@ impl fmt::Display for Total {
             output::bytes(self.bytes)
         )?;
         let others = [
-            (self.unchanged, "were there already"),
+            (self.unchanged, "existed already"),
             (
                 self.without_attributes,
                 "lack their owner or extended attributes",

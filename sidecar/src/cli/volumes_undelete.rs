@@ -27,23 +27,24 @@ use super::{Outcome, interruptible, output};
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr volumes undelete /photos --volume vol --at 470648220876799999 -s local:///backup/log
-  tikv-pitr volumes undelete /photos --volume vol --at 470648220876799999 -s local:///backup/log --as vol-before -u PD
+  tikv-pitr volumes undelete /photos --volume vol --at -1h -s s3://BUCKET/prod
+  tikv-pitr volumes undelete /photos --volume vol --at -1h --as vol-before -u PD:2379 -s s3://BUCKET/prod
 
-Then copy the files: from `tikv-pitr view`, which shows the volume as it was, or from the volume of `--as`. `juicefs gc --delete` on the
-live volume hides the contents again, because nothing there refers to them: repeat this command if it came too early.
-`tikv-pitr volumes hide` hides them when everything is copied.";
+Then copy the files from a `view` of that point in time, or from the volume named by `--as`. If
+`juicefs gc --delete` runs on the live volume first, it hides the unreferenced contents again;
+in that case, repeat this command. After copying, run `volumes hide`.";
 
 /// Arguments of `volumes undelete`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The folder or file in the volume.
+    /// Path of the folder or file in the volume.
     #[arg(value_parser = volume_path())]
     path: VolumePath,
     #[command(flatten)]
     volume: VolumeArgs,
-    /// Also restore the metadata of the volume under this name, next to the live one: `restore point --volume … --as …`.
+    /// Also restore the metadata of the volume under this name, next to the live volume, as `restore point` does with `--volume` and
+    /// `--as`.
     #[arg(long = "as", value_name = "NAME")]
     copy: Option<String>,
     #[command(flatten)]
@@ -52,20 +53,20 @@ pub struct Args {
     output: OutputArgs,
 }
 
-/// What was shown again.
+/// The objects that were restored.
 #[derive(Debug, Default, Serialize, JsonSchema)]
 pub(super) struct Report {
     /// The bucket, without credentials.
     bucket: String,
     /// Files whose contents can be read again.
     files: u64,
-    /// Objects of theirs that were hidden.
+    /// Objects of these files that were restored.
     objects: u64,
-    /// Files whose contents were there already.
+    /// Files whose contents were intact.
     intact: u64,
     /// Files whose contents are gone, archived or replaced.
     lost: Vec<String>,
-    /// The volume with the metadata of the moment, by the path in its metadata URL; null if none was restored.
+    /// The restored volume, named by the path in its metadata URL; null if none was restored.
     copy: Option<String>,
 }
 
@@ -85,7 +86,7 @@ pub async fn run(args: Args) -> Outcome {
     args.output.show(&report, || text(&report))?;
     if report.objects > 0 {
         output::say(
-            "note: copy the files before `juicefs gc --delete` runs on the live volume. It hides the contents again; repeat this command then",
+            "note: copy the files before `juicefs gc --delete` runs on the live volume. If it runs first, it hides the contents again and you must repeat this command",
         );
     }
     match report.lost.len() {
@@ -179,13 +180,13 @@ fn text(report: &Report) -> String {
         ..
     } = report;
     let mut text = match objects {
-        0 => format!("nothing is hidden in {bucket}; the contents of {intact} files are there"),
+        0 => format!("nothing is hidden in {bucket}; the contents of {intact} files are intact"),
         _ => format!(
             "the contents of {files} files can be read again ({objects} objects in {bucket})"
         ),
     };
     if let Some(copy) = copy {
-        text.push_str(&format!("\nthe volume as it was: {copy:?}"));
+        text.push_str(&format!("\nrestored volume: {copy:?}"));
     }
     text
 }

@@ -413,10 +413,7 @@ fn a_deleted_folder_is_found_with_the_moment_at_which_all_of_it_was_there() {
         "put and delete: {}",
         found.stdout
     );
-    let (_, moment) = found
-        .stderr
-        .split_once("`--restored-ts ")
-        .expect(&found.stderr);
+    let (_, moment) = found.stderr.split_once("`--at ").expect(&found.stderr);
     let moment = moment.split('`').next().unwrap();
     assert!(moment.parse::<u64>().unwrap() >= whole.get());
     let target = Cluster::start();

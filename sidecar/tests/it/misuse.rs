@@ -138,7 +138,10 @@ fn values_of_a_wrong_form_are_refused_before_anything_is_asked() {
     for (flag, values) in wrong {
         let with: Vec<_> = verbs
             .iter()
-            .filter(|(_, page)| page.contains(&format!("{flag} <")))
+            .filter(|(_, page)| {
+                // An alias is listed as `[aliases: --flag]`.
+                page.contains(&format!("{flag} <")) || page.contains(&format!("{flag}]"))
+            })
             .collect();
         assert!(!with.is_empty(), "no verb has {flag}");
         for (words, _) in with {

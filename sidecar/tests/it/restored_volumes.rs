@@ -178,11 +178,7 @@ fn a_restore_that_brings_nothing_is_no_success() {
     let sidecar = Sidecar::start(&source);
     let url = snapshot.url();
     let taken = source.run(&["backup", "txn", "-s", &url, "--json"]);
-    assert!(
-        taken.stderr.contains("there was no key"),
-        "{}",
-        taken.stderr
-    );
+    assert!(taken.stderr.contains("contain no keys"), "{}", taken.stderr);
     source.wait_checkpoint(Client::of(&source).now());
     sidecar.stop();
     let target = Cluster::start();

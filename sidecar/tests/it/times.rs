@@ -138,7 +138,7 @@ fn unix_time_is_no_timestamp_of_1970() {
     for point in ["1795313655", "1795313655000"] {
         let plan = plan(&archive, point, &[]);
         assert_eq!(plan.json()["restored"]["utc"], IN_UTC);
-        assert!(plan.stderr.contains("is taken for"), "{}", plan.stderr);
+        assert!(plan.stderr.contains("is interpreted as"), "{}", plan.stderr);
     }
     let odd = plan(&archive, "17953136550", &[]);
     odd.fails_with(2, &["PITR1002", "neither a TSO"]);

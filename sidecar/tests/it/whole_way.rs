@@ -146,7 +146,7 @@ fn a_restore_of_the_changes_alone_says_that_older_data_is_missing_and_how_it_com
     let text = Cluster::start().run(&[&restore[..], &["--log-only"]].concat());
     assert!(
         text.stdout
-            .contains("yes, the changes; older data is missing"),
+            .contains("yes, but only the changes; older data is missing"),
         "{}",
         text.stdout
     );

@@ -156,7 +156,7 @@ fn a_plan_is_printed_without_a_target_and_a_time_outside_of_the_window_is_refuse
     let second = clock.split('.').next().unwrap();
     let taken = restore(&["--restored-ts", second, "--json"]);
     let restored = taken.json()["restored"].clone();
-    let said = format!("`{second}` is taken for {}", restored["tso"]);
+    let said = format!("`{second}` is interpreted as {}", restored["tso"]);
     assert!(taken.stderr.contains(&said), "{}", taken.stderr);
     assert!(restored["local"].as_str().unwrap().starts_with(second));
 }

@@ -57,8 +57,68 @@ pub struct Monthly {
     pub write_requests: u64,
 }
 
-/// What an archive costs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+/// How well the measured part of the log represents a month.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Confidence {
+    /// Less than an hour was measured.
+    Low,
+    /// Less than a day was measured.
+    Medium,
+    /// A full day was measured.
+    High,
+}
+
+impl Confidence {
+    fn of(measured: Duration) -> Self {
+        if measured < SHORTEST {
+            Confidence::Low
+        } else if measured < MEASURED {
+            Confidence::Medium
+        } else {
+            Confidence::High
+        }
+    }
+}
+
+/// The rates of a storage provider, in any one currency.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct Rates {
+    /// Price of storing one GiB for a month.
+    pub gib_month: f64,
+    /// Price of 1000 write requests.
+    pub thousand_writes: f64,
+}
+
+/// The monthly price of an archive, excluding reads, data transfer and future snapshots.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct Price {
+    /// The rates that were applied.
+    pub rates: Rates,
+    /// Price of storing the current size for a month.
+    pub storage: f64,
+    /// Price of a month of write requests; null if the log is too short to measure.
+    pub requests: Option<f64>,
+    /// Amount by which each month of retained log raises `storage`; null if the log is too short to measure.
+    pub growth: Option<f64>,
+}
+
+impl Price {
+    /// Applies rates to the size and growth of an archive.
+    pub fn new(rates: Rates, stored: StoredBytes, monthly: Option<Monthly>) -> Self {
+        let storing = |bytes: u64| bytes as f64 / f64::from(1_u32 << 30) * rates.gib_month;
+        Price {
+            rates,
+            storage: storing(stored.log + stored.snapshots + stored.indexes),
+            requests: monthly
+                .map(|monthly| monthly.write_requests as f64 / 1000.0 * rates.thousand_writes),
+            growth: monthly.map(|monthly| storing(monthly.log_bytes)),
+        }
+    }
+}
+
+/// The size, growth and price of an archive.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 pub struct ArchiveCost {
     /// The archive, without credentials.
     pub archive: String,
@@ -72,11 +132,15 @@ pub struct ArchiveCost {
     /// About how long a restore to the present takes, as fast as the last `verify restore` was; absent without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_seconds: Option<u64>,
+    /// Reliability of `monthly` and of the prices derived from it.
+    pub confidence: Confidence,
+    /// The monthly price.
+    pub price: Price,
 }
 
 impl ArchiveCost {
     /// Reads it from the names and sizes of all objects.
-    pub async fn read(storage: &SharedStorage) -> Result<Self, Failure> {
+    pub async fn read(storage: &SharedStorage, rates: Rates) -> Result<Self, Failure> {
         let timeline = Timeline::open(storage.clone(), Default::default()).await?;
         let facts = ArchiveFacts::read(&timeline).await?;
         let measured = Measured::now(storage, timeline.info()).await?;
@@ -86,6 +150,8 @@ impl ArchiveCost {
             monthly: measured.monthly,
             measured_seconds: measured.measured_seconds,
             restore_seconds: facts.restore_seconds,
+            confidence: Confidence::of(Duration::from_secs(measured.measured_seconds)),
+            price: Price::new(rates, measured.stored_bytes, measured.monthly),
         })
     }
 }
@@ -297,6 +363,21 @@ mod tests {
             .unwrap();
         measure_daily(&storage).await.unwrap();
         assert_eq!(last(&storage).await.unwrap(), Some(first));
+    }
+
+    #[test]
+    fn confidence_rises_after_an_hour_and_after_a_day() {
+        let found = [3599, 3600, 86_399, 86_400]
+            .map(|seconds| Confidence::of(Duration::from_secs(seconds)));
+        assert_eq!(
+            found,
+            [
+                Confidence::Low,
+                Confidence::Medium,
+                Confidence::Medium,
+                Confidence::High
+            ]
+        );
     }
 
     #[test]

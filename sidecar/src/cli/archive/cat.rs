@@ -18,10 +18,16 @@ use super::printer::Printer;
 use super::record::Record;
 use crate::storage;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr archive cat backupmeta -s s3://BUCKET/prod
+  tikv-pitr archive cat v1/global_checkpoint/1.ts -s s3://BUCKET/prod";
+
 /// Arguments of `archive cat`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Name of the object, as `archive ls` shows it.
+    /// Name of the object, as printed by `archive ls`.
     object: String,
     #[command(flatten)]
     pub(super) storage: StorageArgs,
@@ -46,16 +52,16 @@ pub enum Line {
         /// The log is complete up to here.
         ts: time::Shown,
     },
-    /// Up to where the log was truncated.
+    /// The truncation point of the log.
     TruncateSafepoint {
         /// Nothing before it can be restored.
         ts: time::Shown,
     },
-    /// Whose log it is.
+    /// The cluster and start of the log.
     BackupMeta(BackupMeta),
-    /// What the start of the task found.
+    /// The state of the key ranges when the task started.
     Start(Start),
-    /// Text for people.
+    /// A text object.
     Text {
         /// The text.
         text: String,

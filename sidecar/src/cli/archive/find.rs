@@ -22,12 +22,13 @@ use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr archive find user-0001 -s local:///backup/log
-  tikv-pitr archive find --contains photos --from -2h -s local:///backup/log
+  tikv-pitr archive find user-0001 -s s3://BUCKET/prod
+  tikv-pitr archive find --contains photos --from -2h -s s3://BUCKET/prod
 
-JuiceFS keeps each name of a file or folder in a key of its own: the second line shows when something called
-`photos` was made (put) and when it was deleted or renamed (delete). Of a folder that was deleted with its
-files it also says to which moment all of it comes back.";
+JuiceFS stores each file or folder name in its own key. The second example shows when an entry
+named `photos` was created (put) and when it was deleted or renamed (delete). For a folder that
+was deleted with its files, it also prints the last point in time at which the folder was
+complete.";
 
 /// The newest deleted folders that are named.
 const MAX_FOLDERS_SHOWN: usize = 5;
@@ -36,10 +37,10 @@ const MAX_FOLDERS_SHOWN: usize = 5;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The key: text as it is, `hex:6B6579`, or `encoded:` with the hex of an encoded key.
+    /// The key: plain text, text with `\xFD` escapes as `scan` prints it, `hex:6B6579`, or `encoded:` followed by an encoded key in hex.
     #[arg(required_unless_present = "contains")]
     key: Option<String>,
-    /// All keys with this text, or `hex:` bytes, anywhere in them. Reads every log file of the window.
+    /// Find all keys that contain this text, or these `hex:` bytes. This reads every log file in the time range.
     #[arg(long, value_name = "TEXT", conflicts_with = "key")]
     contains: Option<String>,
     #[command(flatten)]
@@ -72,8 +73,7 @@ pub async fn run(args: Args) -> Outcome {
         }
         match &text {
             Some(text) if !contains(&record.key, text) => return Ok(()),
-            Some(_) => out.print(&Record::from(record).with_readable_key())?,
-            None => out.print(&Record::from(record))?,
+            _ => out.print(&Record::from(record))?,
         }
         found += 1;
         Ok(())
@@ -93,7 +93,9 @@ pub async fn run(args: Args) -> Outcome {
             "the log has no record of a key with this text in that time"
         };
         let end = archive::info(storage.as_ref()).await?.log_max;
-        return Err(not_found(what, end, to, time::local_now()).at(storage.uri()));
+        let failure = not_found(what, end, to, time::local_now()).at(storage.uri());
+        let given = args.contains.as_deref().or(args.key.as_deref());
+        return Err(key::with_spelling_hint(failure, given.unwrap_or_default()));
     }
     if let Some(folders) = &folders {
         show_deleted(folders, from);
@@ -106,7 +108,7 @@ fn not_found(what: &str, end: Option<Ts>, to: Ts, now: Ts) -> Failure {
     let failure = Failure::new(Code::KeyNotInLog, what);
     let Some(end) = end else {
         return failure
-            .effect("the archive has no change yet")
+            .effect("the archive contains no changes yet")
             .action("wait for the first flush, and search again");
     };
     if to <= end {
@@ -115,7 +117,7 @@ fn not_found(what: &str, end: Option<Ts>, to: Ts, now: Ts) -> Failure {
     let behind = humantime::format_duration(Duration::from_secs(time::lag(now, end).as_secs()));
     failure
         .effect(format!(
-            "the archive reaches to {}, {behind} ago: a later change is not in it yet",
+            "the archive ends at {}, {behind} ago: later changes are not in it yet",
             time::show(end).local
         ))
         .action(
@@ -129,8 +131,8 @@ fn show_deleted(folders: &FolderDeletions, from: Ts) {
     let found = folders.found();
     for folder in found.iter().rev().take(MAX_FOLDERS_SHOWN).rev() {
         output::say(&format!(
-            "note: the folder {:?} of the JuiceFS volume {:?} was deleted at {}, after what was in it, from {} on. To bring \
-             all of it back: `--restored-ts {}`",
+            "note: the folder {:?} of the JuiceFS volume {:?} was deleted at {}; the deletion of its contents started at {}. To \
+             recover all of it, use `--at {}`",
             folder.name,
             folder.volume,
             time::show(folder.deleted).local,
@@ -139,19 +141,19 @@ fn show_deleted(folders: &FolderDeletions, from: Ts) {
         ));
         if folder.may_begin_before(from) {
             output::say(
-                "note: more of it may have been deleted before that: search again with an earlier `--from`",
+                "note: the deletion may have started earlier: search again with an earlier `--from`",
             );
         }
     }
     if found.len() > MAX_FOLDERS_SHOWN {
         let more = found.len() - MAX_FOLDERS_SHOWN;
         output::say(&format!(
-            "note: {more} more folders with this text were deleted before"
+            "note: {more} more folders with this text were deleted earlier"
         ));
     }
     if folders.is_cut() {
         output::say(
-            "note: not all deleted folders were looked at: give a shorter time, with `--from` and `--to`",
+            "note: not all deleted folders were examined: narrow the time range with `--from` and `--to`",
         );
     }
 }

@@ -20,7 +20,7 @@ pub struct Meta {
     object: String,
     /// The store that wrote it.
     store: i64,
-    /// When the flush began, if the name tells.
+    /// Start of the flush, if the object name contains it.
     flush: Option<time::Shown>,
     /// Smallest ts of its records.
     earliest: time::Shown,
@@ -59,7 +59,7 @@ pub struct SliceLine {
     max_ts: u64,
     /// Smallest start ts of a record in `write`.
     min_begin_ts: u64,
-    /// Up to where the region was complete when the last record came.
+    /// Resolved ts of the region when the last record arrived.
     resolved_ts: u64,
     /// Smallest key with its ts, encoded, hex.
     start_key: String,
@@ -76,12 +76,12 @@ pub struct SliceLine {
 pub struct BackupMeta {
     cluster_id: u64,
     cluster_version: String,
-    /// Begin of the log.
+    /// Start of the log.
     start: time::Shown,
     schema_version: u32,
 }
 
-/// What the start of a task found.
+/// The state of the key ranges when the task started.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Start {
     task: String,
@@ -184,7 +184,7 @@ impl fmt::Display for SliceLine {
         write!(
             f,
             "slice {}+{}  {cf} {op}  region {} table {}  {} records  {stored} ({plain} plain)  \
-             ts {}..{}  keys {}..{}",
+             ts {}..{}  keys encoded:{} to encoded:{}",
             self.object,
             self.offset,
             self.region,

@@ -13,8 +13,14 @@ use super::super::{Outcome, output, progress};
 use super::window::WindowArgs;
 use crate::storage;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr archive ls -s s3://BUCKET/prod
+  tikv-pitr archive ls --from -1h -s s3://BUCKET/prod";
+
 /// Arguments of `archive ls`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pub(super) storage: StorageArgs,
@@ -31,7 +37,7 @@ pub struct Report {
     storage: String,
     /// Bytes of all listed objects.
     bytes: u64,
-    /// The objects, by name. Those whose name tells no time are never left out.
+    /// The objects, by name. Objects without a time in their name are always included.
     objects: Vec<Object>,
 }
 
@@ -40,15 +46,15 @@ pub struct Report {
 struct Object {
     /// Its name.
     path: String,
-    /// What it is.
+    /// Type of object.
     kind: Kind,
     /// Its size.
     bytes: u64,
     /// The store that wrote it.
     store: Option<u64>,
-    /// No record in it is older; null if the name does not tell.
+    /// Lower bound of its record times; null if the name has none.
     earliest: Option<time::Shown>,
-    /// No record in it is newer; null if the name does not tell. Of a log file this is the end of an hour.
+    /// Upper bound of its record times; null if the name has none. For a log file, this is the end of an hour.
     latest: Option<time::Shown>,
 }
 

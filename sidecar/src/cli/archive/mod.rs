@@ -26,13 +26,13 @@ use super::{Outcome, output};
 /// The verbs.
 #[derive(Debug, Subcommand)]
 pub(super) enum Verb {
-    /// List the objects: metas, log files, checkpoints, and what they span.
+    /// List the objects of an archive and the periods that they cover.
     Ls(ls::Args),
-    /// Totals by store, region, table and column family; what can be restored; what is damaged.
+    /// Show totals by store, region, table and column family, the recovery window, and any damage.
     Stat(stat::Args),
-    /// Show what an object holds: metas, the records of a log file, checkpoints, `backupmeta`.
+    /// Print the contents of a meta, log file, checkpoint or `backupmeta`.
     Cat(cat::Args),
-    /// All records of a key, in the order in which they were written to the archive.
+    /// List all records of a key in the order in which they were archived.
     Find(find::Args),
 }
 
@@ -52,7 +52,7 @@ fn failure(error: InspectError, place: String) -> Failure {
     let told = |code| Failure::new(code, what).at(place);
     match error {
         InspectError::NoSuchObject => {
-            told(Code::ObjectNotFound).action("`tikv-pitr archive ls` lists the objects")
+            told(Code::ObjectNotFound).action("`tikv-pitr archive ls -s URL` lists the objects")
         }
         InspectError::UnreferencedLog => told(Code::UnreferencedLog),
         InspectError::UnknownKind => told(Code::OpaqueObject),

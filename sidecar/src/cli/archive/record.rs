@@ -25,13 +25,13 @@ pub struct Record {
     offset: u64,
     /// Column family: `write` or `default`.
     cf: &'static str,
-    /// What is done to the key of the column family.
+    /// Operation on the key of the column family.
     op: Op,
     /// The user key, hex.
     key: String,
     /// What people see instead.
     #[serde(skip)]
-    readable_key: Option<String>,
+    readable_key: String,
     /// Commit ts in `write`, start ts in `default`.
     ts: time::Shown,
     /// The write record; null for deletes and in `default`.
@@ -40,7 +40,7 @@ pub struct Record {
     value: Option<String>,
 }
 
-/// What a transaction did to a key.
+/// The change that a transaction made to a key.
 #[derive(Debug, Serialize, JsonSchema)]
 struct Write {
     /// Kind.
@@ -88,19 +88,11 @@ impl From<&inspect::Record<'_>> for Record {
             cf: slice.cf.as_str(),
             op: record.op,
             key: hex::encode(&record.key),
-            readable_key: None,
+            readable_key: key::printed(&record.key),
             ts: time::show(record.ts),
             write: record.write.map(Write::from),
             value: record.value.map(hex::encode),
         }
-    }
-}
-
-impl Record {
-    /// The same, whose text shows what can be read of the key.
-    pub(super) fn with_readable_key(mut self) -> Self {
-        self.readable_key = hex::decode(&self.key).ok().map(|key| key::readable(&key));
-        self
     }
 }
 
@@ -148,7 +140,7 @@ fn cut(hex: &str) -> String {
 
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let key = self.readable_key.as_ref().unwrap_or(&self.key);
+        let key = &self.readable_key;
         let (op, ts) = (self.op.as_str(), &self.ts);
         write!(f, "{:<7} {op:<6} {key}  {} {}", self.cf, ts.tso, ts.local)?;
         if let Some(write) = &self.write {
@@ -222,7 +214,7 @@ mod tests {
     fn the_text_has_key_time_kind_and_place() {
         let write = WriteRecord::put(Ts::new(5), Some(Bytes::from_static(b"v")));
         let text = record(Cf::Write, FileType::Put, &write.to_bytes()).to_string();
-        assert!(text.starts_with("write   put    6b31  9 "), "{text}");
+        assert!(text.starts_with("write   put    k1  9 "), "{text}");
         assert!(
             text.ends_with("put start 5 short 76  @ v1/a.log+100:8"),
             "{text}"

@@ -22,8 +22,14 @@ use crate::storage;
 /// Groups of one kind that the text form shows.
 const SHOWN_GROUPS: usize = 10;
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr archive stat -s s3://BUCKET/prod
+  tikv-pitr archive stat --json -s s3://BUCKET/prod";
+
 /// Arguments of `archive stat`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     pub(super) storage: StorageArgs,
@@ -38,7 +44,7 @@ pub struct Report {
     storage: String,
     /// The cluster that it was taken from; null without `backupmeta`.
     cluster_id: Option<u64>,
-    /// The first and the last moment that can be restored; null without `backupmeta`, or with neither checkpoint nor snapshot.
+    /// The first and last restorable points in time; null without `backupmeta`, or with neither checkpoint nor snapshot.
     recoverable: Option<Span>,
     /// From the oldest to the newest record; null without records.
     records_span: Option<Span>,
@@ -46,7 +52,7 @@ pub struct Report {
     metas: Objects,
     /// Log files, and their bytes.
     logs: Objects,
-    /// Log files that no meta names; no fault.
+    /// Log files that no meta refers to. This is not an error.
     unreferenced: Objects,
     /// All slices together.
     total: Amount,
@@ -60,17 +66,16 @@ pub struct Report {
     default_cf: Amount,
     /// In `write`.
     write_cf: Amount,
-    /// What is damaged as far as it can be seen without reading the log files; the exit code is 20 if
-    /// there is any.
+    /// Damage that is detectable without reading the log files; the exit code is 20 if there is any.
     problems: Vec<Problem>,
-    /// What a reader should know about the archive.
+    /// Warnings about the archive.
     warnings: Vec<String>,
 }
 
 /// A span of time.
 #[derive(Debug, Serialize, JsonSchema)]
 struct Span {
-    /// Its begin.
+    /// Its start.
     min: time::Shown,
     /// Its end.
     max: time::Shown,
@@ -81,7 +86,7 @@ struct Span {
 struct Group {
     /// Its id.
     id: i64,
-    /// What it has.
+    /// Its totals.
     #[serde(flatten)]
     amount: Amount,
 }
@@ -91,7 +96,7 @@ struct Group {
 struct Problem {
     /// Its name.
     object: String,
-    /// What is wrong with it.
+    /// Description of the damage.
     what: String,
 }
 
@@ -103,9 +108,13 @@ pub async fn run(args: Args) -> Outcome {
     let totals = inspect::totals(&storage, &Env::default(), || bar.inc(1)).await?;
     drop(bar);
     if timeline.info().backup_meta.is_none() && totals.metas.count + totals.logs.count == 0 {
-        return Err(Failure::new(Code::NoBackupMeta, "the storage holds no log")
-            .at(storage.uri())
-            .action("check the URL; `tikv-pitr log list -u PD` shows the storage of each task"));
+        return Err(
+            Failure::new(Code::NoBackupMeta, "the storage contains no log")
+                .at(storage.uri())
+                .action(
+                    "check the URL; `tikv-pitr log list -u PD:2379` shows the storage of each task",
+                ),
+        );
     }
     let facts = ArchiveFacts::read(&timeline).await?;
     let report = report(timeline.info(), &facts, &totals);

@@ -13,10 +13,11 @@ use super::super::args::optional_point;
 /// The flags.
 #[derive(Debug, clap::Args)]
 pub(super) struct WindowArgs {
-    /// Leave out what is older: TSO, RFC 3339, `-10m` (before now), `latest` (largest checkpoint).
+    /// Omit data before this point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix
+    /// time, a TSO or `latest` (the newest checkpoint).
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     from: Option<String>,
-    /// Leave out what is newer, in the same forms.
+    /// Omit data after this point in time, in the same formats.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     to: Option<String>,
 }
@@ -51,7 +52,7 @@ fn window(
         to: resolve(to, Ts::MAX)?,
     };
     if window.from > window.to {
-        let what = "the window of time is empty: `--from` is after `--to`";
+        let what = "the time range is empty: `--from` is after `--to`";
         return Err(Failure::new(Code::BadTime, what));
     }
     Ok(window)

@@ -21,7 +21,7 @@ pub struct Stage {
     pub name: String,
     /// Megabytes (10^6) of input a second.
     pub mb_per_second: f64,
-    /// The same as a part of the memory copy.
+    /// The same as a fraction of the memory copy speed.
     pub of_memory_copy: f64,
 }
 

@@ -28,29 +28,37 @@ pub const PREFIX: &str = pitr_archive::inspect::SPEED_TEST_PREFIX;
 /// A local write that was not finished for that long belongs to a process that is gone.
 const ABANDONED: Duration = Duration::from_secs(60 * 60);
 
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr speed-test
+  tikv-pitr speed-test -s s3://BUCKET/prod
+
+Temporary objects are written under a separate prefix and deleted afterwards.";
+
 /// Arguments of `speed-test`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// A storage to measure; without it only the machine is.
+    /// Storage to measure. Without it, only this machine is measured.
     #[arg(short = 's', long, value_name = "URL")]
     storage: Option<String>,
-    /// Time for each stage of the machine.
-    #[arg(long, value_name = "DURATION", default_value = "500ms", value_parser = humantime::parse_duration)]
+    /// Duration of each CPU and memory measurement.
+    #[arg(long, value_name = "DURATION", default_value = "500ms", value_parser = humantime::parse_duration, hide_short_help = true)]
     time: Duration,
-    /// Small objects that latencies are measured with.
-    #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    /// Number of small objects for measuring latency.
+    #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=1_000_000), hide_short_help = true)]
     objects: u32,
-    /// MiB of each of the large objects that throughput is measured with.
-    #[arg(long, value_name = "MIB", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    /// Size of each large object for measuring throughput, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024), hide_short_help = true)]
     large: u32,
-    /// Remove what runs left behind that were killed. No other `speed-test` may run on the storage.
-    #[arg(long, requires = "storage")]
+    /// Delete objects left by runs that were killed. No other `speed-test` may be running on the storage.
+    #[arg(long, requires = "storage", hide_short_help = true)]
     remove_leftovers: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// What a machine and a storage can do.
+/// The speed of a machine and a storage.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Report {
     /// Each stage on one thread of this machine.
@@ -59,12 +67,12 @@ pub struct Report {
     storage: Option<StorageReport>,
 }
 
-/// What a storage can do.
+/// The speed of a storage.
 #[derive(Debug, Serialize, JsonSchema)]
 struct StorageReport {
     /// The storage, without credentials.
     storage: String,
-    /// What was measured.
+    /// The measurements.
     #[serde(flatten)]
     measured: Measured,
     /// Objects that killed runs left behind.
@@ -113,7 +121,7 @@ fn remove_created(missing: &[PathBuf]) {
         return;
     };
     output::say(&format!(
-        "warning: there is no directory {}: is its disk mounted? What was measured is the disk on which it would be",
+        "warning: there is no directory {}: is its disk mounted? The results are for the disk of its parent directory",
         directory.display()
     ));
     // What somebody else has written meanwhile stays.

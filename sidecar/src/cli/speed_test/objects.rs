@@ -33,7 +33,7 @@ pub struct Workload {
     pub memory_copy: f64,
 }
 
-/// What was measured.
+/// The measurements.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Measured {
     /// Writing small objects.
@@ -50,27 +50,27 @@ pub struct Measured {
     pub get_large: Speed,
 }
 
-/// Times of calls.
+/// Request latencies.
 #[derive(Debug, PartialEq, Serialize, JsonSchema)]
 pub struct Latency {
     /// Number of calls.
     pub calls: u64,
-    /// Half of them took at most that, ms.
+    /// Median, in ms.
     pub p50_ms: f64,
-    /// 99 % of them took at most that, ms.
+    /// 99th percentile, in ms.
     pub p99_ms: f64,
     /// The slowest, ms.
     pub max_ms: f64,
 }
 
-/// Bytes in time.
+/// Throughput.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Speed {
     /// Bytes moved.
     pub bytes: u64,
     /// Megabytes (10^6) a second.
     pub mb_per_second: f64,
-    /// The same as a part of the machine's memory copy.
+    /// The same as a fraction of the memory copy speed.
     pub of_memory_copy: f64,
 }
 
@@ -165,7 +165,7 @@ fn same(storage: &SharedStorage, path: &str, put: &Bytes, got: &Bytes) -> Result
     match put == got {
         true => Ok(()),
         false => {
-            let what = "the storage gave back other bytes than were written".to_owned();
+            let what = "the storage returned different bytes than were written".to_owned();
             Err(unfaithful(storage, path, what))
         }
     }
