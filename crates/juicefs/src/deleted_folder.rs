@@ -86,7 +86,7 @@ impl Differences {
             return Err(Failure::new(Code::KeyNotInLog, what)
                 .at(&self.data().plan().slices.uri)
                 .effect(
-                    "what is missing there was deleted at another time, or has never been there",
+                    "the missing files were deleted at another time, or never existed",
                 )
                 .action(advice.as_deref().unwrap_or(later)));
         }

@@ -132,7 +132,7 @@ impl Differences {
         let data = PastData::open(source, Versions::All, options).await?;
         let to = data.plan().restored;
         if from > to {
-            let what = "the first moment is after the second";
+            let what = "the start of the interval is after its end";
             return Err(Failure::new(Code::BadTime, what));
         }
         let window = Window {

@@ -47,7 +47,7 @@ pub enum TimeError {
     )]
     RoundedNumber(String),
     /// A day is no moment.
-    #[error("`{text}` has no time of day: paste `{paste}`, or that with the hour that you mean")]
+    #[error("`{text}` has no time of day: use `{paste}`, or change it to the intended time")]
     NoTime {
         /// What was given.
         text: String,
@@ -55,7 +55,7 @@ pub enum TimeError {
         paste: String,
     },
     /// `12/11/2026` is a day of November for some and of December for others.
-    #[error("`{text}` may be either of two days: paste `{day_first}` or `{month_first}`")]
+    #[error("`{text}` is ambiguous: use `{day_first}` or `{month_first}`")]
     TwoDays {
         /// What was given.
         text: String,
@@ -66,8 +66,8 @@ pub enum TimeError {
     },
     /// A local time on a machine whose time zone is unknown.
     #[error(
-        "`{text}` is a time of this machine, whose time zone is unknown: {reason}. Correct that, or add the offset from UTC \
-         to the time, `+08:00` for example"
+        "`{text}` is a local time, but the time zone of this machine is unknown: {reason}. Correct that, or add the \
+         UTC offset to the time, for example `+08:00`"
     )]
     NoLocalZone {
         /// What was given.
@@ -77,7 +77,8 @@ pub enum TimeError {
     },
     /// The abbreviation of a time zone that may mean several.
     #[error(
-        "`{text}`: `{zone}` is not the time zone of this machine then; give the offset from UTC instead, as in `{paste}`"
+        "`{text}`: the time zone `{zone}` is unknown. Replace it with the UTC offset; if the time is local to this \
+         machine, use `{paste}`"
     )]
     ForeignZone {
         /// What was given.
@@ -89,7 +90,7 @@ pub enum TimeError {
     },
     /// Clocks that were put back show a time twice, and none of what they skip when they are put forward.
     #[error(
-        "`{text}` is not one moment, the clocks here were changed then: paste `{earlier}` or `{later}`"
+        "`{text}` is ambiguous or does not exist because of a clock change: use `{earlier}` or `{later}`"
     )]
     ClockChange {
         /// What was given.
@@ -100,7 +101,7 @@ pub enum TimeError {
         later: String,
     },
     /// `latest` without any checkpoint.
-    #[error("`latest` means the archive's largest checkpoint, and it has none")]
+    #[error("`latest` means the newest checkpoint of the archive, and it has none")]
     NoLatest,
 }
 

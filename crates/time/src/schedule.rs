@@ -30,7 +30,7 @@ pub struct Schedule {
 
 /// A schedule that cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no schedule: {why}. Write for example `0 3 * * * Europe/Berlin`")]
+#[error("{text:?} is not a valid schedule: {why}. Example: `0 3 * * * Europe/Berlin`")]
 pub struct ScheduleError {
     text: String,
     why: String,

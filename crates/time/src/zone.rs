@@ -13,10 +13,10 @@ const LOCALTIME: &str = "/etc/localtime";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnknownZone {
     /// `TZ` is misspelt, for example.
-    #[error("the environment variable `TZ` is `{0}`, which is no time zone")]
+    #[error("the environment variable `TZ` is `{0}`, which is not a time zone")]
     Variable(String),
     /// The file is damaged, or a link to a zone that does not exist.
-    #[error("`{LOCALTIME}` is no time zone")]
+    #[error("`{LOCALTIME}` is not a valid time zone file")]
     File,
 }
 

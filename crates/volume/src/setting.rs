@@ -118,14 +118,14 @@ impl Setting {
             "gs" => Ok(self.google_url()),
             "wasb" => self.azure_url(),
             other => Err(format!(
-                "its contents are in a storage of the kind {other:?}"
+                "its contents are in an unsupported storage type, {other:?}"
             )),
         }
     }
 
     fn s3_url(&self, is_minio: bool) -> Result<String, String> {
         let place = S3Address::parse(&self.bucket, is_minio)
-            .ok_or_else(|| format!("its bucket has an address of another form: {}", self.bucket))?;
+            .ok_or_else(|| format!("the address of its bucket has an unsupported form: {}", self.bucket))?;
         let mut found = Url::parse(&format!("s3://{}/{}", place.bucket, self.name))
             .map_err(|error| format!("its bucket: {error}"))?;
         let mut query = found.query_pairs_mut();

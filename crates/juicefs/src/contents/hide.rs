@@ -46,7 +46,7 @@ pub async fn hide(
     let Some(setting) = juicefs::setting_value(cluster, volume, now).await? else {
         let what = format!("the cluster has no JuiceFS volume {volume:?}");
         return Err(Failure::new(Code::UnknownBucket, what)
-            .action("name the volume whose contents were shown, by the path in its metadata URL"));
+            .action("specify the volume whose contents were undeleted, by the path in its metadata URL"));
     };
     let bucket = Bucket::open(&setting, url, clouds)?;
     let readers =
@@ -79,7 +79,7 @@ pub(crate) async fn hide_unused(
             continue;
         }
         if hidden.objects == 0 && !trial::can_undelete(bucket).await? {
-            let what = "the bucket does not keep what is deleted any more";
+            let what = "the bucket no longer retains deleted objects";
             return Err(Failure::new(Code::ContentsNotKept, what).at(bucket.uri()));
         }
         let used = used_among(&objects.iter().filter_map(|path| slice_of(path)).collect()).await?;
@@ -138,7 +138,7 @@ async fn used_slices(
                     let what = format!("a list of slices of the volume {volume:?} is damaged");
                     return Err(Failure::new(Code::UnknownBucket, what)
                         .effect("nothing was hidden")
-                        .action("`juicefs fsck` names the file"));
+                        .action("`juicefs fsck` identifies the affected file"));
                 };
                 let ids = slices
                     .into_iter()

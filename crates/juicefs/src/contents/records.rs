@@ -77,15 +77,15 @@ pub async fn read(
 ) -> Result<Option<Vec<String>>, Failure> {
     let text = bucket.storage().get(path).await?;
     let damaged = |why: String| {
-        let what = format!("the list of the objects that were shown cannot be read: {why}");
+        let what = format!("cannot read the list of undeleted objects: {why}");
         Failure::new(Code::UnknownBucket, what)
             .at(format!("{path} in {}", bucket.uri()))
-            .action("use the version of tikv-pitr that wrote it, or delete it: `juicefs gc --delete` hides the objects too")
+            .action("use the version of tikv-pitr that wrote the list, or delete it: `juicefs gc --delete` also hides the objects")
     };
     let record: Record =
         serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
     if record.version != VERSION {
-        return Err(damaged(format!("it has the form {}", record.version)));
+        return Err(damaged(format!("it has format version {}", record.version)));
     }
     Ok(readers(record.copy.as_deref()).then_some(record.objects))
 }

@@ -48,7 +48,7 @@ pub async fn undelete(contents: &Contents<'_>, copy: Option<&str>) -> Result<Und
         most.files = most.files.max(shown.files);
         most.objects = most.objects.max(shown.objects);
     }
-    let what = "the contents are hidden again and again: something else deletes them";
+    let what = "the undeleted objects keep disappearing: another process is deleting them";
     Err(Failure::new(Code::ContentsMissing, what).at(contents.bucket().uri()))
 }
 

@@ -120,7 +120,7 @@ impl Tree<'_> {
                             "more than {MAX_EVENTS} names changed below {path} in that time"
                         );
                         return Err(Failure::new(Code::BadTime, what)
-                            .action("search a shorter time that includes the first deletions"));
+                            .action("search a shorter interval that includes the first deletions"));
                     }
                 }
             }

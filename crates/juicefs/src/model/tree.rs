@@ -188,11 +188,11 @@ impl<'a> Tree<'a> {
             let shorter = VolumePath::of_names(&names[first..]);
             if self.find(&shorter).await?.is_some() {
                 return Ok(format!(
-                    "paths begin at the root of the volume, without the mount point: did you mean {shorter}?"
+                    "paths start at the root of the volume, without the mount point: did you mean {shorter}?"
                 ));
             }
         }
-        Ok("check the path, which begins at the root of the volume, or give an earlier point in time".to_owned())
+        Ok("check the path, which starts at the root of the volume, or specify an earlier point in time".to_owned())
     }
 
     /// Visits a node and everything below it.

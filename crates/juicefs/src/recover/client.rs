@@ -99,11 +99,11 @@ impl Client {
         loop {
             let asked = client.reader.send(Method::OPTIONS, b"/").map_err(failed)?;
             let is_ready = matches!(timeout(RESPONSE_TIMEOUT, asked).await, Ok(Ok(response)) if response.status() == StatusCode::OK);
-            let late = || (Instant::now() > deadline).then(|| "it does not answer".to_owned());
+            let late = || (Instant::now() > deadline).then(|| "it does not respond".to_owned());
             match client.why_ended().or_else(late) {
                 Some(why) => {
                     return Err(failed(io::Error::other(format!(
-                        "juicefs does not start: {why}"
+                        "cannot start juicefs: {why}"
                     ))));
                 }
                 None if is_ready => return Ok(client),

@@ -262,7 +262,7 @@ impl<'a> Copier<'a> {
         if let Some(why) = self.client.why_ended() {
             return Err(Failure::new(
                 Code::RecoveredInPart,
-                format!("juicefs has ended: {why}"),
+                format!("juicefs exited: {why}"),
             ));
         }
         self.report(node, Problem::Failed(error.to_string()));

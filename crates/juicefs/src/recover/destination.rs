@@ -204,7 +204,7 @@ fn create(path: &Path, inode: &Inode, contents: ReadContents<'_>) -> io::Result<
             drop(file);
             if digest_of(path)? != received {
                 return Err(io::Error::other(
-                    "the destination does not return what was written to it",
+                    "the data read back from the destination differs from the data written",
                 ));
             }
             Ok(())

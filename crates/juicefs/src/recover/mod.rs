@@ -157,8 +157,8 @@ impl Recovered {
         let failure = Failure::new(code, format!("not recovered: {}", counts.join(", ")));
         Err(match code {
             Code::ContentsMissing => failure.effect("the other files were recovered").action(
-                "retrieve `archived` objects, or bring `lost` ones back from a copy of the bucket, and repeat the command. \
-                 `--accept-newer-objects` copies `replaced` files, which may have wrong contents",
+                "retrieve `archived` objects, or restore `lost` ones from a copy of the bucket, and run the command \
+                 again. `--accept-newer-objects` copies `replaced` files, which may have wrong contents",
             ),
             _ => failure,
         })
@@ -234,7 +234,7 @@ impl Recovery<'_> {
         tokio::select! {
             tally = recovering => tally,
             served = view.serve(listener, None, &security) => {
-                served.and(Err(Failure::new(Code::Internal, "the view of the archive has ended")))
+                served.and(Err(Failure::new(Code::Internal, "the view of the archive has stopped")))
             }
         }
     }
@@ -295,7 +295,7 @@ impl Recovery<'_> {
                 }
                 Err(failure) if failure.exit() == Exit::Auth => {
                     events(Event::Warning(&format!(
-                        "deleted objects cannot be shown again: {}",
+                        "cannot undelete objects: {}",
                         failure.one_line()
                     )));
                 }
@@ -338,7 +338,8 @@ impl Recovery<'_> {
         {
             let (why, volume) = (failure.one_line(), latest.volume());
             (self.events)(Event::Warning(&format!(
-                "objects that were shown again may still be there ({why}): `tikv-pitr volumes hide --volume {volume}` hides them"
+                "undeleted objects may remain in the bucket ({why}): \
+                 `tikv-pitr volumes hide -u PD:2379 --volume {volume}` hides them"
             )));
         }
     }

@@ -84,12 +84,12 @@ async fn only_volume(request: &Request) -> Result<String, Failure> {
             Code::VolumeNotInArchive,
             "the archive has no JuiceFS volume",
         )
-        .action("give the archive of the volume"),
+        .action("specify the archive that contains the volume"),
         _ => Failure::new(
             Code::BadArguments,
             format!("the archive has several volumes: {found:?}"),
         )
-        .action("name one with `--volume`"),
+        .action("select one with `--volume`"),
     };
     Err(failure.at(&data.plan().slices.uri))
 }
@@ -145,7 +145,7 @@ async fn search(
                 events(Event::Found(&found, &others));
                 if found.may_begin_before {
                     warn(format!(
-                        "the deletion may have begun before {}, where the search began: files may be missing",
+                        "the deletion may have started before {}, the start of the search: files may be missing",
                         time::line(searched)
                     ));
                 }

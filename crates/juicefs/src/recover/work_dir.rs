@@ -69,7 +69,7 @@ impl Identity {
         );
         Err(Failure::of_path(Code::FilesInTheWay, destination, what)
             .effect("nothing was changed")
-            .action(format!("continue that one with `--at {at}`, choose another destination, or remove {NAME} from this one")))
+            .action(format!("resume it with `--at {at}`, choose another destination, or delete {NAME} from this one")))
     }
 }
 
@@ -129,7 +129,7 @@ impl WorkDir {
                     format!("the record of an interrupted recovery is damaged: {error}"),
                 )
                 .action(format!(
-                    "remove {NAME} from the destination, and repeat the command with `--at`"
+                    "delete {NAME} from the destination, and run the command again with `--at`"
                 ))
             }),
         }
@@ -155,7 +155,7 @@ impl WorkDir {
                         "another recovery into this directory is running",
                     )
                     .effect("nothing was changed")
-                    .action("wait for its end")
+                    .action("wait for it to finish")
                 })
         };
         let (folders, files) = (list(FOLDERS)?, Arc::new(list(FILES)?));
@@ -204,5 +204,5 @@ fn write_identity(dir: &Path, identity: &Identity) -> io::Result<()> {
 pub(super) fn cannot_write(path: &Path, error: &io::Error) -> Failure {
     Failure::of_path(Code::CannotWriteFile, path, format!("the destination cannot be written: {error}"))
         .effect("the files that were copied are complete")
-        .action("give `--to` a directory that can be written and has enough space; the same command continues")
+        .action("set `--to` to a writable directory with enough space; running the command again resumes the recovery")
 }

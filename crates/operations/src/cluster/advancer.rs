@@ -13,14 +13,14 @@ pub async fn note(cluster: &Cluster) -> Result<Option<String>, Failure> {
         return Ok(None);
     };
     let follows = if is_coordinated(&cluster.etcd).await? {
-        "our coordinator raises the checkpoint beside it"
+        "the tikv-pitr coordinator also advances the checkpoint"
     } else {
-        "it asks TiKV itself, so the checkpoint stands still where TiKV's own log backup is off, until a \
-         `tikv-pitr serve` with `coordinator = true` (the default) runs"
+        "it queries TiKV directly, so the checkpoint stalls where TiKV's own log backup is off, until \
+         `tikv-pitr serve` runs with `coordinator = true` (the default)"
     };
     Ok(Some(format!(
         "a TiDB or `br log advancer` ({advancer}) leads the election of TiDB's checkpoint advancer: {follows}. Where \
-         TiKV's own log backup is off it sees no progress, and may pause the task after 48 hours: end it before"
+         TiKV's own log backup is off it sees no progress, and may pause the task after 48 hours: stop it before then"
     )))
 }
 
@@ -31,7 +31,7 @@ pub async fn refuse_for_log_from_the_past(cluster: &Cluster) -> Result<(), Failu
         None => Ok(()),
         Some(advancer) => {
             let what =
-                "a TiDB or `br log advancer` raises the checkpoints of TiKV's own log backup";
+                "a TiDB or `br log advancer` advances the checkpoints of TiKV's own log backup";
             Err(Failure::new(Code::ForeignAdvancer, what).at(format!("candidate {advancer}")))
         }
     }

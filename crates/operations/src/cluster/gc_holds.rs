@@ -58,9 +58,9 @@ pub fn store_service(task: &str, store_id: u64) -> String {
 pub fn note_of_future(now: Ts, safe_point: Ts) -> Option<String> {
     (safe_point > now).then(|| {
         format!(
-            "the GC safepoint lies in the future, at {}, and PD's time is {}: a client whose clock is wrong moved it, as \
-             JuiceFS up to 1.4.1 does. TiKV removes old versions at once, so nothing can be read again after a restart, \
-             no log can begin, and no snapshot can be taken. Correct that clock, and wait until {}",
+            "the GC safepoint is in the future, at {}, and PD's time is {}: a client with a wrong clock advanced it, \
+             as JuiceFS 1.4.1 and older can. TiKV deletes old versions immediately, so changes cannot be read again \
+             after a restart, no log can start, and no snapshot can be taken. Correct that clock, and wait until {}",
             time::line(safe_point),
             time::line(now),
             time::show(safe_point).local,

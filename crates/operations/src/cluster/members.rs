@@ -226,7 +226,7 @@ impl From<SeatError> for Failure {
             SeatError::Taken { store_id, by } => store_taken(*store_id, by),
             SeatError::Unknown { source, .. } => {
                 let code = Failure::from(source.clone()).code;
-                Failure::from_error(code, &error).effect("nothing is published; capture goes on")
+                Failure::from_error(code, &error).effect("no progress is published; capture continues")
             }
         }
     }

@@ -36,7 +36,7 @@ pub async fn status<T: DeserializeOwned>(security: &Security, address: &str) -> 
     let silent = |why: String| {
         Failure::new(
             Code::SidecarSilent,
-            format!("the sidecar does not answer: {why}"),
+            format!("the sidecar does not respond: {why}"),
         )
         .at(address)
     };
@@ -94,7 +94,7 @@ async fn get_up_to(
     path: &str,
 ) -> Result<Bytes, String> {
     if address.is_empty() {
-        return Err("it tells no status address, or one for its own machine only".to_owned());
+        return Err("it advertises no status address, or only a local one".to_owned());
     }
     let request = Request::get(path).body(Body::empty());
     limited(limit, exchange(largest, security, address, request)).await
@@ -104,7 +104,7 @@ async fn limited<F>(limit: Duration, answer: F) -> Result<Bytes, String>
 where
     F: Future<Output = Result<Bytes, String>>,
 {
-    let late = |_| format!("nothing within {} s", limit.as_secs());
+    let late = |_| format!("no response within {} s", limit.as_secs());
     timeout(limit, answer).await.map_err(late)?
 }
 
@@ -130,7 +130,7 @@ async fn exchange(
 
 fn parse<T: DeserializeOwned>(page: &[u8]) -> Result<T, String> {
     serde_json::from_slice(page)
-        .map_err(|error| format!("what answers is no sidecar, its page cannot be read: {error}"))
+        .map_err(|error| format!("the response is not a sidecar status page: {error}"))
 }
 
 #[cfg(test)]

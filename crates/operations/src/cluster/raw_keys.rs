@@ -69,8 +69,7 @@ impl RawKeys {
         if !self.ends_tikv {
             return Ok(());
         }
-        let what = "there are RawKV keys shorter than 8 bytes, and a write to one of them ends a TiKV whose changes are \
-                    captured";
+        let what = "there are RawKV keys shorter than 8 bytes, and a write to one of them crashes a TiKV whose changes are captured";
         Err(Failure::new(Code::ShortRawKeys, what).at(self.to_string()))
     }
 
@@ -78,14 +77,14 @@ impl RawKeys {
     pub fn note(&self) -> Option<String> {
         if self.key.is_some() {
             return Some(format!(
-                "there is RawKV data in the regions of the task ({self}): it is not in the archive, and a write to \
-                 a raw key shorter than 8 bytes ends the TiKV while its changes are tailed"
+                "there is RawKV data in the regions of the task ({self}): it is not in the archive, and a write to a \
+                 raw key shorter than 8 bytes crashes TiKV while its changes are captured"
             ));
         }
         (self.regions_seen < self.regions).then(|| {
             format!(
-                "not every region was looked into for RawKV data ({self}): a write to a raw key shorter than \
-                 8 bytes ends the TiKV while its changes are tailed"
+                "not every region was checked for RawKV data ({self}): a write to a raw key shorter than 8 bytes \
+                 crashes TiKV while its changes are captured"
             )
         })
     }
@@ -98,7 +97,7 @@ impl fmt::Display for RawKeys {
             _ => f.write_str("none found")?,
         }
         let (keys, seen, all) = (self.keys, self.regions_seen, self.regions);
-        write!(f, "; looked at {keys} keys in {seen} of {all} regions")
+        write!(f, "; checked {keys} keys in {seen} of {all} regions")
     }
 }
 

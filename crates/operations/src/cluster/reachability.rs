@@ -23,7 +23,7 @@ pub async fn find_unreachable(stores: &[Store]) -> BTreeMap<u64, String> {
             let why = match timeout(CONNECT_TIMEOUT, TcpStream::connect(&address)).await {
                 Ok(Ok(_)) => return None,
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
+                Err(_) => format!("no response within {} s", CONNECT_TIMEOUT.as_secs()),
             };
             Some((id, why))
         }

@@ -201,7 +201,7 @@ impl fmt::Display for StateOnStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             StateOnStore::NotLoaded => f.write_str("not loaded"),
-            StateOnStore::NoSidecar => f.write_str("no sidecar in touch with PD"),
+            StateOnStore::NoSidecar => f.write_str("no sidecar connected to PD"),
             StateOnStore::LoggedByTikv => f.write_str("logged by TiKV itself"),
             StateOnStore::NotCoordinated => {
                 f.write_str("logged by TiKV itself, but no process coordinates it")
@@ -215,7 +215,7 @@ impl TaskOnStore {
     /// Its state in words. A reason that the reader `knows` already is not repeated.
     fn shown_state(&self, known: &str) -> String {
         let state = match (&self.state, self.read_from) {
-            (_, Some(reader)) => format!("no sidecar; that of store {reader} reads it too"),
+            (_, Some(reader)) => format!("no sidecar; captured by the sidecar of store {reader}"),
             (StateOnStore::Known(state), _) => state.without_known_reason(known),
             (state, None) => state.to_string(),
         };

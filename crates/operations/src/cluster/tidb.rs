@@ -14,14 +14,14 @@ use crate::failure::Failure;
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a log covers of a cluster with TiDB.
-pub const COVERAGE: &str = "the cluster holds data of TiDB. The log has its rows and its schema, but no indexes that were built by ingesting \
-    files, and nothing that TiDB keeps in PD or TiFlash. A restore is verified only if the schema has not changed since a snapshot. SQL \
-    data is best restored by `br` from TiKV's own log; see docs/tidb.md";
+pub const COVERAGE: &str = "the cluster contains TiDB data. The log has its rows and its schema, but not indexes that were built by ingesting \
+ files, or data that TiDB stores in PD or TiFlash. A restore is verified only if the schema has not changed since a \
+ snapshot. SQL data is best restored by `br` from TiKV's own log; see docs/tidb.md";
 
 /// The steps after a restore.
-pub const BEFORE_START: &str = "the target holds data of TiDB. Start the same version of TiDB as the source had, and keep applications \
-    away until these steps are done: `SET GLOBAL tidb_ttl_job_enable = OFF`; set `tikv_gc_safe_point` in `mysql.tidb` to the restored \
-    time; apply placement policies, resource groups and TiFlash replicas again; run `ADMIN CHECK TABLE`. See docs/tidb.md";
+pub const BEFORE_START: &str = "the target contains TiDB data. Start the same version of TiDB as the source had, and block applications until these \
+ steps are done: `SET GLOBAL tidb_ttl_job_enable = OFF`; set `tikv_gc_safe_point` in `mysql.tidb` to the restored \
+ time; apply placement policies, resource groups and TiFlash replicas again; run `ADMIN CHECK TABLE`. See docs/tidb.md";
 
 /// The schema of TiDB, if the cluster has one and answers soon.
 pub async fn schema(cluster: &Cluster) -> Option<TidbSchema> {
@@ -34,7 +34,7 @@ pub async fn schema(cluster: &Cluster) -> Option<TidbSchema> {
 /// Fails if TiDB may be wrong on keys that were restored correctly, from a snapshot of this time or from the log alone.
 pub fn judge(schema: &TidbSchema, snapshot: Option<Ts>) -> Result<(), Failure> {
     let why = if schema.has_open_job {
-        "a DDL job of TiDB was open at that time, and TiDB will continue it, even if it drops a table"
+        "a TiDB DDL job was running at that time, and TiDB will continue it, even if it drops a table"
     } else if schema.changed_at.is_none_or(|at| Some(at) > snapshot) {
         "the schema of TiDB has changed since the snapshot, so a new index or a changed column may lack its data"
     } else {

@@ -34,7 +34,7 @@ impl From<AuthorityError> for Failure {
                 was_stopped,
             } => {
                 let place = format!(
-                    "{}; the log of this cluster to {}",
+                    "{}; the log of this cluster ends at {}",
                     reaches(&uri, reached),
                     time::line(known)
                 );
@@ -43,8 +43,9 @@ impl From<AuthorityError> for Failure {
                     return failure;
                 }
                 failure.action(
-                    "if another tool logged this very cluster there since (`br log start`, an older `tikv-pitr`), give \
-                     `--same-history`; if its disks were set back, start a new log into an empty storage",
+                    "if another tool has logged this same cluster there since (`br log start`, an older version of \
+                     tikv-pitr), add `--same-history`; if the cluster's disks were rolled back, start a new log in an \
+                     empty storage",
                 )
             }
             AuthorityError::Closed { uri, reached } | AuthorityError::SetBack { uri, reached } => {
@@ -57,21 +58,22 @@ impl From<AuthorityError> for Failure {
             AuthorityError::OtherPd { uri, .. } => Failure::new(Code::ArchiveHeld, what).at(uri),
             AuthorityError::MayStillWrite { uri, .. } => Failure::new(Code::ArchiveHeld, what)
                 .at(uri)
-                .effect("changes are read, and written later")
-                .action("wait; if it does not end, a copy of this cluster writes there"),
+                .effect("changes are still read, and will be written later")
+                .action("wait; if the condition persists, a copy of this cluster is writing there"),
             AuthorityError::Contended { uri, .. } => Failure::new(Code::NotReady, what).at(uri),
             AuthorityError::OtherCluster { uri, .. } => {
                 Failure::new(Code::OtherClustersArchive, what)
                     .at(uri)
                     .effect("nothing was written")
-                    .action("give each cluster a storage of its own")
+                    .action("use a separate storage for each cluster")
             }
             AuthorityError::NoBackupMeta { uri } => Failure::new(Code::NoBackupMeta, what)
                 .at(uri)
-                .effect("nothing is written there; the checkpoint stays")
+                .effect("nothing is written there; the checkpoint does not advance")
                 .action(
-                    "mount the storage. If `backupmeta` was lost, or the task was not begun by `log start`: `log stop`, then \
-                     `log start` with the same storage",
+                    "mount the storage. If `backupmeta` was lost, or another tool started the task: run \
+                     `tikv-pitr log stop -u PD:2379 --task-name NAME`, then \
+                     `tikv-pitr log start -u PD:2379 --task-name NAME -s URL` with the same storage",
                 ),
             AuthorityError::TaskReplaced => Failure::new(Code::TaskReplaced, what),
         }
@@ -79,5 +81,5 @@ impl From<AuthorityError> for Failure {
 }
 
 fn reaches(uri: &str, reached: Ts) -> String {
-    format!("{uri}, which reaches to {}", time::line(reached))
+    format!("{uri}, which ends at {}", time::line(reached))
 }

@@ -59,7 +59,7 @@ fn read(file: &Path) -> Result<Vec<u8>, Failure> {
     let failed = |why: String| Failure::of_path(Code::BadKeyFile, file, why);
     let text = std::fs::read(file).and_then(pitr_format::text::decode);
     let text = text.map_err(|error| failed(error.to_string()))?;
-    hex::decode(text.trim()).map_err(|_| failed("it holds no hex digits alone".to_owned()))
+    hex::decode(text.trim()).map_err(|_| failed("it contains characters other than hex digits".to_owned()))
 }
 
 /// The key in a file, for a method as BR names it, such as `aes256-ctr`.
@@ -71,7 +71,7 @@ pub fn data_key(method: &str, file: &Path) -> Result<Option<CipherKey>, Failure>
         "aes256-ctr" => EncryptionMethod::Aes256Ctr,
         _ => {
             let what =
-                format!("{method:?} is none of aes128-ctr, aes192-ctr, aes256-ctr and plaintext");
+                format!("{method:?} is not one of aes128-ctr, aes192-ctr, aes256-ctr and plaintext");
             return Err(Failure::new(Code::BadKeyFile, what));
         }
     };
@@ -89,14 +89,14 @@ fn key(method: EncryptionMethod, bytes: Vec<u8>) -> Result<Option<CipherKey>, St
 /// The master key at `local:///FILE`.
 pub fn master_key(url: &str) -> Result<MasterKey, Failure> {
     let Some(file) = url.strip_prefix("local://") else {
-        let what = format!("the master key {url:?} is not in a file: give `local:///FILE`");
+        let what = format!("the master key {url:?} is not in a file: use `local:///FILE`");
         return Err(Failure::new(Code::BadKeyFile, what));
     };
     let bytes = read(Path::new(file))?;
     match bytes.len() {
         32 => Ok(MasterKey(bytes)),
         n => {
-            let what = format!("a master key has 32 bytes, and this one {n}");
+            let what = format!("a master key must have 32 bytes, but this one has {n}");
             Err(Failure::new(Code::BadKeyFile, what).at(file))
         }
     }
@@ -144,7 +144,7 @@ impl Keys {
                         .filter_map(move |master| open(master, content))
                 });
                 let bytes = opened.into_iter().next();
-                let bytes = bytes.ok_or("no master key opens the key of this file")?;
+                let bytes = bytes.ok_or("no master key decrypts the key of this file")?;
                 key(info.encryption_method(), bytes)
             }
             _ => Ok(None),

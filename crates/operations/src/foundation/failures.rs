@@ -10,7 +10,7 @@ use crate::storage::code_of_storage;
 use crate::time;
 
 /// What to do with a target that holds a part of the data.
-const RESUME: &str = "give the same command again, which resumes the restore";
+const RESUME: &str = "run the command again, which resumes the restore";
 
 /// Why an archive or a moment cannot be restored.
 pub fn plan_failure(error: PlanError) -> Failure {
@@ -34,7 +34,7 @@ pub fn plan_failure(error: PlanError) -> Failure {
             ))
             .action("choose a time inside the window"),
         PlanError::Damage(_) => {
-            failure.action("`tikv-pitr verify data` lists everything that is damaged")
+            failure.action("`tikv-pitr verify data -s URL` lists all damaged objects")
         }
         _ => failure,
     }
@@ -79,7 +79,7 @@ pub(crate) fn target_error(failure: &Failure) -> TargetError {
 
 /// The failure of a restore that a signal ended.
 pub fn interrupted(touched: bool, written: u64) -> Failure {
-    let failure = Failure::new(Code::Interrupted, "the restore was ended by a signal");
+    let failure = Failure::new(Code::Interrupted, "the restore was interrupted by a signal");
     partial(failure, touched, written)
 }
 
@@ -87,7 +87,7 @@ pub fn interrupted(touched: bool, written: u64) -> Failure {
 pub fn of_volume(failure: Failure, volume: &str) -> Failure {
     let resume = format!("{RESUME}, or remove the volume: `--abort --yes`");
     let action = failure.action.replace(RESUME, &resume);
-    let effect = format!("the volume {volume:?} may hold a part of the data: do not mount it");
+    let effect = format!("the volume {volume:?} may be partially restored: do not mount it");
     failure.effect(effect).action(action)
 }
 
@@ -107,7 +107,7 @@ fn partial(failure: Failure, touched: bool, written: u64) -> Failure {
     }
     failure
         .effect(format!(
-            "the target may hold a part of the data ({written} records are confirmed): do not use it"
+            "the target may be partially restored (confirmed records: {written}): do not use it"
         ))
         .action(RESUME)
 }

@@ -48,6 +48,6 @@ pub async fn read_result<T: DeserializeOwned>(
 pub async fn write_result(archive: &SharedStorage, path: &str, result: &impl Serialize) {
     let written = timeout(RESULT_TIMEOUT, archive.put(path, encode(result).into())).await;
     if !matches!(written, Ok(Ok(()))) {
-        tracing::info!("the archive does not take the result: {written:?}");
+        tracing::info!("cannot write the result to the archive: {written:?}");
     }
 }

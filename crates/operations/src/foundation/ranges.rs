@@ -15,7 +15,7 @@ pub const EVERYTHING_END: [u8; 32] = [0xFF; 32];
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RangeError {
     /// `--range` without a colon, or with something that is not hex.
-    #[error("`{0}` is not a range: give START_HEX:END_HEX, either side may be empty")]
+    #[error("`{0}` is not a range: use START_HEX:END_HEX, where either side may be empty")]
     NotARange(String),
     /// Nothing lies inside.
     #[error("the range {0} is empty: its start is not below its end")]

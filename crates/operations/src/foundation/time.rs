@@ -72,8 +72,8 @@ fn show_in(ts: Ts, zone: TimeZone) -> Shown {
         },
         Err(_) => Shown {
             tso: ts.get(),
-            local: "beyond the calendar".to_owned(),
-            utc: "beyond the calendar".to_owned(),
+            local: "out of range".to_owned(),
+            utc: "out of range".to_owned(),
         },
     }
 }
@@ -97,7 +97,7 @@ pub(crate) fn timestamp(ts: Ts) -> Timestamp {
 pub fn utc_second(seconds: i64) -> String {
     match Timestamp::from_second(seconds) {
         Ok(at) => at.to_string(),
-        Err(_) => "beyond the calendar".to_owned(),
+        Err(_) => "out of range".to_owned(),
     }
 }
 

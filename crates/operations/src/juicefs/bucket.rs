@@ -43,6 +43,6 @@ pub async fn retention(setting: &[u8], clouds: &CloudAccess) -> Result<Retention
 
 fn unknown(why: String) -> Failure {
     Failure::new(Code::UnknownBucket, why).action(
-        "say where the bucket is, with `--bucket` and a URL as for an archive: `s3://BUCKET?endpoint=…`",
+        "specify the bucket with `--bucket` and a storage URL: `s3://BUCKET?endpoint=URL`",
     )
 }

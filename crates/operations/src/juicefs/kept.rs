@@ -50,13 +50,13 @@ impl KeptContents {
     pub async fn ask(setting: &[u8], trash_days: u64, clouds: &CloudAccess) -> Self {
         let retention = timeout(LIMIT, bucket::retention(setting, clouds))
             .await
-            .map_err(|_| "it does not answer".to_owned())
+            .map_err(|_| "it does not respond".to_owned())
             .and_then(|answer| answer.map_err(|failure: Failure| failure.what));
         let (keeps_deleted, kept_days, problem) = match retention {
             Ok(Retention::Nothing) => (Some(false), None, None),
             Ok(Retention::Days(days)) => (Some(true), Some(days), None),
             Ok(Retention::Unlimited) => (Some(true), None, None),
-            Ok(Retention::Unknown) => (None, None, Some("it does not say".to_owned())),
+            Ok(Retention::Unknown) => (None, None, Some("it does not report this setting".to_owned())),
             Err(why) => (None, None, Some(why)),
         };
         KeptContents {
@@ -84,7 +84,7 @@ impl KeptContents {
             days => format!(", and the volume can be restored to {days} days ago"),
         };
         Some(format!(
-            "{self}{reach}: files of an earlier moment would come back without them"
+            "{self}{reach}: files from an earlier point in time would be restored without their contents"
         ))
     }
 }
@@ -98,13 +98,13 @@ impl fmt::Display for KeptContents {
         )?;
         match (self.keeps_deleted, self.kept_days, &self.problem) {
             (Some(true), Some(days), _) => write!(f, "the bucket keeps them for {days} days more"),
-            (Some(true), None, _) => f.write_str("the bucket keeps them after that"),
-            (Some(false), ..) => f.write_str("the bucket does not keep them after that"),
+            (Some(true), None, _) => f.write_str("the bucket retains them after that"),
+            (Some(false), ..) => f.write_str("the bucket does not retain them after that"),
             (None, _, problem) => {
                 let problem = problem.as_deref().unwrap_or_default();
                 write!(
                     f,
-                    "whether the bucket keeps them after that is not known: {problem}"
+                    "whether the bucket retains them after that is unknown: {problem}"
                 )
             }
         }

@@ -137,8 +137,8 @@ pub async fn notes(
 
 /// Volumes with what they keep of deleted contents, where their settings can be read.
 fn note_of_contents(volumes: &[(String, Option<KeptContents>)], urls: &MetadataUrls) -> String {
-    let mut note = "the archive holds the metadata of JuiceFS volumes, not the contents of their files. Those have to stay in \
-                    the bucket for longer than you want to go back:"
+    let mut note = "the archive contains the metadata of JuiceFS volumes, not their file contents. The bucket must retain those for \
+     longer than the period that you want to be able to restore:"
         .to_owned();
     for (volume, kept) in volumes {
         let shown = match kept {
@@ -170,10 +170,10 @@ fn note_of_gc(volumes: &[(String, Option<KeptContents>)], urls: &MetadataUrls) -
         ""
     };
     format!(
-        "PD has no GC states: clients of JuiceFS up to 1.4.1 move GC past what holds it. Set `gc-interval` of every \
-         mount to at least 2 x (duration of a snapshot + longest pause that is allowed), 24h or more is \
-         recommended, or to 0 with `gc-driver` on. It is set in the metadata URL that each client of the volume \
-         is started with: {} or {}{others}. If it is there already, nothing is left to do",
+        "JuiceFS 1.4.1 and older ignore GC safepoints on this PD version. Set `gc-interval` of every mount to at least \
+         2 x (duration of a snapshot + longest allowed pause), 24h or more is recommended, or to 0 with `gc-driver` \
+         on. Set it in the metadata URL of each client of the volume: {} or {}{others}. If it is already set, no \
+         action is needed",
         url("24h"),
         url("0")
     )
@@ -195,12 +195,12 @@ pub fn warning_of_restored(
     };
     let names: Vec<_> = volumes.iter().map(|volume| format!("{volume:?}")).collect();
     Some(format!(
-        "the target now holds a JuiceFS volume ({}) that shares its bucket with the living one. {}What is deleted, \
-         overwritten or collected (`juicefs gc --delete`) in one is gone for the other too. \
-         Until the living volume is switched off for good, open this one only so:{}",
+        "the target now contains a JuiceFS volume ({}) that shares its bucket with the live volume. {}Data that is \
+         deleted, overwritten or collected (`juicefs gc --delete`) in one is also lost in the other. Until the live \
+         volume is permanently shut down, mount this one only as follows:{}",
         names.join(", "),
         match keep_counters {
-            true => "Opened for writing, it overwrites files of the living volume. ",
+            true => "If mounted for writing, it overwrites files of the live volume. ",
             false => "",
         },
         volumes.iter().map(mount).collect::<String>()
@@ -228,8 +228,7 @@ pub async fn refuse_rare_flushes(
     };
     let shown = |span: Duration| humantime::format_duration(Duration::from_secs(span.as_secs()));
     let what = format!(
-        "`log-backup.max-flush-interval` is {}, and GC leaves {} of history: at most a quarter of it \
-         is safe",
+        "`log-backup.max-flush-interval` is {}, and GC retains {} of history: at most a quarter of that is safe",
         shown(interval),
         shown(history)
     );

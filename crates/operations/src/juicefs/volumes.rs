@@ -75,7 +75,8 @@ pub async fn list(
         if window.is_none() {
             let path = &volume.path;
             let warning = format!(
-                "no log has it, so what is written there cannot be restored: `tikv-pitr log start --volume {path}`"
+                "no log covers it, so it cannot be restored: \
+                 `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --volume {path}`"
             );
             volume.warnings.insert(0, warning);
         }
@@ -154,8 +155,8 @@ impl Volume {
         let mut warnings = Vec::new();
         if setting.as_ref().is_some_and(Setting::holds_a_secret) {
             warnings.push(
-                "its settings hold the secret key of the bucket in the clear, and so does every backup of them: keep that \
-                 as safe as the key"
+                "its settings contain the secret key of the bucket in plain text, and so does every backup of them: \
+                 protect the backups like the key"
                     .to_owned(),
             );
         }
@@ -216,7 +217,7 @@ pub async fn of_archive(
             trash_days: setting.trash_days,
             keeps_deleted: None,
             kept_days: None,
-            problem: Some("`tikv-pitr volumes -u PD` asks it".to_owned()),
+            problem: Some("`tikv-pitr volumes -u PD:2379` checks it".to_owned()),
         };
         let (setting, contents) = (Some(setting), Some(contents));
         // A volume that was destroyed by transactions has no key left.

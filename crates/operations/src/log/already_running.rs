@@ -32,7 +32,8 @@ pub(super) async fn find(
         if request.source == Source::Builtin {
             // TiKV reads the registration only when it loads a task.
             return Err(refused.action(format!(
-                "for new credentials: `tikv-pitr log stop --task-name {}`, then this command again, which continues the archive",
+                "to change the credentials, run `tikv-pitr log stop -u PD:2379 --task-name {}`, then run this command \
+                 again, which continues the archive",
                 task.name
             )));
         }
@@ -106,13 +107,13 @@ fn compare_place(task: &Task, request: &Request, backend: &StorageBackend) -> Op
     if !registered.is_some_and(|registered| is_same_place(registered, backend)) {
         let uri = storage::url_of_task(&task.info);
         let asked = Location::from_backend(backend).map_or_else(
-            |_| "the storage given".to_owned(),
+            |_| "the specified storage".to_owned(),
             |location| location.uri(),
         );
-        return Some(format!("it writes into {uri}, not into {asked}"));
+        return Some(format!("it writes to {uri}, not to {asked}"));
     }
     if registered != Some(backend) {
-        return Some("it reaches its storage with other credentials or options".to_owned());
+        return Some("it accesses its storage with different credentials or options".to_owned());
     }
     (task.ranges != request.ranges).then(|| {
         format!(

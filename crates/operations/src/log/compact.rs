@@ -66,7 +66,7 @@ pub async fn compact(
 ) -> Result<CompactReport, Failure> {
     let Some(checkpoint) = archive.info.log_max else {
         let what =
-            "the archive has no checkpoint, so nothing says which part of the log is complete";
+            "the archive has no checkpoint, so it is unknown which part of the log is complete";
         return Err(Failure::new(Code::NoCheckpoint, what).at(&archive.info.uri));
     };
     let request = SortRequest {
@@ -119,9 +119,9 @@ fn failure(error: SortError) -> Failure {
         other => code_of(other.class()),
     };
     let failure = Failure::from_error(code, &error)
-        .effect("the log is as it was, and parts that were sorted before stay");
+        .effect("the log is unchanged, and previously sorted parts are retained");
     match error {
-        SortError::Encrypted(_) => failure.action("nothing: restores read the log as it is"),
+        SortError::Encrypted(_) => failure.action("no action is needed: restores read the unsorted log"),
         _ => failure,
     }
 }

@@ -96,11 +96,11 @@ fn begin_at_end(
         let old: Vec<_> = begun.iter().map(ranges::show).collect();
         return Err(Failure::new(
             Code::OtherRanges,
-            "the archive was begun with other key ranges",
+            "the archive was started with different key ranges",
         )
         .at(format!("{}: {}", info.uri, old.join(" ")))
-        .effect("nothing was changed; keys of new ranges would be missing from the log's begin on")
-        .action("give the same ranges, or another storage"));
+        .effect("nothing was changed; keys of the new ranges would be missing from the start of the log")
+        .action("specify the same ranges, or another storage"));
     }
     let end = info.log_max.unwrap_or(Ts::ZERO).max(info.log_min());
     if request.start.is_some() && started.start_ts != end {
@@ -119,7 +119,7 @@ fn refuse_restored_since(info: &ArchiveInfo, last: &LastRestore) -> Result<(), F
         return Ok(());
     }
     let what = format!(
-        "{} was restored into the cluster at {}, after the archive was begun",
+        "{} was restored into the cluster at {}, after the archive was started",
         last.archive,
         time::line(restored)
     );

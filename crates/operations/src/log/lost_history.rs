@@ -63,7 +63,7 @@ pub async fn skip(
     let from = cluster.now().await?;
     if from >= task.end_ts() {
         let end = time::line(task.end_ts());
-        let what = format!("the log was to end at {end}, so nothing can follow the lost history");
+        let what = format!("the log was set to end at {end}, so it cannot continue after the lost history");
         return Err(Failure::new(Code::HistoryGone, what));
     }
     let id = gc_holds::pause_service(&task.name);
@@ -71,7 +71,7 @@ pub async fn skip(
     let gc = cluster.pd.gc_safe_point().await?.max(reached);
     if is_history_lost(from, gc) {
         let what = gc_holds::note_of_future(from, gc)
-            .unwrap_or_else(|| "GC cannot be held at PD's current time".to_owned());
+            .unwrap_or_else(|| "cannot set a GC safepoint at PD's current time".to_owned());
         return Err(Failure::new(Code::HistoryGone, what));
     }
     let reason = format!("GC removed changes after {}", time::line(checkpoint));
@@ -129,8 +129,8 @@ pub async fn notes(cluster: &Cluster, tasks: &[Task]) -> Result<Vec<String>, Fai
         let uri = storage::uri_of_task(&task.info);
         if let Some((due, _)) = read(cluster, &uri).await? {
             notes.push(format!(
-                "task {}: {}. The log continues; its sidecars take a new snapshot, and moments from then on can be restored \
-                 again",
+                "task {}: {}. The log continues; its sidecars take a new snapshot, and points in time after that can \
+                 be restored again",
                 task.name, due.reason
             ));
         }

@@ -48,8 +48,8 @@ pub async fn move_out_or_close(
                 archive.uri(),
                 time::line(log_min)
             ))
-            .effect("nothing was changed; the archive holds only the history of the other cluster")
-            .action("start a new log into an empty storage, with `--with-base`"));
+            .effect("nothing was changed; the archive contains only the history of the other cluster")
+            .action("start a new log with a snapshot in an empty storage: `tikv-pitr serve -u PD:2379 -s URL`"));
     }
     let later = metas_since(archive, begin).await?;
     let is_anonymous =
@@ -57,7 +57,7 @@ pub async fn move_out_or_close(
     let stored = catalog::read(archive.as_ref(), &SystemClock::new()).await?;
     let obstacle = match later.iter().find(is_anonymous) {
         // TiKV's own log backup knows no claims.
-        Some(path) => format!("{path} does not name the cluster that wrote it"),
+        Some(path) => format!("{path} does not identify the cluster that wrote it"),
         // Such a meta may come back, from a copy of the archive or in the next listing.
         None if stored.catalog.seals.has_changes_after(begin) => {
             "TiKV wrote metas for it that are missing now".to_owned()
@@ -75,7 +75,7 @@ pub async fn move_out_or_close(
     };
     object::close(archive, standing, begin).await?;
     let (uri, reached) = (archive.uri(), begin);
-    let effect = format!("what another cluster wrote cannot be taken out: {obstacle}");
+    let effect = format!("cannot move out the objects that another cluster wrote: {obstacle}");
     Err(Failure::from(AuthorityError::Closed { uri, reached }).effect(effect))
 }
 

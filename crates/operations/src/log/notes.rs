@@ -83,17 +83,17 @@ impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Note::OlderData => f.write_str(
-                "the ranges were not empty: the log holds what changes from now on, and nothing older. With `--with-base` the \
-                 same `log start` takes a snapshot into the archive too",
+                "the ranges were not empty: the log contains only changes from now on. To protect the existing data, \
+                 take a snapshot: `tikv-pitr snapshot create -u PD:2379`",
             ),
             Note::ContinuedFrom(end) => write!(
                 f,
-                "--start-ts is not used: the archive exists and is continued from its end, {}",
+                "--start-ts is ignored: the archive exists and is continued from its end, {}",
                 time::line(*end)
             ),
             Note::ArchiveGone => f.write_str(
-                "this cluster had an archive here, which is gone: a new one was begun. If its disk is only not mounted: `log \
-                 stop`, mount it, and `log start` again",
+                "this cluster had an archive here, which is gone: a new one was started. If its disk is just not \
+                 mounted: stop the log, mount the disk, and start the log again",
             ),
             Note::AlreadyRunning => {
                 f.write_str("the log is already running, and nothing was changed")
@@ -103,31 +103,31 @@ impl fmt::Display for Note {
             }
             Note::Paused { task } => write!(
                 f,
-                "it is paused: `tikv-pitr log resume --task-name {task}` resumes it"
+                "it is paused: `tikv-pitr log resume -u PD:2379 --task-name {task}` resumes it"
             ),
             Note::Unmet(shortfall) => shortfall.fmt(f),
             Note::TemporaryCredentials { end, source } => {
                 let when = match end {
                     Some(end) => format!("at {}", time::utc_second(*end)),
-                    None => "after some hours".to_owned(),
+                    None => "within hours".to_owned(),
                 };
                 let renew = match source {
-                    Source::Cdc => "the same `log start` with new ones lets it continue",
-                    Source::Builtin => "then stop it, and start it again with new ones",
+                    Source::Cdc => "run this command again with new credentials to continue it",
+                    Source::Builtin => "then stop it, and start it again with new credentials",
                 };
                 write!(
                     f,
-                    "the storage's credentials are temporary: they end {when}, and the log with them; {renew}. Credentials that \
-                     last: a role (`role-arn`), or the identity of the processes that write the log"
+                    "the storage's credentials are temporary: they expire {when}, which stops the log; {renew}. For \
+                     permanent access use a role (`role-arn`), or the identity of the processes that write the log"
                 )
             }
             Note::OwnAuthority { source } => f.write_str(match source {
                 Source::Cdc => {
-                    "`ca-path` is only known to this command: set `storage.ca-path` in the configuration of every `serve`"
+                    "`ca-path` applies only to this command: set `storage.ca-path` in the configuration of every `serve`"
                 }
                 Source::Builtin => {
-                    "`ca-path` is only known to this command: every TiKV has to trust the authority by its system, and `serve` \
-                     by `storage.ca-path`"
+                    "`ca-path` applies only to this command: every TiKV must have the CA in its system trust store, \
+                     and `serve` needs `storage.ca-path`"
                 }
             }),
             Note::Tidb => f.write_str(crate::cluster::tidb::COVERAGE),

@@ -62,7 +62,7 @@ pub async fn pause(
     }
     // Somebody was faster: stopped, paused or resumed it.
     let meanwhile = |code, what: &str| {
-        let what = format!("task {task:?} was {what} by somebody else at the same time");
+        let what = format!("task {task:?} was {what} by another process at the same time");
         Err(Failure::new(code, what))
     };
     match Standing::of(cluster, task).await?.pause {

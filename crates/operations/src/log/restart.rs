@@ -46,9 +46,10 @@ pub async fn check(
             .and_then(|(task, _)| task.info.storage);
         // Whether its history is that of this cluster is known only after a stop.
         if !running.is_some_and(|running| is_same_place(&running, &destination.backend)) {
-            return Err(Failure::new(Code::TaskExists, "the storage holds another archive than that of the running log")
+            return Err(Failure::new(Code::TaskExists, "the storage contains a different archive than that of the running log")
                 .at(storage.uri())
-                .action(format!("give an empty storage; or run `tikv-pitr log stop --task-name {task}` to try to continue that archive")));
+                .action(format!("specify an empty storage; or run `tikv-pitr log stop -u PD:2379 --task-name {task}` to try to \
+                 continue that archive")));
         }
         advancer::refuse_for_log_from_the_past(cluster).await?;
         continued_archive::inspect(cluster, &request, storage, &info, &mut started).await?;

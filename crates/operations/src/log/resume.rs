@@ -64,7 +64,8 @@ pub async fn resume(
                 time::line(gc)
             ))
             .action(
-                "`log resume --accept-gap` continues the log in the same archive, with a gap up to now and a new snapshot",
+                "`tikv-pitr log resume -u PD:2379 --task-name NAME --accept-gap` continues the log in the same \
+                 archive, with a gap up to now and a new snapshot",
             ));
         };
         resumed.checkpoint = skip_gap(cluster, task, checkpoint, clouds).await?;

@@ -220,7 +220,7 @@ pub(super) async fn inspect(
     require_versions(&mut preflight, &stores, request.source)?;
     let imports = registration::refuse_imports(cluster).await;
     let imports_checked_at = imports.map_err(|failure| {
-        failure.effect("nothing was changed; what it writes would not be in the log")
+        failure.effect("nothing was changed; the imported data would not be in the log")
     })?;
     let now = cluster.now().await?;
     let end_ts = resolve_end(request.end.as_ref(), now)?;
@@ -345,14 +345,13 @@ fn refuse_many_ranges(ranges: &[RawRange]) -> Result<(), Failure> {
         return Ok(());
     }
     let what = format!(
-        "{} key ranges: PD's etcd takes {MAX_RANGES} for a task at most",
+        "{} key ranges: PD's etcd accepts at most {MAX_RANGES} for a task",
         ranges.len()
     );
     Err(Failure::new(Code::BadRange, what)
         .effect("nothing was changed")
         .action(
-            "give fewer and larger ranges, which may hold other keys too; or start several tasks, each with a storage \
-             of its own",
+            "specify fewer, larger ranges, which may include other keys; or start several tasks, each with its own storage",
         ))
 }
 
@@ -397,8 +396,8 @@ fn resolve_start(start: Option<&Point>, now: Ts) -> Result<Ts, Failure> {
     if ts > now || ts.is_zero() {
         let what = format!("start-ts {} is not in the past", time::line(ts));
         return Err(Failure::new(Code::BadTime, what)
-            .at(format!("PD's now is {}", time::line(now)))
-            .action("leave `--start-ts` out to start now"));
+            .at(format!("PD's current time is {}", time::line(now)))
+            .action("omit `--start-ts` to start now"));
     }
     Ok(ts)
 }
@@ -414,8 +413,8 @@ fn resolve_end(end: Option<&Point>, now: Ts) -> Result<u64, Failure> {
     if ts <= now {
         let what = format!("end-ts {} is not in the future", time::line(ts));
         return Err(Failure::new(Code::BadTime, what)
-            .at(format!("PD's now is {}", time::line(now)))
-            .action("leave `--end-ts` out for a log without an end"));
+            .at(format!("PD's current time is {}", time::line(now)))
+            .action("omit `--end-ts` for a log without an end"));
     }
     Ok(ts.get())
 }
@@ -442,14 +441,14 @@ fn history_gone(start_ts: Ts, gc: Ts, now: Ts) -> Failure {
     if let Some(note) = gc_holds::note_of_future(now, gc) {
         return Failure::new(KEPT_HISTORY.code, note)
             .effect("nothing was changed")
-            .action("correct the clock, wait until then, and give the same command again");
+            .action("correct the clock, wait until then, and run the command again");
     }
     let what = format!("history at {} may be removed already", time::line(start_ts));
     Failure::new(KEPT_HISTORY.code, what)
         .at(format!("GC safepoint {}", time::line(gc)))
-        .effect("nothing was changed; a log from there would have a hole")
+        .effect("nothing was changed; a log from that time would have a gap")
         .action(
-            "start a new log into an empty storage, without `--start-ts` and with `--with-base`",
+            "start a new log with a snapshot in an empty storage, without `--start-ts`: `tikv-pitr serve -u PD:2379 -s URL`",
         )
 }
 

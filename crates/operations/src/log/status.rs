@@ -126,7 +126,7 @@ impl TaskReport {
     pub fn note_of_damaged_snapshot(&self) -> Option<String> {
         let DamagedSnapshot { at, what } = self.archive.damaged_snapshots.last()?;
         Some(format!(
-            "note: no restore can begin with the snapshot of {}: {what}",
+            "note: the snapshot of {} cannot be used for a restore: {what}",
             at.local
         ))
     }
@@ -145,8 +145,9 @@ impl TaskReport {
     pub fn note_of_lost_history(&self) -> Option<String> {
         self.lost_history.then(|| {
             format!(
-                "note: GC has passed the checkpoint while the task was paused. The archive stays restorable up to {}; `log \
-                 resume --accept-gap` lets the log continue from now, with a new snapshot",
+                "note: GC has passed the checkpoint while the task was paused. The archive remains restorable up to \
+                 {}; `tikv-pitr log resume -u PD:2379 --task-name NAME --accept-gap` continues the log from now, with \
+                 a new snapshot",
                 self.checkpoint_time.local
             )
         })
@@ -161,14 +162,15 @@ impl TaskReport {
             self.archive.recoverable.as_ref().map(is_whole),
         ) {
             return Some(format!(
-                "note: the log was truncated to {}, and there is no snapshot since: nothing can be restored without a full copy \
-                 from elsewhere. The same `log start` again, with `--with-base`, takes one; where there were snapshots \
+                "note: the log was truncated to {}, and there is no snapshot since: nothing can be restored without an \
+                 external snapshot. `tikv-pitr snapshot create -u PD:2379` takes one; if the archive had snapshots \
                  before, the sidecars do so within minutes",
                 at.local
             ));
         }
         (self.needs_full_copy == Some(true) && !has_base).then(|| {
-            "note: the log holds changes only. For older data too give the same `log start` again, with `--with-base`"
+            "note: the log holds changes only. To protect older data, take a snapshot: \
+             `tikv-pitr snapshot create -u PD:2379`"
                 .to_owned()
         })
     }
@@ -185,7 +187,7 @@ impl TaskReport {
             Some(false) => {
                 "keys that begin with `r`, whose changes sidecars lose: none now".to_owned()
             }
-            None => "keys that begin with `r`, whose changes sidecars lose: not known now, because no store answers"
+            None => "keys that begin with `r`, whose changes sidecars lose: unknown, because no store responds"
                 .to_owned(),
             Some(true) => format!(
                 "note: not proven in {}: there are keys that begin with `r`, whose changes TiKV's change stream loses",
@@ -278,10 +280,10 @@ pub fn judge(tasks: &[TaskReport], max_lag: Option<Duration>) -> Result<(), Fail
     if tasks.is_empty() && max_lag.is_some() {
         return Err(Failure::new(
             Code::TaskNotFound,
-            "there is no task whose lag could be told",
+            "there is no task whose lag could be checked",
         )
-        .effect("what is written now is in no archive")
-        .action("start a log: `tikv-pitr log start -u PD …`"));
+        .effect("new writes are not backed up")
+        .action("start a log: `tikv-pitr serve -u PD:2379 -s URL`"));
     }
     for task in tasks {
         let with_code = |code: &str| {
@@ -438,7 +440,7 @@ pub(super) fn note_of_no_keys(ranges: &[RawRange], has_keys: Option<bool>) -> Op
     let wanted = has_keys == Some(false) && !ranges.iter().any(ranges::is_everything);
     wanted.then(|| {
         format!(
-            "there is no key in the ranges of the task now ({}): if there should be, they are not those of your data",
+            "the ranges of the task contain no keys ({}): if you expect data there, check the ranges",
             ranges::show_all_as_text(ranges)
         )
     })

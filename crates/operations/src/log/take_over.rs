@@ -90,8 +90,8 @@ pub async fn settle(
     }
     Ok(moved.map(|(metas, proved)| {
         format!(
-            "another cluster had written into the archive: {metas} of its metas lie in {MOVED_OUT_DIR} now, and the \
-             log goes on from {}",
+            "another cluster had written to the archive: its metas ({metas}) were moved to {MOVED_OUT_DIR}, and the \
+             log continues from {}",
             time::line(proved)
         )
     }))
@@ -113,7 +113,7 @@ async fn refuse_moved_out(cluster: &Cluster, storage: &SharedStorage) -> Result<
     Err(Failure::new(Code::HistoryForked, what)
         .at(storage.uri())
         .effect("nothing was changed")
-        .action("start a new log into an empty storage, with `--with-base`"))
+        .action("start a new log with a snapshot in an empty storage: `tikv-pitr serve -u PD:2379 -s URL`"))
 }
 
 /// Takes out what others wrote since the last claim of this cluster: how many metas, and up to where its own log
@@ -144,8 +144,8 @@ async fn take_out(
         let what = format!("history at {} may be removed already", time::line(proved));
         return Err(Failure::new(Code::HistoryGone, what)
             .at(format!("GC safepoint {}", time::line(gc)))
-            .effect("nothing was changed; a log from there would have a hole")
-            .action("start a new log into an empty storage, with `--with-base`"));
+            .effect("nothing was changed; a log from that time would have a gap")
+            .action("start a new log with a snapshot in an empty storage: `tikv-pitr serve -u PD:2379 -s URL`"));
     }
     let metas = move_out_or_close(storage, stands, others, proved).await?;
     history::continue_from(&cluster.tasks, &uri, proved).await?;
@@ -178,7 +178,7 @@ fn still_renewed(uri: &str, claim: &Claim) -> Failure {
     let (uri, pd) = (uri.to_owned(), claim.pd.clone());
     Failure::from(AuthorityError::OtherPd { uri, pd })
         .effect("nothing was changed: it still writes there")
-        .action("stop its log first, at that PD; or give this cluster a storage of its own")
+        .action("stop its log first, through its PD; or use a separate storage for this cluster")
 }
 
 #[cfg(test)]

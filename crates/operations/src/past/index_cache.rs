@@ -118,7 +118,7 @@ impl IndexCache {
         let (start, shift) = (numbers.next()??, numbers.next()??);
         let (_, doubt) = text.split_once('\n')?;
         if self.describe(&path, start, shift, doubt).ok()? != text {
-            tracing::info!(path = %path.display(), "the cached index is damaged, and is made again");
+            tracing::info!(path = %path.display(), "the cached index is damaged and is being rebuilt");
             return None;
         }
         let files = log.base().map_or(&[][..], |base| &base.files);
@@ -170,7 +170,7 @@ impl IndexCache {
         });
         if let Err(error) = stored {
             let dir = self.dir.display();
-            tracing::info!(%dir, %error, "the index of the archive is not cached for the next time");
+            tracing::info!(%dir, %error, "cannot cache the index of the archive");
         }
         self.remove_oldest();
     }

@@ -277,7 +277,7 @@ fn include_settings(source: &mut LogSource) -> Vec<String> {
 fn reading_failure(failure: Failure, plan: &CheckedState) -> Failure {
     failure
         .at(&plan.slices.uri)
-        .effect("what was asked for cannot be read")
+        .effect("the requested data cannot be read")
 }
 
 fn writing<'a>(versions: Versions) -> Writing<'a> {

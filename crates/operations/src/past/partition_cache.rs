@@ -123,7 +123,7 @@ impl PartitionCache {
             let (engine, keys) = (self.engine.clone(), self.keys(partition));
             let removed = self.env.unblock(move || remove_keys(&engine, &keys)).await;
             if !matches!(removed, Ok(Ok(()))) {
-                tracing::warn!(?removed, "the cache takes more space than it should");
+                tracing::warn!(?removed, "the cache exceeds its size limit");
             }
             self.states.lock().removed(partition);
             self.changed.notify_waiters();

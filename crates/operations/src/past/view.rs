@@ -38,7 +38,7 @@ impl View {
         }
         let plan = &selection.plan;
         if selection.is_empty {
-            let what = "the archive has no data of this moment";
+            let what = "the archive has no data for this point in time";
             return Err(Failure::new(Code::NothingToRestore, what).at(&plan.slices.uri));
         }
         let dir = selection.dir();

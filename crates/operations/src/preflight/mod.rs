@@ -149,7 +149,7 @@ pub static FREQUENT_FLUSHES: Requirement = Requirement {
 
 /// GC must not have removed what the log still has to read.
 pub static KEPT_HISTORY: Requirement = Requirement {
-    what: "GC has left all changes after the checkpoint",
+    what: "GC has retained all changes after the checkpoint",
     code: Code::HistoryGone,
     log_start: Refuse,
     serve: Refuse,
@@ -169,7 +169,7 @@ pub static REPLACEABLE_OBJECTS: Requirement = Requirement {
 
 /// Two tasks that begin one archive would mix their logs.
 pub static SEPARATE_WRITERS: Requirement = Requirement {
-    what: "the storage can write an object only if there is none",
+    what: "the storage supports conditional writes (create only if absent)",
     code: Code::NoExclusiveWrites,
     log_start: RefuseNewLog,
     serve: Warn,

@@ -47,7 +47,7 @@ pub async fn read(security: &Security, status_address: &str) -> Result<OwnLogBac
 
 fn parse(page: &[u8]) -> Result<OwnLogBackup, String> {
     let config: Value = serde_json::from_slice(page)
-        .map_err(|error| format!("what answers is no configuration: {error}"))?;
+        .map_err(|error| format!("the response is not a TiKV configuration: {error}"))?;
     let log_backup = &config["log-backup"];
     let interval = log_backup["max-flush-interval"].as_str();
     let by_sidecar = log_backup[BY_SIDECAR] == Value::Bool(true);
@@ -113,8 +113,8 @@ pub async fn check(
     let answers = read_all(cluster, stores).await;
     let off = stores_with(&answers, false);
     if !off.is_empty() {
-        let what = "TiKV's own log backup is off there (`log-backup.enable` is not true, or a sidecar's \
-                    status front says so instead of TiKV)";
+        let what = "TiKV's own log backup is off there (`log-backup.enable` is not true, or a sidecar's status front reports this \
+         in place of TiKV)";
         return Err(Failure::new(Code::NoOwnLogBackup, what).at(off.join(", ")));
     }
     let known = answers
@@ -127,8 +127,7 @@ pub async fn check(
     let unknown = answers.iter().filter_map(|(store, answer)| {
         let why = answer.as_ref().err()?;
         Some(format!(
-            "whether the log backup of {store} is on could not be read ({why}): without it the \
-             checkpoint will stand still"
+            "cannot determine whether the log backup of {store} is on ({why}): if it is off, the checkpoint will stall"
         ))
     });
     Ok(unknown.collect())

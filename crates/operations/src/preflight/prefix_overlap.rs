@@ -45,8 +45,8 @@ async fn note(cluster: &Cluster, prefix: &str, now: Ts) -> Result<Option<String>
         None => return Ok(None),
     };
     Ok(Some(format!(
-        "`--prefix {prefix}` covers the keys of {:?} too. For those of {prefix:?} alone, stop the task and start it \
-         into another storage with {}",
+        "`--prefix {prefix}` also covers the keys of {:?}. To log only those of {prefix:?}, stop the task and start it \
+         in another storage with {}",
         name_in(&other, prefix.len()),
         flag_of_name(&own, prefix.len())
     )))

@@ -56,7 +56,7 @@ impl Rights {
         if self.keeps_writers_apart {
             return Ok(());
         }
-        let what = "the storage replaces objects that it was asked to keep, so it cannot keep two tasks apart";
+        let what = "the storage ignores conditional writes and replaces existing objects, so it cannot keep two tasks apart";
         Err(Failure::new(Code::NoExclusiveWrites, what).at(&self.uri))
     }
 
@@ -65,7 +65,7 @@ impl Rights {
             return Ok(());
         }
         let what = "nothing can be deleted in the storage";
-        let action = "A log does not need that, `log truncate` does";
+        let action = "Logging does not need this permission, but `log truncate` does";
         Err(Failure::new(Code::StorageDenied, what)
             .at(&self.uri)
             .action(action))

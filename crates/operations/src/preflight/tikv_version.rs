@@ -56,7 +56,7 @@ const ABORTS: Fault = Fault {
         },
     ],
     code: Code::UnsafeTikvVersion,
-    what: "this TiKV can abort while its changes are tailed",
+    what: "this TiKV can abort while its changes are captured",
 };
 
 /// What the log backup of older versions writes and answers was not looked at.

@@ -103,21 +103,21 @@ fn missing(volume: &str, all: &Histories, restored: Ts) -> Failure {
     let failure = |what: String| Failure::new(Code::VolumeNotInArchive, what);
     let at = time::line(restored);
     if let Some(history) = all.get(volume) {
-        let not_then = format!("the JuiceFS volume {volume:?} was not there at {at}");
+        let not_then = format!("the JuiceFS volume {volume:?} did not exist at {at}");
         let last = history.range(..=restored).next_back();
         return match last.or_else(|| history.iter().find(|(_, is_there)| **is_there)) {
             Some((ts, false)) => {
                 let what = format!("{not_then}: it was removed at {}", time::line(*ts));
-                failure(what).action("restore to a moment before that")
+                failure(what).action("restore to an earlier point in time")
             }
             Some((ts, true)) if *ts > restored => {
                 let what = format!("{not_then}: it was formatted at {}", time::line(*ts));
-                failure(what).action("restore to a moment after that")
+                failure(what).action("restore to a later point in time")
             }
             _ => failure(format!(
                 "{not_then}: it was removed before the snapshot with which the restore begins"
             ))
-            .action("restore to a moment before that snapshot"),
+            .action("restore to a point in time before that snapshot"),
         };
     }
     let names = |is_there| {
@@ -130,7 +130,7 @@ fn missing(volume: &str, all: &Histories, restored: Ts) -> Failure {
     };
     let (then, others) = (names(true), names(false));
     let mut has = if then.is_empty() {
-        "no volume at that moment".to_owned()
+        "no volume at that point in time".to_owned()
     } else {
         then.join(", ")
     };

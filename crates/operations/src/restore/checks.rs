@@ -53,7 +53,8 @@ fn not_source(cluster: &Cluster, source_cluster: Option<u64>) -> Result<(), Fail
             "the target is the cluster that the archive was taken from",
         )
         .at(format!("cluster {own}"))
-        .action("restore into a new cluster; one volume can come back beside the others: `--volume NAME --as NEW_NAME`"));
+        .action("restore into a new cluster; or restore one volume into this cluster under another name: \
+         `--volume NAME --as NEW_NAME`"));
     }
     Ok(())
 }
@@ -63,7 +64,7 @@ async fn ahead_of(cluster: &Cluster, restored: Ts) -> Result<(), Failure> {
     if now <= restored {
         return Err(refused(Code::TargetClockBehind, "the target's clock is behind the restored time")
             .at(format!(
-                "PD's now is {}, restored-ts {}",
+                "PD's current time is {}, the restored time is {}",
                 time::line(now),
                 time::line(restored)
             ))
@@ -88,9 +89,9 @@ pub async fn empty(cluster: &Cluster, ranges: &[EncodedRange]) -> Result<(), Fai
 fn describe(leftover: &Leftover) -> String {
     let what = match leftover.kind {
         LeftoverKind::Written(WriteType::Put) => "a value",
-        LeftoverKind::Written(WriteType::Delete) => "a delete, which hides what is put under it,",
+        LeftoverKind::Written(WriteType::Delete) => "a delete, which hides older records,",
         LeftoverKind::Written(WriteType::Lock | WriteType::Rollback) => {
-            "the mark of a transaction, which can hide what is put under it,"
+            "a transaction marker, which can hide older records,"
         }
         LeftoverKind::Locked => "a lock",
         LeftoverKind::Unknown => "a record",

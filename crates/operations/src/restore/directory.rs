@@ -114,7 +114,7 @@ async fn write(
         .map_err(Failure::internal)?;
     let seen = read.map_err(|error| bad(&error))?;
     if seen != report.expected_scan {
-        let what = "the directory does not show what the archive holds";
+        let what = "the contents of the directory differ from the archive";
         return Err(Failure::of_path(Code::TargetDiffers, directory, what));
     }
     fs::remove_file(note).map_err(|error| bad(&error))?;

@@ -129,7 +129,7 @@ impl Identity {
         let (own, other) = (&self.subject, &asked.subject);
         let log_start_ts = asked.scope.as_ref().map(|scope| scope.log_start_ts);
         if !self.is_from(&asked.archive, other.source_cluster, log_start_ts) {
-            return Some(format!("it reads another archive than {}", asked.archive));
+            return Some(format!("it reads a different archive than {}", asked.archive));
         }
         if let (Some(own), Some(other)) = (self.keys(), asked.keys())
             && own != other
@@ -141,7 +141,7 @@ impl Identity {
         if own.restored_ts != other.restored_ts {
             let (time, asked) = (own.restored_ts, line(other.restored_ts));
             return Some(format!(
-                "it restores another point in time than {asked} (`--restored-ts {time}` selects its own)"
+                "it restores a different point in time than {asked} (`--at {time}` selects the original one)"
             ));
         }
         if (own.snapshot_ts, own.start_ts) != (other.snapshot_ts, other.start_ts) {
@@ -150,8 +150,8 @@ impl Identity {
                 ts => format!("the snapshot of {}", line(ts)),
             });
             return Some(format!(
-                "it begins with {own}, not with {other} (if `--base` or `--log-only` cannot select that any more, give it up and restore \
-                 into an empty target)"
+                "it begins with {own}, not with {other} (if `--base` or `--log-only` can no longer select that, abort \
+                 it and restore into an empty target)"
             ));
         }
         let versions = if own.newest_only { "newest" } else { "all" };

@@ -100,7 +100,7 @@ impl LastRestore {
         }
         if let Some(volume) = &self.volume {
             return Some(format!(
-                "the volume {volume:?} holds a part of a restore that did not end ({} to {}): give the same `restore point` \
+                "the volume {volume:?} contains part of an unfinished restore ({} to {}): run the same `restore point` \
                  again, which resumes it, or remove the volume with `--abort --yes`",
                 self.archive,
                 time::line(Ts::new(self.restored_ts))
@@ -108,10 +108,10 @@ impl LastRestore {
         }
         let next = match ledger::Plan::read_unfinished(cluster).await {
             Ok(None) => "and restore again into a new, empty cluster",
-            _ => "and give the same restore again, which resumes it",
+            _ => "and run the same restore again, which resumes it",
         };
         Some(format!(
-            "the cluster holds a part of a restore that did not end ({} to {}): do not use it, {next}",
+            "the cluster contains part of an unfinished restore ({} to {}): do not use it, {next}",
             self.archive,
             time::line(Ts::new(self.restored_ts))
         ))
@@ -125,7 +125,7 @@ pub async fn note(cluster: &Cluster) -> Result<Option<String>, Failure> {
         let mut note = format!("an import or a restore into the cluster is running ({key})");
         if Import::new(key).is_br_restore() {
             note.push_str(
-                ": no log gets what it writes, and logs of TiDB's tables may be paused until it is over",
+                ": its writes are not logged, and logs of TiDB's tables may be paused until it finishes",
             );
         }
         return Ok(Some(note));

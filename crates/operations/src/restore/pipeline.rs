@@ -462,11 +462,11 @@ async fn rename_next_files(
     };
     let renamed = tokio::select! {
         renamed = renaming => renamed,
-        () = stopped => Err(Failure::new(Code::Interrupted, "ended by a signal")),
+        () = stopped => Err(Failure::new(Code::Interrupted, "interrupted by a signal")),
     };
     renamed.map_err(|failure| {
         let what = format!(
-            "restored, but a JuiceFS volume still names its next files as the living one does: {}",
+            "restored, but a JuiceFS volume would still give new objects the same names as the live volume: {}",
             failure.what
         );
         Failure { what, ..failure }.action("do not mount it for writing; restore it again")
@@ -483,8 +483,8 @@ fn warnings(
     let describe = |warning: &Warning| match warning {
         // Next to live data, a full copy would overwrite it.
         Warning::ChangesOnly(_) if plan.volume.is_none() => format!(
-            "{warning} If `br backup txn` took a full copy of the source between then and {}, restore it now into this same target, which \
-             makes it whole:\n  br restore txn -u {} -s URL_OF_THE_FULL_COPY",
+            "{warning} If `br backup txn` took a snapshot of the source between then and {}, restore it now into this \
+             same target to complete the data:\n  br restore txn -u {} -s SNAPSHOT_URL",
             time::show(plan.restored).local,
             target.endpoints.join(",")
         ),
@@ -507,7 +507,7 @@ impl Restored {
             // Others use the cluster.
             Some(volume) => failure
                 .effect(format!("do not use the volume {:?}", volume.to))
-                .action("remove it with `--abort --yes` and restore it again; make sure that nobody mounts it meanwhile"),
+                .action("remove it with `--abort --yes` and restore it again; make sure that no client mounts it meanwhile"),
             None => failure,
         })?;
         let Some(missing) = self.plan.missing_changes() else {
@@ -536,9 +536,9 @@ async fn record(restored: &Restored) {
         verb: "restore point",
         until: restored.plan.restored,
         outcome: match restored.log_report() {
-            None => "restored, but not proved",
+            None => "restored, but not verified",
             Some(report) if report.verified => "restored",
-            Some(_) => "not restored as the archive has it",
+            Some(_) => "the restored data differs from the archive",
         },
         holes: Vec::new(),
         is_whole: false,

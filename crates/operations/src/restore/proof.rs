@@ -120,17 +120,17 @@ pub fn judge(proof: &Proof, expected: &ScanDigest) -> Result<(), Failure> {
     let line = |digest: &ScanDigest| format!("{digest} over {} keys", digest.count());
     let (what, seen) = match proof.then == *expected {
         true => (
-            "the target does not show now what it shows at the restored time: \
-             it held newer records before, or somebody writes to it",
+            "the current data of the target differs from its data at the restored time: it already had newer records, \
+             or a client is writing to it",
             &proof.now,
         ),
         false => (
-            "the target does not show what the archive holds",
+            "the data in the target differs from the archive",
             &proof.then,
         ),
     };
     let first = proof.differs.as_ref().map_or(String::new(), |range| {
-        format!("; the first difference lies in {}", ranges::show(range))
+        format!("; the first difference is in {}", ranges::show(range))
     });
     Err(Failure::new(Code::TargetDiffers, what)
         .at(format!(
@@ -139,7 +139,7 @@ pub fn judge(proof: &Proof, expected: &ScanDigest) -> Result<(), Failure> {
             line(expected)
         ))
         .effect("do not use the target")
-        .action("restore again into a new, empty cluster; make sure that nobody writes to it"))
+        .action("restore again into a new, empty cluster; make sure that no client writes to it"))
 }
 
 /// The data is there, but the proof could not be made. `keys`: what the restore wrote to.
@@ -157,14 +157,14 @@ pub fn unverified(
     Failure {
         code: Code::ProofNotMade,
         what: format!(
-            "restored, but the target could not be read for the proof: {}",
+            "restored, but the target could not be read for verification: {}",
             failure.what
         ),
         ..failure
     }
-    .effect("the record digests agree; what a reader sees was not compared")
+    .effect("the record digests match; the data visible to clients was not compared")
     .action(format!(
-        "run `tikv-pitr verify scan{at}{part}` on the target; it must show {expected} over {} keys",
+        "run `tikv-pitr verify scan -u PD:2379{at}{part}` on the target; it must show {expected} over {} keys",
         expected.count()
     ))
 }

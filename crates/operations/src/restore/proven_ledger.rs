@@ -116,7 +116,7 @@ impl ProvenLedger<'_> {
         let done = self.ledger.done_before().await?;
         if !done.is_empty() {
             let partitions = done.len();
-            tracing::info!(partitions, "reading back what is already restored");
+            tracing::info!(partitions, "verifying the data that is already restored");
         }
         let check = |mut done: RestoredPartition| async move {
             let partition = done.partition;
@@ -129,7 +129,7 @@ impl ProvenLedger<'_> {
             }
             tracing::warn!(
                 partition,
-                "the target no longer shows what was restored; the partition is restored again"
+                "the target no longer contains the restored data; the partition is restored again"
             );
             self.ledger.reopen(partition).await
         };
@@ -211,7 +211,7 @@ impl Ledger for ProvenLedger<'_> {
         }
         let proven = tokio::select! {
             proof = self.prove(&partition) => proof,
-            () = self.stop.clone() => Err(Failure::new(Code::Interrupted, "ended by a signal")),
+            () = self.stop.clone() => Err(Failure::new(Code::Interrupted, "interrupted by a signal")),
         };
         if let Ok(proof) = &proven {
             self.ledger.set_volumes(partition.partition, &proof.volumes);
@@ -222,7 +222,7 @@ impl Ledger for ProvenLedger<'_> {
         {
             tracing::warn!(
                 partition = partition.partition,
-                "the target does not show what was restored, or cannot be read"
+                "the target differs from the restored data, or cannot be read"
             );
             self.ledger.is_unproven(partition.partition);
         }

@@ -212,7 +212,7 @@ impl Registration {
         {
             tracing::warn!(
                 reason = failure.one_line(),
-                "PD or an archive does not know that the restore has ended"
+                "cannot record the end of the restore in PD or in an archive"
             );
         }
     }
@@ -270,8 +270,8 @@ impl Registration {
         if self.cluster.etcd.txn(alone, operations).await?.succeeded {
             return Ok(());
         }
-        let what = "the restore is no longer alone: another import has begun, or the lease in the target's PD ended, so \
-                    that one or a log may have";
+        let what = "the restore no longer has exclusive access: another import has started, or its lease in the target's PD \
+         expired, so an import or a log may have started";
         Err(Failure::new(Code::ImportRunning, what))
     }
 

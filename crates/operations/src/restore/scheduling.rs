@@ -65,7 +65,7 @@ impl PausedScheduling {
         let path = format!("{RULES}/{}", self.id);
         let removed = pages::delete_in_pd(&self.cluster, &path);
         if !matches!(timeout(LEAVE_WITHIN, removed).await, Ok(Ok(_))) {
-            tracing::info!("PD moves the restored regions again in {TTL}");
+            tracing::info!("PD resumes scheduling the restored regions in {TTL}");
         }
     }
 }

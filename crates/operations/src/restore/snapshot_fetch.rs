@@ -53,7 +53,7 @@ impl SnapshotFetch<'_> {
         };
         tracing::warn!(
             why,
-            "the files of the snapshot are sent to the stores, because these cannot fetch them"
+            "the files of the snapshot are uploaded to the stores, because the stores cannot fetch them"
         );
         false
     }
@@ -105,7 +105,7 @@ impl SnapshotFetch<'_> {
         let range = taken.first().cloned().flatten();
         if taken.iter().any(|other| *other != range) {
             let what = format!(
-                "the peers of region {} took different keys of {name}",
+                "the peers of region {} read different keys from {name}",
                 region.meta.id
             );
             return Err(TargetError::new(Class::Permanent, what));

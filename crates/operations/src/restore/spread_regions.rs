@@ -100,7 +100,7 @@ fn movable(regions: &[Region], ranges: &[EncodedRange]) -> Vec<u64> {
 async fn wait_until_placed(cluster: &Cluster, mut moving: Vec<u64>, until: Instant) {
     while !moving.is_empty() {
         if Instant::now() > until {
-            tracing::warn!("PD still moves replicas of {} regions", moving.len());
+            tracing::warn!("PD is still moving replicas of {} regions", moving.len());
             return;
         }
         let asked = stream::iter(moving).map(async |region| {

@@ -75,12 +75,12 @@ impl Staging {
             .iter()
             .any(|read| place::overlap(&real, &real_place(read)))
         {
-            return Err(in_the_way("the archive lies there"));
+            return Err(in_the_way("it contains the archive"));
         }
         let storage = clouds.open(&location)?;
         for name in [object_name::BACKUP_LOCK, object_name::BACKUP_META] {
             if storage.head(name).await?.is_some() {
-                return Err(in_the_way("a log or a backup lies there"));
+                return Err(in_the_way("it contains a log or a snapshot"));
             }
         }
         Ok(Staging {
@@ -220,7 +220,7 @@ impl<'a> Staged<'a> {
         };
         let brought = brought.await;
         if let Err(error) = self.staging.storage.delete(&name).await {
-            tracing::info!(%error, "a staged file stays until the restore ends");
+            tracing::info!(%error, "a staged file remains until the restore ends");
         }
         brought
     }
@@ -238,7 +238,7 @@ impl<'a> Staged<'a> {
             [range.start, range.end].map(hex::encode_upper).join(" to ")
         };
         let (taken, given) = (shown(&taken), shown(&meta.range));
-        let what = format!("store {store_id} took the keys {taken} of a file with {given}");
+        let what = format!("store {store_id} read the keys {taken} from a file with {given}");
         Err(TargetError::new(Class::Permanent, what))
     }
 
@@ -284,7 +284,7 @@ impl<'a> Staged<'a> {
         if !matches!(removed, Ok(Ok(()))) {
             let uri = self.staging.access.location().uri();
             tracing::warn!(
-                "files of the restore stay in {uri}: the next one that uses it removes them"
+                "files of the restore remain in {uri}: the next restore that uses it deletes them"
             );
         }
     }

@@ -118,7 +118,7 @@ impl StoreAccess {
             match timeout(FIRST_ANSWER, import.download(store_id, request)).await {
                 Ok(Err(error @ ImportError::NotFetched { .. })) => Some(self.describe(&error)),
                 Err(_) => Some(format!(
-                    "store {store_id} gives no answer for {FIRST_ANSWER:?}"
+                    "store {store_id} did not respond within {FIRST_ANSWER:?}"
                 )),
                 // A store that is busy or away for a moment says nothing about the storage.
                 Ok(_) => None,

@@ -207,7 +207,7 @@ impl Target for ClusterTarget<'_> {
         let (regions, missing) =
             found.map_err(|error| TargetError::new(error.class(), chain(&error)))?;
         if let Some(missing) = missing {
-            let what = format!("PD has no region for {missing:?} at the moment");
+            let what = format!("PD currently has no region for {missing:?}");
             return Err(TargetError::new(Class::Retry, what));
         }
         let target = |region: Region| TargetRegion {

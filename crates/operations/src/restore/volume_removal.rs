@@ -49,9 +49,9 @@ pub async fn plan(cluster: &Cluster, volume: &str) -> Result<RemovalPlan, Failur
             .map(|setting| setting.uuid)
             .unwrap_or_default();
         if found != *whole {
-            let what = format!("{volume:?} is not the volume any more that was restored there");
+            let what = format!("{volume:?} is no longer the volume that was restored there");
             return Err(Failure::new(Code::NothingToAbort, what)
-                .at(format!("id {found:?}, restored was {whole:?}")));
+                .at(format!("id {found:?}, expected {whole:?}")));
         }
     }
     origin.unregister_dead(cluster).await?;
@@ -129,6 +129,6 @@ async fn remove_registered(
 fn changed(volume: &str, written: &str) -> Failure {
     let what = format!("the restored volume {volume:?} was written to since: {written}");
     Failure::new(Code::RestoredVolumeInUse, what).action(
-        "copy what you need, then give `--discard-changes` too: what was written since is lost with it",
+        "copy the files that you need, then add `--discard-changes`: all changes since the restore will be lost",
     )
 }

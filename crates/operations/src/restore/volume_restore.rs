@@ -53,7 +53,8 @@ impl VolumeRestore {
             "a restore to {volume:?} was interrupted, and the volume was written to since: {written}"
         );
         Err(Failure::new(Code::TargetNotEmpty, what).action(
-            "copy what you need and remove the volume, with `--abort --yes --discard-changes`; or restore to another name",
+            "copy the files that you need and remove the volume with `--abort --yes --discard-changes`; or restore \
+             under another name",
         ))
     }
 }
@@ -114,7 +115,7 @@ impl VolumeOrigin {
             };
             Identity::without_scope(self.archive.clone(), subject)
         });
-        let other_volume = || format!("it restores another volume than {:?}", rename.from);
+        let other_volume = || format!("it restores a different volume than {:?}", rename.from);
         let difference = (self.from != rename.from).then(other_volume);
         let Some(difference) = difference.or_else(|| begun.difference(asked)) else {
             return Ok(());

@@ -40,7 +40,7 @@ pub(super) async fn refuse_sessions(
     }
     let what = format!("the restored volume {volume:?} is mounted for writing; clients: {clients}");
     Err(Failure::new(Code::RestoredVolumeInUse, what).action(
-        "unmount it everywhere and try again. The session of a client that died ends after some minutes",
+        "unmount it everywhere and try again. The session of a crashed client expires after a few minutes",
     ))
 }
 
@@ -78,7 +78,7 @@ async fn first_write(
         let key = newer.key.escape_ascii();
         match newer.commit_ts {
             Some(ts) => format!("the key {key} at {}", time::line(ts)),
-            None => format!("the key {key}, by a transaction that has not ended"),
+            None => format!("the key {key}, by an open transaction"),
         }
     }))
 }

@@ -60,7 +60,7 @@ impl History {
             let needed = self.snapshot_for(held_from);
             if needed < choice.log_begins {
                 let note = format!(
-                    "`{}` holds every moment from {} on; `tikv-pitr release` lets go of it",
+                    "the pin `{}` protects every point in time from {} on; `tikv-pitr release NAME -s URL` removes it",
                     hold.name, hold.at
                 );
                 choice = self.starting_at(needed, Some(note));
@@ -78,7 +78,7 @@ impl History {
         let is_enough = |kept: &[Ts]| before.truncated(kept, log_alone).includes(&before, from);
         let mut kept = self.starting_at(choice.log_begins, None).kept;
         if !is_enough(&kept) {
-            let note = "a time that is to stay could not be restored afterwards, so nothing goes"
+            let note = "nothing is deleted, because a retained point in time could no longer be restored"
                 .to_owned();
             return self.starting_at(None, Some(note));
         }
@@ -109,27 +109,29 @@ impl History {
             )
         } else if !self.log.needs_base {
             let note = format!(
-                "a restore to {} reads the log from its begin, because there is no snapshot before. `snapshot-interval` takes some on a \
-                 schedule",
+                "a restore to {} reads the log from its start, because there is no earlier snapshot. Set \
+                 `snapshot-interval` to take snapshots on a schedule",
                 time::line(ts)
             );
             (None, note)
         } else if let Some(damaged) = self.damaged.iter().rfind(|at| **at <= ts) {
             let note = format!(
-                "the snapshot of {} is damaged or does not fit the log, and no other one can take its place yet: it stays, with the log",
+                "the snapshot of {} is damaged or does not match the log, and no other snapshot can replace it yet: it \
+                 is retained, with the log",
                 time::line(*damaged)
             );
             (None, note)
         } else if let Some(distorted) = self.distorted.iter().rfind(|at| **at <= ts) {
             let note = format!(
-                "the snapshot of {} was taken while a restore wrote past the log: it stays, with the log, until there is a newer one",
+                "the snapshot of {} was taken while a restore bypassed the log: it is retained, with the log, until \
+                 there is a newer one",
                 time::line(*distorted)
             );
             (None, note)
         } else {
             let note = format!(
-                "there is no snapshot before {}: a restore to a time before the next one needs a full copy from elsewhere (`--base URL`) \
-                 that is not older than that",
+                "there is no snapshot before {}: a restore to a time before the next one needs an external snapshot \
+                 (`--base URL`) that is not older than that",
                 time::line(ts)
             );
             (Some(ts), note)

@@ -98,7 +98,7 @@ impl Retention {
     /// Decides by the metadata, and changes nothing.
     pub async fn plan(timeline: Timeline, keep: Keep) -> Result<Self, Failure> {
         if let (Keep::Daily(_), Err(reason)) = (keep, time::local_zone()) {
-            let what = format!("this machine does not say when a day begins: {reason}");
+            let what = format!("cannot determine when a day starts on this machine: {reason}");
             return Err(Failure::new(Code::BadTime, what).effect("nothing was removed"));
         }
         let (archive, info) = (timeline.archive(), timeline.info());
@@ -109,10 +109,10 @@ impl Retention {
         if let Keep::Since(ts) = keep
             && ts > log.to
         {
-            let what = format!("{} is later than the log", time::line(ts));
+            let what = format!("{} is after the end of the log", time::line(ts));
             return Err(Failure::new(Code::OutsideWindow, what)
                 .at(format!(
-                    "{}, which reaches to {}",
+                    "{}, which ends at {}",
                     info.uri,
                     time::line(log.to)
                 ))
@@ -335,7 +335,7 @@ impl Retention {
             return Err(outdated_plan(
                 Code::ObjectExists,
                 &format!(
-                    "`{}` holds a moment since it was decided what goes",
+                    "the pin `{}` was created after the deletion was planned",
                     new.name
                 ),
                 &now.info.uri,
@@ -384,7 +384,7 @@ async fn interrupted_until(archive: &Archive, history: &History) -> Result<Ts, F
 }
 
 fn truncated_meanwhile(uri: &str) -> Failure {
-    let what = "the archive was truncated by somebody else since it was decided what goes";
+    let what = "another process truncated the archive after the deletion was planned";
     outdated_plan(Code::TruncationRunning, what, uri)
 }
 
@@ -392,7 +392,7 @@ fn outdated_plan(code: Code, what: &str, uri: &str) -> Failure {
     Failure::new(code, what)
         .at(uri)
         .effect("nothing was removed")
-        .action("give the same command again")
+        .action("run the command again")
 }
 
 fn going(folders: &[String]) -> BTreeSet<&str> {

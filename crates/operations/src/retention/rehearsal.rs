@@ -30,7 +30,8 @@ pub(super) async fn check_first_snapshot(
     Err(Failure::new(Code::ArchiveDamaged, what)
         .at(format!("{} in {}", damage.object, timeline.info().uri))
         .effect("nothing was removed")
-        .action("give the same command again, which keeps what can replace this snapshot. `tikv-pitr base make` makes a new one of that"))
+        .action("run the command again: it retains the data that can replace this snapshot. \
+         `tikv-pitr snapshot create --from-archive -s URL` creates a new snapshot from that data"))
 }
 
 /// Keeps the snapshots between two that stay, unless the earlier of these and the log give the same data as the last one between them.
@@ -61,7 +62,7 @@ pub(super) async fn keep_irreplaceable(
         };
         let reason = match compared.await {
             Ok(true) => continue,
-            Ok(false) => "the log does not lead to the same data".to_owned(),
+            Ok(false) => "replaying the log does not produce the same data".to_owned(),
             Err(failure) if failure.exit() == Exit::TryAgain => {
                 return Err(failure.effect("nothing was removed"));
             }
@@ -69,7 +70,7 @@ pub(super) async fn keep_irreplaceable(
         };
         choice.kept.extend(group);
         choice.note = Some(format!(
-            "the snapshot of {} stays, because nothing is proven to replace it: {reason}",
+            "the snapshot of {} is retained, because no replacement is verified: {reason}",
             time::line(*last)
         ));
     }

@@ -164,7 +164,7 @@ async fn make_of(
         .await;
     let unfinished = |failure: Failure| {
         failure.effect(format!(
-            "no snapshot was made; `log truncate` removes what lies in {folder}"
+            "no snapshot was created; `log truncate` deletes the files in {folder}"
         ))
     };
     let report = outcome.map_err(unfinished)?.report;
@@ -176,11 +176,11 @@ async fn make_of(
     let shown = shown_by(&files, &digests).map_err(unfinished)?;
     held.merge(&report.expected_scan);
     if shown != held {
-        let what = "the files of the snapshot do not show what the archive holds";
+        let what = "the files of the snapshot differ from the data in the archive";
         return Err(unfinished(Failure::new(Code::TargetDiffers, what)));
     }
     let Some(logged) = info.backup_meta.as_ref() else {
-        let what = "the archive does not say of which cluster it is";
+        let what = "the archive does not identify its cluster";
         return Err(unfinished(Failure::new(Code::UnknownLog, what)));
     };
     let ranges = timeline.ranges();
@@ -257,7 +257,7 @@ fn refuse_unproven(plan: &CheckedState) -> Result<(), Failure> {
     }
     let why = doubt.map_or(String::new(), |doubt| format!(": {doubt}"));
     let what =
-        format!("the log does not prove that it has every change since the last snapshot{why}");
+        format!("the completeness of the log since the last snapshot is not proven{why}");
     Err(Failure::new(Code::LogNotProven, what).at(&plan.slices.uri))
 }
 

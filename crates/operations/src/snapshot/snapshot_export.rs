@@ -164,7 +164,8 @@ impl Export {
             Failure::new(Code::NoBackupMeta, what)
                 .at(self.archive.storage().uri())
                 .effect("nothing was written")
-                .action("`tikv-pitr base make` makes one")
+                .action("take one with `tikv-pitr snapshot create -u PD:2379`, or create one from the log with \
+                 `tikv-pitr snapshot create --from-archive -s URL`")
         })
     }
 
@@ -225,11 +226,11 @@ impl Export {
         let temp = Arc::new(created.map_err(|error| self.disk(&error))?);
         let read = self.read(self.archive.storage(), &from, file.size, Some(temp.clone()));
         if read.await?[..] != file.sha256[..] {
-            let what = format!("{from}: its SHA-256 is not that of the list of the snapshot");
+            let what = format!("{from}: its SHA-256 does not match the file list of the snapshot");
             return Err(Failure::new(Code::ArchiveDamaged, what)
                 .at(self.archive.storage().uri())
                 .effect("the copy is not finished")
-                .action("bring the object back from a copy, or export another snapshot"));
+                .action("restore the object from a copy, or export another snapshot"));
         }
         let content = Payload::new(vec![Segment::File {
             file: temp,

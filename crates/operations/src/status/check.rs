@@ -62,8 +62,8 @@ pub struct Request {
 }
 
 /// What to do if the bucket of a volume forgets what the archive remembers.
-const KEEP_CONTENTS: &str = "turn on versioning in the bucket, with a life-cycle rule that removes old versions later than the archive, or set \
-                             `trash-days` higher";
+const KEEP_CONTENTS: &str = "enable versioning in the bucket, with a lifecycle rule that retains old versions for longer than the archive, or \
+ increase `trash-days`";
 
 /// Looks at everything, and adds it to what the caller saw of its own configuration.
 pub async fn look(mut report: Report, request: &Request) -> Report {
@@ -72,7 +72,7 @@ pub async fn look(mut report: Report, request: &Request) -> Report {
         Ok(cluster) => {
             report.add(
                 "PD",
-                format!("answers, cluster {}", cluster.pd.cluster_id()),
+                format!("reachable, cluster {}", cluster.pd.cluster_id()),
             );
             if let Err(failure) = of_cluster(&mut report, &cluster, &request.clouds).await {
                 report.failed("cluster", &failure);
@@ -143,7 +143,7 @@ fn certificate(report: &mut Report, security: &Security) {
         0..CERTIFICATE => Verdict::Warn,
         _ => return report.add("certificate", found),
     };
-    let action = "replace the files: sidecars take new ones without a restart";
+    let action = "replace the files: sidecars reload them without a restart";
     report.mend("certificate", verdict, found, action);
 }
 
@@ -181,8 +181,8 @@ async fn of_cluster(
         report.mend(
             format!("JuiceFS volume {volume:?}"),
             Verdict::Warn,
-            "no log has it, so what is written there cannot be restored",
-            format!("tikv-pitr log start --volume {volume}, with a storage of its own"),
+            "no log covers it, so it cannot be restored",
+            format!("`tikv-pitr log start -u PD:2379 --task-name NAME -s URL --volume {volume}`, with a separate storage"),
         );
     }
     for volume in volumes::contents_of_logged(cluster, &registered, now, clouds).await? {
@@ -202,13 +202,13 @@ async fn of_imports(report: &mut Report, cluster: &Cluster) -> Result<(), Failur
         report.mend(
             "imports",
             Verdict::Warn,
-            format!("one is running ({key}), and no log gets what it writes"),
-            "wait for its end: paused logs resume by themselves, and the sidecars take a snapshot",
+            format!("one is running ({key}), and its writes are not logged"),
+            "wait for it to finish: paused logs resume automatically, and the sidecars take a snapshot",
         );
     }
     let tasks = cluster.tasks.list().await?.0;
     for note in lost_history::notes(cluster, &tasks).await? {
-        let action = "nothing, if a sidecar runs; or take one: log start again, with --with-base";
+        let action = "no action is needed if a sidecar is running; otherwise run `tikv-pitr snapshot create -u PD:2379`";
         report.mend("snapshot", Verdict::Warn, note, action);
     }
     Ok(())
@@ -222,7 +222,7 @@ async fn of_clock_and_versions(report: &mut Report, cluster: &Cluster) -> Result
             "clock",
             Verdict::Warn,
             format!("this machine and PD are {apart} s apart"),
-            "let chrony or ntpd set both: times that you give mean another moment",
+            "synchronize both with chrony or ntpd: otherwise the times that you specify are off by that much",
         );
     } else {
         report.add("clock", "as PD's");
@@ -232,8 +232,8 @@ async fn of_clock_and_versions(report: &mut Report, cluster: &Cluster) -> Result
         report.mend(
             "stores",
             Verdict::Fail,
-            "PD knows no TiKV",
-            "start one, or ask the PD of the cluster that you mean",
+            "no TiKV is registered in PD",
+            "start one, or specify the PD of the intended cluster",
         );
         return Ok(());
     }
@@ -253,7 +253,7 @@ async fn of_clock_and_versions(report: &mut Report, cluster: &Cluster) -> Result
         );
     }
     let Err(failure) = check_versions(cluster, &stores).await else {
-        let found = format!("{} of a version that can be logged", stores.len());
+        let found = format!("{} with a supported version", stores.len());
         report.add("stores", found);
         return Ok(());
     };
@@ -327,7 +327,7 @@ impl Tasks {
                 }
             };
             if timeout(STORAGE_TIMEOUT, look).await.is_err() {
-                let what = format!("no answer within {} s", STORAGE_TIMEOUT.as_secs());
+                let what = format!("no response within {} s", STORAGE_TIMEOUT.as_secs());
                 report.failed(&task.storage, &Failure::new(Code::StorageUnreachable, what));
             }
         }
@@ -365,8 +365,8 @@ impl Writers<'_> {
             return report.mend(
                 "log writers",
                 Verdict::Warn,
-                "TiKV itself, and no process coordinates that",
-                "start `tikv-pitr serve` with `source = \"builtin\"`, one for the whole cluster",
+                "TiKV itself, but no coordinator is running",
+                "run one `tikv-pitr serve -u PD:2379 -s URL` for the whole cluster",
             );
         }
         let without: Vec<_> = self
@@ -382,7 +382,8 @@ impl Writers<'_> {
             "sidecars",
             Verdict::Warn,
             format!("none for store {}", without.join(", ")),
-            "start `tikv-pitr serve` beside each TiKV; TiKV's own log backup needs one for the cluster",
+            "run `tikv-pitr serve -u PD:2379 -s URL`: once for the cluster if TiKV writes the log, or with \
+             `--store-address` next to each TiKV",
         );
     }
 }
@@ -391,12 +392,14 @@ impl Writers<'_> {
 fn of_history(report: &mut Report, task: &TaskReport, safe_point: Ts) {
     let name = format!("GC of task {}", task.name);
     if !is_history_lost(Ts::new(task.checkpoint), safe_point) || task.is_finished() {
-        return report.add(name, "has left all that the log still reads");
+        return report.add(name, "has retained all history that the log needs");
     }
     let what = "GC has removed history that the log still needs";
     let failure = Failure::new(Code::NotProtected, what).action(
-        "nothing, if sidecars write the log: it continues after the gap, and a snapshot follows. If it is paused: log resume \
-         --accept-gap. If TiKV writes it: log stop, then log start --with-base with an empty storage",
+        "no action is needed if sidecars write the log: it continues after the gap, and a snapshot follows. If it is \
+         paused: `tikv-pitr log resume -u PD:2379 --task-name NAME --accept-gap`. If TiKV writes it: \
+         `tikv-pitr log stop -u PD:2379 --task-name NAME`, then `tikv-pitr serve -u PD:2379 -s URL` with an empty \
+         storage",
     );
     report.unmet(name, &KEPT_HISTORY, false, &failure);
 }
@@ -405,7 +408,7 @@ fn of_history(report: &mut Report, task: &TaskReport, safe_point: Ts) {
 fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
     let seconds = |shown: &time::Shown| shown.ts().physical_ms() / 1000;
     if let Some(problem) = &task.snapshot_problem {
-        let action = "mend that; the snapshot is tried again by itself";
+        let action = "fix the cause; the snapshot is retried automatically";
         report.mend(
             format!("snapshot of {}", task.name),
             Verdict::Warn,
@@ -420,7 +423,7 @@ fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
             Verdict::Warn,
             "nothing can be restored yet",
             if task.is_failing() {
-                "mend what keeps the log from being written: `log` above names it"
+                "fix the error that stops the log: see `log` above"
             } else {
                 "wait for the first flush"
             },
@@ -428,18 +431,18 @@ fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
         Some(window) if window.needs_full_copy => report.mend(
             name,
             Verdict::Warn,
-            "needs a full copy that was taken after the log began",
-            "take one into the archive: the same log start again, with --with-base",
+            "needs a snapshot that was taken after the log began",
+            "take one: `tikv-pitr snapshot create -u PD:2379`",
         ),
         Some(window) if now.saturating_sub(seconds(&window.from)) > OLD_SNAPSHOT * DAY => report
             .mend(
                 name,
                 Verdict::Warn,
                 format!(
-                    "begins at {}: the older that is, the longer it takes",
+                    "begins at {}: the older the snapshot, the longer a restore takes",
                     window.from
                 ),
-                "set `snapshot-interval`, or take a snapshot: log start again, with --with-base",
+                "set `snapshot-interval`, or take a snapshot: `tikv-pitr snapshot create -u PD:2379`",
             ),
         Some(window) => report.add(name, format!("from {} to {}", window.from, window.to)),
     }
@@ -447,26 +450,26 @@ fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
         report.mend(
             format!("snapshots of {}", task.name),
             Verdict::Warn,
-            format!("that of {at} cannot be used: {what}"),
-            "bring the object back from a copy; if no other snapshot is there, take one: the same log start again, with \
-             --with-base",
+            format!("the snapshot of {at} cannot be used: {what}"),
+            "restore the object from a copy; if there is no other snapshot, take one: \
+             `tikv-pitr snapshot create -u PD:2379`",
         );
     }
     let name = format!("proof of {}", task.name);
-    let action = format!("tikv-pitr gaps -s {}", storage::quoted(&task.storage));
+    let action = format!("`tikv-pitr gaps -s {}`", storage::quoted(&task.storage));
     let decided = task.window();
     match &task.archive.last_proof {
         _ if decided.has_lost_the_end() => report.mend(
             name,
             Verdict::Fail,
             "the newest state cannot be restored: parts of the archive are missing or damaged",
-            format!("{action} names them; log start again, with --with-base, takes a new snapshot"),
+            format!("{action} lists them; `tikv-pitr snapshot create -u PD:2379` takes a new snapshot"),
         ),
         _ if !decided.reaches_the_end() => report.mend(
             name,
             Verdict::Warn,
-            "a restore put keys into the cluster past the log, or another tool took records out of it",
-            "wait for the next snapshot, which the sidecars take by themselves",
+            "a restore bypassed the log, or another tool removed records from it",
+            "wait for the next snapshot, which the sidecars take automatically",
         ),
         Some(_) if decided.ended_losses() > 0 => report.mend(
             name,
@@ -483,13 +486,13 @@ fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
         Some(proof) => report.mend(
             name,
             Verdict::Warn,
-            format!("the last one is of {}", proof.at),
+            format!("the last check was at {}", proof.at),
             action,
         ),
         None if now.saturating_sub(Ts::new(task.start_ts).physical_ms() / 1000)
             <= OLD_PROOF * HOUR =>
         {
-            report.add(name, format!("due within a day of its begin: {action}"));
+            report.add(name, format!("not checked yet; the first check is due within a day of the start of the log: {action}"));
         }
         None => report.mend(
             name,
@@ -524,11 +527,11 @@ fn of_missing_directory(report: &mut Report, location: &Location) {
         return report.mend(location.uri(), Verdict::Warn, found, action);
     }
     let what = format!(
-        "{found} It cannot be created: {} cannot be written to",
+        "{found} It cannot be created: {} is not writable",
         existing.display()
     );
     let failure = Failure::new(Code::StorageDenied, what).action(
-        "mount it; for a new archive create the directory, and give it to whoever runs `log start` and `serve`",
+        "mount it; for a new archive create the directory, owned by the user that runs `log start` and `serve`",
     );
     report.failed(location.uri(), &failure);
 }

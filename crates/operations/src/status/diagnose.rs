@@ -99,7 +99,7 @@ async fn of_sidecar(security: &Security, address: &str) -> BTreeMap<String, Stri
         let body = pages::get(security, address, path).await;
         let text = match body {
             Ok(body) => String::from_utf8_lossy(&body).into_owned(),
-            Err(why) => format!("no answer: {why}"),
+            Err(why) => format!("no response: {why}"),
         };
         found.insert(path.to_owned(), text);
     }

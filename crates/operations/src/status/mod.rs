@@ -227,7 +227,7 @@ async fn ask(
         && !request.ask_pd
         && let Some(problem) = &mut report.problem
     {
-        problem.push_str(" (`status -u PD` finds all sidecars, wherever they run)");
+        problem.push_str(" (`tikv-pitr status -u PD:2379` finds all sidecars, wherever they run)");
     }
     // Where PD knows no sidecar, none need run here.
     let expected = request.sidecar.is_some() || !request.ask_pd || report.page.is_some();
@@ -276,8 +276,7 @@ fn of_this_daemon(page: SidecarStatus, member: &Member) -> Result<SidecarStatus,
     if page.daemon == member.daemon {
         return Ok(page);
     }
-    let what = "another process answers there: set `status-addr` of that sidecar to an address that this machine \
-                reaches";
+    let what = "another process responds there: set `status-addr` of that sidecar to an address that this machine can reach";
     Err(Failure::new(Code::SidecarSilent, what).at(&member.address))
 }
 
@@ -285,7 +284,7 @@ fn of_this_daemon(page: SidecarStatus, member: &Member) -> Result<SidecarStatus,
 fn explain_local(mut failure: Failure, address: &str) -> Failure {
     if is_loopback(address) {
         failure.what.push_str(
-            ": its pages are for its own machine, unless `status-addr` is an address that others reach",
+            ": its pages are local to its machine, unless `status-addr` is an address that other machines can reach",
         );
     }
     failure

@@ -47,7 +47,7 @@ impl Protection {
             action,
         };
         if tasks.is_empty() {
-            let action = "start a log: `tikv-pitr log start -u PD …`, and `tikv-pitr serve` beside each store";
+            let action = "start a log: `tikv-pitr serve -u PD:2379 -s URL`";
             return no("no log is started".to_owned(), action.to_owned());
         }
         let limit = max_lag.unwrap_or(LAG_LIMIT);
@@ -55,10 +55,10 @@ impl Protection {
         let (finished, open): (Vec<_>, Vec<_>) = tasks.iter().partition(|task| task.is_finished());
         if let (Some(last), []) = (finished.last(), &open[..]) {
             let action = format!(
-                "`tikv-pitr log stop -u PD --task-name {}`, then start a log without an end",
+                "run `tikv-pitr log stop -u PD:2379 --task-name {}`, then start a log without an end",
                 last.name
             );
-            let what = "it has reached the end that it was started with";
+            let what = "it has reached its configured end time";
             return no(named(last, what), action);
         }
         let troubles: Vec<_> = open
@@ -102,7 +102,7 @@ impl Protection {
             return Ok(());
         }
         let because = self.because.as_deref().unwrap_or_default();
-        let what = format!("what is written now is not protected: {because}");
+        let what = format!("new writes are not protected: {because}");
         Err(Failure::new(Code::NotProtected, what).action(self.action.clone()))
     }
 }
@@ -140,7 +140,7 @@ fn remark(task: &TaskReport) -> Option<String> {
         ));
     }
     if task.checkpoint == task.start_ts {
-        return Some("it has just begun, nothing is flushed yet and nothing is missed".to_owned());
+        return Some("waiting for the first flush; no changes are missed".to_owned());
     }
     // A restore put them there past the log, or another tool took them out of it.
     (!task.window().reaches_the_end()).then(|| {
@@ -152,12 +152,13 @@ fn remark(task: &TaskReport) -> Option<String> {
 fn trouble(task: &TaskReport, lag_limit: Duration) -> Option<Trouble> {
     let name = &task.name;
     let resume =
-        || format!("`tikv-pitr log resume -u PD --task-name {name}`, once the reason is gone");
+        || format!("fix the cause, then run `tikv-pitr log resume -u PD:2379 --task-name {name}`");
     if task.lost_history {
         return Some(Trouble {
             what: "it was paused until GC removed history that it needs".to_owned(),
             action: format!(
-                "`tikv-pitr log resume -u PD --task-name {name} --accept-gap`: the log continues after the gap, with a new snapshot"
+                "`tikv-pitr log resume -u PD:2379 --task-name {name} --accept-gap`: the log continues after the gap, \
+                 with a new snapshot"
             ),
         });
     }
@@ -181,7 +182,7 @@ fn trouble(task: &TaskReport, lag_limit: Duration) -> Option<Trouble> {
                 "it waits at {} while BR restores into the cluster",
                 list(&[store])
             ),
-            action: "wait for the end of that restore: the log resumes by itself".to_owned(),
+            action: "wait for that restore to finish: the log resumes automatically".to_owned(),
         });
     }
     let is_down = |store: &TaskOnStore| store.tikv_problem.is_some();
@@ -189,7 +190,7 @@ fn trouble(task: &TaskReport, lag_limit: Duration) -> Option<Trouble> {
         let stores: Vec<_> = task.stores.iter().collect();
         return Some(Trouble {
             what: format!("no TiKV can be reached: {}", list(&stores)),
-            action: "start the TiKVs; the log continues by itself".to_owned(),
+            action: "start the TiKVs; the log continues automatically".to_owned(),
         });
     }
     let is_alone = |store: &&TaskOnStore| store.state == StateOnStore::NotCoordinated;
@@ -197,12 +198,12 @@ fn trouble(task: &TaskReport, lag_limit: Duration) -> Option<Trouble> {
     if !alone.is_empty() {
         return Some(Trouble {
             what: format!(
-                "TiKV writes its log at {}, but no process coordinates that, so the archive reaches no further than {}",
+                "TiKV writes its log at {}, but no process coordinates it, so the archive ends at {}",
                 list(&alone),
                 task.checkpoint_time.local
             ),
-            action: "start `tikv-pitr serve` with `source = \"builtin\"`, one for the whole cluster; the log of the one that ran \
-                     says why it ended"
+            action: "run one `tikv-pitr serve -u PD:2379 -s URL` for the whole cluster; if one was running, its log shows why \
+             it stopped"
                 .to_owned(),
         });
     }
@@ -212,8 +213,8 @@ fn trouble(task: &TaskReport, lag_limit: Duration) -> Option<Trouble> {
     if !silent.is_empty() {
         return Some(Trouble {
             what: format!("no sidecar runs for {}", list(&silent)),
-            action: "run `tikv-pitr serve` beside each store; where TiKV is to write the log itself, one with \
-                     `source = \"builtin\"` for the whole cluster"
+            action: "run `tikv-pitr serve -u PD:2379 -s URL`: with `--store-address` next to each store, or once for the whole \
+             cluster if TiKV is to write the log"
                 .to_owned(),
         });
     }
@@ -229,7 +230,7 @@ fn trouble(task: &TaskReport, lag_limit: Duration) -> Option<Trouble> {
             what: format!("it fails at {}, {what}", list(&[store])),
             action: parts
                 .nth(1)
-                .unwrap_or("mend what the reason names")
+                .unwrap_or("fix the reported cause")
                 .to_owned(),
         });
     }
@@ -242,15 +243,15 @@ fn trouble(task: &TaskReport, lag_limit: Duration) -> Option<Trouble> {
                 humantime::format_duration(lag_limit),
                 held.unwrap_or_default()
             ),
-            action: "mend what `tikv-pitr status` names".to_owned(),
+            action: "fix the problem that `tikv-pitr status -u PD:2379` reports".to_owned(),
         });
     }
     // What is written now is in the log, but no restore would get there.
     task.window().has_lost_the_end().then(|| Trouble {
-        what: "objects of its archive are missing or damaged, so that no restore brings back what is written now".to_owned(),
+        what: "objects of its archive are missing or damaged, so new writes cannot be restored".to_owned(),
         action: format!(
-            "take a new snapshot: the same `tikv-pitr log start -u PD --task-name {name}` again, with `--with-base`. \
-             `tikv-pitr gaps -s {}` names what is missing",
+            "take a new snapshot: `tikv-pitr snapshot create -u PD:2379 --task-name {name}`. `tikv-pitr gaps -s {}` \
+             lists the missing objects",
             quoted(&task.storage)
         ),
     })

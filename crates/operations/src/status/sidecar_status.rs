@@ -120,7 +120,7 @@ impl TaskStatus {
             return format!("{}: nothing can be restored yet", self.name);
         };
         let base = if window.needs_full_copy {
-            ", with a full copy"
+            ", with an external snapshot"
         } else {
             ""
         };
@@ -304,14 +304,14 @@ impl TaskStatus {
                 let loading = Duration::from_secs(self.loading_seconds.unwrap_or_default());
                 (loading > lag_limit).then(|| {
                     format!(
-                        "it is being loaded for {} and captures nothing",
+                        "it has been loading for {} and captures nothing",
                         humantime::format_duration(loading)
                     )
                 })
             }
             TaskState::Paused => {
                 let given_up = self.pause.as_ref().filter(|pause| pause.is_error());
-                given_up.map(|pause| format!("it was given up: paused {}", pause.one_line()))
+                given_up.map(|pause| format!("it was abandoned: paused {}", pause.one_line()))
             }
             TaskState::Running | TaskState::Finished => None,
         }

@@ -50,7 +50,7 @@ pub async fn look(storage: &SharedStorage) -> Result<Found, Failure> {
             Err(Failure::new(Code::UnknownLog, what)
                 .at(format!("{}, for example {}", storage.uri(), object.path))
                 .effect("nothing was changed")
-                .action("give an empty storage, or bring `backupmeta` back from a copy"))
+                .action("specify an empty storage, or restore `backupmeta` from a copy"))
         }
     }
 }
@@ -145,7 +145,7 @@ fn claimed(error: StorageError) -> Failure {
         )
         .at(error.uri)
         .effect("nothing was changed")
-        .action("give another storage"),
+        .action("specify another storage"),
         _ => error.into(),
     }
 }

@@ -276,7 +276,7 @@ async fn state_of(
     sizes: &HashMap<&str, u64>,
 ) -> Result<SnapshotState, Failure> {
     if log.cluster_id.is_some_and(|id| id != base.cluster_id) {
-        let what = format!("it is of cluster {}", base.cluster_id);
+        let what = format!("it belongs to cluster {}", base.cluster_id);
         return Ok(SnapshotState::Unsuited(what));
     }
     let head = match head {
@@ -315,7 +315,7 @@ pub async fn refuse_fewer_keys(base: &Base, ranges: &[RawRange]) -> Result<(), F
     }
     Err(Failure::new(Code::NotASnapshot, FEWER_KEYS)
         .at(format!("{} in {}", base.folder, base.storage.uri()))
-        .action("give one of all keys, or of the ranges of the log"))
+        .action("specify a snapshot of all keys, or of the ranges of the log"))
 }
 
 /// Opens a snapshot of an archive. Fails if the list of its files is not the one that the catalog knows.
@@ -352,7 +352,7 @@ async fn open_checked(
         return Err(Failure::new(Code::NoBackupMeta, what).at(place));
     };
     if digest.is_some_and(|digest| digest != catalog::digest(&bytes)) {
-        let what = "the list of the files has changed: its SHA-256 is not that in the catalog";
+        let what = "the file list has changed: its SHA-256 does not match the catalog";
         return Err(Failure::new(Code::NotASnapshot, what).at(place));
     }
     let opened = if is_referring(folder) {

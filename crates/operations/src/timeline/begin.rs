@@ -147,13 +147,13 @@ fn resolve(
 
 /// The changes between the end of the log and a later snapshot were never logged.
 fn between_log_and_snapshot(info: &ArchiveInfo, restored: Ts, snapshot: Ts) -> Failure {
-    let what = format!("{} lies behind the end of the log", time::line(restored));
+    let what = format!("{} is after the end of the log", time::line(restored));
     let end = info.log_max.map_or("nowhere".to_owned(), time::line);
     Failure::new(Code::OutsideWindow, what)
-        .at(format!("{}, which reaches to {end}", info.uri))
+        .at(format!("{}, which ends at {end}", info.uri))
         .effect("nothing was written")
         .action(format!(
-            "the snapshot of {} can be restored by itself: `--restored-ts {snapshot}`",
+            "the snapshot of {} can be restored without the log: specify `{snapshot}` as the point in time",
             time::show(snapshot).local
         ))
 }
@@ -168,7 +168,7 @@ fn before_first_snapshot(info: &ArchiveInfo, restored: Ts, first: Ts) -> Failure
         .at(&info.uri)
         .effect("nothing was written")
         .action(format!(
-            "the first moment that can be restored is {}: `--restored-ts {first}`",
+            "the earliest restorable point in time is {}: specify `{first}` or later",
             time::show(first).local
         ))
 }
@@ -176,14 +176,14 @@ fn before_first_snapshot(info: &ArchiveInfo, restored: Ts, first: Ts) -> Failure
 fn no_usable_snapshot(info: &ArchiveInfo, damaged: &DamagedSnapshot) -> Failure {
     let DamagedSnapshot { at, what } = damaged;
     let what = format!(
-        "the log holds changes only, and no snapshot before that moment can be used: {what}"
+        "the log holds changes only, and no snapshot before that point in time can be used: {what}"
     );
     Failure::new(Code::NotProvenEmpty, what)
         .at(format!("{}, the snapshot of {at}", info.uri))
         .effect("nothing was written")
         .action(
-            "bring the object back from a copy or an older version of the bucket, or give a snapshot that lies elsewhere: \
-             `--base URL`. While the cluster lives, the same `log start` again, with `--with-base`, takes a new one. With \
-             `--log-only` the changes alone are restored, and older data stays missing",
+            "restore the object from a copy or an older version of the bucket, or specify an external snapshot with \
+             `--base URL`. If the cluster is still running, `tikv-pitr snapshot create -u PD:2379` takes a new one. \
+             With `--log-only` only the changes are restored, and older data is missing",
         )
 }

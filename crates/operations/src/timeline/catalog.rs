@@ -71,7 +71,7 @@ pub(super) async fn record_if_writable(archive: &Archive, change: impl Fn(&mut C
     let recorded = timeout(READER_TIMEOUT, record(archive, change)).await;
     if !matches!(recorded, Ok(Ok(_))) {
         tracing::info!(
-            "the catalog does not take what was found: {:?}",
+            "cannot record the findings in the catalog: {:?}",
             recorded.map(Result::err)
         );
     }
@@ -238,7 +238,7 @@ pub async fn publish_snapshot(
         return Err(Failure::new(Code::SnapshotNotTaken, what)
             .at(storage.uri())
             .effect("the snapshot was not published")
-            .action("give the same command again"));
+            .action("run the command again"));
     }
     let is_own = snapshot_folders::publish(storage, folder, meta, written_by).await?;
     if let Some(entry) = describe_snapshot(storage, folder).await? {

@@ -307,11 +307,12 @@ impl CheckedState {
         let retry = if is_touched {
             "restore into an empty target"
         } else {
-            "give the same command again"
+            "run the command again"
         };
         failure.action(format!(
-            "bring the object back from a copy, and give the same command again. If an older snapshot or the log alone reaches this time, \
-             {retry}: the damaged snapshot is avoided from now on, provided that this process may write to the archive"
+            "restore the object from a copy, and run the command again. If an older snapshot or the log alone covers \
+             this time, {retry}: the damaged snapshot is skipped from now on, provided that this process can write to \
+             the archive"
         ))
     }
 

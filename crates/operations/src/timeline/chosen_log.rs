@@ -243,7 +243,7 @@ async fn base_of(
     let source = meta.map(|meta| meta.cluster_id);
     if source != Some(base.cluster_id) {
         let what = format!(
-            "the snapshot is of cluster {}, the log of {}",
+            "the snapshot belongs to cluster {}, the log to cluster {}",
             base.cluster_id,
             source.unwrap_or_default()
         );
@@ -265,7 +265,7 @@ fn not_logged(keys: &[RawRange], logged: &[RawRange], uri: &str) -> Failure {
     let what = format!("the log does not cover {}", ranges::show_all_as_text(keys));
     Failure::new(Code::OtherRanges, what)
         .at(uri)
-        .effect("nothing is known of these keys")
+        .effect("the archive has no data for these keys")
         .action(format!(
             "choose keys among {}",
             ranges::show_all_as_text(logged)
@@ -286,5 +286,5 @@ fn logged_volume(
     Err(Failure::new(Code::OtherRanges, what)
         .at(uri)
         .effect("nothing was written")
-        .action("give the volume's path in its metadata URL, as `tikv-pitr volumes` shows it"))
+        .action("specify the path from the volume's metadata URL, as `tikv-pitr volumes -s URL` shows it"))
 }

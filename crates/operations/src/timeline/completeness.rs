@@ -30,7 +30,7 @@ use crate::timeline::{Timeline, When, doubts, snapshot_folders};
 const BESIDE: usize = 32;
 /// Gaps that are named in a message.
 const NAMED: usize = 3;
-const DAMAGED_RECORDS: &str = "`verify data` found damaged records in the log, and names them. Run it again once they are repaired";
+const DAMAGED_RECORDS: &str = "`verify data` found damaged records in the log, and lists them. Run it again after they are repaired";
 
 /// The verdict on an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -436,7 +436,7 @@ impl CompletenessReport {
             .unwrap_or(&first.to);
         let strays = match &self.logs_without_meta[..] {
             [] => String::new(),
-            [log, ..] => format!(". A meta is probably lost: none names the log file {log}"),
+            [log, ..] => format!(". A meta is probably lost: no meta refers to the log file {log}"),
         };
         let reason = first.reason.as_deref().unwrap_or_default();
         Some(format!(
@@ -500,8 +500,8 @@ impl CompletenessReport {
         let is_wanted =
             self.completeness != Verdict::Gaps && (is_damaged || self.gaps.iter().any(is_lost));
         is_wanted.then(|| {
-            "parts of the archive are missing or damaged. Moments that need them cannot be restored, unless their objects come \
-             back from a copy or an older version of the bucket"
+            "parts of the archive are missing or damaged. Points in time that need them cannot be restored, unless the \
+             objects are restored from a copy or an older version of the bucket"
                 .to_owned()
         })
     }
@@ -535,7 +535,7 @@ impl CompletenessReport {
         Err(failure
             .at(format!("{}: {}", self.archive, first.line()))
             .effect(format!(
-                "everything up to {} is there",
+                "the archive is complete up to {}",
                 self.complete_until.local
             )))
     }
@@ -547,17 +547,17 @@ impl CompletenessReport {
                     format!("no snapshot can be used, and the log holds changes only: {what}");
                 Failure::new(Code::ArchiveDamaged, what)
                     .at(format!("{}, the snapshot of {}", self.archive, at.local))
-                    .effect("nothing can be restored without a full copy from elsewhere")
+                    .effect("nothing can be restored without an external snapshot")
                     .action(
-                        "bring the object back from a copy and run `tikv-pitr verify data`, or take a new snapshot: the same `log start` again, with \
-                         `--with-base`",
+                        "restore the object from a copy and run `tikv-pitr verify data -s URL`, or take a new \
+                         snapshot: `tikv-pitr snapshot create -u PD:2379`",
                     )
             }
             _ => {
-                let what = "nothing says when the log began: `backupmeta` is missing";
+                let what = "the start of the log is unknown: `backupmeta` is missing";
                 Failure::new(Code::ArchiveIncomplete, what)
                     .at(&self.archive)
-                    .action("bring `backupmeta` back from a copy of the archive")
+                    .action("restore `backupmeta` from a copy of the archive")
             }
         }
     }
@@ -581,10 +581,10 @@ impl Gap {
             .collect();
         let why = match missing.is_empty() {
             true if self.ingested && self.ends_at.is_some() => {
-                ": a restore wrote or removed them past the log".to_owned()
+                ": a restore wrote or deleted them, bypassing the log".to_owned()
             }
             true if self.ingested => {
-                ": a restore wrote or removed them past the log; the gap ends with the next snapshot"
+                ": a restore wrote or deleted them, bypassing the log; the gap ends with the next snapshot"
                     .to_owned()
             }
             true => self.reason.as_ref().map_or(String::new(), |why| format!(": {why}")),

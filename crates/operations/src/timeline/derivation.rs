@@ -62,6 +62,6 @@ impl Derivation {
             0 => format!("; it uses files of {}", named.join(", ")),
             more => format!("; it uses files of {} and {more} more", named.join(", ")),
         };
-        format!("{}, made of {source}{files}", self.at.local)
+        format!("{}, created from {source}{files}", self.at.local)
     }
 }

@@ -10,7 +10,7 @@ use pitr_restore_worker::base::Base;
 use crate::time;
 
 /// How to get a snapshot of the cluster.
-pub(crate) const TAKE_SNAPSHOT: &str = "`tikv-pitr snapshot create`";
+pub(crate) const TAKE_SNAPSHOT: &str = "`tikv-pitr snapshot create -u PD:2379`";
 
 /// The first change of each kind past the log that a restore to `restored` may lack, or that its snapshot may show too early.
 pub(super) fn unlogged_changes(
@@ -31,8 +31,8 @@ pub(super) fn unlogged_changes(
 /// What happened, and when.
 pub fn describe_unlogged(change: &UnloggedChange) -> String {
     let what = match change.kind {
-        UnloggedKind::RangeDelete => "a range of keys was deleted past the log",
-        UnloggedKind::Ingest => "files were ingested past the log",
+        UnloggedKind::RangeDelete => "a range of keys was deleted without being logged",
+        UnloggedKind::Ingest => "files were ingested without being logged",
         UnloggedKind::SchemaChange => "the schema of TiDB changed",
     };
     let (from, to) = (time::show(change.from).local, time::show(change.to).local);
@@ -42,7 +42,7 @@ pub fn describe_unlogged(change: &UnloggedChange) -> String {
 /// What may be wrong in a restore across such a change.
 pub(super) fn effect_of(change: &UnloggedChange) -> &'static str {
     match change.kind {
-        UnloggedKind::RangeDelete => "The deleted keys come back",
+        UnloggedKind::RangeDelete => "The deleted keys reappear",
         UnloggedKind::Ingest => {
             "The ingested keys are missing, such as imported rows or a new index of TiDB"
         }
@@ -60,7 +60,7 @@ pub(super) fn why_unproven(archive: &Archive, (from, to): (Ts, Ts)) -> String {
     let reason = if seals.from <= from && to <= seals.until {
         "a seal in `tikv-pitr/seals/` is missing or damaged, or another tool has compacted the log"
     } else {
-        "no coordinator has sealed this time, and its metas carry no proof"
+        "no coordinator has sealed this interval, and its metas contain no proof of completeness"
     };
     reason.to_owned()
 }
@@ -69,8 +69,9 @@ pub(super) fn why_unproven(archive: &Archive, (from, to): (Ts, Ts)) -> String {
 pub(super) async fn stale_checkpoint(archive: &Archive) -> Option<String> {
     let newest = strays::flush_beyond_checkpoint(archive).await.ok()??;
     Some(format!(
-        "the log was flushed until {}, but its checkpoint is {}, and nothing later can be restored. If this is a copy of an archive, \
-         copy `v1/global_checkpoint/` again; otherwise `tikv-pitr status` shows what holds the checkpoint back",
+        "the log was flushed until {}, but its checkpoint is {}, and nothing later can be restored. If this is a copy \
+         of an archive, copy `v1/global_checkpoint/` again; otherwise `tikv-pitr status -u PD:2379` shows what blocks \
+         the checkpoint",
         time::show(newest).local,
         time::show(archive.info.log_max?).local
     ))

@@ -53,7 +53,7 @@ pub async fn keep(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure
     })?;
     if at < window.from || at > window.to {
         let what = format!(
-            "{} cannot be held: the archive reaches from {} to {}",
+            "{} cannot be protected: the archive covers {} to {}",
             time::line(at),
             time::line(window.from),
             time::line(window.to)
@@ -83,10 +83,10 @@ pub async fn keep(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure
         remove(archive, name).await?;
         let who = truncation.who();
         let what =
-            format!("the archive is being truncated by {who}, and what is to be held may go");
+            format!("the archive is being truncated by {who}, which may delete this point in time");
         return Err(Failure::new(Code::TruncationRunning, what)
             .at(&info.uri)
-            .effect("nothing is held")
+            .effect("no pin was created")
             .action(truncation.action()));
     }
     // One may have ended since the archive was opened.
@@ -95,13 +95,13 @@ pub async fn keep(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure
     if at < begin {
         remove(archive, name).await?;
         let what = format!(
-            "{} cannot be held: the archive has just been truncated, and begins at {}",
+            "{} cannot be protected: the archive has just been truncated, and begins at {}",
             time::line(at),
             time::line(begin)
         );
         return Err(Failure::new(Code::OutsideWindow, what)
             .at(&info.uri)
-            .effect("nothing is held"));
+            .effect("no pin was created"));
     }
     Ok(Hold::of(&entry))
 }
@@ -119,11 +119,11 @@ impl Hold {
 fn holds_later_time(archive: &SharedStorage, name: &str) -> Failure {
     Failure::new(
         Code::ObjectExists,
-        format!("{name} holds a later moment already"),
+        format!("the pin {name} already protects a later point in time"),
     )
     .at(archive.uri())
     .effect("nothing was changed")
-    .action("take another name, or release that one first")
+    .action("choose another name, or release that pin first")
 }
 
 async fn write(archive: &SharedStorage, name: &str, at: Ts) -> Result<HoldEntry, Failure> {
@@ -150,9 +150,9 @@ pub async fn release(archive: &Archive, name: &str) -> Result<(), Failure> {
     let is_recorded = archive.catalog().holds.iter().any(|hold| hold.name == name);
     if archive.storage().head(&path(name)?).await?.is_none() && !is_recorded {
         return Err(
-            Failure::new(Code::ObjectNotFound, format!("{name} holds nothing"))
+            Failure::new(Code::ObjectNotFound, format!("there is no pin named {name}"))
                 .at(&archive.info.uri)
-                .action("`tikv-pitr keep` without a name lists what is held"),
+                .action("`tikv-pitr keep -s URL` lists the pins"),
         );
     }
     remove(archive, name).await
@@ -196,7 +196,7 @@ pub(super) async fn stored(
         let damaged = |error: serde_json::Error| {
             Failure::from_error(Code::ArchiveDamaged, &error)
                 .at(format!("{}/{}", archive.uri(), object.path))
-                .action("delete the object if nothing is to be held by it")
+                .action("delete the object if the pin is not needed")
         };
         let file = object.path.trim_start_matches(HOLDS_DIR);
         let name = file.strip_suffix(".json").unwrap_or(file).to_owned();
@@ -219,7 +219,7 @@ fn path(name: &str) -> Result<String, Failure> {
         false => Err(Failure::new(
             Code::BadArguments,
             format!(
-                "`{name}` is no name for it: letters, digits, `-`, `_` and `.` are, {LONGEST} at most"
+                "`{name}` is not a valid pin name: use at most {LONGEST} letters, digits, `-`, `_` and `.`"
             ),
         )),
     }

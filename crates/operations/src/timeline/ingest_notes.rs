@@ -51,7 +51,7 @@ pub(crate) async fn inform_logs(
         let archive = storage::open_task(&task.info, clouds)?;
         add_note(&archive, &note).await.map_err(|failure| {
             let what = format!(
-                "the archive of the log {:?} does not take a note of the restore: {}",
+                "cannot record the restore in the archive of the log {:?}: {}",
                 task.name, failure.what
             );
             Failure { what, ..failure }.effect("nothing was written to the cluster")

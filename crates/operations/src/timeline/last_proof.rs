@@ -189,7 +189,7 @@ impl Stored {
 }
 
 fn log_unknown(error: &StorageError) {
-    tracing::info!(%error, "the result is not kept, because the last one cannot be read");
+    tracing::info!(%error, "the result is not saved, because the previous one cannot be read");
 }
 
 /// Times that overlap are one.

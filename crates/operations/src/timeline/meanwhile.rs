@@ -67,7 +67,7 @@ impl Watch {
             Ok(Some((reason, action))) => Failure {
                 code: TruncationRunning,
                 what: format!(
-                    "{reason}, and what was being read is gone: {}",
+                    "{reason}, and data that was being read is gone: {}",
                     failure.what
                 ),
                 action,
@@ -99,7 +99,7 @@ impl Watch {
         }
         if let Some(truncation) = running(&self.storage).await? {
             let reason = format!("the archive is being truncated by {}", truncation.who());
-            let action = format!("{}; then give the same command again", truncation.action());
+            let action = format!("{}; then run the command again", truncation.action());
             return Ok(Some((reason, action)));
         }
         if let Some(truncation) = &self.at_work {
@@ -137,7 +137,7 @@ impl Watch {
 
 fn again(first: &str) -> String {
     format!(
-        "{first}give the same command again. `tikv-pitr keep` holds what is to stay while it is read"
+        "{first}run the command again. `tikv-pitr keep NAME -s URL` protects a point in time from deletion while it is read"
     )
 }
 

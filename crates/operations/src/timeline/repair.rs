@@ -36,7 +36,7 @@ pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
         && has_objects_before(archive, &base::list(storage).await?, begin).await?
     {
         let advice = if safepoint < begin {
-            format!("If they were brought back from a copy, delete `{CATALOG_DIR}` to use them")
+            format!("If they were restored from a copy, delete `{CATALOG_DIR}` to use them")
         } else {
             format!(
                 "Unless another tool is truncating the log, {TRUNCATE_SAFEPOINT} is damaged: delete it to use them"

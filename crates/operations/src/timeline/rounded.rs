@@ -56,7 +56,7 @@ fn rounding_step(ts: Ts) -> Option<u64> {
 /// `nearby`: `None` if there was too much to read.
 fn text(ts: Ts, nearby: Option<BTreeSet<Ts>>) -> Option<String> {
     let found = match nearby {
-        None => "Whether something was committed close to it was not looked up, because that takes long.".to_owned(),
+        None => "Commits close to it were not checked, because that would take too long.".to_owned(),
         Some(nearby) if nearby.is_empty() => return None,
         Some(nearby) => {
             let (restored, left_out): (Vec<_>, Vec<_>) =

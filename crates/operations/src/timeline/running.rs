@@ -65,7 +65,7 @@ impl Content {
             locker_host: host_name(),
             locker_pid: std::process::id(),
             txn_id: BASE64_STANDARD.encode(Uuid::new_v4()),
-            hint: "`tikv-pitr log truncate` removes what is no longer needed".to_owned(),
+            hint: "`tikv-pitr log truncate -s URL --until TIME` deletes data that is no longer needed".to_owned(),
             expire_at: (now + LEASE).to_string(),
             process: ProcessName::own(),
         }
@@ -122,10 +122,10 @@ impl Standing {
     pub fn action(&self) -> String {
         match self.over_at() {
             Some(end) => {
-                format!("wait for its end. If its machine was lost, the lock expires at {end}")
+                format!("wait for it to finish. If its machine was lost, the lock expires at {end}")
             }
             None => format!(
-                "wait for its end. If it no longer runs, delete `{}`",
+                "wait for it to finish. If it is no longer running, delete `{}`",
                 self.path
             ),
         }
@@ -189,7 +189,7 @@ impl Lock {
             .await?;
         let taken = Lock::take_as(storage, &intent, &content, now).await;
         if let Err(error) = delete(storage, &intent).await {
-            tracing::warn!(%error, "{intent} stays: others wait for its end");
+            tracing::warn!(%error, "cannot delete {intent}: other processes wait until it expires");
         }
         taken?;
         Ok(Lock {
@@ -222,7 +222,7 @@ impl Lock {
             .await
         {
             Err(error) if error.kind == StorageErrorKind::AlreadyExists => {
-                let what = "others truncate the archive at the same time";
+                let what = "other processes are truncating the archive at the same time";
                 Err(Failure::new(Code::TruncationRunning, what).at(storage.uri()))
             }
             put => Ok(put?),
@@ -268,12 +268,12 @@ impl Lock {
     }
 
     fn lost(&self, storage: &SharedStorage) -> Failure {
-        let what = "this truncation lost its lock: somebody deleted it, or the storage was slow for minutes and another one \
-                    may have begun";
+        let what = "this truncation lost its lock: the lock was deleted, or the storage was slow for minutes and another \
+         truncation may have started";
         Failure::new(Code::TruncationRunning, what)
             .at(format!("{} in {}", lock::TRUNCATING, storage.uri()))
-            .effect("a part was removed; every moment that is to be kept can be restored")
-            .action("give the same command again: it continues")
+            .effect("some objects were deleted; every retained point in time can be restored")
+            .action("run the command again: it continues")
     }
 
     /// Removes the lock, unless somebody else holds it by now.
@@ -290,7 +290,7 @@ impl Lock {
         };
         if let Err(failure) = removed.await {
             let reason = failure.one_line();
-            tracing::warn!(reason, "{} stays until it expires", lock::TRUNCATING);
+            tracing::warn!(reason, "{} remains until it expires", lock::TRUNCATING);
         }
     }
 }

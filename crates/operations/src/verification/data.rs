@@ -47,9 +47,9 @@ impl DataCheck {
         let what = format!("the archive is damaged: {}{others}", first.what);
         Err(Failure::new(Code::ArchiveDamaged, what)
             .at(format!("{} in {}", first.object, self.storage))
-            .effect("a restore that needs the object fails")
+            .effect("a restore that needs the object will fail")
             .action(
-                "bring the object back from a copy, or restore to a time before it was written",
+                "restore the object from a copy, or restore to a time before it was written",
             ))
     }
 }

@@ -120,7 +120,7 @@ fn refuse_other_cluster(archive: &Archive, cluster_id: u64) -> Result<(), Failur
     let meta = archive.info.backup_meta.as_ref();
     match meta.map(|meta| meta.cluster_id) {
         Some(logged) if logged != cluster_id => {
-            let what = format!("the log is of cluster {logged}, and this is cluster {cluster_id}");
+            let what = format!("the log belongs to cluster {logged}, but this is cluster {cluster_id}");
             Err(Failure::new(Code::OtherClustersArchive, what)
                 .at(&archive.info.uri)
                 .effect("nothing was compared"))
@@ -193,19 +193,19 @@ async fn while_gc_is_held<T>(
     let reached = gc_holds::hold_after(&cluster.pd, &id, GC_TTL, at).await?;
     if reached > at {
         let what = format!(
-            "GC has removed what the cluster showed at {}",
+            "GC has removed the cluster's data as of {}",
             time::line(at)
         );
         return Err(Failure::new(Code::HistoryGone, what)
             .effect("nothing was compared")
-            .action("choose a later moment"));
+            .action("choose a later point in time"));
     }
     let done = tokio::select! {
         done = work => done,
         never = renew_hold(cluster, &id, at) => match never {},
     };
     if let Err(error) = cluster.pd.release_gc(&id).await {
-        tracing::info!(%error, "GC is held for another hour at most");
+        tracing::info!(%error, "GC is blocked for at most another hour");
     }
     Ok(done)
 }
@@ -214,7 +214,7 @@ async fn renew_hold(cluster: &Cluster, id: &str, at: Ts) -> Infallible {
     loop {
         tokio::time::sleep(GC_RENEWAL).await;
         if let Err(error) = gc_holds::hold_after(&cluster.pd, id, GC_TTL, at).await {
-            tracing::warn!(%error, "GC is held for an hour at most, unless PD comes back");
+            tracing::warn!(%error, "GC is blocked for at most an hour, unless PD becomes available again");
         }
     }
 }
@@ -230,7 +230,7 @@ pub async fn random_moment(timeline: &Timeline) -> Result<Ts, Failure> {
     if let Some(at) = choose(&times.collect::<Vec<_>>(), number) {
         return Ok(at);
     }
-    let what = "no moment of the archive can be restored without a loss";
+    let what = "no point in time in the archive can be restored without data loss";
     let failure = match facts.damaged_snapshots.last() {
         Some(damaged) => Failure::new(Code::ArchiveDamaged, format!("{what}: {}", damaged.what)),
         None => Failure::new(Code::NothingToRestore, what),

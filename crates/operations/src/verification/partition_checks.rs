@@ -60,7 +60,7 @@ impl PartitionChecks {
             more => format!(", and in {more} more ranges"),
         };
         let what = format!(
-            "the cluster does not show what the archive holds: {} of the keys in {} differ, the first is {}{more}",
+            "the cluster differs from the archive: {} of the keys in {} differ, the first is {}{more}",
             first.keys,
             shown(&first.range),
             hex::encode_upper(&first.first_key),
@@ -73,12 +73,13 @@ impl PartitionChecks {
         let seen = read_engine(&self.env, move || digest(&engine, &ranges, at)).await?;
         if seen != restored.report.expected_scan {
             let what = format!(
-                "a restore would not show what the archive holds: scan digest {seen}, expected {}",
+                "the restored data would differ from the archive: scan digest {seen}, expected {}",
                 restored.report.expected_scan
             );
             return Err(Failure::new(Code::TargetDiffers, what)
-                .effect("a restore to this moment would fail in its verification")
-                .action("run `tikv-pitr verify data`, and report it with the output of `tikv-pitr diagnose`"));
+                .effect("a restore to this point in time would fail its verification")
+                .action("run `tikv-pitr verify data -s URL`, and report the problem with the output of \
+                 `tikv-pitr diagnose -u PD:2379`"));
         }
         for range in &restored.ranges {
             if let Some(live) = &self.live

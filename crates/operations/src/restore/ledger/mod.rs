@@ -63,7 +63,7 @@ impl Plan {
         match serde_json::from_slice::<Plan>(&found.value) {
             Ok(plan) if plan.version == VERSION => Ok(Some(plan)),
             _ => {
-                let what = "a restore was begun by another version, which has to resume it";
+                let what = "a restore was started by another version of tikv-pitr; resume it with that version";
                 Err(Failure::new(Code::OtherRestoreBegun, what).at(PLAN))
             }
         }
@@ -101,7 +101,7 @@ impl Plan {
             }
         }
         let what = format!(
-            "another restore into this cluster was begun and is not complete: {difference}"
+            "another restore into this cluster was started and is not complete: {difference}"
         );
         let place = format!("{} to {}", begun.archive, time::line(begun.restored()));
         Err(Failure::new(Code::OtherRestoreBegun, what).at(place))
@@ -114,7 +114,7 @@ pub(super) async fn complete(cluster: &Cluster, identity: &Identity) {
     if let Err(failure) = forget(cluster, identity).await {
         tracing::warn!(
             reason = failure.one_line(),
-            "PD does not know that the restore is complete"
+            "cannot record in PD that the restore is complete"
         );
     }
 }

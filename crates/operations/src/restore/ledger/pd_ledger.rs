@@ -367,7 +367,7 @@ impl<'a> PdLedger<'a> {
             return Ok(());
         }
         self.confirm().await?;
-        let what = "another process has completed the restore, and this one cannot confirm its result any more";
+        let what = "another process has completed the restore, and this one can no longer confirm the result";
         Err(Failure::new(Code::TargetNotEmpty, what).action("rely on the report of that process"))
     }
 
@@ -449,7 +449,7 @@ fn done_key(partition: usize) -> String {
 fn damaged(prefix: &str) -> Failure {
     Failure::new(
         Code::RegistryDamaged,
-        "PD has lost a part of what is needed to resume the restore",
+        "PD has lost part of the state that is needed to resume the restore",
     )
     .at(prefix)
 }

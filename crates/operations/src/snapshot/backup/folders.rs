@@ -16,8 +16,8 @@ use crate::codes::Code;
 use crate::failure::Failure;
 
 /// What to do if TiKV has no right to write into a directory.
-pub(super) const ACTION: &str = "let the user that runs TiKV write there, for example by a common group \
-                                 (docs/storages/directory.md), and give the same command again, which resumes the snapshot";
+pub(super) const ACTION: &str = "grant the user that runs TiKV write access, for example through a common group (docs/storages/directory.md), and run \
+ the command again, which resumes the snapshot";
 
 /// Creates the folders, and warns if the TiKV of this machine may not write into them. Does nothing for other storages than
 /// directories.

@@ -87,7 +87,7 @@ impl Keeper {
     pub async fn remove(storage: &SharedStorage) {
         for object in listed(storage).await.unwrap_or_default() {
             if let Err(error) = storage.delete(&object).await {
-                tracing::debug!(%error, "an answer of a finished snapshot stays");
+                tracing::debug!(%error, "cannot delete a progress record of a finished snapshot");
             }
         }
     }

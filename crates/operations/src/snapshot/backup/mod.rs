@@ -171,9 +171,9 @@ pub async fn take(
     let listed = storage.list("").await?;
     if let Some(file) = missing_file(&files, "", &listed) {
         let what =
-            "a store says that it wrote a file, and the storage does not have it in that size";
+            "a store reported a file that is missing from the storage or has a different size";
         return Err(Failure::new(Code::SnapshotNotTaken, what).at(&file.name).action(
-            "make sure that every store writes into the same storage; a directory has to be shared by all machines",
+            "make sure that every store writes to the same storage; a directory must be shared by all machines",
         ));
     }
     let used: BTreeSet<_> = files.iter().map(|file| file.name.as_str()).collect();
@@ -217,7 +217,7 @@ pub async fn take(
     }
     Keeper::remove(&storage).await;
     if let Err(error) = cluster.pd.release_gc(&hold).await {
-        tracing::info!(%error, "GC is held until the hold ends by itself");
+        tracing::info!(%error, "GC is blocked until the safepoint expires");
     }
     Ok(report)
 }
@@ -299,7 +299,7 @@ async fn hold_gc(cluster: &Cluster, head: &Head) -> Result<String, Failure> {
     let reached = gc_holds::hold_after(&cluster.pd, &id, HOLD, ts).await?;
     if is_history_lost(ts, reached) {
         let what = format!(
-            "GC can no longer be held at {}, the moment of the snapshot",
+            "GC can no longer be blocked at {}, the time of the snapshot",
             time::line(ts)
         );
         return Err(passed(what, reached));
@@ -349,7 +349,7 @@ async fn check_gc(cluster: &Cluster, head: &Head) -> Result<(), Failure> {
         return Ok(());
     }
     let what = format!(
-        "GC has passed {}, the moment of the snapshot",
+        "GC has passed {}, the time of the snapshot",
         time::line(ts)
     );
     Err(passed(what, gc))
@@ -359,7 +359,8 @@ fn passed(what: String, gc: Ts) -> Failure {
     Failure::new(Code::HistoryGone, what)
         .at(format!("GC safepoint {}", time::line(gc)))
         .effect("the snapshot is not finished, and would lack keys")
-        .action("take a new one into another storage, after whoever moves GC leaves more time (JuiceFS: `gc-interval`)")
+        .action("increase the GC life time of the client that advances GC (JuiceFS: `gc-interval`), then take a new snapshot \
+         in another storage")
 }
 
 /// A snapshot that is being taken.
@@ -453,7 +454,7 @@ impl Taking<'_> {
         let action = if is_local && trouble.what.contains("Permission denied") {
             folders::ACTION
         } else {
-            "mend the reason, and give the same command again: it goes on from here"
+            "fix the cause, and run the command again: it resumes the snapshot"
         };
         // A retry does not help there.
         let code = if is_refusal(&trouble.what) {
@@ -463,7 +464,7 @@ impl Taking<'_> {
         };
         Err(Failure::new(code, &trouble.what)
             .at(self.storage.uri())
-            .effect("the snapshot is not finished; what the stores wrote stays")
+            .effect("the snapshot is not finished; the files written so far are retained")
             .action(action))
     }
 
@@ -560,7 +561,7 @@ impl Taking<'_> {
             compression_type: CompressionType::Zstd as i32,
             ..BackupRequest::default()
         };
-        let late = || Ok(Err(format!("no answer for {} s", SILENCE.as_secs())));
+        let late = || Ok(Err(format!("no response for {} s", SILENCE.as_secs())));
         let mut stream = match timeout(SILENCE, client.backup(request)).await {
             Ok(Ok(answer)) => answer.into_inner(),
             Ok(Err(status)) => return Ok(Err(describe(&status))),
@@ -650,7 +651,7 @@ fn refuse_raw_bounds(region: &Region) -> Result<(), Failure> {
     if !is_raw(&region.meta.start_key) && !is_raw(&region.meta.end_key) {
         return Ok(());
     }
-    let what = "a region begins or ends at a RawKV key: a snapshot of it would end the TiKV";
+    let what = "a region begins or ends at a RawKV key: a snapshot of it would crash TiKV";
     let place = format!(
         "region {}, {}",
         region.meta.id,
@@ -658,6 +659,6 @@ fn refuse_raw_bounds(region: &Region) -> Result<(), Failure> {
     );
     Err(Failure::new(Code::SnapshotNotTaken, what)
         .at(place)
-        .effect("nothing was asked of the stores; they are as they were")
-        .action("give ranges that leave the RawKV data out"))
+        .effect("no request was sent to the stores; they are unchanged")
+        .action("specify ranges that exclude the RawKV data"))
 }

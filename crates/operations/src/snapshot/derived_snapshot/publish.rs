@@ -80,7 +80,7 @@ impl WrittenSnapshot {
             && let Err(error) = self.withdraw(folder).await
         {
             // Readers see that files are missing.
-            tracing::warn!(folder, %error, "the unusable snapshot stays until `log truncate` removes it");
+            tracing::warn!(folder, %error, "the unusable snapshot remains until `log truncate` deletes it");
         }
         confirmed
     }
@@ -141,7 +141,7 @@ async fn refuse_missing(
     match missing_file(files, folder, &listed) {
         None => Ok(()),
         Some(file) => {
-            let what = "a file of the snapshot was removed while it was made";
+            let what = "a file of the snapshot was deleted while the snapshot was being created";
             Err(Failure::new(Code::SnapshotNotTaken, what).at(&file.name))
         }
     }

@@ -103,7 +103,7 @@ pub(super) fn shown_by(files: &[File], digests: &FileDigests) -> Result<ScanDige
     let mut all = ScanDigest::default();
     for file in files {
         let digest = digest_of(digests, file).ok_or_else(|| {
-            let what = "it is not known what a file of the snapshot shows";
+            let what = "the digest of a snapshot file is unknown";
             Failure::new(Code::Internal, what).at(&file.name)
         })?;
         all.merge(&digest);

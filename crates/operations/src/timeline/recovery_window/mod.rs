@@ -336,7 +336,7 @@ impl RecoveryWindow {
         if self.log.is_none() {
             return match checkpoint {
                 Some(checkpoint) => format!(
-                    "The log reaches to {}, but its archive does not say what can be restored.",
+                    "The log extends to {}, but the recovery window cannot be read from its archive.",
                     checkpoint.to_second()
                 ),
                 None => "Nothing can be restored yet.".to_owned(),
@@ -356,7 +356,7 @@ impl RecoveryWindow {
             return why.to_owned();
         }
         let with = if self.needs_full_copy {
-            ", with a full copy that was taken after the log began"
+            ", with an external snapshot that was taken after the log began"
         } else {
             ""
         };
