@@ -34,6 +34,8 @@ mod faults;
 mod fence;
 #[path = "it/fetched_snapshots.rs"]
 mod fetched_snapshots;
+#[path = "it/first_use.rs"]
+mod first_use;
 #[path = "it/foreign_restores.rs"]
 mod foreign_restores;
 #[path = "it/fronts.rs"]

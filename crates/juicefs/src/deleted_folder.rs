@@ -85,9 +85,7 @@ impl Differences {
             let later = "search from an earlier point in time. After a recent deletion, wait for one flush interval of the log";
             return Err(Failure::new(Code::KeyNotInLog, what)
                 .at(&self.data().plan().slices.uri)
-                .effect(
-                    "the missing files were deleted at another time, or never existed",
-                )
+                .effect("the missing files were deleted at another time, or never existed")
                 .action(advice.as_deref().unwrap_or(later)));
         }
         let largest = found.remove(0);

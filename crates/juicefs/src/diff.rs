@@ -17,6 +17,7 @@ use pitr_operations::past::scan::{Entry, Found, Scan};
 use pitr_operations::past::{Options, PastData};
 use pitr_operations::time::Point;
 use pitr_operations::timeline::completeness;
+use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_operations::timeline::{Begin, KeySelection, LogSource, Warning, When};
 use pitr_volume::keys::{Attributes, Kind, Part};
 use pitr_volume::path::VolumePath;
@@ -163,6 +164,27 @@ impl Differences {
         })
     }
 
+    /// Like [`Differences::open`], but if `from` is before the earliest restorable point in time, the comparison starts there. Also
+    /// returns whether it does.
+    pub async fn open_from_earliest(
+        source: LogSource,
+        from: &Point,
+        options: Options,
+    ) -> Result<(Self, bool), Failure> {
+        let refusal = match Box::pin(Self::open(source.clone(), from, options.clone())).await {
+            Err(failure) if matches!(failure.code, Code::OutsideWindow | Code::NotProvenEmpty) => {
+                failure
+            }
+            opened => return opened.map(|differences| (differences, false)),
+        };
+        let asked = from.resolve(source.when.now, None).unwrap_or(Ts::MAX);
+        let Some(first) = earliest(&source).await?.filter(|first| asked < *first) else {
+            return Err(refusal);
+        };
+        let differences = Box::pin(Self::open(source, &Point::Tso(first), options)).await?;
+        Ok((differences, true))
+    }
+
     /// What its user has to know, of either point in time.
     pub fn warnings(&self) -> &[Warning] {
         &self.warnings
@@ -193,6 +215,18 @@ impl Differences {
             files: Vec::new(),
         }
     }
+}
+
+/// The earliest point in time at which a source can be read.
+async fn earliest(source: &LogSource) -> Result<Option<Ts>, Failure> {
+    Ok(match &source.policy.begin {
+        Begin::Given(snapshot) => Some(snapshot.ts),
+        Begin::LogOnly => Some(source.timeline.info().log_min()),
+        Begin::Newest | Begin::Preferred(_) => {
+            let window = ArchiveFacts::read(&source.timeline).await?.window();
+            window.stretches().first().map(|(first, _)| *first)
+        }
+    })
 }
 
 /// The keys that were written, as far as the metadata of the log says.

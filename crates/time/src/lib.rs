@@ -1,5 +1,6 @@
 //! Parses points in time, time zones and schedules as people write them.
 
+mod abbreviations;
 mod point;
 mod schedule;
 mod wall_clock;

@@ -88,6 +88,18 @@ pub enum TimeError {
         /// The same time in the zone of this machine.
         paste: String,
     },
+    /// The abbreviation of a time zone that is not the zone of this machine.
+    #[error(
+        "`{text}`: `{zone}` is not the time zone of this machine at that time. Use a UTC offset instead: {choices}"
+    )]
+    AmbiguousZone {
+        /// What was given.
+        text: String,
+        /// The abbreviation.
+        zone: String,
+        /// The time in each zone that has this abbreviation.
+        choices: String,
+    },
     /// Clocks that were put back show a time twice, and none of what they skip when they are put forward.
     #[error(
         "`{text}` is ambiguous or does not exist because of a clock change: use `{earlier}` or `{later}`"
@@ -147,13 +159,14 @@ fn read_at(text: &str, here: &Here) -> Result<(Point, bool), TimeError> {
     if text == "latest" {
         return Ok((Point::Latest, false));
     }
-    if let Some(span) = text.strip_prefix('-') {
+    if let Some(span) = text.strip_prefix('-').or_else(|| text.strip_suffix(" ago")) {
         // `-10M` is ten months, and often meant as minutes.
         let is_open = span.contains('M');
         let span = humantime::parse_duration(span).map_err(|_| unknown(text))?;
         return Ok((Point::Ago(span), is_open));
     }
-    if let Some(number) = read_number(text) {
+    // `date -d` and systemd write Unix time with an `@`.
+    if let Some(number) = read_number(text.strip_prefix('@').unwrap_or(text)) {
         return number;
     }
     let (at, is_open) = match parse_instant(text) {
@@ -415,6 +428,37 @@ mod tests {
     }
 
     #[test]
+    fn times_are_accepted_as_other_programs_print_them() {
+        for (text, utc) in [
+            // Go
+            (
+                "2026-12-16 03:21:33.123456789 +0000 UTC",
+                "2026-12-16T03:21:33.123Z",
+            ),
+            (
+                "2026-12-16 11:21:33 +0800 CST m=+0.01",
+                "2026-12-16T03:21:33Z",
+            ),
+            ("2026-12-16 06:21:33 +0300 +03", "2026-12-16T03:21:33Z"),
+            // systemd
+            ("Wed 2026-12-16 03:21:33 UTC", "2026-12-16T03:21:33Z"),
+            // syslog has no year.
+            ("Dec 16 04:21:33", "2026-12-16T03:21:33Z"),
+            ("Dec 26 04:21:33", "2025-12-26T03:21:33Z"),
+            // Access logs
+            ("[16/Dec/2026:03:21:33 +0000]", "2026-12-16T03:21:33Z"),
+            ("16/Oct/2026:03:21:33 +0000", "2026-10-16T03:21:33Z"),
+            ("2026年12月16日 04:21:33", "2026-12-16T03:21:33Z"),
+            ("@1798255293", "2026-12-26T03:21:33Z"),
+        ] {
+            let read = in_berlin(text).map(|(at, _)| at);
+            assert_eq!(read, Ok(utc.to_owned()), "{text}");
+        }
+        assert_eq!(resolved("5 minutes ago"), resolved("-5m"));
+        assert_eq!(resolved("1 hour ago"), resolved("-1h"));
+    }
+
+    #[test]
     fn a_time_of_day_in_the_hour_of_a_clock_change_is_the_last_one_that_was_shown() {
         let read = |now: &str, text: &str| {
             let now = format!("{now}[Europe/Berlin]");
@@ -528,8 +572,18 @@ mod tests {
     fn an_error_contains_a_time_that_is_accepted() {
         for (text, pastes) in [
             ("2026-12-17", &["2026-12-17 00:00:00+01:00"][..]),
-            ("2026-12-17 20:48 EST", &["2026-12-17 20:48:00+01:00"]),
-            ("2026-12-17 20:48 CEST", &["2026-12-17 20:48:00+01:00"]),
+            ("2026-12-17 20:48 EST", &["2026-12-17 20:48:00-05:00"]),
+            ("2026-12-17 20:48 CEST", &["2026-12-17 20:48:00+02:00"]),
+            ("2026-12-17 20:48 XYZT", &["2026-12-17 20:48:00+01:00"]),
+            (
+                "Sat Dec 26 11:21:33 CST 2026",
+                &["2026-12-26 11:21:33+08:00", "2026-12-26 11:21:33-06:00"],
+            ),
+            // It is 00:30 of the next day in China, and 10:30 in Chicago.
+            (
+                "00:15 CST",
+                &["2026-12-19 00:15:00+08:00", "2026-12-18 00:15:00-06:00"],
+            ),
             // November for some, December for others.
             (
                 "12/11/2026",
@@ -572,6 +626,8 @@ mod tests {
             "10:00 11:00",
             "10:00 AM PM",
             "10:00 UTC CET",
+            "10:00 +0100 UTC",
+            "Feb 30 10:00",
             "10:00 +\u{20AC}1",
             "10:00 ++1",
             "2026-12-17 20:48 Europe/Berlim",

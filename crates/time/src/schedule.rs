@@ -14,6 +14,18 @@ use crate::zone::by_name;
 
 /// Minute, hour, day of the month, month and day of the week.
 const FIELDS: usize = 5;
+/// Occurrences that are enough to include one whole hour of any schedule.
+const SAMPLED_OCCURRENCES: usize = 120;
+/// The shorthands of cron, and their fields.
+const SHORTHANDS: [(&str, &str); 7] = [
+    ("@hourly", "0 * * * *"),
+    ("@daily", "0 0 * * *"),
+    ("@midnight", "0 0 * * *"),
+    ("@weekly", "0 0 * * 0"),
+    ("@monthly", "0 0 1 * *"),
+    ("@yearly", "0 0 1 1 *"),
+    ("@annually", "0 0 1 1 *"),
+];
 
 /// Minute, hour, day of the month, month and day of the week as in cron, then a zone of the IANA time zone database; without one: UTC.
 ///
@@ -21,7 +33,7 @@ const FIELDS: usize = 5;
 /// hour was asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
-#[schemars(extend("pattern" = r"^\s*(\S+\s+){4}\S+(\s+\S+)?\s*$"))]
+#[schemars(extend("pattern" = r"^\s*((\S+\s+)?@\S+|(\S+\s+){4}\S+)(\s+\S+)?\s*$"))]
 pub struct Schedule {
     text: String,
     cron: Cron,
@@ -50,6 +62,76 @@ impl Schedule {
         let found = self.cron.find_next_occurrence(&now, false);
         found.ok().map(|at| at.timestamp())
     }
+
+    /// Returns a warning if the schedule fires more than once in an hour, which is usually a mistake in its first field.
+    pub fn warning(&self) -> Option<String> {
+        let seconds: Vec<i64> =
+            std::iter::successors(self.next(Timestamp::now()), |last| self.next(*last))
+                .take(SAMPLED_OCCURRENCES)
+                .map(|at| at.as_second())
+                .collect();
+        let in_hour_from = |(index, first): (usize, &i64)| {
+            seconds[index..].partition_point(|later| later - first < 3600)
+        };
+        let most = seconds.iter().enumerate().map(in_hour_from).max()?;
+        (most > 1).then(|| {
+            format!(
+                "the schedule `{self}` fires {most} times in an hour; to fire once, set its first field (the minute) to a \
+                 single number such as 0"
+            )
+        })
+    }
+}
+
+/// Returns the five fields of cron and the time zone, which may be the last word or a `CRON_TZ=` prefix.
+fn fields_and_zone(words: &[&str]) -> Result<(String, TimeZone), String> {
+    let prefixed = words.split_first().and_then(|(first, rest)| {
+        let name = first
+            .strip_prefix("CRON_TZ=")
+            .or_else(|| first.strip_prefix("TZ="))?;
+        Some((Some(name), rest))
+    });
+    let (prefix, words) = prefixed.unwrap_or((None, words));
+    let (fields, rest) = match words {
+        [first, rest @ ..] if first.starts_with('@') => {
+            let (_, fields) = SHORTHANDS
+                .iter()
+                .find(|(name, _)| name.eq_ignore_ascii_case(first))
+                .ok_or_else(|| {
+                    format!("{first} is not one of @hourly, @daily, @weekly, @monthly and @yearly")
+                })?;
+            ((*fields).to_owned(), rest)
+        }
+        _ if words.len() < FIELDS => {
+            let plural = if words.len() == 1 { "" } else { "s" };
+            return Err(format!(
+                "it has {} field{plural} instead of five and an optional time zone",
+                words.len()
+            ));
+        }
+        _ => (words[..FIELDS].join(" "), &words[FIELDS..]),
+    };
+    let name = match (prefix, rest) {
+        (_, [extra, ..]) if is_field(extra) => {
+            return Err("it has more than the five fields minute, hour, day of the month, month and day of the week; \
+                        remove the field for seconds or years"
+                .to_owned());
+        }
+        (None, []) => return Ok((fields, TimeZone::UTC)),
+        (Some(name), []) => name,
+        (None, [name]) => *name,
+        _ => return Err("it has more than one time zone".to_owned()),
+    };
+    let zone = by_name(name).ok_or_else(|| format!("there is no time zone {name:?}"))?;
+    Ok((fields, zone))
+}
+
+/// Whether a word is a field of cron rather than the name of a time zone.
+fn is_field(word: &str) -> bool {
+    let first = word.split(['-', ',', '#']).next().unwrap_or(word);
+    let weekdays = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
+    !word.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/' || c == ':')
+        || weekdays.iter().any(|day| day.eq_ignore_ascii_case(first))
 }
 
 impl FromStr for Schedule {
@@ -61,31 +143,19 @@ impl FromStr for Schedule {
             why,
         };
         let words: Vec<_> = text.split_whitespace().collect();
-        let (fields, zone) = match words.len() {
-            FIELDS => (&words[..], TimeZone::UTC),
-            n if n == FIELDS + 1 => {
-                let name = words[FIELDS];
-                let unknown = || fail(format!("there is no time zone {name:?}"));
-                (&words[..FIELDS], by_name(name).ok_or_else(unknown)?)
-            }
-            n => {
-                return Err(fail(format!(
-                    "it has {n} fields instead of five and a time zone"
-                )));
-            }
-        };
+        let (fields, zone) = fields_and_zone(&words).map_err(fail)?;
         let parser = CronParser::builder()
             .seconds(Seconds::Disallowed)
             .year(Year::Disallowed)
             .build();
-        let parsed = parser.parse(&fields.join(" "));
+        let parsed = parser.parse(&fields);
         let schedule = Schedule {
             text: words.join(" "),
             cron: parsed.map_err(|error| fail(error.to_string()))?,
             zone,
         };
         if schedule.next(Timestamp::now()).is_none() {
-            return Err(fail("this never happens".to_owned()));
+            return Err(fail("it never fires".to_owned()));
         }
         Ok(schedule)
     }
@@ -181,9 +251,43 @@ mod tests {
     fn a_mistake_is_explained() {
         let why = |text: &str| text.parse::<Schedule>().unwrap_err().to_string();
         assert!(why("0 3 * * * Europe/Berlim").contains("no time zone \"Europe/Berlim\""));
-        assert!(why("61 3 * * *").contains("\"61 3 * * *\" is no schedule"));
+        assert!(why("61 3 * * *").contains("\"61 3 * * *\" is not a valid schedule"));
         assert!(why("0 3 * *").contains("it has 4 fields"));
-        assert!(why("0 0 30 2 *").contains("never happens"));
+        assert!(why("0 0 30 2 *").contains("never fires"));
+        for text in [
+            "0 0 3 * * *",
+            "0 0 3 * * MON-FRI",
+            "0 0 3 * * ? Europe/Berlin",
+        ] {
+            assert!(why(text).contains("remove the field for seconds"), "{text}");
+        }
+        assert!(why("@reboot").contains("@daily"));
+        assert!(why("CRON_TZ=UTC 0 3 * * * Europe/Berlin").contains("more than one time zone"));
         assert!(why("").contains("it has 0 fields"));
+    }
+
+    #[test]
+    fn shorthands_and_zone_prefixes_are_accepted() {
+        for (schedule, first) in [
+            ("@daily", "2026-01-11T00:00:00Z"),
+            ("@daily Europe/Berlin", "2026-01-10T23:00:00Z"),
+            ("TZ=Europe/Berlin @daily", "2026-01-10T23:00:00Z"),
+            ("CRON_TZ=Europe/Berlin 0 3 * * *", "2026-01-10T02:00:00Z"),
+        ] {
+            assert_eq!(
+                next(schedule, "2026-01-10T00:00:00Z", 1),
+                [first],
+                "{schedule}"
+            );
+        }
+    }
+
+    #[test]
+    fn more_than_once_an_hour_is_a_warning() {
+        let warning = |text: &str| text.parse::<Schedule>().unwrap().warning();
+        assert!(warning("* 3 * * *").unwrap().contains("fires 60 times"));
+        assert!(warning("0,30 3 * * *").unwrap().contains("fires 2 times"));
+        assert_eq!(warning("@hourly"), None);
+        assert_eq!(warning("0 3 * * * Europe/Berlin"), None);
     }
 }

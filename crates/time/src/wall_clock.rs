@@ -7,6 +7,7 @@ use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use jiff::{Timestamp, Zoned};
 
+use crate::abbreviations;
 use crate::point::{TimeError, unknown};
 use crate::zone::{UnknownZone, by_name, local_zone};
 
@@ -47,6 +48,9 @@ pub(super) fn as_typed(text: &str) -> String {
             '\u{2010}'..='\u{2015}' | '\u{2212}' => Some('-'),
             '\u{AD}' | '\u{200B}'..='\u{200F}' | '\u{202A}'..='\u{202E}' => None,
             '\u{2060}'..='\u{2069}' | '\u{FEFF}' => None,
+            // `2026年12月26日`
+            '年' | '月' => Some('-'),
+            '日' => Some(' '),
             other => Some(other),
         })
         .collect();
@@ -55,7 +59,7 @@ pub(super) fn as_typed(text: &str) -> String {
 
 /// The moment that a text means, as [`as_typed`] gives it.
 pub(super) fn read(text: &str, here: &Here) -> Result<Zoned, TimeError> {
-    let words = Words::of(text).ok_or_else(|| unknown(text))?;
+    let words = Words::of(text, here.now).ok_or_else(|| unknown(text))?;
     let zone = match &words.zone {
         Some(Zone::Known(zone)) => zone.clone(),
         _ => here.zone.clone().map_err(|reason| TimeError::NoLocalZone {
@@ -90,7 +94,7 @@ pub(super) fn read(text: &str, here: &Here) -> Result<Zoned, TimeError> {
             });
         }
     };
-    clock.refuse_foreign_zone(&at)?;
+    clock.refuse_foreign_zone(&at, words.days.is_empty().then_some(here.now))?;
     Ok(at)
 }
 
@@ -110,23 +114,39 @@ enum Zone<'a> {
     Abbreviation(&'a str),
 }
 
+impl Zone<'_> {
+    /// Whether `name` may be another name of this offset.
+    fn agrees_with(&self, name: &Zone<'_>) -> bool {
+        match (self, name) {
+            (Zone::Known(offset), Zone::Known(name)) => {
+                offset.to_fixed_offset().ok() == name.to_fixed_offset().ok()
+            }
+            _ => true,
+        }
+    }
+}
+
 impl<'a> Words<'a> {
     /// `None` if one of them is none of these, or if there are two of a kind.
-    fn of(text: &'a str) -> Option<Self> {
+    fn of(text: &'a str, now: Timestamp) -> Option<Self> {
         // Browsers spell the name of the zone out in parentheses behind its offset.
         let text = text.split('(').next().unwrap_or_default();
         let mut found = Words::default();
         let (mut clock, mut half) = (None, None);
         let mut date = Vec::new();
+        let mut has_offset = false;
         // Log files put times into brackets.
         let mut rest: Vec<&str> = text.split([' ', '[', ']']).rev().collect();
         while let Some(word) = rest.pop() {
             // Browsers have a comma behind the date, or the word `at`.
             let word = word.trim_end_matches(',');
-            if word.is_empty() || word == "at" {
+            // Go appends the reading of the monotonic clock.
+            if word.is_empty() || word == "at" || word.starts_with("m=") {
                 continue;
             }
-            if word.contains(':') && clock.is_none() && word.starts_with(is_digit) {
+            if let Some((day, time)) = split_access_log_time(word) {
+                rest.extend([time, day]);
+            } else if word.contains(':') && clock.is_none() && word.starts_with(is_digit) {
                 // `2026-12-20T23:46`, `23:46+01:00`, `11:46pm`
                 let (day, time) = word.split_once(['T', 't']).unwrap_or(("", word));
                 let end = time.find(|c: char| !is_digit(c) && !":.,".contains(c));
@@ -139,8 +159,14 @@ impl<'a> Words<'a> {
                 }
             } else if is_date_word(word) {
                 date.push(word);
-            } else if found.zone.replace(zone(word)?).is_some() {
-                return None;
+            } else if let Some(first) = &found.zone {
+                // Go prints the abbreviation after the offset: `+0800 CST`.
+                if !has_offset || !first.agrees_with(&zone(word)?) {
+                    return None;
+                }
+            } else {
+                found.zone = Some(zone(word)?);
+                has_offset = word.starts_with(['+', '-']);
             }
         }
         if let Some(clock) = clock {
@@ -151,11 +177,33 @@ impl<'a> Words<'a> {
         if !date.is_empty() {
             found.days = days(&date);
             if found.days.is_empty() {
+                found.days.extend(latest_day_without_year(&date, now));
+            }
+            if found.days.is_empty() {
                 return None;
             }
         }
         Some(found)
     }
+}
+
+/// Splits `26/Dec/2026:03:21:33` into the date and the time of day.
+fn split_access_log_time(word: &str) -> Option<(&str, &str)> {
+    let (day, time) = word.split_once(':')?;
+    let (_, year) = day.rsplit_once('/')?;
+    (year.len() == 4 && year.chars().all(is_digit)).then_some((day, time))
+}
+
+/// The most recent day that `Dec 26` can mean. Tomorrow counts, because it has already begun in some time zones.
+fn latest_day_without_year(words: &[&str], now: Timestamp) -> Option<Date> {
+    let &[first, second] = words else {
+        return None;
+    };
+    let limit = now.to_zoned(TimeZone::UTC).date().tomorrow().ok()?;
+    let mut candidates = [limit.year(), limit.year() - 1]
+        .into_iter()
+        .flat_map(|year| days(&[first, second, &year.to_string()]));
+    candidates.find(|day| *day <= limit)
 }
 
 fn is_digit(c: char) -> bool {
@@ -210,6 +258,9 @@ fn days(words: &[&str]) -> Vec<Date> {
         "%Y-%m-%d",
         "%d-%m-%Y",
         "%m-%d-%Y",
+        // As systemd and access logs have it.
+        "%a %Y-%m-%d",
+        "%d-%b-%Y",
         // As `date` and mails have it.
         "%a %b %d %Y",
         "%a %d %b %Y",
@@ -326,15 +377,35 @@ impl Clock<'_> {
             .is_some_and(|word| word.eq_ignore_ascii_case(&shown))
     }
 
-    fn refuse_foreign_zone(&self, at: &Zoned) -> Result<(), TimeError> {
-        match self.abbreviation {
-            Some(word) if !self.names_zone_of(at) => Err(TimeError::ForeignZone {
-                text: self.text.to_owned(),
-                zone: word.to_owned(),
-                paste: to_paste(at),
-            }),
-            _ => Ok(()),
+    /// `now` is given if the text has no date, which then depends on the zone.
+    fn refuse_foreign_zone(&self, at: &Zoned, now: Option<Timestamp>) -> Result<(), TimeError> {
+        let Some(word) = self.abbreviation.filter(|_| !self.names_zone_of(at)) else {
+            return Ok(());
+        };
+        let mut choices = Vec::new();
+        for (name, offset) in abbreviations::meanings(word) {
+            let clock = Clock {
+                text: self.text,
+                zone: TimeZone::fixed(offset),
+                abbreviation: None,
+            };
+            let there = match now {
+                Some(now) => clock.last_time(at.time(), now)?,
+                None => clock.moment(at.datetime())?,
+            };
+            choices.push(format!("`{}` ({name})", to_paste(&there)));
         }
+        let (text, zone) = (self.text.to_owned(), word.to_owned());
+        if choices.is_empty() {
+            let paste = to_paste(at);
+            return Err(TimeError::ForeignZone { text, zone, paste });
+        }
+        let choices = choices.join(" or ");
+        Err(TimeError::AmbiguousZone {
+            text,
+            zone,
+            choices,
+        })
     }
 
     /// What to paste for the time that the clock shows then. If that is not one moment, reading it fails with both.

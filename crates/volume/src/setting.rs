@@ -124,8 +124,12 @@ impl Setting {
     }
 
     fn s3_url(&self, is_minio: bool) -> Result<String, String> {
-        let place = S3Address::parse(&self.bucket, is_minio)
-            .ok_or_else(|| format!("the address of its bucket has an unsupported form: {}", self.bucket))?;
+        let place = S3Address::parse(&self.bucket, is_minio).ok_or_else(|| {
+            format!(
+                "the address of its bucket has an unsupported form: {}",
+                self.bucket
+            )
+        })?;
         let mut found = Url::parse(&format!("s3://{}/{}", place.bucket, self.name))
             .map_err(|error| format!("its bucket: {error}"))?;
         let mut query = found.query_pairs_mut();

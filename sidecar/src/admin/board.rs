@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(board.health(), Ok(()));
         board.set_paused("t", 7, Some(Pause::by_failure("it lags by 48 h")));
         let why = board.health().unwrap_err();
-        assert!(why.contains("given up") && why.contains("48 h"), "{why}");
+        assert!(why.contains("abandoned") && why.contains("48 h"), "{why}");
         board.set_state("t", 7, TaskState::Loading);
         assert_eq!(board.health(), Ok(()), "it was resumed");
     }

@@ -237,7 +237,14 @@ pub async fn run(args: Args) -> Outcome {
         .source(optional_point(args.to.as_deref())?)
         .await?;
     source.keys = KeySelection::of(args.ranges.sorted()?);
-    let differences = Differences::open(source, &from, args.past.options()).await?;
+    let (differences, starts_later) =
+        Differences::open_from_earliest(source, &from, args.past.options()).await?;
+    if starts_later {
+        output::say(&format!(
+            "note: `--from` is before the earliest restorable point in time; comparing from {}",
+            time::line(differences.moments()[0])
+        ));
+    }
     output::warn_of(differences.warnings());
     let mut out = Lines::new(args.output.json);
     match &args.deleted {

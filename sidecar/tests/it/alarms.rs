@@ -133,10 +133,10 @@ fn gc_that_a_wrong_clock_moved_ahead_is_told_with_the_end_of_the_wait() {
         &["status", "--sidecar", "127.0.0.1:1"],
     ] {
         let text = cluster.run(verb).stdout;
-        assert!(text.contains("lies in the future"), "{text}");
+        assert!(text.contains("is in the future"), "{text}");
     }
     let refused = cluster.log_start(&archive.url());
-    refused.fails_with(22, &["lies in the future", "wait until"]);
+    refused.fails_with(22, &["is in the future", "wait until"]);
     assert!(!archive.dir().join("backupmeta").exists());
 }
 

@@ -325,7 +325,7 @@ fn a_store_whose_own_log_backup_is_off_is_refused_and_one_that_does_not_tell_is_
         match code {
             0 => {
                 let note = started.json()["notes"][0].to_string();
-                assert!(note.contains("could not be read"), "{note}");
+                assert!(note.contains("cannot determine whether"), "{note}");
             }
             _ => {
                 assert_eq!(started.error()["code"], "PITR1112");

@@ -1,5 +1,8 @@
 //! `check`, and the same list when a log or a sidecar begins.
 
+use pitr_format::Ts;
+use pitr_operations::time::Point;
+
 use crate::command::tikv_pitr;
 use crate::gaps::{metas, objects, remove};
 use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
@@ -78,12 +81,19 @@ fn an_archive_with_a_hole_is_told_with_the_moments_that_can_be_restored() {
     assert!(window["to"]["tso"].as_u64() > end["tso"].as_u64(), "{task}");
     let text = cluster.run(&["status"]).stdout;
     let second = |at: &serde_json::Value| at["local"].as_str().unwrap()[..19].to_owned();
-    let begins = format!(
-        "You can restore to any second from {}",
-        second(&window["from"])
-    );
-    assert!(text.contains(&begins), "{text}");
-    assert!(text.contains(&format!(" to {} ", second(end))), "{text}");
+    let (_, sentence) = text
+        .split_once("You can restore to any second from ")
+        .unwrap();
+    let (printed, rest) = sentence.split_once(" to ").unwrap();
+    // Rounded inwards.
+    let begins = Point::parse(printed)
+        .unwrap()
+        .resolve(Ts::ZERO, None)
+        .unwrap();
+    let first = Ts::new(window["from"]["tso"].as_u64().unwrap());
+    assert!(first <= begins, "{text}");
+    assert!(begins.physical_ms() <= first.physical_ms() + 1000, "{text}");
+    assert!(rest.starts_with(&second(end)), "{text}");
     assert!(text.contains("a part of the archive is missing"), "{text}");
     // Of damaged records nobody knows the time, so the hole is not all that is lost.
     let mut logs = objects(&archive, "v1").into_iter();

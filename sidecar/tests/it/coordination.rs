@@ -116,7 +116,8 @@ fn a_stranger_that_leads_the_election_of_tidbs_advancer_is_named_and_holds_nothi
     assert!(leads(&sidecar));
     let notes = cluster.log_status()["notes"].to_string();
     assert!(
-        notes.contains("64b8fa35-br-log-advancer") && notes.contains("beside it"),
+        notes.contains("64b8fa35-br-log-advancer")
+            && notes.contains("also advances the checkpoint"),
         "{notes}"
     );
 

@@ -140,6 +140,6 @@ fn what_is_damaged_or_was_interrupted_is_no_snapshot() {
 fn a_log_without_a_proof_gets_no_snapshot_that_would_hide_what_it_lacks() {
     let archive = GoldenArchive::with_head("log-basic").proven_empty();
     let made = tikv_pitr(&["base", "make", "-s", &archive.url(), "--json"]);
-    made.fails_with(11, &["PITR1704", "does not prove"]);
+    made.fails_with(11, &["PITR1704", "is not proven"]);
     assert!(!archive.file("bases").exists());
 }

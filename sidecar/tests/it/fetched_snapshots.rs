@@ -83,7 +83,7 @@ fn a_snapshot_that_the_stores_cannot_read_is_sent_to_them() {
     let (read, ran) = changed.restore(&bucket, &[]);
     assert_eq!(read, sent + 1, "one file was tried");
     assert!(
-        ran.stderr.contains("these cannot fetch them"),
+        ran.stderr.contains("the stores cannot fetch them"),
         "{}",
         ran.stderr
     );

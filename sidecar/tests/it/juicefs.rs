@@ -55,15 +55,15 @@ fn the_start_of_a_log_of_a_volume_names_the_setting_that_keeps_its_history() {
         cluster.pd()
     );
     for part in [
-        "not the contents of their files",
-        "\"jfs-1\": the contents of deleted files stay for 1 days (`trash-days`), and the bucket does not keep them",
+        "not their file contents",
+        "\"jfs-1\": the contents of deleted files are retained for 1 day (`trash-days`), and the bucket does not retain them",
         &keeps,
     ] {
         assert!(contents.unwrap().contains(part), "{part}: {contents:?}");
     }
     let note = found
         .iter()
-        .find(|note| note.contains("GC states"))
+        .find(|note| note.contains("ignore GC safepoints"))
         .unwrap();
     for part in [
         "`gc-interval` of every mount",
@@ -108,7 +108,7 @@ fn a_log_without_a_volume_in_its_ranges_is_started_without_the_note() {
     let found = notes(&report);
     // The one on keys that were there before.
     assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].contains("`--with-base`"), "{found:?}");
+    assert!(found[0].contains("`tikv-pitr snapshot create"), "{found:?}");
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn whoever_restores_a_volume_is_warned_of_the_bucket_that_it_shares() {
         let mount = format!("\n  {mount} tikv://{}/{path} /mnt/restored", target.pd());
         assert!(warning.contains(&mount), "{warning}");
     }
-    assert!(warning.contains("it overwrites files of the living volume"));
+    assert!(warning.contains("it overwrites files of the live volume"));
     let last = format!("WARNING: {warning}");
     assert!(
         restored.stderr.trim_end().ends_with(&last),
@@ -329,7 +329,7 @@ fn volumes_are_listed_with_what_should_be_seen_to() {
     assert_eq!(other["path"], "jfs-1");
     assert_eq!(other["warnings"].as_array().unwrap().len(), 1, "{other}");
     let warning = other["warnings"][0].as_str().unwrap();
-    assert!(warning.starts_with("no log has it"), "{warning}");
+    assert!(warning.starts_with("no log covers it"), "{warning}");
 
     // A log of one volume leaves the other without one.
     let archive = Storage::new();

@@ -212,7 +212,7 @@ fn a_diff_lists_every_key_whose_value_changed() {
     assert_eq!(part.len(), 2, "{part:?}");
     assert_eq!(diff(&["--count"]), [total]);
     let backwards = ["diff", "--from", &to, "--to", &from, "-s", &url];
-    tikv_pitr(&backwards).fails_with(2, &["after the second"]);
+    tikv_pitr(&backwards).fails_with(2, &["after its end"]);
 }
 
 /// The second run finds the data by the index that the first one kept, and the changed keys by the metas.

@@ -221,7 +221,7 @@ fn gc_that_stands_at_the_checkpoint_has_lost_nothing_for_every_verb() {
     let checked = cluster.run(&["check"]);
     let of_gc = |line: &&str| line.contains("GC of task t");
     let line = checked.stdout.lines().find(of_gc).unwrap();
-    assert!(line.contains("has left all"), "{line}");
+    assert!(line.contains("has retained all"), "{line}");
     resume(&cluster).json();
 }
 

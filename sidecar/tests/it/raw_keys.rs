@@ -47,7 +47,7 @@ fn a_raw_key_that_would_end_a_store_is_found_among_others_and_refuses_the_log() 
     assert_eq!((refused.code, &error["code"]), (11, &"PITR1317".into()));
     let place = error["place"].as_str().unwrap();
     assert!(
-        place.contains("key 6f7264657273 in region") && place.contains("looked at"),
+        place.contains("key 6f7264657273 in region") && place.contains("; checked "),
         "{place}"
     );
     assert_eq!(

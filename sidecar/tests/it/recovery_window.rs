@@ -103,7 +103,7 @@ fn a_snapshot_that_lacks_a_file_is_no_begin_of_a_restore_for_anybody() {
     let name = file.file_name().unwrap().to_str().unwrap();
     remove(&file);
 
-    about(archive, &["gaps"]).fails_with(20, &[name, "--with-base"]);
+    about(archive, &["gaps"]).fails_with(20, &[name, "tikv-pitr snapshot create"]);
     about(archive, &["verify", "data"]).fails_with(20, &[name]);
     let metadata = about(archive, &["log", "metadata"]).json();
     assert_eq!(metadata["restorable"], serde_json::json!([]), "{metadata}");

@@ -130,14 +130,14 @@ fn another_time_or_other_versions_are_refused_and_the_advice_resumes_the_restore
     let (target, at) = source.interrupted(&["--restored-ts", &later]);
     source.flushed();
 
-    let advice = format!("--restored-ts {at}");
+    let advice = format!("--at {at}");
     for other in [
         &["--restored-ts", &earlier][..],
         &["--restored-ts", "latest"],
         &[],
     ] {
         let refused = target.restore(&source.archive, other);
-        refused.fails_with(11, &[OTHER_RESTORE, "another point in time", &advice]);
+        refused.fails_with(11, &[OTHER_RESTORE, "a different point in time", &advice]);
     }
     // It is refused in either case: as another time, or because the log has not reached it yet.
     let relative = target.restore(&source.archive, &["--restored-ts", "-1s"]);
@@ -186,7 +186,7 @@ fn another_archive_of_the_same_cluster_is_refused_although_its_keys_are_empty() 
     });
     let (target, at) = source.interrupted(&[]);
 
-    let names = [OTHER_RESTORE, "another archive", &source.archive.url()];
+    let names = [OTHER_RESTORE, "a different archive", &source.archive.url()];
     target.restore(&other, &[]).fails_with(11, &names);
     source.assert_restored(&target, &target.restore(&source.archive, &[]), at);
     assert_eq!(target.restore(&other, &[]).json()["keys"], 1);
@@ -320,7 +320,7 @@ fn a_restore_that_an_older_version_began_is_resumed_by_its_time() {
     }
     source.flushed();
 
-    let (time, advice) = (at.to_string(), format!("--restored-ts {at}"));
+    let (time, advice) = (at.to_string(), format!("--at {at}"));
     let refused = target.restore(&source.archive, &[]);
     refused.fails_with(11, &[OTHER_RESTORE, &advice]);
     let resumed = target.restore(&source.archive, &["--restored-ts", &time]);

@@ -78,7 +78,7 @@ fn a_cluster_whose_log_runs_is_no_target() {
     // That archive was begun when the cluster was empty, and would be restored as if it were everything.
     target
         .log_start(&log.url())
-        .fails_with(11, &["PITR1319", "after the archive was begun"]);
+        .fails_with(11, &["PITR1319", "after the archive was started"]);
 }
 
 #[test]
@@ -116,7 +116,10 @@ fn a_restore_that_pd_forgot_writes_nothing_more() {
     keys.delete(&keys.list(IMPORTS).remove(0));
     bucket.release();
     let ran = restore.join().unwrap();
-    ran.fails_with(11, &["no longer alone", "nothing was written"]);
+    ran.fails_with(
+        11,
+        &["no longer has exclusive access", "nothing was written"],
+    );
     assert_eq!(keys_now(&target), 0);
 }
 
@@ -165,9 +168,9 @@ fn each_ingest_needs_a_restore_that_is_alone_and_a_part_of_one_is_remembered() {
     let note = || runtime.block_on(last::note(&clients)).unwrap();
     assert_eq!(note(), None);
     client.put(b"k", b"v");
-    assert!(note().unwrap().contains("a part of a restore"));
+    assert!(note().unwrap().contains("part of an unfinished restore"));
     let page = target.run(&["status"]).stdout;
-    assert!(page.contains("a part of a restore"), "{page}");
+    assert!(page.contains("part of an unfinished restore"), "{page}");
     let started = target.log_start(&Storage::new().url());
     assert!(
         started.json()["notes"]

@@ -148,7 +148,7 @@ fn a_truncation_needs_to_be_told_what_stays_and_runs_alone() {
     let at = at.to_string();
     truncate(&archive, &["--until", &at, "--yes"]).fails_with(11, &["PITR1415", "process 1 at h"]);
     let url = archive.url();
-    tikv_pitr(&["keep", "-s", &url, "audit"]).fails_with(11, &["PITR1415", "nothing is held"]);
+    tikv_pitr(&["keep", "-s", &url, "audit"]).fails_with(11, &["PITR1415", "no pin was created"]);
     assert_eq!(
         tikv_pitr(&["keep", "-s", &url, "--json"]).json()["held"],
         serde_json::json!([])
@@ -234,5 +234,5 @@ fn a_name_that_holds_an_earlier_moment_holds_a_later_one_too() {
         assert_eq!(held[0]["at"]["tso"], early.get(), "{held}");
     }
     keep("release", late).json();
-    keep("release", early).fails_with(11, &["holds a later moment"]);
+    keep("release", early).fails_with(11, &["already protects a later point in time"]);
 }

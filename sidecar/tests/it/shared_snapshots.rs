@@ -217,7 +217,7 @@ fn gaps_follows_a_snapshot_back_to_that_of_the_cluster() {
     );
     let text = tikv_pitr(&["gaps", "-s", &url]).stdout;
     assert!(
-        text.contains(", made of the snapshot of ") && text.contains("; it uses files of "),
+        text.contains(", created from the snapshot of ") && text.contains("; it uses files of "),
         "{text}"
     );
     regions.truncate(Ts::new(all[1]));

@@ -132,7 +132,7 @@ fn an_interrupted_snapshot_for_which_gc_cannot_be_held_any_more_is_not_resumed()
     client.ask(|pd| async move { pd.raise_txn_safe_point(now).await.unwrap() });
 
     let refused = backup(&source, &base, &[]);
-    refused.fails_with(22, &["PITR1310", "GC can no longer be held"]);
+    refused.fails_with(22, &["PITR1310", "GC can no longer be blocked"]);
     let taken = source.log_start_with(&url, &["--with-base"]).json();
     assert_eq!(taken["base"]["resumed"], false, "{taken}");
     assert!(taken["base"]["at"]["tso"].as_u64().unwrap() > interrupted);
@@ -260,7 +260,7 @@ fn a_snapshot_of_fewer_keys_or_of_another_cluster_is_no_begin_of_a_restore() {
     sidecar.stop();
     let begin = |base: &Storage| restore(&archive, &["--base", &base.url()]).1;
     begin(&part).fails_with(11, &["does not have all keys"]);
-    begin(&strange).fails_with(11, &["the snapshot is of cluster"]);
+    begin(&strange).fails_with(11, &["the snapshot belongs to cluster"]);
 }
 
 #[test]

@@ -125,14 +125,14 @@ fn the_archive_is_no_staging_storage_nor_is_a_folder_in_it_or_around_it() {
     for staging in [&url, &format!("{url}/new"), &around] {
         for more in [&["--dry-run"][..], &[]] {
             let refused = restore(&target, &url, staging, more);
-            refused.fails_with(2, &["PITR1516", "the archive lies there"]);
+            refused.fails_with(2, &["PITR1516", "it overlaps the archive"]);
         }
     }
     assert_eq!(names(&archive.file("")), before);
     let log = Storage::new();
     fs::write(log.dir().join("backup.lock"), "").unwrap();
     let refused = restore(&target, &url, &log.url(), &[]);
-    refused.fails_with(2, &["PITR1516", "a log or a backup lies there"]);
+    refused.fails_with(2, &["PITR1516", "it contains a log or a snapshot"]);
 }
 
 #[test]

@@ -68,7 +68,7 @@ fn a_log_of_ranges_without_a_key_says_so() {
     let url = archive.url();
     let start = ["log", "start", "--task-name", "t", "-s", &url, "--json"];
     let started = cluster.run(&[&start[..], &["--prefix", "volumes/"]].concat());
-    let no_key = "there is no key in the ranges of the task now (prefix \"volumes/\")";
+    let no_key = "the ranges of the task contain no keys (prefix \"volumes/\")";
     let notes = started.json()["notes"].clone();
     assert!(notes[0].as_str().unwrap().starts_with(no_key), "{notes}");
     assert_eq!(cluster.log_status()["tasks"][0]["has_keys"], false);
@@ -78,7 +78,7 @@ fn a_log_of_ranges_without_a_key_says_so() {
     }
     client.put(b"volumes/1", b"v");
     assert_eq!(cluster.log_status()["tasks"][0]["has_keys"], true);
-    assert!(!cluster.run(&["status"]).stdout.contains("there is no key"));
+    assert!(!cluster.run(&["status"]).stdout.contains("contain no keys"));
 }
 
 /// As a Kubernetes Job or a configuration tool does it.
@@ -105,7 +105,7 @@ fn a_log_start_that_is_given_again_changes_nothing_and_another_one_says_what_dif
     let earlier = (first["start"]["tso"].as_u64().unwrap() - 1).to_string();
     let elsewhere = Storage::new().url();
     for (url, more, difference) in [
-        (&elsewhere, &[][..], "it writes into"),
+        (&elsewhere, &[][..], "it writes to"),
         (&url, &["--prefix", "step/"], "it logs the keys"),
         (&url, &["--end-ts", "2099-01-01 00:00:00Z"], "it has no end"),
         (&url, &["--start-ts", &earlier], "its log begins at"),

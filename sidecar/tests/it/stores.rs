@@ -98,7 +98,7 @@ fn a_store_without_a_sidecar_is_tailed_by_another_one_until_its_own_is_back() {
     });
     let text = cluster.run(&["log", "status"]).stdout;
     assert!(
-        text.contains("no sidecar; that of store 1 reads it too"),
+        text.contains("no sidecar; captured by the sidecar of store 1"),
         "{text}"
     );
     assert!(text.starts_with("protected: yes"), "{text}");

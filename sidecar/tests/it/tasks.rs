@@ -117,7 +117,11 @@ fn a_task_with_an_end_is_finished_there_and_its_archive_promises_no_more() {
     std::thread::sleep(Duration::from_millis(1100));
     let told = cluster.run(&["log", "status", "--max-lag", "1s", "--json"]);
     assert_eq!(told.shown()["tasks"][0]["lag_seconds"], 0.0);
-    assert!(told.stderr.contains("reached the end"), "{}", told.stderr);
+    assert!(
+        told.stderr.contains("reached its configured end time"),
+        "{}",
+        told.stderr
+    );
     let lag = "tikv_pitr_checkpoint_lag_seconds{task=\"t\"} 0\n";
     assert!(sidecar.page("/metrics").contains(lag));
     let url = archive.url();

@@ -16,7 +16,7 @@ fn start(lines: &str) -> (Cluster, Client, Storage, Sidecar) {
     let started = cluster
         .log_start_with(&archive.url(), &["--with-base"])
         .json();
-    assert!(started["notes"].to_string().contains("data of TiDB"));
+    assert!(started["notes"].to_string().contains("TiDB data"));
     let sidecar = Sidecar::start_with(&cluster, lines);
     (cluster, client, archive, sidecar)
 }
@@ -36,7 +36,7 @@ fn a_restore_is_not_verified_with_an_open_ddl_job_or_after_a_change_of_the_schem
     client.delete(DDL_JOB);
     let changed = client.now();
     cluster.wait_checkpoint(changed);
-    assert!(cluster.run(&["check"]).stdout.contains("data of TiDB"));
+    assert!(cluster.run(&["check"]).stdout.contains("TiDB data"));
     sidecar.stop();
 
     let verified = restore(&archive, unchanged);
@@ -51,7 +51,7 @@ fn a_restore_is_not_verified_with_an_open_ddl_job_or_after_a_change_of_the_schem
         verified.stderr
     );
     for (at, reason) in [
-        (queued, "a DDL job"),
+        (queued, "a TiDB DDL job"),
         (changed, "has changed since the snapshot"),
     ] {
         let ran = restore(&archive, at);

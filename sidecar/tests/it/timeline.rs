@@ -307,7 +307,7 @@ fn keys_that_bypassed_a_log_of_tikv_are_missed_although_it_has_no_meta() {
     let at = archive.world.checkpoint.to_string();
     archive
         .run(&["verify", "restore", "--at", &at])
-        .fails_with(22, &["past the log"]);
+        .fails_with(22, &["bypassing the log"]);
 }
 
 #[test]

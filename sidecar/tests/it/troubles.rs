@@ -96,7 +96,7 @@ fn a_log_that_lost_history_before_its_end_is_not_reported_as_finished() {
 
     let sidecar = Sidecar::start(&cluster);
     sidecar.wait_status("\"gap\":true");
-    let refused = "nothing can follow the lost history";
+    let refused = "cannot continue after the lost history";
     wait_until(refused, || sidecar.said().contains(refused));
     let page = sidecar.page("/status.json");
     assert!(!page.contains("\"state\":\"finished\""), "{page}");
@@ -256,7 +256,9 @@ fn an_archive_that_lost_its_backupmeta_is_restored_and_gets_it_back() {
 
     let sidecar = Sidecar::start(&source);
     sidecar.wait_status("PITR1401");
-    sidecar.wait_status("`log stop`, then `log start` with the same storage");
+    sidecar.wait_status(
+        "then `tikv-pitr log start -u PD:2379 --task-name NAME -s URL` with the same storage",
+    );
     sidecar.stop();
     assert_eq!(source.run(&["log", "stop", "--task-name", "t"]).code, 0);
     assert_eq!(source.log_start(&archive.url()).json()["restarted"], true);

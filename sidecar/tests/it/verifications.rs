@@ -60,7 +60,7 @@ fn a_cluster_that_lacks_one_write_of_its_log_is_told_from_the_others() {
     assert!(status.contains("verify live: failed in "), "{status}");
     let other = Cluster::start();
     let refused = other.run(&["verify", "live", "-s", &archive.url()]);
-    refused.fails_with(11, &["the log is of cluster"]);
+    refused.fails_with(11, &["the log belongs to cluster"]);
 }
 
 #[test]

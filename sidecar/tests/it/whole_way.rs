@@ -109,7 +109,7 @@ fn a_restore_of_the_changes_alone_says_that_older_data_is_missing_and_how_it_com
     client.write(&[("demo/older".to_owned(), Some(b"v".to_vec()))]);
     let started = source.log_start(&archive.url());
     assert!(
-        started.stderr.contains("`--with-base`"),
+        started.stderr.contains("`tikv-pitr snapshot create"),
         "{}",
         started.stderr
     );

@@ -152,7 +152,7 @@ class Times(unittest.TestCase):
         self.volume.place.tikv_pitr("snapshot", "create", "-u", self.volume.cluster.pd, "--task-name", "demo")
         self.volume.run("log", "truncate", "--until", self.volume.logged(), "--yes")
         shutil.rmtree(self.folder)
-        self.assertIn("may have begun before", self.recover("--to", self.copy))
+        self.assertIn("may have started before", self.recover("--to", self.copy))
 
 
 class LargeFolder(unittest.TestCase):

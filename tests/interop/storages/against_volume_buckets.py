@@ -70,14 +70,14 @@ class DeletedContents(unittest.TestCase):
         self.assertEqual((code, states, total["keeps_deleted"]), (0, {}, False))
         self.assertEqual(total["files"]["intact"]["count"], 6)
 
-        self.assertIn("the bucket does not keep them after that", self.said_of_volume(source))
+        self.assertIn("the bucket does not retain them after that", self.said_of_volume(source))
         for folder, then in (("gone", minio.keep_deleted), ("hidden", lambda: None)):
             volume.webdav(lambda dav, folder=folder: dav.must("DELETE", folder))
             volume.juicefs("gc", "--delete", volume.url)
             then()
-        self.assertIn("the bucket keeps them after that", self.said_of_volume(source))
+        self.assertIn("the bucket retains them after that", self.said_of_volume(source))
         minio.forget_deleted_after(30)
-        self.assertIn("the bucket keeps them for 30 days more", self.said_of_volume(source))
+        self.assertIn("the bucket retains them for 30 more days", self.said_of_volume(source))
         sidecar.wait_checkpoint(sidecar.now())
         code, states, total = self.check(at)
         self.assertEqual((code, total["keeps_deleted"], total["kept_days"]), (20, True, 30))

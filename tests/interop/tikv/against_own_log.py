@@ -46,7 +46,7 @@ class Faults(WithOwnLog):
         self.fleet.verb(
             "log", "start", "--task-name", "t", "-s", minio.url("pitr/log"), "--source", "builtin", "--with-base", *LOG_START_FLAGS
         )
-        self.assertNotIn("--with-base", self.say("status")[0])
+        self.assertNotIn("snapshot create", self.say("status")[0])
         self.write(b"newer")
         self.wait_logged()
         print(f"  first checkpoint: after {time.monotonic() - began:.0f} s", flush=True)
@@ -58,7 +58,7 @@ class Faults(WithOwnLog):
         wait_until("the page has a flush", 30, lambda: "last flush none yet" not in self.page("/"))
 
         end(self.coordinator, signal.SIGKILL)
-        self.wait_status("no process coordinates that")
+        self.wait_status("no process coordinates it")
         self.start_coordinator()
         self.wait_status("protected: yes")
 

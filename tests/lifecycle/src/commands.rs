@@ -26,7 +26,7 @@ use crate::world::DAY_MS;
 use crate::{Bug, Invariant, Violation, World};
 
 /// The advice that the model follows by itself.
-const REPEAT: &str = "give the same command again";
+const REPEAT: &str = "run the command again";
 /// Each repetition may find one more damaged snapshot.
 const MAX_REPETITIONS: usize = 12;
 

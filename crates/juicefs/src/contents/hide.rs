@@ -45,8 +45,9 @@ pub async fn hide(
     let now = cluster.now().await?;
     let Some(setting) = juicefs::setting_value(cluster, volume, now).await? else {
         let what = format!("the cluster has no JuiceFS volume {volume:?}");
-        return Err(Failure::new(Code::UnknownBucket, what)
-            .action("specify the volume whose contents were undeleted, by the path in its metadata URL"));
+        return Err(Failure::new(Code::UnknownBucket, what).action(
+            "specify the volume whose contents were undeleted, by the path in its metadata URL",
+        ));
     };
     let bucket = Bucket::open(&setting, url, clouds)?;
     let readers =

@@ -119,8 +119,9 @@ impl Tree<'_> {
                         let what = format!(
                             "more than {MAX_EVENTS} names changed below {path} in that time"
                         );
-                        return Err(Failure::new(Code::BadTime, what)
-                            .action("search a shorter interval that includes the first deletions"));
+                        return Err(Failure::new(Code::BadTime, what).action(
+                            "search a shorter interval that includes the first deletions",
+                        ));
                     }
                 }
             }

@@ -226,7 +226,8 @@ impl From<SeatError> for Failure {
             SeatError::Taken { store_id, by } => store_taken(*store_id, by),
             SeatError::Unknown { source, .. } => {
                 let code = Failure::from(source.clone()).code;
-                Failure::from_error(code, &error).effect("no progress is published; capture continues")
+                Failure::from_error(code, &error)
+                    .effect("no progress is published; capture continues")
             }
         }
     }
@@ -291,7 +292,7 @@ mod tests {
             .collect();
         assert_eq!(seen, [(1, "a:1", false), (2, "b:1", true), (7, "", true)]);
         let lines = table(&all.iter().map(|s| s.task("t")).collect::<Vec<_>>(), "");
-        assert!(lines[1].contains("none") && lines[1].contains("in touch with PD"));
+        assert!(lines[1].contains("none") && lines[1].contains("connected to PD"));
         assert!(lines[2].contains("b:9") && lines[2].contains("not loaded"));
     }
 
@@ -309,10 +310,10 @@ mod tests {
         let shown = table(&task_on_stores(&all, "t"), "");
         assert!(shown[1].ends_with("running"), "{shown:?}");
         assert!(
-            shown[2].ends_with("that of store 1 reads it too"),
+            shown[2].ends_with("captured by the sidecar of store 1"),
             "{shown:?}"
         );
-        assert!(shown[3].contains("in touch with PD"), "{shown:?}");
+        assert!(shown[3].contains("connected to PD"), "{shown:?}");
         assert_eq!(task_on_stores(&all, "other")[1].read_from, None);
     }
 

@@ -22,6 +22,7 @@ use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::json;
+use crate::foundation::plural::counted;
 use crate::ranges::RawRange;
 use crate::source::Source;
 
@@ -97,7 +98,12 @@ impl fmt::Display for RawKeys {
             _ => f.write_str("none found")?,
         }
         let (keys, seen, all) = (self.keys, self.regions_seen, self.regions);
-        write!(f, "; checked {keys} keys in {seen} of {all} regions")
+        write!(
+            f,
+            "; checked {} in {seen} of {}",
+            counted(keys, "key"),
+            counted(all, "region")
+        )
     }
 }
 
@@ -166,7 +172,7 @@ mod tests {
         };
         let seen = |search: &RawSearch| RawKeys::new(search, Ts::new(7));
         assert_eq!(seen(&search).note(), None);
-        let all = "none found; looked at 300 keys in 2 of 2 regions";
+        let all = "none found; checked 300 keys in 2 of 2 regions";
         assert_eq!(seen(&search).to_string(), all);
         search.regions = 3;
         assert!(seen(&search).note().unwrap().contains("2 of 3 regions"));

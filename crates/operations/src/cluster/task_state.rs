@@ -6,6 +6,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::foundation::plural::counted;
 use crate::time;
 
 /// Where a task stands on this store.
@@ -59,7 +60,7 @@ impl TaskState {
         };
         // A reason is a whole failure in one line: what, effect, action.
         let what = reason.split("; ").next().unwrap_or_default();
-        let shown = format!("failing since {since} ({attempts} times)");
+        let shown = format!("failing since {since} ({})", counted(attempts, "time"));
         if known.contains(what) {
             shown
         } else {
@@ -76,7 +77,11 @@ impl fmt::Display for TaskState {
                 since,
                 attempts,
                 ..
-            } => write!(f, "failing since {since} ({attempts} times): {reason}"),
+            } => write!(
+                f,
+                "failing since {since} ({}): {reason}",
+                counted(attempts, "time")
+            ),
             state => f.write_str(state.name()),
         }
     }

@@ -59,7 +59,8 @@ fn read(file: &Path) -> Result<Vec<u8>, Failure> {
     let failed = |why: String| Failure::of_path(Code::BadKeyFile, file, why);
     let text = std::fs::read(file).and_then(pitr_format::text::decode);
     let text = text.map_err(|error| failed(error.to_string()))?;
-    hex::decode(text.trim()).map_err(|_| failed("it contains characters other than hex digits".to_owned()))
+    hex::decode(text.trim())
+        .map_err(|_| failed("it contains characters other than hex digits".to_owned()))
 }
 
 /// The key in a file, for a method as BR names it, such as `aes256-ctr`.
@@ -70,8 +71,9 @@ pub fn data_key(method: &str, file: &Path) -> Result<Option<CipherKey>, Failure>
         "aes192-ctr" => EncryptionMethod::Aes192Ctr,
         "aes256-ctr" => EncryptionMethod::Aes256Ctr,
         _ => {
-            let what =
-                format!("{method:?} is not one of aes128-ctr, aes192-ctr, aes256-ctr and plaintext");
+            let what = format!(
+                "{method:?} is not one of aes128-ctr, aes192-ctr, aes256-ctr and plaintext"
+            );
             return Err(Failure::new(Code::BadKeyFile, what));
         }
     };

@@ -33,6 +33,21 @@ pub fn plan_failure(error: PlanError) -> Failure {
                 time::line(max)
             ))
             .action("choose a time inside the window"),
+        PlanError::NoCheckpoint { uri } => {
+            let what = "waiting for the first flush: the archive has no checkpoint yet";
+            Failure::new(code, what).at(uri).effect("nothing can be checked or restored yet").action(
+                "try again after the first flush; `tikv-pitr log status -u PD:2379` shows the progress. If this is \
+                 a copy of an archive, also copy `v1/global_checkpoint/`",
+            )
+        }
+        // The planner reports its temporary files as a storage without a URL.
+        PlanError::Storage(error) if error.action == "write" && !error.uri.contains("://") => {
+            let what = format!("cannot write a temporary file: {}", error.detail);
+            Failure::new(Code::BadTempDir, what)
+                .at(error.path)
+                .effect("nothing was written")
+                .action("set `--temp-dir` to a writable directory with enough free space")
+        }
         PlanError::Damage(_) => {
             failure.action("`tikv-pitr verify data -s URL` lists all damaged objects")
         }
@@ -79,7 +94,7 @@ pub(crate) fn target_error(failure: &Failure) -> TargetError {
 
 /// The failure of a restore that a signal ended.
 pub fn interrupted(touched: bool, written: u64) -> Failure {
-    let failure = Failure::new(Code::Interrupted, "the restore was interrupted by a signal");
+    let failure = Failure::new(Code::Interrupted, "the restore was ended by a signal");
     partial(failure, touched, written)
 }
 
@@ -172,5 +187,19 @@ mod tests {
                 assert!(failure.what.contains("No space left"), "{failure}");
             }
         }
+    }
+
+    #[test]
+    fn a_read_only_temporary_directory_is_not_a_wrong_storage_url() {
+        let failure = plan_failure(PlanError::Storage(pitr_storage::StorageError {
+            kind: pitr_storage::StorageErrorKind::InvalidConfig,
+            action: "write",
+            path: "/tmp/x".to_owned(),
+            uri: "the directory for temporary files".to_owned(),
+            detail: "Read-only file system".to_owned(),
+        }));
+        assert_eq!(failure.code, Code::BadTempDir);
+        assert!(failure.action.contains("`--temp-dir`"), "{failure}");
+        assert!(failure.what.contains("Read-only"), "{failure}");
     }
 }

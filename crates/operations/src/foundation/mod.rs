@@ -6,6 +6,7 @@ pub mod encrypted;
 pub mod failure;
 pub mod failures;
 pub mod json;
+pub mod plural;
 pub mod ranges;
 pub mod source;
 pub mod storage;

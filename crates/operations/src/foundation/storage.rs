@@ -1,6 +1,7 @@
 //! What the storage of an archive is called, and how its errors end an operation.
 
 use std::error::Error;
+use std::path::{Path, PathBuf};
 
 use pitr_format::Class;
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo, storage_backend::Backend};
@@ -72,6 +73,28 @@ pub fn quoted(url: &str) -> String {
     } else {
         format!("'{}'", url.replace('\'', "'\\''"))
     }
+}
+
+/// Whether the storage `inner` is a folder below `outer`. Both are given by their URLs without credentials.
+pub(crate) fn is_inside(inner: &str, outer: &str) -> bool {
+    let resolve = |url: &str| {
+        if let Ok(Location::Local(directory)) = Location::parse(url) {
+            return (without_links(&directory), String::new());
+        }
+        let (place, endpoint) = url.split_once('?').unwrap_or((url, ""));
+        (PathBuf::from(place), endpoint.to_owned())
+    };
+    let ((inner, inner_endpoint), (outer, outer_endpoint)) = (resolve(inner), resolve(outer));
+    inner_endpoint == outer_endpoint && inner != outer && inner.starts_with(outer)
+}
+
+/// Resolves the symbolic links in the part of a path that exists.
+pub(crate) fn without_links(path: &Path) -> PathBuf {
+    let resolved = path.ancestors().find_map(|existing| {
+        let rest = path.strip_prefix(existing).ok()?;
+        Some(existing.canonicalize().ok()?.join(rest))
+    });
+    resolved.unwrap_or_else(|| path.to_owned())
 }
 
 /// `None` if the object or the directory does not exist.
@@ -184,5 +207,21 @@ mod tests {
         };
         assert_eq!(exit(StorageErrorKind::PermissionDenied), Exit::Auth);
         assert_eq!(exit(StorageErrorKind::Transient), Exit::TryAgain);
+    }
+
+    #[test]
+    fn a_folder_is_inside_its_storage_under_any_name() {
+        assert!(is_inside("s3://b/prod/copy", "s3://b/prod"));
+        assert!(!is_inside("s3://b/prod2", "s3://b/prod"));
+        assert!(!is_inside(
+            "s3://b/prod/copy?endpoint=http://other",
+            "s3://b/prod"
+        ));
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("log")).unwrap();
+        std::os::unix::fs::symlink("log", dir.path().join("link")).unwrap();
+        let url = |name: &str| format!("local://{}/{name}", dir.path().display());
+        assert!(is_inside(&url("link/new/copy"), &url("log")));
+        assert!(!is_inside(&url("log2"), &url("log")));
     }
 }

@@ -42,7 +42,6 @@ pub async fn retention(setting: &[u8], clouds: &CloudAccess) -> Result<Retention
 }
 
 fn unknown(why: String) -> Failure {
-    Failure::new(Code::UnknownBucket, why).action(
-        "specify the bucket with `--bucket` and a storage URL: `s3://BUCKET?endpoint=URL`",
-    )
+    Failure::new(Code::UnknownBucket, why)
+        .action("specify the bucket with `--bucket` and a storage URL: `s3://BUCKET?endpoint=URL`")
 }

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::bucket;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
+use crate::foundation::plural::counted;
 use crate::juicefs::{self, Setting};
 
 /// How long a bucket is asked.
@@ -56,7 +57,11 @@ impl KeptContents {
             Ok(Retention::Nothing) => (Some(false), None, None),
             Ok(Retention::Days(days)) => (Some(true), Some(days), None),
             Ok(Retention::Unlimited) => (Some(true), None, None),
-            Ok(Retention::Unknown) => (None, None, Some("it does not report this setting".to_owned())),
+            Ok(Retention::Unknown) => (
+                None,
+                None,
+                Some("it does not report this setting".to_owned()),
+            ),
             Err(why) => (None, None, Some(why)),
         };
         KeptContents {
@@ -81,7 +86,10 @@ impl KeptContents {
         }
         let reach = match window {
             0 => String::new(),
-            days => format!(", and the volume can be restored to {days} days ago"),
+            days => format!(
+                ", and the volume can be restored to {} ago",
+                counted(days, "day")
+            ),
         };
         Some(format!(
             "{self}{reach}: files from an earlier point in time would be restored without their contents"
@@ -91,13 +99,17 @@ impl KeptContents {
 
 impl fmt::Display for KeptContents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let trash = self.trash_days;
+        let trash = counted(self.trash_days, "day");
         write!(
             f,
-            "the contents of deleted files stay for {trash} days (`trash-days`), and "
+            "the contents of deleted files are retained for {trash} (`trash-days`), and "
         )?;
         match (self.keeps_deleted, self.kept_days, &self.problem) {
-            (Some(true), Some(days), _) => write!(f, "the bucket keeps them for {days} days more"),
+            (Some(true), Some(days), _) => write!(
+                f,
+                "the bucket retains them for {}",
+                counted(days, "more day")
+            ),
             (Some(true), None, _) => f.write_str("the bucket retains them after that"),
             (Some(false), ..) => f.write_str("the bucket does not retain them after that"),
             (None, _, problem) => {

@@ -121,7 +121,9 @@ fn failure(error: SortError) -> Failure {
     let failure = Failure::from_error(code, &error)
         .effect("the log is unchanged, and previously sorted parts are retained");
     match error {
-        SortError::Encrypted(_) => failure.action("no action is needed: restores read the unsorted log"),
+        SortError::Encrypted(_) => {
+            failure.action("no action is needed: restores read the unsorted log")
+        }
         _ => failure,
     }
 }

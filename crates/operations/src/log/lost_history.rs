@@ -63,7 +63,9 @@ pub async fn skip(
     let from = cluster.now().await?;
     if from >= task.end_ts() {
         let end = time::line(task.end_ts());
-        let what = format!("the log was set to end at {end}, so it cannot continue after the lost history");
+        let what = format!(
+            "the log was set to end at {end}, so it cannot continue after the lost history"
+        );
         return Err(Failure::new(Code::HistoryGone, what));
     }
     let id = gc_holds::pause_service(&task.name);

@@ -291,7 +291,7 @@ mod tests {
         assert!(
             missing("v", &Histories::new(), Ts::new(1))
                 .what
-                .ends_with("no volume at that moment")
+                .ends_with("no volume at that point in time")
         );
     }
 }

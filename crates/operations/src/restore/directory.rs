@@ -198,7 +198,7 @@ mod tests {
             begin(directory.path(), &identity(2)).unwrap();
             let refusal = begin(directory.path(), &identity(3)).unwrap_err();
             assert!(
-                refusal.what.contains("another point in time"),
+                refusal.what.contains("a different point in time"),
                 "{}",
                 refusal.what
             );

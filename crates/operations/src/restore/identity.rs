@@ -129,7 +129,10 @@ impl Identity {
         let (own, other) = (&self.subject, &asked.subject);
         let log_start_ts = asked.scope.as_ref().map(|scope| scope.log_start_ts);
         if !self.is_from(&asked.archive, other.source_cluster, log_start_ts) {
-            return Some(format!("it reads a different archive than {}", asked.archive));
+            return Some(format!(
+                "it reads a different archive than {}",
+                asked.archive
+            ));
         }
         if let (Some(own), Some(other)) = (self.keys(), asked.keys())
             && own != other
@@ -243,10 +246,12 @@ mod tests {
     fn every_difference_is_named() {
         type Change = fn(&mut Subject, &mut Scope);
         let changes: [(&str, Change); 7] = [
-            ("another archive", |subject, _| subject.source_cluster = 8),
-            ("another archive", |_, scope| scope.log_start_ts = 11),
+            ("a different archive", |subject, _| {
+                subject.source_cluster = 8
+            }),
+            ("a different archive", |_, scope| scope.log_start_ts = 11),
             ("the keys", |_, scope| scope.ranges[0].1 = "63".to_owned()),
-            ("--restored-ts 470000000000000001", |subject, _| {
+            ("--at 470000000000000001", |subject, _| {
                 subject.restored_ts -= 1;
             }),
             ("not with the log alone", |subject, _| {

@@ -22,6 +22,7 @@ mod balance;
 pub mod checks;
 pub mod directory;
 pub mod estimate;
+mod full_stores;
 pub mod identity;
 pub mod import_mode;
 pub mod juicefs_counters;

@@ -462,7 +462,7 @@ async fn rename_next_files(
     };
     let renamed = tokio::select! {
         renamed = renaming => renamed,
-        () = stopped => Err(Failure::new(Code::Interrupted, "interrupted by a signal")),
+        () = stopped => Err(Failure::new(Code::Interrupted, "ended by a signal")),
     };
     renamed.map_err(|failure| {
         let what = format!(
@@ -536,9 +536,9 @@ async fn record(restored: &Restored) {
         verb: "restore point",
         until: restored.plan.restored,
         outcome: match restored.log_report() {
-            None => "restored, but not verified",
+            None => "restored, but not proved",
             Some(report) if report.verified => "restored",
-            Some(_) => "the restored data differs from the archive",
+            Some(_) => "not restored as the archive has it",
         },
         holes: Vec::new(),
         is_whole: false,

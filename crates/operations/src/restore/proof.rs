@@ -16,6 +16,7 @@ use crate::cluster::Cluster;
 use crate::cluster::scan;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::plural::counted;
 use crate::juicefs;
 use crate::ranges::{self, RawRange};
 
@@ -117,7 +118,7 @@ pub fn judge(proof: &Proof, expected: &ScanDigest) -> Result<(), Failure> {
     if proof.holds(expected) {
         return Ok(());
     }
-    let line = |digest: &ScanDigest| format!("{digest} over {} keys", digest.count());
+    let line = |digest: &ScanDigest| format!("{digest} over {}", counted(digest.count(), "key"));
     let (what, seen) = match proof.then == *expected {
         true => (
             "the current data of the target differs from its data at the restored time: it already had newer records, \
@@ -164,8 +165,8 @@ pub fn unverified(
     }
     .effect("the record digests match; the data visible to clients was not compared")
     .action(format!(
-        "run `tikv-pitr verify scan -u PD:2379{at}{part}` on the target; it must show {expected} over {} keys",
-        expected.count()
+        "run `tikv-pitr verify scan -u PD:2379{at}{part}` on the target; it must show {expected} over {}",
+        counted(expected.count(), "key")
     ))
 }
 

@@ -211,7 +211,7 @@ impl Ledger for ProvenLedger<'_> {
         }
         let proven = tokio::select! {
             proof = self.prove(&partition) => proof,
-            () = self.stop.clone() => Err(Failure::new(Code::Interrupted, "interrupted by a signal")),
+            () = self.stop.clone() => Err(Failure::new(Code::Interrupted, "ended by a signal")),
         };
         if let Ok(proof) = &proven {
             self.ledger.set_volumes(partition.partition, &proof.volumes);

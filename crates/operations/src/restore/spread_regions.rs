@@ -17,6 +17,7 @@ use super::balance;
 use crate::cluster::Cluster;
 use crate::cluster::pages;
 use crate::failure::Failure;
+use crate::foundation::plural::counted;
 
 /// Regions in one request to PD.
 const SCATTERED_AT_ONCE: usize = 128;
@@ -100,7 +101,10 @@ fn movable(regions: &[Region], ranges: &[EncodedRange]) -> Vec<u64> {
 async fn wait_until_placed(cluster: &Cluster, mut moving: Vec<u64>, until: Instant) {
     while !moving.is_empty() {
         if Instant::now() > until {
-            tracing::warn!("PD is still moving replicas of {} regions", moving.len());
+            tracing::warn!(
+                "PD is still moving replicas of {}",
+                counted(moving.len(), "region")
+            );
             return;
         }
         let asked = stream::iter(moving).map(async |region| {

@@ -75,7 +75,7 @@ impl Staging {
             .iter()
             .any(|read| place::overlap(&real, &real_place(read)))
         {
-            return Err(in_the_way("it contains the archive"));
+            return Err(in_the_way("it overlaps the archive"));
         }
         let storage = clouds.open(&location)?;
         for name in [object_name::BACKUP_LOCK, object_name::BACKUP_META] {
@@ -95,12 +95,7 @@ fn real_place(backend: &StorageBackend) -> StorageBackend {
     let Some(Backend::Local(local)) = &backend.backend else {
         return backend.clone();
     };
-    let path = Path::new(&local.path);
-    let real = path.ancestors().find_map(|known| {
-        let rest = path.strip_prefix(known).ok()?;
-        Some(known.canonicalize().ok()?.join(rest))
-    });
-    let path = real.unwrap_or_else(|| path.to_owned());
+    let path = crate::storage::without_links(Path::new(&local.path));
     StorageBackend {
         backend: Some(Backend::Local(Local {
             path: path.to_string_lossy().into_owned(),

@@ -27,6 +27,7 @@ use tokio::time::timeout;
 
 use super::balance;
 use super::checks;
+use super::full_stores::FullStores;
 use super::registration::Registration;
 use super::scheduling::PausedScheduling;
 use super::snapshot_fetch::SnapshotFetch;
@@ -63,6 +64,7 @@ pub struct ClusterTarget<'a> {
     looked_at: OnceCell<()>,
     scheduling: OnceCell<PausedScheduling>,
     refusal: OnceLock<Failure>,
+    full_stores: FullStores,
 }
 
 impl<'a> ClusterTarget<'a> {
@@ -82,6 +84,7 @@ impl<'a> ClusterTarget<'a> {
             looked_at: OnceCell::new(),
             scheduling: OnceCell::new(),
             refusal: OnceLock::new(),
+            full_stores: FullStores::default(),
         }
     }
 
@@ -159,6 +162,23 @@ impl<'a> ClusterTarget<'a> {
             .map_err(refused)
     }
 
+    async fn ingest_once(
+        &self,
+        region: &TargetRegion,
+        ssts: &[SstFile],
+    ) -> Result<(), TargetError> {
+        let region = self.unchanged(region).await?;
+        if self.writes_transactions {
+            let may_write = || self.may_write();
+            return transactions::write(self.cluster, &self.import, region, ssts, may_write).await;
+        }
+        let mut metas = Vec::with_capacity(ssts.len());
+        for file in ssts {
+            metas.push(self.bring(region, file).await?);
+        }
+        self.multi_ingest(region, metas).await
+    }
+
     async fn bring(&self, region: &Region, file: &SstFile) -> Result<SstMeta, TargetError> {
         let meta = describe(region, file).await?;
         if let Some(staged) = self.sources.staged {
@@ -218,16 +238,9 @@ impl Target for ClusterTarget<'_> {
     }
 
     async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        let region = self.unchanged(region).await?;
-        if self.writes_transactions {
-            let may_write = || self.may_write();
-            return transactions::write(self.cluster, &self.import, region, ssts, may_write).await;
-        }
-        let mut metas = Vec::with_capacity(ssts.len());
-        for file in ssts {
-            metas.push(self.bring(region, file).await?);
-        }
-        self.multi_ingest(region, metas).await
+        self.full_stores
+            .retry(|| self.ingest_once(region, ssts))
+            .await
     }
 
     async fn can_fetch(&self, snapshot: &Base) -> bool {
@@ -252,11 +265,15 @@ impl Target for ClusterTarget<'_> {
             return Err(TargetError::new(Class::Permanent, what));
         };
         for files in files.chunks(FILES_OF_AN_INGEST) {
-            let region = self.unchanged(region).await?;
-            let metas = fetch.fetch(region, keys, snapshot, files).await?;
-            if !metas.is_empty() {
-                self.multi_ingest(region, metas).await?;
-            }
+            let write = move || async move {
+                let region = self.unchanged(region).await?;
+                let metas = fetch.fetch(region, keys, snapshot, files).await?;
+                if metas.is_empty() {
+                    return Ok(());
+                }
+                self.multi_ingest(region, metas).await
+            };
+            self.full_stores.retry(write).await?;
         }
         Ok(())
     }

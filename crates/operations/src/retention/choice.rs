@@ -8,6 +8,7 @@ use pitr_archive::open::Recoverable;
 use pitr_format::Ts;
 
 use super::Keep;
+use crate::foundation::plural::counted;
 use crate::time;
 use crate::timeline::holds::Hold;
 use crate::timeline::recovery_window::RecoveryWindow;
@@ -78,8 +79,9 @@ impl History {
         let is_enough = |kept: &[Ts]| before.truncated(kept, log_alone).includes(&before, from);
         let mut kept = self.starting_at(choice.log_begins, None).kept;
         if !is_enough(&kept) {
-            let note = "nothing is deleted, because a retained point in time could no longer be restored"
-                .to_owned();
+            let note =
+                "nothing is deleted, because a retained point in time could no longer be restored"
+                    .to_owned();
             return self.starting_at(None, Some(note));
         }
         for unwanted in kept
@@ -156,11 +158,12 @@ impl History {
             days > 1 && time::lag(self.log.to, first).as_secs() / DAY.as_secs() < days as u64;
         let note = if count < days {
             Some(format!(
-                "{count} days have a snapshot, fewer than {days}: nothing of the log goes"
+                "the archive has snapshots of {}, fewer than {days}: no log files are deleted",
+                counted(count, "day")
             ))
         } else {
             is_short.then(|| {
-                format!("the history is shorter than {days} days: nothing of the log goes")
+                format!("the history is shorter than {days} days: no log files are deleted")
             })
         };
         Choice {

@@ -30,8 +30,10 @@ pub(super) async fn check_first_snapshot(
     Err(Failure::new(Code::ArchiveDamaged, what)
         .at(format!("{} in {}", damage.object, timeline.info().uri))
         .effect("nothing was removed")
-        .action("run the command again: it retains the data that can replace this snapshot. \
-         `tikv-pitr snapshot create --from-archive -s URL` creates a new snapshot from that data"))
+        .action(
+            "run the command again: it retains the data that can replace this snapshot. \
+         `tikv-pitr snapshot create --from-archive -s URL` creates a new snapshot from that data",
+        ))
 }
 
 /// Keeps the snapshots between two that stay, unless the earlier of these and the log give the same data as the last one between them.

@@ -256,8 +256,7 @@ fn refuse_unproven(plan: &CheckedState) -> Result<(), Failure> {
         return Ok(());
     }
     let why = doubt.map_or(String::new(), |doubt| format!(": {doubt}"));
-    let what =
-        format!("the completeness of the log since the last snapshot is not proven{why}");
+    let what = format!("the completeness of the log since the last snapshot is not proven{why}");
     Err(Failure::new(Code::LogNotProven, what).at(&plan.slices.uri))
 }
 

@@ -30,7 +30,7 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::failures::restore_failure;
 use crate::snapshot::backup::missing_file;
-use crate::storage::if_exists;
+use crate::storage::{if_exists, is_inside};
 use crate::time;
 use crate::timeline::base;
 use crate::timeline::meanwhile::Watch;
@@ -177,6 +177,10 @@ impl Export {
                 .effect("nothing was written")
                 .action("choose an empty storage")
         };
+        if is_inside(&self.to.uri(), &self.archive.storage().uri()) {
+            return Err(refused("the destination is inside the archive")
+                .action("choose an empty storage outside the archive"));
+        }
         match Head::read(&self.to, "").await? {
             Some(there) if there == *head => return Ok(()),
             Some(_) => return Err(refused("the storage holds another snapshot")),

@@ -463,7 +463,9 @@ fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
             name,
             Verdict::Fail,
             "the newest state cannot be restored: parts of the archive are missing or damaged",
-            format!("{action} lists them; `tikv-pitr snapshot create -u PD:2379` takes a new snapshot"),
+            format!(
+                "{action} lists them; `tikv-pitr snapshot create -u PD:2379` takes a new snapshot"
+            ),
         ),
         _ if !decided.reaches_the_end() => report.mend(
             name,
@@ -481,7 +483,7 @@ fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
             action,
         ),
         Some(proof) if now.saturating_sub(seconds(&proof.at)) <= OLD_PROOF * HOUR => {
-            report.add(name, format!("{} at {}", proof.outcome, proof.at));
+            report.add(name, describe_proof(&proof.outcome, &proof.at));
         }
         Some(proof) => report.mend(
             name,
@@ -494,13 +496,21 @@ fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
         {
             report.add(name, format!("not checked yet; the first check is due within a day of the start of the log: {action}"));
         }
-        None => report.mend(
-            name,
-            Verdict::Warn,
-            "the archive was never checked",
-            action,
-        ),
+        None => report.mend(name, Verdict::Warn, "the archive was never checked", action),
     }
+}
+
+/// The result of the last check of an archive in words.
+fn describe_proof(outcome: &str, at: &time::Shown) -> String {
+    let result = match outcome {
+        "proven" => "the log is complete",
+        "restored" => "a restore was verified",
+        "unknown" => "no gap was found, but a part of the log has no proof of completeness",
+        "gaps" => "the log had gaps",
+        "damaged" => "objects were damaged",
+        other => other,
+    };
+    format!("{result} (checked at {})", at.to_second())
 }
 
 async fn of_place(report: &mut Report, location: &Location, clouds: &CloudAccess) {
@@ -626,5 +636,12 @@ mod tests {
         assert_eq!(verdicts(&task, checkpoint + 1), Verdict::Fail);
         task.end_ts = checkpoint;
         assert_eq!(verdicts(&task, checkpoint + 1), Verdict::Ok);
+    }
+
+    #[test]
+    fn the_last_proof_is_stated_as_a_result() {
+        let at = time::show(Ts::compose(1_800_000_000_000, 0));
+        assert!(describe_proof("proven", &at).starts_with("the log is complete (checked at 2027-"));
+        assert!(describe_proof("unknown", &at).starts_with("no gap was found, but"));
     }
 }

@@ -228,10 +228,7 @@ fn trouble(task: &TaskReport, lag_limit: Duration) -> Option<Trouble> {
         let what = parts.next().unwrap_or_default();
         return Some(Trouble {
             what: format!("it fails at {}, {what}", list(&[store])),
-            action: parts
-                .nth(1)
-                .unwrap_or("fix the reported cause")
-                .to_owned(),
+            action: parts.nth(1).unwrap_or("fix the reported cause").to_owned(),
         });
     }
     let lag = task.lag_seconds;
@@ -300,7 +297,7 @@ mod tests {
         assert_eq!(line(|_| {}), "protected: yes");
         let begun = line(|task| task.checkpoint = task.start_ts);
         assert!(
-            begun.starts_with("protected: yes; task t: it has just begun"),
+            begun.starts_with("protected: yes; task t: waiting for the first flush"),
             "{begun}"
         );
         let failing = TaskState::Failing {
@@ -353,7 +350,9 @@ mod tests {
                         .push(on_store(3, StateOnStore::Known(failing.clone())));
                 },
             ),
-            ("reached the end", &|task| task.end_ts = task.checkpoint),
+            ("reached its configured end time", &|task| {
+                task.end_ts = task.checkpoint
+            }),
             ("GC removed history", &|task| {
                 task.extra_pause_information = Some(Pause::by_us(None));
                 task.lost_history = true;

@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::plural::counted;
 use crate::ranges::{self, RawRange};
 use crate::time;
 use crate::timeline::archive::oldest_change;
@@ -526,7 +527,7 @@ impl CompletenessReport {
         };
         let more = match open.len() {
             1 => String::new(),
-            n => format!(" (and {} more gaps)", n - 1),
+            n => format!(" (and {})", counted(n - 1, "more gap")),
         };
         let failure = Failure::new(
             Code::ArchiveIncomplete,

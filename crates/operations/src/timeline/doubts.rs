@@ -31,8 +31,8 @@ pub(super) fn unlogged_changes(
 /// What happened, and when.
 pub fn describe_unlogged(change: &UnloggedChange) -> String {
     let what = match change.kind {
-        UnloggedKind::RangeDelete => "a range of keys was deleted without being logged",
-        UnloggedKind::Ingest => "files were ingested without being logged",
+        UnloggedKind::RangeDelete => "a range of keys was deleted, bypassing the log,",
+        UnloggedKind::Ingest => "files were ingested, bypassing the log,",
         UnloggedKind::SchemaChange => "the schema of TiDB changed",
     };
     let (from, to) = (time::show(change.from).local, time::show(change.to).local);

@@ -149,11 +149,12 @@ async fn write(archive: &SharedStorage, name: &str, at: Ts) -> Result<HoldEntry,
 pub async fn release(archive: &Archive, name: &str) -> Result<(), Failure> {
     let is_recorded = archive.catalog().holds.iter().any(|hold| hold.name == name);
     if archive.storage().head(&path(name)?).await?.is_none() && !is_recorded {
-        return Err(
-            Failure::new(Code::ObjectNotFound, format!("there is no pin named {name}"))
-                .at(&archive.info.uri)
-                .action("`tikv-pitr keep -s URL` lists the pins"),
-        );
+        return Err(Failure::new(
+            Code::ObjectNotFound,
+            format!("there is no pin named {name}"),
+        )
+        .at(&archive.info.uri)
+        .action("`tikv-pitr keep -s URL` lists the pins"));
     }
     remove(archive, name).await
 }

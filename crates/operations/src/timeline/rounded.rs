@@ -56,15 +56,21 @@ fn rounding_step(ts: Ts) -> Option<u64> {
 /// `nearby`: `None` if there was too much to read.
 fn text(ts: Ts, nearby: Option<BTreeSet<Ts>>) -> Option<String> {
     let found = match nearby {
-        None => "Commits close to it were not checked, because that would take too long.".to_owned(),
+        None => {
+            "Commits close to it were not checked, because that would take too long.".to_owned()
+        }
         Some(nearby) if nearby.is_empty() => return None,
         Some(nearby) => {
             let (restored, left_out): (Vec<_>, Vec<_>) =
                 nearby.into_iter().partition(|commit| *commit <= ts);
             let restored = (!restored.is_empty())
                 .then(|| format!("Committed just before, and restored: {}.", list(&restored)));
-            let left_out = (!left_out.is_empty())
-                .then(|| format!("Committed just after, and not restored: {}.", list(&left_out)));
+            let left_out = (!left_out.is_empty()).then(|| {
+                format!(
+                    "Committed just after, and not restored: {}.",
+                    list(&left_out)
+                )
+            });
             let found: Vec<_> = restored.into_iter().chain(left_out).collect();
             found.join(" ")
         }
@@ -124,6 +130,6 @@ mod tests {
         assert!(both.contains("not restored: 470630700887572503."));
         assert!(nearby(&[1, 2, 3, 4, 5]).contains("470630700887572003 and 2 more."));
         assert!(!nearby(&[501]).contains("and restored"));
-        assert!(text(ts, None).unwrap().contains("not looked up"));
+        assert!(text(ts, None).unwrap().contains("were not checked"));
     }
 }

@@ -65,7 +65,9 @@ impl Content {
             locker_host: host_name(),
             locker_pid: std::process::id(),
             txn_id: BASE64_STANDARD.encode(Uuid::new_v4()),
-            hint: "`tikv-pitr log truncate -s URL --until TIME` deletes data that is no longer needed".to_owned(),
+            hint:
+                "`tikv-pitr log truncate -s URL --until TIME` deletes data that is no longer needed"
+                    .to_owned(),
             expire_at: (now + LEASE).to_string(),
             process: ProcessName::own(),
         }

@@ -120,7 +120,8 @@ fn refuse_other_cluster(archive: &Archive, cluster_id: u64) -> Result<(), Failur
     let meta = archive.info.backup_meta.as_ref();
     match meta.map(|meta| meta.cluster_id) {
         Some(logged) if logged != cluster_id => {
-            let what = format!("the log belongs to cluster {logged}, but this is cluster {cluster_id}");
+            let what =
+                format!("the log belongs to cluster {logged}, but this is cluster {cluster_id}");
             Err(Failure::new(Code::OtherClustersArchive, what)
                 .at(&archive.info.uri)
                 .effect("nothing was compared"))
@@ -192,10 +193,7 @@ async fn while_gc_is_held<T>(
     let id = format!("tikv-pitr-verify-{}", Uuid::new_v4());
     let reached = gc_holds::hold_after(&cluster.pd, &id, GC_TTL, at).await?;
     if reached > at {
-        let what = format!(
-            "GC has removed the cluster's data as of {}",
-            time::line(at)
-        );
+        let what = format!("GC has removed the cluster's data as of {}", time::line(at));
         return Err(Failure::new(Code::HistoryGone, what)
             .effect("nothing was compared")
             .action("choose a later point in time"));

@@ -14,6 +14,7 @@ use super::live_cluster::{LiveCluster, RangeDifference};
 use super::shown;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::foundation::plural::counted;
 use crate::past::{remove_keys, scan::read_engine};
 
 /// Ranges that differ from the cluster, of which the first are reported.
@@ -57,7 +58,7 @@ impl PartitionChecks {
         };
         let more = match differences.len() - 1 {
             0 => String::new(),
-            more => format!(", and in {more} more ranges"),
+            more => format!(", and in {}", counted(more, "more range")),
         };
         let what = format!(
             "the cluster differs from the archive: {} of the keys in {} differ, the first is {}{more}",
@@ -78,8 +79,10 @@ impl PartitionChecks {
             );
             return Err(Failure::new(Code::TargetDiffers, what)
                 .effect("a restore to this point in time would fail its verification")
-                .action("run `tikv-pitr verify data -s URL`, and report the problem with the output of \
-                 `tikv-pitr diagnose -u PD:2379`"));
+                .action(
+                    "run `tikv-pitr verify data -s URL`, and report the problem with the output of \
+                 `tikv-pitr diagnose -u PD:2379`",
+                ));
         }
         for range in &restored.ranges {
             if let Some(live) = &self.live

@@ -137,7 +137,7 @@ fn snapshots_are_made_of_a_sealed_log_and_not_across_a_range_delete() {
     world.run(&[Step::DeleteRange]).unwrap();
     world.run(&generation).unwrap();
     assert_eq!(newest(&world), before);
-    assert!(open(&world).unwrap().contains("The deleted keys come back"));
+    assert!(open(&world).unwrap().contains("The deleted keys reappear"));
     world.run(&[Step::Snapshot, Step::Flush]).unwrap();
     assert_eq!(open(&world).unwrap(), "");
 }

@@ -348,10 +348,7 @@ async fn check_gc(cluster: &Cluster, head: &Head) -> Result<(), Failure> {
     if !is_history_lost(ts, gc) {
         return Ok(());
     }
-    let what = format!(
-        "GC has passed {}, the time of the snapshot",
-        time::line(ts)
-    );
+    let what = format!("GC has passed {}, the time of the snapshot", time::line(ts));
     Err(passed(what, gc))
 }
 

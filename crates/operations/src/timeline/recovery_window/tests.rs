@@ -251,7 +251,29 @@ fn a_sentence_names_the_newest_stretches() {
     assert_eq!(nothing.sentence(None), "Nothing can be restored yet.");
     let reached = nothing.sentence(Some(&at(7)));
     assert!(
-        reached.contains("does not say what can be restored"),
+        reached.contains("the recovery window cannot be read"),
         "{reached}"
+    );
+}
+
+#[test]
+fn printed_bounds_are_inside_the_window() {
+    let words = |from, to| in_words(&[(from, to)]);
+    let between = |from: String, to: String| format!("to any second from {from} to {to}");
+    for from in [Ts::compose(10_485, 0), Ts::compose(10_000, 1)] {
+        assert_eq!(
+            words(from, Ts::compose(20_999, 3)),
+            between(at(11).to_second(), at(20).to_second())
+        );
+    }
+    let local = |ms| time::show(Ts::compose(ms, 0)).local;
+    let snapshot = Ts::compose(10_485, 2);
+    assert_eq!(
+        words(snapshot, Ts::compose(10_900, 3)),
+        between(local(10_486), local(10_900))
+    );
+    assert_eq!(
+        words(snapshot, snapshot),
+        format!("to {}", time::line(snapshot))
     );
 }
