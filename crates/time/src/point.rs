@@ -47,7 +47,7 @@ pub enum TimeError {
     )]
     RoundedNumber(String),
     /// A day is no moment.
-    #[error("`{text}` has no time of day: paste `{paste}`, or that with the hour that you mean")]
+    #[error("`{text}` has no time of day: use `{paste}`, or change it to the intended time")]
     NoTime {
         /// What was given.
         text: String,
@@ -55,7 +55,7 @@ pub enum TimeError {
         paste: String,
     },
     /// `12/11/2026` is a day of November for some and of December for others.
-    #[error("`{text}` may be either of two days: paste `{day_first}` or `{month_first}`")]
+    #[error("`{text}` is ambiguous: use `{day_first}` or `{month_first}`")]
     TwoDays {
         /// What was given.
         text: String,
@@ -66,8 +66,8 @@ pub enum TimeError {
     },
     /// A local time on a machine whose time zone is unknown.
     #[error(
-        "`{text}` is a time of this machine, whose time zone is unknown: {reason}. Correct that, or add the offset from UTC \
-         to the time, `+08:00` for example"
+        "`{text}` is a local time, but the time zone of this machine is unknown: {reason}. Correct that, or add the \
+         UTC offset to the time, for example `+08:00`"
     )]
     NoLocalZone {
         /// What was given.
@@ -77,7 +77,8 @@ pub enum TimeError {
     },
     /// The abbreviation of a time zone that may mean several.
     #[error(
-        "`{text}`: `{zone}` is not the time zone of this machine then; give the offset from UTC instead, as in `{paste}`"
+        "`{text}`: the time zone `{zone}` is unknown. Replace it with the UTC offset; if the time is local to this \
+         machine, use `{paste}`"
     )]
     ForeignZone {
         /// What was given.
@@ -87,9 +88,21 @@ pub enum TimeError {
         /// The same time in the zone of this machine.
         paste: String,
     },
+    /// The abbreviation of a time zone that is not the zone of this machine.
+    #[error(
+        "`{text}`: `{zone}` is not the time zone of this machine at that time. Use a UTC offset instead: {choices}"
+    )]
+    AmbiguousZone {
+        /// What was given.
+        text: String,
+        /// The abbreviation.
+        zone: String,
+        /// The time in each zone that has this abbreviation.
+        choices: String,
+    },
     /// Clocks that were put back show a time twice, and none of what they skip when they are put forward.
     #[error(
-        "`{text}` is not one moment, the clocks here were changed then: paste `{earlier}` or `{later}`"
+        "`{text}` is ambiguous or does not exist because of a clock change: use `{earlier}` or `{later}`"
     )]
     ClockChange {
         /// What was given.
@@ -100,7 +113,7 @@ pub enum TimeError {
         later: String,
     },
     /// `latest` without any checkpoint.
-    #[error("`latest` means the archive's largest checkpoint, and it has none")]
+    #[error("`latest` means the newest checkpoint of the archive, and it has none")]
     NoLatest,
 }
 
@@ -146,13 +159,14 @@ fn read_at(text: &str, here: &Here) -> Result<(Point, bool), TimeError> {
     if text == "latest" {
         return Ok((Point::Latest, false));
     }
-    if let Some(span) = text.strip_prefix('-') {
+    if let Some(span) = text.strip_prefix('-').or_else(|| text.strip_suffix(" ago")) {
         // `-10M` is ten months, and often meant as minutes.
         let is_open = span.contains('M');
         let span = humantime::parse_duration(span).map_err(|_| unknown(text))?;
         return Ok((Point::Ago(span), is_open));
     }
-    if let Some(number) = read_number(text) {
+    // `date -d` and systemd write Unix time with an `@`.
+    if let Some(number) = read_number(text.strip_prefix('@').unwrap_or(text)) {
         return number;
     }
     let (at, is_open) = match parse_instant(text) {
@@ -414,6 +428,37 @@ mod tests {
     }
 
     #[test]
+    fn times_are_accepted_as_other_programs_print_them() {
+        for (text, utc) in [
+            // Go
+            (
+                "2026-12-16 03:21:33.123456789 +0000 UTC",
+                "2026-12-16T03:21:33.123Z",
+            ),
+            (
+                "2026-12-16 11:21:33 +0800 CST m=+0.01",
+                "2026-12-16T03:21:33Z",
+            ),
+            ("2026-12-16 06:21:33 +0300 +03", "2026-12-16T03:21:33Z"),
+            // systemd
+            ("Wed 2026-12-16 03:21:33 UTC", "2026-12-16T03:21:33Z"),
+            // syslog has no year.
+            ("Dec 16 04:21:33", "2026-12-16T03:21:33Z"),
+            ("Dec 26 04:21:33", "2025-12-26T03:21:33Z"),
+            // Access logs
+            ("[16/Dec/2026:03:21:33 +0000]", "2026-12-16T03:21:33Z"),
+            ("16/Oct/2026:03:21:33 +0000", "2026-10-16T03:21:33Z"),
+            ("2026年12月16日 04:21:33", "2026-12-16T03:21:33Z"),
+            ("@1798255293", "2026-12-26T03:21:33Z"),
+        ] {
+            let read = in_berlin(text).map(|(at, _)| at);
+            assert_eq!(read, Ok(utc.to_owned()), "{text}");
+        }
+        assert_eq!(resolved("5 minutes ago"), resolved("-5m"));
+        assert_eq!(resolved("1 hour ago"), resolved("-1h"));
+    }
+
+    #[test]
     fn a_time_of_day_in_the_hour_of_a_clock_change_is_the_last_one_that_was_shown() {
         let read = |now: &str, text: &str| {
             let now = format!("{now}[Europe/Berlin]");
@@ -527,8 +572,18 @@ mod tests {
     fn an_error_contains_a_time_that_is_accepted() {
         for (text, pastes) in [
             ("2026-12-17", &["2026-12-17 00:00:00+01:00"][..]),
-            ("2026-12-17 20:48 EST", &["2026-12-17 20:48:00+01:00"]),
-            ("2026-12-17 20:48 CEST", &["2026-12-17 20:48:00+01:00"]),
+            ("2026-12-17 20:48 EST", &["2026-12-17 20:48:00-05:00"]),
+            ("2026-12-17 20:48 CEST", &["2026-12-17 20:48:00+02:00"]),
+            ("2026-12-17 20:48 XYZT", &["2026-12-17 20:48:00+01:00"]),
+            (
+                "Sat Dec 26 11:21:33 CST 2026",
+                &["2026-12-26 11:21:33+08:00", "2026-12-26 11:21:33-06:00"],
+            ),
+            // It is 00:30 of the next day in China, and 10:30 in Chicago.
+            (
+                "00:15 CST",
+                &["2026-12-19 00:15:00+08:00", "2026-12-18 00:15:00-06:00"],
+            ),
             // November for some, December for others.
             (
                 "12/11/2026",
@@ -571,6 +626,8 @@ mod tests {
             "10:00 11:00",
             "10:00 AM PM",
             "10:00 UTC CET",
+            "10:00 +0100 UTC",
+            "Feb 30 10:00",
             "10:00 +\u{20AC}1",
             "10:00 ++1",
             "2026-12-17 20:48 Europe/Berlim",

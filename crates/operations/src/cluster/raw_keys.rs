@@ -22,6 +22,7 @@ use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::json;
+use crate::foundation::plural::counted;
 use crate::ranges::RawRange;
 use crate::source::Source;
 
@@ -69,8 +70,7 @@ impl RawKeys {
         if !self.ends_tikv {
             return Ok(());
         }
-        let what = "there are RawKV keys shorter than 8 bytes, and a write to one of them ends a TiKV whose changes are \
-                    captured";
+        let what = "there are RawKV keys shorter than 8 bytes, and a write to one of them crashes a TiKV whose changes are captured";
         Err(Failure::new(Code::ShortRawKeys, what).at(self.to_string()))
     }
 
@@ -78,14 +78,14 @@ impl RawKeys {
     pub fn note(&self) -> Option<String> {
         if self.key.is_some() {
             return Some(format!(
-                "there is RawKV data in the regions of the task ({self}): it is not in the archive, and a write to \
-                 a raw key shorter than 8 bytes ends the TiKV while its changes are tailed"
+                "there is RawKV data in the regions of the task ({self}): it is not in the archive, and a write to a \
+                 raw key shorter than 8 bytes crashes TiKV while its changes are captured"
             ));
         }
         (self.regions_seen < self.regions).then(|| {
             format!(
-                "not every region was looked into for RawKV data ({self}): a write to a raw key shorter than \
-                 8 bytes ends the TiKV while its changes are tailed"
+                "not every region was checked for RawKV data ({self}): a write to a raw key shorter than 8 bytes \
+                 crashes TiKV while its changes are captured"
             )
         })
     }
@@ -98,7 +98,12 @@ impl fmt::Display for RawKeys {
             _ => f.write_str("none found")?,
         }
         let (keys, seen, all) = (self.keys, self.regions_seen, self.regions);
-        write!(f, "; looked at {keys} keys in {seen} of {all} regions")
+        write!(
+            f,
+            "; checked {} in {seen} of {}",
+            counted(keys, "key"),
+            counted(all, "region")
+        )
     }
 }
 
@@ -167,7 +172,7 @@ mod tests {
         };
         let seen = |search: &RawSearch| RawKeys::new(search, Ts::new(7));
         assert_eq!(seen(&search).note(), None);
-        let all = "none found; looked at 300 keys in 2 of 2 regions";
+        let all = "none found; checked 300 keys in 2 of 2 regions";
         assert_eq!(seen(&search).to_string(), all);
         search.regions = 3;
         assert!(seen(&search).note().unwrap().contains("2 of 3 regions"));

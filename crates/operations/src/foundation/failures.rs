@@ -10,7 +10,7 @@ use crate::storage::code_of_storage;
 use crate::time;
 
 /// What to do with a target that holds a part of the data.
-const RESUME: &str = "give the same command again, which resumes the restore";
+const RESUME: &str = "run the command again, which resumes the restore";
 
 /// Why an archive or a moment cannot be restored.
 pub fn plan_failure(error: PlanError) -> Failure {
@@ -33,8 +33,23 @@ pub fn plan_failure(error: PlanError) -> Failure {
                 time::line(max)
             ))
             .action("choose a time inside the window"),
+        PlanError::NoCheckpoint { uri } => {
+            let what = "waiting for the first flush: the archive has no checkpoint yet";
+            Failure::new(code, what).at(uri).effect("nothing can be checked or restored yet").action(
+                "try again after the first flush; `tikv-pitr log status -u PD:2379` shows the progress. If this is \
+                 a copy of an archive, also copy `v1/global_checkpoint/`",
+            )
+        }
+        // The planner reports its temporary files as a storage without a URL.
+        PlanError::Storage(error) if error.action == "write" && !error.uri.contains("://") => {
+            let what = format!("cannot write a temporary file: {}", error.detail);
+            Failure::new(Code::BadTempDir, what)
+                .at(error.path)
+                .effect("nothing was written")
+                .action("set `--temp-dir` to a writable directory with enough free space")
+        }
         PlanError::Damage(_) => {
-            failure.action("`tikv-pitr verify data` lists everything that is damaged")
+            failure.action("`tikv-pitr verify data -s URL` lists all damaged objects")
         }
         _ => failure,
     }
@@ -87,7 +102,7 @@ pub fn interrupted(touched: bool, written: u64) -> Failure {
 pub fn of_volume(failure: Failure, volume: &str) -> Failure {
     let resume = format!("{RESUME}, or remove the volume: `--abort --yes`");
     let action = failure.action.replace(RESUME, &resume);
-    let effect = format!("the volume {volume:?} may hold a part of the data: do not mount it");
+    let effect = format!("the volume {volume:?} may be partially restored: do not mount it");
     failure.effect(effect).action(action)
 }
 
@@ -107,7 +122,7 @@ fn partial(failure: Failure, touched: bool, written: u64) -> Failure {
     }
     failure
         .effect(format!(
-            "the target may hold a part of the data ({written} records are confirmed): do not use it"
+            "the target may be partially restored (confirmed records: {written}): do not use it"
         ))
         .action(RESUME)
 }
@@ -172,5 +187,19 @@ mod tests {
                 assert!(failure.what.contains("No space left"), "{failure}");
             }
         }
+    }
+
+    #[test]
+    fn a_read_only_temporary_directory_is_not_a_wrong_storage_url() {
+        let failure = plan_failure(PlanError::Storage(pitr_storage::StorageError {
+            kind: pitr_storage::StorageErrorKind::InvalidConfig,
+            action: "write",
+            path: "/tmp/x".to_owned(),
+            uri: "the directory for temporary files".to_owned(),
+            detail: "Read-only file system".to_owned(),
+        }));
+        assert_eq!(failure.code, Code::BadTempDir);
+        assert!(failure.action.contains("`--temp-dir`"), "{failure}");
+        assert!(failure.what.contains("Read-only"), "{failure}");
     }
 }

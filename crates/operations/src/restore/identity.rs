@@ -129,7 +129,10 @@ impl Identity {
         let (own, other) = (&self.subject, &asked.subject);
         let log_start_ts = asked.scope.as_ref().map(|scope| scope.log_start_ts);
         if !self.is_from(&asked.archive, other.source_cluster, log_start_ts) {
-            return Some(format!("it reads another archive than {}", asked.archive));
+            return Some(format!(
+                "it reads a different archive than {}",
+                asked.archive
+            ));
         }
         if let (Some(own), Some(other)) = (self.keys(), asked.keys())
             && own != other
@@ -141,7 +144,7 @@ impl Identity {
         if own.restored_ts != other.restored_ts {
             let (time, asked) = (own.restored_ts, line(other.restored_ts));
             return Some(format!(
-                "it restores another point in time than {asked} (`--restored-ts {time}` selects its own)"
+                "it restores a different point in time than {asked} (`--at {time}` selects the original one)"
             ));
         }
         if (own.snapshot_ts, own.start_ts) != (other.snapshot_ts, other.start_ts) {
@@ -150,8 +153,8 @@ impl Identity {
                 ts => format!("the snapshot of {}", line(ts)),
             });
             return Some(format!(
-                "it begins with {own}, not with {other} (if `--base` or `--log-only` cannot select that any more, give it up and restore \
-                 into an empty target)"
+                "it begins with {own}, not with {other} (if `--base` or `--log-only` can no longer select that, abort \
+                 it and restore into an empty target)"
             ));
         }
         let versions = if own.newest_only { "newest" } else { "all" };
@@ -243,10 +246,12 @@ mod tests {
     fn every_difference_is_named() {
         type Change = fn(&mut Subject, &mut Scope);
         let changes: [(&str, Change); 7] = [
-            ("another archive", |subject, _| subject.source_cluster = 8),
-            ("another archive", |_, scope| scope.log_start_ts = 11),
+            ("a different archive", |subject, _| {
+                subject.source_cluster = 8
+            }),
+            ("a different archive", |_, scope| scope.log_start_ts = 11),
             ("the keys", |_, scope| scope.ranges[0].1 = "63".to_owned()),
-            ("--restored-ts 470000000000000001", |subject, _| {
+            ("--at 470000000000000001", |subject, _| {
                 subject.restored_ts -= 1;
             }),
             ("not with the log alone", |subject, _| {

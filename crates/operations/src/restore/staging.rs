@@ -75,12 +75,12 @@ impl Staging {
             .iter()
             .any(|read| place::overlap(&real, &real_place(read)))
         {
-            return Err(in_the_way("the archive lies there"));
+            return Err(in_the_way("it overlaps the archive"));
         }
         let storage = clouds.open(&location)?;
         for name in [object_name::BACKUP_LOCK, object_name::BACKUP_META] {
             if storage.head(name).await?.is_some() {
-                return Err(in_the_way("a log or a backup lies there"));
+                return Err(in_the_way("it contains a log or a snapshot"));
             }
         }
         Ok(Staging {
@@ -95,12 +95,7 @@ fn real_place(backend: &StorageBackend) -> StorageBackend {
     let Some(Backend::Local(local)) = &backend.backend else {
         return backend.clone();
     };
-    let path = Path::new(&local.path);
-    let real = path.ancestors().find_map(|known| {
-        let rest = path.strip_prefix(known).ok()?;
-        Some(known.canonicalize().ok()?.join(rest))
-    });
-    let path = real.unwrap_or_else(|| path.to_owned());
+    let path = crate::storage::without_links(Path::new(&local.path));
     StorageBackend {
         backend: Some(Backend::Local(Local {
             path: path.to_string_lossy().into_owned(),
@@ -220,7 +215,7 @@ impl<'a> Staged<'a> {
         };
         let brought = brought.await;
         if let Err(error) = self.staging.storage.delete(&name).await {
-            tracing::info!(%error, "a staged file stays until the restore ends");
+            tracing::info!(%error, "a staged file remains until the restore ends");
         }
         brought
     }
@@ -238,7 +233,7 @@ impl<'a> Staged<'a> {
             [range.start, range.end].map(hex::encode_upper).join(" to ")
         };
         let (taken, given) = (shown(&taken), shown(&meta.range));
-        let what = format!("store {store_id} took the keys {taken} of a file with {given}");
+        let what = format!("store {store_id} read the keys {taken} from a file with {given}");
         Err(TargetError::new(Class::Permanent, what))
     }
 
@@ -284,7 +279,7 @@ impl<'a> Staged<'a> {
         if !matches!(removed, Ok(Ok(()))) {
             let uri = self.staging.access.location().uri();
             tracing::warn!(
-                "files of the restore stay in {uri}: the next one that uses it removes them"
+                "files of the restore remain in {uri}: the next restore that uses it deletes them"
             );
         }
     }

@@ -30,7 +30,7 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::failures::restore_failure;
 use crate::snapshot::backup::missing_file;
-use crate::storage::if_exists;
+use crate::storage::{if_exists, is_inside};
 use crate::time;
 use crate::timeline::base;
 use crate::timeline::meanwhile::Watch;
@@ -164,7 +164,8 @@ impl Export {
             Failure::new(Code::NoBackupMeta, what)
                 .at(self.archive.storage().uri())
                 .effect("nothing was written")
-                .action("`tikv-pitr base make` makes one")
+                .action("take one with `tikv-pitr snapshot create -u PD:2379`, or create one from the log with \
+                 `tikv-pitr snapshot create --from-archive -s URL`")
         })
     }
 
@@ -176,6 +177,10 @@ impl Export {
                 .effect("nothing was written")
                 .action("choose an empty storage")
         };
+        if is_inside(&self.to.uri(), &self.archive.storage().uri()) {
+            return Err(refused("the destination is inside the archive")
+                .action("choose an empty storage outside the archive"));
+        }
         match Head::read(&self.to, "").await? {
             Some(there) if there == *head => return Ok(()),
             Some(_) => return Err(refused("the storage holds another snapshot")),
@@ -225,11 +230,11 @@ impl Export {
         let temp = Arc::new(created.map_err(|error| self.disk(&error))?);
         let read = self.read(self.archive.storage(), &from, file.size, Some(temp.clone()));
         if read.await?[..] != file.sha256[..] {
-            let what = format!("{from}: its SHA-256 is not that of the list of the snapshot");
+            let what = format!("{from}: its SHA-256 does not match the file list of the snapshot");
             return Err(Failure::new(Code::ArchiveDamaged, what)
                 .at(self.archive.storage().uri())
                 .effect("the copy is not finished")
-                .action("bring the object back from a copy, or export another snapshot"));
+                .action("restore the object from a copy, or export another snapshot"));
         }
         let content = Payload::new(vec![Segment::File {
             file: temp,
