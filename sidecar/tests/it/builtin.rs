@@ -487,8 +487,8 @@ fn a_log_that_was_started_for_sidecars_can_be_left_to_a_tikv_that_backs_up_by_it
         for part in [
             "store 1 at",
             "PITR1111",
-            "`source = \"builtin\"`",
-            "no restart",
+            "without `store-address` and `store-id`",
+            "no TiKV restart",
         ] {
             assert!(note.contains(part), "{part}: {note}");
         }

@@ -146,7 +146,7 @@ fn a_store_that_cannot_read_the_staging_storage_is_named_before_anything_is_writ
         "PITR1517",
         "store 1 could not fetch",
         &bucket.shown(),
-        "leave out `--staging`",
+        "omit `--staging`",
     ];
     refused.fails_with(2, &texts);
     assert_eq!(names(dir.path()), [""; 0]);

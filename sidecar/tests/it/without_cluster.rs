@@ -166,7 +166,7 @@ fn an_archive_that_is_not_proven_to_begin_empty_needs_log_only() {
     let archive = GoldenArchive::with_head("log-splits");
     let url = archive.url();
     tikv_pitr(&["restore", "point", "-s", &url, "--dry-run"])
-        .fails_with(2, &["--log-only", "--with-base"]);
+        .fails_with(2, &["--log-only", "snapshot create"]);
     let forced = tikv_pitr(&["restore", "point", "-s", &url, "--dry-run", "--log-only"]);
     assert_eq!(forced.code, 0, "{}", forced.stderr);
     assert!(

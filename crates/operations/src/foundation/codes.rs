@@ -46,730 +46,730 @@ macro_rules! codes {
 
 codes! {
     BadArguments = 1001 {
-        title: "The command line is wrong",
-        cause: "A verb or flag does not exist, a value has the wrong form, or a needed flag is missing.",
+        title: "Invalid command line",
+        cause: "A command or flag does not exist, a value has the wrong format, or a required flag is missing.",
         effect: "Nothing was done.",
-        action: "Read `tikv-pitr VERB --help`."
+        action: "Run the command with `--help` to see its flags and examples. `tikv-pitr --help` lists all commands."
     }
     BadTime = 1002 {
-        title: "A point in time is wrong",
-        cause: "The text is none of the accepted forms, means several moments, or lies in the future of the cluster; or it is a local time, and the time zone of this machine is unknown.",
+        title: "Invalid point in time",
+        cause: "The time is not in an accepted format, is ambiguous, or is later than the cluster's clock; or it is a local time, and the time zone of this machine is unknown.",
         effect: "Nothing was done.",
-        action: "Paste a text that the message shows, or give a TSO, a time such as `20:48`, `2026-11-22 20:48` or `2026-11-22 20:48:00+0800`, `-10m` or `latest`."
+        action: "Use a time that the message suggests, a TSO, or a time such as `20:48`, `2026-11-22 20:48`, `2026-11-22 20:48:00+0800`, `-10m` or `latest`."
     }
     BadRange = 1003 {
-        title: "Key ranges are wrong",
-        cause: "A range is not START_HEX:END_HEX, holds no key, or overlaps another.",
+        title: "Invalid key ranges",
+        cause: "A range is not in the format START_HEX:END_HEX, is empty, or overlaps another range.",
         effect: "Nothing was done.",
-        action: "Give ranges in hex that do not overlap, or prefixes."
+        action: "Specify hexadecimal ranges that do not overlap, or use `--prefix`."
     }
     BadConfig = 1004 {
-        title: "The configuration is wrong",
-        cause: "The file cannot be read, is not TOML, or a key is unknown, missing or out of its limits.",
+        title: "Invalid configuration",
+        cause: "The configuration file cannot be read or is not valid TOML, or a setting is unknown, missing or out of range.",
         effect: "Nothing was started.",
-        action: "Correct the file; `tikv-pitr config check` names the place, `tikv-pitr serve --help` lists the keys."
+        action: "Correct the setting in the file or on the command line. `tikv-pitr config check --config FILE` reports the location of an error in a file, and `tikv-pitr serve --help` lists the settings."
     }
     BadAddress = 1005 {
-        title: "An address is not usable",
-        cause: "The text is not `host:port`, with or without `http://`; or it begins with `https://` and no certificates are given.",
+        title: "Invalid address",
+        cause: "The address is not `host:port`, with or without `http://`; or it starts with `https://` and no certificates are configured.",
         effect: "Nothing was done.",
-        action: "Give the client URLs of PD as `host:port`, separated by commas."
+        action: "Specify addresses as `host:port`. Separate several PD client URLs with commas."
     }
     BadStorageUrl = 1006 {
-        title: "The URL of a storage is not usable",
-        cause: "Unknown scheme, missing part, a parameter that the storage does not have, or a plain file where its folder should be.",
+        title: "Invalid storage URL",
+        cause: "The URL has an unknown scheme, lacks a required part, has a parameter that the storage does not support, or points to a file instead of a directory.",
         effect: "Nothing was read or written.",
-        action: "Give a URL such as `local:///backup/log`; cloud storages take the parameters of BR."
+        action: "Specify a URL such as `local:///backup/log` or `s3://BUCKET/PREFIX`. Cloud storage URLs accept the same parameters as in BR."
     }
     UnknownCode = 1007 {
-        title: "No such error code",
-        cause: "`explain` was asked for a code that this version does not have.",
+        title: "Unknown error code",
+        cause: "This version does not have the error code that was passed to `explain`.",
         effect: "None.",
-        action: "`tikv-pitr explain` without a code lists all."
+        action: "Run `tikv-pitr explain` to list all codes."
     }
     Interrupted = 1008 {
         title: "Interrupted",
-        cause: "The process was told to end by a signal before it was done.",
-        effect: "What was written so far stays; nothing is reported as done.",
-        action: "Run the verb again."
+        cause: "The process received a termination signal before it finished.",
+        effect: "Data that was already written remains; the operation is incomplete.",
+        action: "Run the command again."
     }
     CannotWriteFile = 1009 {
-        title: "A file on this machine cannot be written",
-        cause: "The directory does not exist, is not writable, or the disk is full.",
-        effect: "None on any data of the cluster or the archive.",
-        action: "Give another directory."
+        title: "Cannot write a local file",
+        cause: "The directory does not exist or is not writable, or the disk is full.",
+        effect: "The cluster and the archive are not affected.",
+        action: "Choose another directory, or fix its permissions or free up space."
     }
     BadCertificates = 1010 {
-        title: "The certificates are not usable",
-        cause: "A file cannot be read, is not PEM, holds no certificate or an encrypted key, or the key belongs to another certificate.",
-        effect: "Nothing was done; nothing was spoken in the clear.",
-        action: "Give the CA, the certificate and its key together, all PEM; the key not encrypted and readable for this user."
+        title: "Invalid certificates",
+        cause: "A file cannot be read, is not in PEM format, or contains no certificate; or the key is encrypted or belongs to another certificate.",
+        effect: "Nothing was done, and nothing was sent unencrypted.",
+        action: "Specify the CA, the certificate and its key together, all in PEM format. The key must be unencrypted and readable by this user."
     }
     BadKeyFile = 1011 {
-        title: "A key for an encrypted archive is not usable",
-        cause: "The file cannot be read, holds something else than hex digits, or its length does not fit the method.",
+        title: "Invalid key for an encrypted archive",
+        cause: "The key file cannot be read, contains characters other than hex digits, or has the wrong length for the encryption method.",
         effect: "Nothing was read or written.",
-        action: "Give the method and the key file with which the log or the snapshot was begun: `--log.crypter.method`, `--log.crypter.key-file`, `--master-key local:///FILE`; for snapshots `--crypter.method`, `--crypter.key-file`."
+        action: "Specify the method and the key file that were used to write the backup. For a log, use `--log.crypter.method` with `--log.crypter.key-file`, or `--master-key local:///FILE`. For a snapshot, use `--crypter.method` with `--crypter.key-file`."
     }
     OutputLost = 1012 {
-        title: "The output cannot be written",
-        cause: "Stdout goes to a file whose disk or quota is full, or that is gone.",
-        effect: "The verb did its work, and not all of its output arrived.",
-        action: "Make room, or write the output elsewhere. A verb that only shows something can be given again; `tikv-pitr status` shows what another one did."
+        title: "Cannot write the output",
+        cause: "Standard output is redirected to a file that no longer exists, or whose disk or quota is full.",
+        effect: "The command completed, but its output is incomplete.",
+        action: "Free up space, or redirect the output elsewhere. A read-only command can simply be run again; `tikv-pitr status -u PD:2379` shows the result of other commands."
     }
     ClusterUnreachable = 1101 {
-        title: "The cluster cannot be reached",
-        cause: "PD, its etcd or a store does not answer, or has no leader at the moment.",
-        effect: "A running sidecar keeps its checkpoint and reads on from it later; a verb did not do its work.",
-        action: "Check the address and the network, and the certificates if the cluster has TLS (`--ca --cert --key`, `[security]`); try again when the cluster is up."
+        title: "The cluster is unreachable",
+        cause: "PD, its etcd or a store does not respond, or currently has no leader.",
+        effect: "A running `serve` retains its checkpoint and resumes from it later. Other commands did not complete.",
+        action: "Check the address and the network. If the cluster uses TLS, also check the certificates (`--ca`, `--cert` and `--key`, or `[security]`). Try again when the cluster is available."
     }
     WrongCluster = 1102 {
         title: "PD belongs to another cluster",
-        cause: "The address leads to a PD with another cluster id than before.",
-        effect: "Nothing is written; two clusters in one log could not be told apart.",
-        action: "Correct the addresses of PD."
+        cause: "The PD at this address reports a different cluster ID than before.",
+        effect: "Nothing is written, because the changes of two clusters could not be distinguished in one log.",
+        action: "Correct the PD addresses."
     }
     ClusterRefused = 1103 {
-        title: "PD refused a call",
-        cause: "PD answered with an error that this version does not expect, or does not have the call.",
-        effect: "The verb did not do its work.",
-        action: "Compare the versions; report the message if the version is supported."
+        title: "PD rejected a request",
+        cause: "PD returned an unexpected error, or does not support the request.",
+        effect: "The command did not complete.",
+        action: "Check that your PD version is supported. If it is, report a bug and include the message."
     }
     KeyLocked = 1104 {
         title: "A key is locked by a transaction",
-        cause: "A client holds a lock, or died and left one behind, so that nobody may read the key at that time.",
-        effect: "Nothing is wrong with the data; the read has no answer yet.",
-        action: "Let a client read the key (that resolves a dead lock) and try again."
+        cause: "A client holds a lock on the key, or crashed and left the lock behind, so the key cannot be read at that point in time.",
+        effect: "The data is intact, but the read cannot complete yet.",
+        action: "Read the key with a TiKV client, which resolves an abandoned lock, and try again."
     }
     StoreNotFound = 1105 {
         title: "PD does not know the store",
-        cause: "`store-id` or `store-address` names a store that is not among PD's.",
-        effect: "Nothing is tailed.",
-        action: "Set `store-address` to the address as PD has it, or `store-id`."
+        cause: "`store-id` or `store-address` refers to a store that is not registered in PD.",
+        effect: "No changes are captured.",
+        action: "Set `store-address` (`--store-address`) to the address that is registered in PD, or set `store-id`."
     }
     UnsafeTikvVersion = 1107 {
-        title: "A TiKV that can abort while its changes are tailed",
-        cause: "TiKV 7.5.5, 8.4.0 to 8.5.3 and the betas of 9.0 have assertions that ordinary transactions can break while changes are tailed.",
-        effect: "Nothing was changed; tailing could end the TiKV process.",
-        action: "Upgrade TiKV to 8.5.6 or later (7.5.6 or later of 7.5), or let TiKV write the log itself (`--source builtin`). `log start --allow-unsafe-version` starts all the same, for example with a build of TiKV's main branch, which has the fix and calls itself 9.0.0-beta.2; for tasks that other tools start, `allow-unsafe-version = true` in the configuration of every `serve`."
+        title: "This TiKV version can crash during change capture",
+        cause: "TiKV 7.5.5, 8.4.0 to 8.5.3 and the 9.0 betas contain assertions that ordinary transactions can trigger while a sidecar captures changes.",
+        effect: "Nothing was changed. Capturing changes could crash TiKV.",
+        action: "Upgrade TiKV to 8.5.6 or later (7.5.6 or later in the 7.5 series). Or let TiKV write the log: set `log-backup.enable = true` in TiKV, and run `serve` without `store-address` and `store-id`. To start anyway, for example with a build of TiKV's main branch, which has the fix but reports 9.0.0-beta.2, add `--allow-unsafe-version` to `log start`. For tasks that `serve` or another tool starts, set `allow-unsafe-version = true` for every `serve`."
     }
     ClockBehind = 1108 {
         title: "PD's clock is behind the checkpoint",
-        cause: "PD lost time, for example by a restore of its data; commits made now would lie below what counts as durable.",
-        effect: "Nothing is published; changes made now would not count as new.",
-        action: "Raise PD's TSO above the checkpoint; or start a new log into an empty storage, with `--with-base`."
+        cause: "PD's clock moved backwards, for example because its data was restored. New commits would have timestamps below the checkpoint.",
+        effect: "No checkpoint is published, because new changes would be mistaken for changes that are already in the archive.",
+        action: "Raise PD's TSO above the checkpoint. Or stop the task and start a new log in an empty storage: `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`."
     }
     SidecarSilent = 1109 {
-        title: "The sidecar does not answer",
-        cause: "No process listens at the admin address, it hangs, or something else answers there.",
-        effect: "While no sidecar runs, the checkpoint stands still and the loss window grows; nothing that was reported is lost.",
-        action: "Start `tikv-pitr serve`, or give the right `--sidecar` address."
+        title: "The sidecar does not respond",
+        cause: "No process listens on the status address, the process hangs, or another program listens there.",
+        effect: "While no sidecar is running, the checkpoint does not advance and more recent changes are unprotected. Everything up to the checkpoint is safe.",
+        action: "Start `serve`, or correct the address in `--sidecar`."
     }
     TikvTooOld = 1110 {
-        title: "A TiKV that is too old",
-        cause: "A store runs a TiKV before 7.5.0, or with `--source builtin` before 6.5.0.",
-        effect: "Nothing was changed; nothing is tailed.",
-        action: "Upgrade TiKV; from 6.5.0 on its own log backup can be used (`log start --source builtin`)."
+        title: "The TiKV version is too old",
+        cause: "Sidecars require TiKV 7.5.0 or later. TiKV's built-in log backup requires 6.5.0 or later.",
+        effect: "Nothing was changed, and no changes are captured.",
+        action: "Upgrade TiKV. With 6.5.0 or later, you can let TiKV write the log instead: set `log-backup.enable = true` in TiKV, and run `serve` without `store-address` and `store-id`."
     }
     TwoObservers = 1111 {
-        title: "TiKV backs up the same task itself",
-        cause: "`log-backup.enable` is true in the store's configuration, so the TiKV writes the log of every task of its cluster.",
-        effect: "Nothing is tailed on this store: two writers for one store would write everything twice.",
-        action: "Let TiKV write the log, which needs no restart: run one `tikv-pitr serve` with `source = \"builtin\"` for the whole cluster and no sidecars. Or set `log-backup.enable = false` in TiKV's configuration and restart it."
+        title: "TiKV already writes the log of this task",
+        cause: "`log-backup.enable` is true in the store's configuration, so TiKV writes the log of every task in the cluster.",
+        effect: "The sidecar captures nothing on this store, because every change would be written twice.",
+        action: "Let TiKV write the log, which needs no TiKV restart: replace the sidecars with one `tikv-pitr serve -u PD:2379 -s URL` for the whole cluster, without `store-address` and `store-id`. Or set `log-backup.enable = false` in TiKV's configuration and restart TiKV."
     }
     NoOwnLogBackup = 1112 {
-        title: "TiKV's own log backup is off",
-        cause: "`log start --source builtin` relies on TiKV's own log backup, and `log-backup.enable` is not true at a store.",
-        effect: "Nothing was changed; the changes of that store would be in no log.",
-        action: "Set `log-backup.enable = true` in TiKV's configuration and restart it, or run sidecars and leave `--source` out."
+        title: "TiKV's built-in log backup is disabled",
+        cause: "TiKV is expected to write the log, but `log-backup.enable` is not true on a store.",
+        effect: "Nothing was changed. The changes of that store would not be logged.",
+        action: "Set `log-backup.enable = true` in TiKV's configuration and restart TiKV. Or disable it on all stores and run a sidecar next to each: `tikv-pitr serve -u PD:2379 -s URL --store-address HOST:20160`."
     }
     ForeignAdvancer = 1114 {
-        title: "An advancer that would lose rows leads",
-        cause: "`log start --source builtin` was asked for a log that begins in the past (it goes on with an archive, or has `--start-ts`) while a TiDB or `br log advancer` leads. Stores still tell the checkpoints of the task before, and that advancer takes them for those of the new one.",
-        effect: "Nothing was changed; rows written since that begin could be missing from the archive, and no tool would notice.",
-        action: "End the advancer first, or start a log that begins now, into a new storage and without `--start-ts`."
+        title: "Another checkpoint advancer could lose rows",
+        cause: "TiKV would write a log that starts in the past (it continues an archive, or has `--start-ts`) while TiDB or `br log advancer` is the checkpoint advancer. The stores still report the checkpoints of the previous task, and that advancer would attribute them to the new task.",
+        effect: "Nothing was changed. Rows written since the start of the log could be missing from the archive without any tool noticing.",
+        action: "Stop the other advancer first. Or start a log at the current time: use a new storage and omit `--start-ts`."
     }
     OtherApi = 1115 {
-        title: "A TiKV that keeps its keys in another way",
+        title: "Unsupported TiKV key format",
         cause: "`storage.api-version` is 2, or `storage.enable-ttl` is true, in TiKV's configuration.",
         effect: "Nothing was changed.",
-        action: "Such a TiKV is not supported. Use a cluster with `storage.api-version = 1` and without `enable-ttl`; neither can be changed where there is data."
+        action: "Use a cluster with `storage.api-version = 1` and without `storage.enable-ttl`. Neither setting can be changed on a cluster that contains data."
     }
     NoStoresYet = 1116 {
-        title: "PD has no store yet",
-        cause: "PD answers, and no TiKV has ever registered with it.",
-        effect: "Nothing was done: there is no data yet. `serve` waits.",
-        action: "Start a TiKV with this PD; or correct the address, if there should be stores."
+        title: "PD has no stores yet",
+        cause: "PD responds, but no TiKV has ever registered with it.",
+        effect: "Nothing was done, because there is no data yet. `serve` waits for the first store.",
+        action: "Start a TiKV with this PD. If the cluster should already have stores, correct the PD address."
     }
     PdFull = 1117 {
-        title: "PD's etcd has no space left",
-        cause: "The database of the etcd inside PD has reached its quota (`quota-backend-bytes`). It can be read, and takes nothing new.",
-        effect: "Checkpoints stay where they are until there is room; what sidecars have read is kept.",
-        action: "At each member of PD: `etcdctl compact` up to the current revision, `etcdctl defrag`, then `etcdctl alarm disarm`."
+        title: "PD's etcd is out of space",
+        cause: "The database of PD's embedded etcd has reached its quota (`quota-backend-bytes`). It accepts reads, but no writes.",
+        effect: "Checkpoints do not advance until there is space. Changes that the sidecars have captured are retained.",
+        action: "On each PD member, run `etcdctl compact` up to the current revision, then `etcdctl defrag` and `etcdctl alarm disarm`."
     }
     StoreRemoved = 1118 {
         title: "The store was removed from the cluster",
-        cause: "PD calls the store a tombstone, or has forgotten it: it was scaled in, and other stores have its regions.",
-        effect: "Nothing is missing from the log: the sidecars of the other stores read on. This one let go of GC.",
-        action: "Take the sidecar away with its TiKV. Where it serves a new TiKV at the same machine, start it again with `store-address`."
+        cause: "PD lists the store as a tombstone, or no longer lists it: it was scaled in, and its regions moved to other stores.",
+        effect: "Nothing is missing from the log, because the sidecars of the other stores continue. This sidecar no longer blocks GC.",
+        action: "Remove the sidecar together with its TiKV. To use it for a new TiKV on the same machine, restart it with `store-address` (`--store-address`)."
     }
     StorageUnreachable = 1201 {
-        title: "The storage cannot be reached",
-        cause: "The network, the service or the file system failed in a way that may pass.",
-        effect: "A running sidecar keeps what it read and its checkpoint; a verb did not do its work.",
-        action: "Check the storage; try again."
+        title: "The storage is unreachable",
+        cause: "The network, the storage service or the file system failed. The failure may be temporary.",
+        effect: "A running `serve` retains its checkpoint and the changes that it has captured. Other commands did not complete.",
+        action: "Check the storage, and try again."
     }
     StorageDenied = 1202 {
-        title: "The storage refuses us",
-        cause: "Credentials are missing, wrong or at their end, or lack a permission.",
-        effect: "Nothing was written there.",
-        action: "Give the process the permission to read, write and list below the prefix. Where temporary credentials have ended, get new ones, and give those of a log to `log start` again."
+        title: "Access to the storage is denied",
+        cause: "The credentials are missing, wrong or expired, or lack a permission.",
+        effect: "Nothing was written to the storage.",
+        action: "Grant the process permission to read, write and list objects under the prefix. Replace temporary credentials that have expired; for a running log, run `log start` again with the new credentials."
     }
     ObjectNotFound = 1203 {
-        title: "The storage or an object in it does not exist",
-        cause: "The path is wrong, not mounted, or the object was removed.",
+        title: "The storage or an object does not exist",
+        cause: "The path is wrong, the file system is not mounted, or the object was deleted.",
         effect: "Nothing was read or written.",
-        action: "Check the URL; mount the storage."
+        action: "Check the URL, and that the storage is mounted."
     }
     ObjectExists = 1204 {
-        title: "An object exists already",
-        cause: "Another process has written the same name.",
+        title: "An object already exists",
+        cause: "Another process has written an object with the same name.",
         effect: "Nothing was overwritten.",
         action: "Make sure that only one process writes to the archive."
     }
     StorageFull = 1205 {
         title: "The storage is full",
-        cause: "No space or no quota is left.",
-        effect: "The checkpoint stays until there is room; nothing that was reported is lost.",
-        action: "Make room; a running sidecar goes on by itself."
+        cause: "The storage has no free space, or its quota is exhausted.",
+        effect: "The checkpoint does not advance until there is space. Everything up to the checkpoint is safe.",
+        action: "Free up space or raise the quota. A running log resumes automatically; run other commands again."
     }
     NoExclusiveWrites = 1206 {
-        title: "The storage does not keep two writers apart",
-        cause: "It was asked to write an object only if there is none, and replaced the one that was there: it ignores `If-None-Match`.",
-        effect: "Nothing was changed. Two tasks that begin in the same place would not notice each other, and their logs would mix.",
-        action: "Use a storage that knows conditional writes; or make sure that no other task ever gets this URL, and give `--single-writer`."
+        title: "The storage does not support conditional writes",
+        cause: "The storage ignores `If-None-Match`: it overwrote an object that was to be created only if it did not exist.",
+        effect: "Nothing was changed. Two tasks started in the same location would not detect each other, and their logs would be mixed.",
+        action: "Use a storage that supports conditional writes. Or make sure that no other task ever uses this URL, and start the log with `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --single-writer`."
     }
     ObjectArchived = 1207 {
         title: "An object is in an archive tier",
-        cause: "A life-cycle rule or the storage class has moved the object to Glacier, Deep Archive or Azure's Archive, where it exists and nobody can read it.",
-        effect: "The data is whole. A verb that needs the object did not do its work; a running log goes on.",
-        action: "Bring the objects of the archive back, which takes hours: `aws s3api restore-object`, or `az storage blob set-tier --tier Hot`. Keep `backupmeta` and the folder `tikv-pitr/` out of the rule, and the rest for as long as it may have to be restored at once."
+        cause: "A lifecycle rule or the storage class moved the object to Glacier, Deep Archive or Azure's Archive tier, where it cannot be read.",
+        effect: "The data is intact. A command that needs the object did not complete; a running log continues.",
+        action: "Retrieve the objects of the archive with `aws s3api restore-object` or `az storage blob set-tier --tier Hot`, which takes hours. Exclude `backupmeta` and the folder `tikv-pitr/` from the rule, and other objects for as long as you may need to restore them without delay."
     }
     ArchivingStorageClass = 1208 {
         title: "The storage class is an archive tier",
-        cause: "`storage-class` or `access-tier` puts each object where it can be read only after it was brought back, hours later.",
-        effect: "Nothing was changed. The log could not go on after a restart, and nothing could be restored at once.",
-        action: "Give a class that can be read, such as `STANDARD_IA` or `GLACIER_IR`, `Cool` or `Cold` on Azure; let a life-cycle rule move old log files later."
+        cause: "`storage-class` or `access-tier` selects a tier from which objects can be read only after a retrieval that takes hours.",
+        effect: "Nothing was changed. The log could not resume after a restart, and nothing could be restored without delay.",
+        action: "Choose a class that can be read directly, such as `STANDARD_IA` or `GLACIER_IR`, or `Cool` or `Cold` on Azure. Use a lifecycle rule to move old log files later."
     }
     OverwriteForbidden = 1209 {
-        title: "The storage does not let objects be replaced or deleted",
-        cause: "A retention policy, a hold or a missing permission forbids it, and each flush replaces the checkpoint of its store. Google Cloud Storage asks for the permission to delete.",
-        effect: "No log can be written there. The checkpoint of one that runs stays where it is; its log files are written.",
-        action: "Remove the retention policy, and protect the bucket by soft delete or versions instead; or log into another one."
+        title: "The storage does not allow overwriting or deleting objects",
+        cause: "A retention policy, a hold or a missing permission forbids it, but each flush overwrites the checkpoint object of its store. On Google Cloud Storage, overwriting requires the delete permission.",
+        effect: "No log can be started there. A running log still writes its log files, but its checkpoint does not advance.",
+        action: "Remove the retention policy and protect the bucket with soft delete or versioning instead, or use another bucket."
     }
     TaskExists = 1301 {
-        title: "A task is already registered",
-        cause: "A task has that name, logs keys of the same ranges, or writes into the same storage.",
+        title: "A task already exists",
+        cause: "An existing task has the same name, covers overlapping key ranges, or writes to the same storage.",
         effect: "Nothing was changed.",
-        action: "Use the task that is there (`tikv-pitr log list`), stop it first, or give this one other ranges and a storage of its own."
+        action: "Use the existing task, which `tikv-pitr log list -u PD:2379` shows, or stop it first. A second task needs its own name, key ranges and storage."
     }
     TaskNotFound = 1302 {
-        title: "No such task",
+        title: "Task not found",
         cause: "The name is wrong, or the task was stopped.",
         effect: "Nothing was changed.",
-        action: "`tikv-pitr log list` shows what is registered."
+        action: "Run `tikv-pitr log list -u PD:2379` to list the tasks."
     }
     BadTaskName = 1303 {
-        title: "The name of the task is not usable",
-        cause: "A name must not be empty and not contain `/` or NUL: it is part of a key in PD.",
+        title: "Invalid task name",
+        cause: "The name is part of a key in PD, so it must not be empty or contain `/` or NUL.",
         effect: "Nothing was changed.",
-        action: "Give another name."
+        action: "Choose another name."
     }
     RegistryDamaged = 1304 {
-        title: "A value in PD is not what it must be",
-        cause: "Something else wrote to the keys of the task, or they are damaged.",
-        effect: "The archive is not touched.",
+        title: "A value in PD is damaged",
+        cause: "Another program wrote to the task's keys in PD, or they are corrupted.",
+        effect: "The archive is not affected.",
         action: "Stop the task and start it again with the same storage."
     }
     RegistryContended = 1305 {
-        title: "Others change the task at the same time",
-        cause: "The keys of the task changed between each read and write.",
+        title: "The task is being changed concurrently",
+        cause: "Another process changed the task's keys in PD during every attempt to update them.",
         effect: "Nothing was changed.",
         action: "Try again."
     }
     AlreadyPaused = 1306 {
-        title: "The task was paused by somebody else at the same time",
-        cause: "The coordinator paused the task after a failure while `log pause` was at work. Versions before this one report a task that is paused already in this way.",
-        effect: "The task is paused, and may be resumed by the coordinator.",
-        action: "Give `log pause` again, so that the task stays paused."
+        title: "The task was paused concurrently",
+        cause: "The coordinator paused the task after a failure while `log pause` was running. Earlier versions also report this code for a task that is already paused.",
+        effect: "The task is paused, but the coordinator may resume it.",
+        action: "Run `tikv-pitr log pause -u PD:2379 --task-name NAME` again, so that the task stays paused."
     }
     NotPaused = 1307 {
-        title: "The task was resumed by somebody else at the same time",
-        cause: "The coordinator or another person resumed the task while `log pause` was at work. Versions before this one report a task that is not paused in this way.",
-        effect: "The task runs.",
-        action: "Give `log pause` again."
+        title: "The task was resumed concurrently",
+        cause: "The coordinator or another user resumed the task while `log pause` was running. Earlier versions also report this code for a task that is not paused.",
+        effect: "The task is running.",
+        action: "Run `tikv-pitr log pause -u PD:2379 --task-name NAME` again."
     }
     ImportRunning = 1308 {
         title: "An import or a restore is running",
-        cause: "A tool has registered itself below `/tidb/brie/import`: another `restore point`, BR or TiDB Lightning. What it ingests is in no log, and two restores into one cluster would mix.",
+        cause: "Another `restore point`, BR or TiDB Lightning is registered under `/tidb/brie/import` in PD. The data that it ingests is not logged, and two restores into one cluster would mix their data.",
         effect: "Nothing was changed.",
-        action: "Wait for its end. One that was killed is forgotten after 3 minutes."
+        action: "Wait until it finishes. The registration of a killed process expires after 3 minutes."
     }
     OtherRanges = 1309 {
-        title: "The archive was begun with other key ranges",
-        cause: "A log that is continued must cover what it covered from its begin on.",
+        title: "The archive covers different key ranges",
+        cause: "The key ranges of an archive are fixed when its log is first started. It cannot be continued with other ranges, and contains no keys outside them.",
         effect: "Nothing was changed.",
-        action: "Give the same ranges, or another storage."
+        action: "Specify the key ranges of the archive, or use another storage."
     }
     HistoryGone = 1310 {
         title: "GC removed history that the log needs",
-        cause: "The GC safepoint passed the checkpoint: the sidecar was away for longer than its safepoints live, or a client moves GC past all of them.",
-        effect: "The archive can be restored up to its checkpoint and no further; a log from there on would have a hole.",
-        action: "Stop the task, start a new one into an empty storage, without `--start-ts` and with `--with-base`. Keep the old archive for times up to its checkpoint. If a copy of this cluster wrote there, end the copy; `log stop`, then `log start --take-over` takes out what it wrote. If another tool logged this very cluster there, `log start --same-history` continues it. A running log continues by itself after the gap, a paused one with `log resume --accept-gap`."
+        cause: "The GC safepoint passed the checkpoint: `serve` was down until its service safepoints expired, or a client advances GC regardless of service safepoints.",
+        effect: "The archive can be restored only up to its checkpoint. A log that continues from there has a gap.",
+        action: "If sidecars write the log, a running task continues after the gap automatically, and a paused task with `tikv-pitr log resume -u PD:2379 --task-name NAME --accept-gap`. Otherwise stop the task and start a new log in an empty storage, without `--start-ts`: `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`. Retain the old archive for times up to its checkpoint. If a clone of this cluster wrote to the archive, shut down the clone, stop the task, and run `log start` with `--take-over`, which removes the clone's data from the log. If another tool logged this same cluster there, run `log start` with `--same-history` to continue the archive."
     }
     LagOverLimit = 1311 {
-        title: "The lag is over the limit",
-        cause: "The archive is further behind the cluster than was allowed; `tikv-pitr status` names what holds it.",
-        effect: "What was committed after the checkpoint would be lost with the cluster.",
-        action: "Mend what `tikv-pitr status` names."
+        title: "The lag exceeds the limit",
+        cause: "The archive is further behind the cluster than allowed.",
+        effect: "Changes committed after the checkpoint would be lost if the cluster were lost.",
+        action: "Run `tikv-pitr status -u PD:2379` to see what blocks the checkpoint, and fix it."
     }
     TaskWithoutRanges = 1312 {
         title: "The task has no key ranges",
-        cause: "The range keys in PD are missing, so that nothing to wait for would look like everything being done.",
-        effect: "Nothing is tailed; the checkpoint stays.",
+        cause: "The task's key ranges are missing in PD. Without them, the log would appear complete although it contains nothing.",
+        effect: "No changes are captured, and the checkpoint does not advance.",
         action: "Stop the task and start it again."
     }
     EncryptionUnsupported = 1313 {
-        title: "The task asks for an encrypted log",
-        cause: "This version cannot encrypt.",
-        effect: "Nothing is written: it would be readable; the checkpoint stays.",
+        title: "The task requires an encrypted log",
+        cause: "This version cannot write encrypted logs.",
+        effect: "Nothing is written, because it would be unencrypted. The checkpoint does not advance.",
         action: "Start the task without encryption."
     }
     TaskReplaced = 1314 {
-        title: "The task was stopped or registered anew meanwhile",
-        cause: "Somebody changed the registration while the sidecar was loading it.",
-        effect: "Nothing is written; the task list is read again.",
-        action: "None: it mends itself."
+        title: "The task was stopped or registered again",
+        cause: "The task's registration changed while the sidecar was loading it.",
+        effect: "Nothing is written, and the task list is reloaded.",
+        action: "No action is needed: the sidecar recovers automatically."
     }
     KeysNotCaptured = 1315 {
-        title: "The ranges hold keys that a change stream loses",
-        cause: "There are keys that begin with `r`. TiKV takes such keys for RawKV and leaves their transactions out of change streams. Keys of a JuiceFS volume begin with the path of its metadata URL (`tikv://PD:2379/reports`); the name of the volume does not matter.",
-        effect: "Nothing was changed; changes of those keys would be missing from the log.",
-        action: "Let TiKV write the log itself, which loses none of them: `log start --source builtin`, and one `tikv-pitr serve` with `source = \"builtin\"`. Or move a JuiceFS volume to a path with another first letter (`juicefs dump`, then `juicefs load`). Or leave the keys out with `--range` or `--prefix`, or without a log with `--allow-r`."
+        title: "The ranges contain keys that sidecars cannot capture",
+        cause: "Some keys start with `r`. TiKV treats such keys as RawKV keys and omits their transactions from change streams. The keys of a JuiceFS volume start with the path of its metadata URL (`tikv://PD:2379/reports`), regardless of the volume's name.",
+        effect: "Nothing was changed. Changes to those keys would be missing from the log.",
+        action: "Let TiKV write the log, which captures all keys: set `log-backup.enable = true` in TiKV, and run one `tikv-pitr serve -u PD:2379 -s URL` without `store-address` and `store-id`. Or move the JuiceFS volume to a path with another first letter (`juicefs dump`, then `juicefs load`). Or start the log with `log start`, and either exclude the keys with `--range` or `--prefix`, or accept with `--allow-r` that they are not logged."
     }
     FlushesTooRare = 1316 {
-        title: "Flushes are too rare for the history that GC leaves",
-        cause: "The keys look like those of a JuiceFS volume and PD has no GC states, so that clients of JuiceFS move GC past what holds it; `log-backup.max-flush-interval` is more than a quarter of the history that GC has left.",
-        effect: "Nothing is tailed; a task that runs keeps its checkpoint, and one that `log start` was asked for is not registered.",
-        action: "Lower `log-backup.max-flush-interval`, or raise `gc-interval` of every JuiceFS mount; a sidecar tries again by itself, `log start --source builtin` does not."
+        title: "The flush interval is too long for the GC interval",
+        cause: "The keys appear to belong to a JuiceFS volume, and JuiceFS clients can ignore GC safepoints on this PD version. `log-backup.max-flush-interval` is more than a quarter of the history that GC retains.",
+        effect: "No changes are captured. A running task retains its checkpoint; a new task is not registered.",
+        action: "Lower `log-backup.max-flush-interval`, or raise `gc-interval` on every JuiceFS mount. A sidecar retries automatically; if the log was not started, run the command again."
     }
     ShortRawKeys = 1317 {
-        title: "RawKV keys that end a TiKV while its changes are tailed",
-        cause: "The regions of the task hold RawKV keys shorter than 8 bytes. TiKV cuts 8 bytes off the key of each write in a region that a change stream or its own log backup covers, and panics where there are fewer.",
-        effect: "Nothing was changed. With a running log, one write to such a key would end the TiKV that leads its region.",
-        action: "Keep RawKV data in a cluster of its own, or give ranges whose regions hold none of it; `--allow-raw-keys` starts all the same, for keys that are never written again."
+        title: "Short RawKV keys would crash TiKV during change capture",
+        cause: "The task's regions contain RawKV keys shorter than 8 bytes. In a region that a change stream or the built-in log backup covers, TiKV removes 8 bytes from the key of each write, and panics if the key is shorter.",
+        effect: "Nothing was changed. With a running log, one write to such a key would crash the TiKV that leads its region.",
+        action: "Move RawKV data to a separate cluster, or choose ranges whose regions contain none. If these keys are never written again, start the log with `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --allow-raw-keys`."
     }
     NotProtected = 1318 {
-        title: "What is written now is not protected",
-        cause: "No log is started, no sidecar runs for a store, or a task is paused, fails or lags by more than 10 minutes.",
-        effect: "What was committed after the checkpoint would be lost with the cluster. While GC is held, it is read again once the reason is gone.",
-        action: "Mend what the first line of `tikv-pitr status` names."
+        title: "New writes are not protected",
+        cause: "No log is running, a store has no sidecar, or a task is paused, failing or more than 10 minutes behind.",
+        effect: "Changes committed after the checkpoint would be lost if the cluster were lost. As long as GC is blocked, the log catches up once the cause is fixed.",
+        action: "Fix the problem in the first line of `tikv-pitr status -u PD:2379`."
     }
     RestoredSince = 1319 {
-        title: "The cluster was restored into after the archive was begun",
-        cause: "What a restore ingests is in no log, so the archive would lack it without a sign.",
+        title: "Data was restored into the cluster after the log started",
+        cause: "Data that a restore ingests is not logged, so it would be silently missing from the archive.",
         effect: "Nothing was changed.",
-        action: "Give another storage, and `--with-base`."
+        action: "Start the log in an empty storage: `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`."
     }
     NoBackupMeta = 1401 {
         title: "The archive has no `backupmeta`",
-        cause: "The storage is not mounted, the URL is wrong, the object was lost, or the task was not begun by `log start`.",
-        effect: "Nothing is written there.",
-        action: "Mount the storage or correct the URL. Bring a lost `backupmeta` back from a copy or an older version of the bucket; `log stop`, then `log start` into the same storage writes it anew if sidecars wrote the log. `tikv-pitr verify data` can still check what is there."
+        cause: "The storage is not mounted, the URL is wrong, the object was lost, or the task was not started by `serve` or `log start`.",
+        effect: "Nothing is written to the storage.",
+        action: "Mount the storage or correct the URL. Recover a lost `backupmeta` from a copy or an older version of the bucket. If sidecars wrote the log, `log stop` followed by `log start` with the same storage recreates it. `tikv-pitr verify data -s URL` can still check the remaining objects."
     }
     NoCheckpoint = 1402 {
         title: "The archive has no checkpoint yet",
-        cause: "No flush was published since the log began.",
-        effect: "Nothing can be restored from it yet.",
-        action: "Wait for the next flush, which comes within `log-backup.max-flush-interval` (3 minutes unless set); `tikv-pitr log status` shows it."
+        cause: "No flush has been published since the log started.",
+        effect: "Nothing can be restored from the archive yet.",
+        action: "Wait for the next flush, which happens within `log-backup.max-flush-interval` (3 minutes by default). `tikv-pitr log status -u PD:2379` shows the checkpoint."
     }
     NotALog = 1403 {
-        title: "The storage does not hold a log backup",
-        cause: "Its `backupmeta` is that of a snapshot backup, or larger than one of a log can be.",
+        title: "The storage does not contain a log backup",
+        cause: "Its `backupmeta` belongs to a snapshot backup, or is too large to belong to a log.",
         effect: "Nothing was written.",
-        action: "Give the storage of the log."
+        action: "Specify the storage URL of the log."
     }
     UnknownLog = 1404 {
-        title: "The storage holds log files of an unknown task",
-        cause: "`backupmeta` is missing, and `tikv-pitr/` does not tell either whose files these are.",
+        title: "The storage contains log files of an unknown task",
+        cause: "`backupmeta` is missing, and `tikv-pitr/` does not identify the task that wrote the files.",
         effect: "Nothing was changed.",
-        action: "Give an empty storage, or bring `backupmeta` back from a copy."
+        action: "Use an empty storage, or recover `backupmeta` from a copy."
     }
     OtherClustersArchive = 1405 {
         title: "The archive belongs to another cluster",
-        cause: "The cluster id in `backupmeta` differs from PD's.",
+        cause: "The cluster ID in `backupmeta` differs from the one that PD reports.",
         effect: "Nothing was written.",
-        action: "Give each cluster a storage of its own."
+        action: "Check the PD address and the storage URL. Each cluster needs its own storage."
     }
     ArchiveClaimed = 1406 {
         title: "Another task has just claimed the storage",
-        cause: "Two starts ran at the same time.",
+        cause: "Two logs were started in this storage at the same time.",
         effect: "Nothing was changed.",
-        action: "Give another storage."
+        action: "Use another storage."
     }
     ArchiveDamaged = 1407 {
         title: "The archive is damaged",
-        cause: "The bytes of an object differ from what its metadata says, or it is missing.",
-        effect: "A restore that needs the object stops before it writes.",
-        action: "Bring the object back from a copy, or restore to a time before it was written; `tikv-pitr verify data` lists all damage."
+        cause: "An object is missing, or its contents do not match its metadata.",
+        effect: "A restore that needs the object fails. Its target may already contain undamaged partitions, and must not be used until a restore completes.",
+        action: "Recover the object from a copy and run the command again; an interrupted restore resumes. Or choose a point in time before the object was written, and restore into an empty target. `tikv-pitr verify data -s URL` lists all damage."
     }
     UnsupportedArchive = 1408 {
-        title: "The archive holds what this version cannot read",
-        cause: "It is encrypted and no key was given. Or another tool took records that are needed out of the log without saying where it put them, or changed the archive in a way that this version does not know.",
+        title: "This version cannot read the archive",
+        cause: "The archive is encrypted and no key was specified. Or another tool removed required records from the log without recording their new location, or changed the archive in a way that this version does not support.",
         effect: "Nothing was written.",
-        action: "Give the key of an encrypted log, as `br` takes it: `--log.crypter.method` with `--log.crypter.key-file`, or `--master-key local:///FILE`. Where records were taken out, choose a time for which they are not needed, or restore with `br`. Do not delete the migration that is named: no record comes back, and `br` could not restore them any more either."
+        action: "For an encrypted log, specify the key as for `br`: `--log.crypter.method` with `--log.crypter.key-file`, or `--master-key local:///FILE`. If records were removed, choose a point in time that does not need them, or restore with `br`. Do not delete the migration that the message names: this does not bring the records back, and `br` could no longer restore them either."
     }
     KeyNotInLog = 1409 {
         title: "The log has no record of the key",
-        cause: "The key was not changed in the time that was asked for, lies outside of the ranges of the task, or is written in another form than the one that was given.",
-        effect: "A restore from this archive changes nothing of the key in that time.",
-        action: "Check the form of the key (raw text, `hex:`, `encoded:`) and the times; a value older than the log is in no record of it. If the key was changed in that time all the same, the archive lacks the change: start a new log into an empty storage, with `--with-base`."
+        cause: "The key did not change in the requested period, is outside the task's key ranges, or was specified in the wrong format.",
+        effect: "A restore from this archive does not change the key in that period.",
+        action: "Check the format of the key (raw text, `hex:`, `encoded:`) and the times. A value that is older than the log has no log record. If the key did change in that period, the change is missing from the archive: stop the task and start a new log in an empty storage with `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`."
     }
     UnreferencedLog = 1410 {
-        title: "No meta refers to the log object",
-        cause: "A flush ended before it wrote its meta, and its records were written again under another name.",
-        effect: "None: a restore does not read the object, and no checkpoint counts on it.",
-        action: "Leave it; `tikv-pitr verify data` lists all such objects."
+        title: "No metadata file refers to the log file",
+        cause: "A flush was interrupted before it wrote its metadata file, and its records were written again under another name.",
+        effect: "None: restores do not read the object, and no checkpoint depends on it.",
+        action: "No action is needed. `tikv-pitr verify data -s URL` lists all such objects."
     }
     OpaqueObject = 1411 {
-        title: "The object has no form that can be shown",
-        cause: "It is none of the objects of a log archive: another tool or a person put it there.",
-        effect: "None: nothing reads it.",
-        action: "`tikv-pitr archive ls` lists what is in the archive."
+        title: "The object cannot be displayed",
+        cause: "The object is not part of a log archive: another tool or a user put it there.",
+        effect: "None: the object is never read.",
+        action: "Run `tikv-pitr archive ls -s URL` to list the objects of the archive."
     }
     HistoryForked = 1412 {
-        title: "The archive holds another history of the cluster",
-        cause: "The archive reaches further than the log of this cluster ever did: the disks of PD and TiKV were set back to an older copy, or this is a copy of a cluster that still writes there.",
-        effect: "Nothing is written into the archive any more: it would mix rows that were given up with those that are written now. It can be restored up to its checkpoint.",
-        action: "Stop the task, start a new one into an empty storage, without `--start-ts` and with `--with-base`. Keep the old archive for times up to its checkpoint. If a copy of this cluster wrote there, end the copy; `log stop`, then `log start --take-over` takes out what it wrote. If another tool logged this very cluster there, `log start --same-history` goes on."
+        title: "The archive contains a different history of the cluster",
+        cause: "The archive extends further than this cluster's log ever did: the disks of PD and TiKV were rolled back to an older copy, or this is a clone of a cluster that still writes to the archive.",
+        effect: "Nothing more is written to the archive, because discarded rows would be mixed with new ones. It can be restored up to its checkpoint.",
+        action: "Stop the task and start a new log in an empty storage, without `--start-ts`: `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`. Retain the old archive for times up to its checkpoint. If a clone of this cluster wrote to the archive, shut down the clone, stop the task, and run `log start` with `--take-over`, which removes the clone's data from the log. If another tool logged this same cluster there, run `log start` with `--same-history` to continue the archive."
     }
     ArchiveHeld = 1413 {
-        title: "Another cluster writes into the archive",
-        cause: "The claim on the archive is that of a cluster with the same id and another PD: this is a copy of it, or all addresses of PD have changed. Or those who renewed the claim have died at the same moment, which is known after 2 minutes.",
-        effect: "Nothing is written there. Changes are still read, and nothing is lost as long as GC is held.",
-        action: "Wait, if the claim is that of this PD. Give a copy a storage of its own: `log stop`, then `log start`. If this is the same cluster at new addresses, or if a copy of it wrote there and has ended, `log stop`, then `log start --take-over`: what the copy wrote is moved to `tikv-pitr/moved-out/`."
+        title: "Another cluster writes to the archive",
+        cause: "The archive is claimed by a cluster with the same ID but another PD: this cluster is a clone of it, or all PD addresses have changed. Or all processes that renewed the claim stopped at the same time, which takes 2 minutes to detect.",
+        effect: "Nothing is written to the archive. Changes are still captured, and nothing is lost as long as GC is blocked.",
+        action: "If the claim names this PD, wait. If this cluster is a clone, stop its task and start a log in a separate storage. If this is the same cluster at new addresses, or a clone wrote to the archive and has been shut down, stop the task and run `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --take-over`. The clone's data is moved to `tikv-pitr/moved-out/`."
     }
     ArchiveIncomplete = 1414 {
         title: "Changes are missing from the archive",
-        cause: "Objects were deleted (by hand, or by a life-cycle rule of the bucket), a copy or a replica is not complete, or a flush was lost.",
-        effect: "A restore would bring back wrong data.",
-        action: "Bring the objects back from a copy or an older version of the bucket; or restore to a time before the first gap, which `tikv-pitr gaps` names. `restore point --accept-gaps` restores what is there. The log itself goes on, and from the next snapshot on everything can be restored: give the same `log start` again, with `--with-base`."
+        cause: "Objects were deleted (manually or by a lifecycle rule of the bucket), a copy or replica is incomplete, or a flush was lost.",
+        effect: "A restore would produce incorrect data.",
+        action: "Recover the objects from a copy or an older version of the bucket, or choose a point in time before the first gap, which `tikv-pitr gaps -s URL` shows. With `--accept-gaps`, `restore point` restores the remaining data. The log continues, and every point in time from the next snapshot on can be restored: take one with `tikv-pitr snapshot create -u PD:2379`."
     }
     TruncationRunning = 1415 {
         title: "The archive is being truncated",
-        cause: "`log truncate`, ours or BR's, is at work, or was cut off on another machine: an object whose name begins with `truncating.lock` says so. Or it removed objects while another command read them.",
-        effect: "Nothing was removed.",
-        action: "Wait for its end, and give the same command again. Our own lock expires 15 minutes after its machine was lost. One of `br` may have no end: delete it if no truncation runs any more."
+        cause: "A truncation (`log truncate`, the retention job of `serve`, or BR) is running or was interrupted on another machine, as an object named `truncating.lock…` indicates. Or a truncation deleted objects while this command was reading them.",
+        effect: "This command deleted nothing.",
+        action: "Wait for the truncation to finish, and run the command again. A lock of tikv-pitr expires 15 minutes after its process was lost. A lock of `br` may never expire: delete it if no truncation is running."
     }
     KeyHadNoValue = 1416 {
         title: "The key had no value",
-        cause: "It was deleted or not written yet at that moment, or it is written in another form than the one that was given.",
-        effect: "None: this is what a restore to that moment would show.",
-        action: "`tikv-pitr history KEY` lists all values that the key had. Check the form of the key (raw text, `hex:`, `encoded:`)."
+        cause: "At that point in time the key was deleted or not yet written, or it was specified in the wrong format.",
+        effect: "None: a restore to that point in time would give the same result.",
+        action: "Run `tikv-pitr history KEY -s URL` to list all values of the key. Check the format of the key (raw text, `hex:`, `encoded:`)."
     }
     OutsideWindow = 1501 {
-        title: "The time lies outside of what the archive covers",
-        cause: "It is before the begin of the log or after its checkpoint.",
+        title: "The time is outside the recovery window",
+        cause: "The time is before the start of the log or after its checkpoint.",
         effect: "Nothing was written.",
-        action: "Choose a time inside of the window that `tikv-pitr log metadata` shows."
+        action: "Choose a time within the recovery window, which `tikv-pitr log metadata -s URL` shows."
     }
     NotProvenEmpty = 1502 {
-        title: "The log alone may not be everything",
-        cause: "The log holds what changed since it began, and nothing proves that the ranges were empty then.",
+        title: "The log alone may be incomplete",
+        cause: "The log contains only changes since its start, and the key ranges are not known to have been empty then.",
         effect: "Nothing was written.",
-        action: "Give a time after a snapshot that the archive holds (`log start --with-base` takes one), or one that lies elsewhere: `--base URL`. With `--log-only` the changes alone are restored, and older data stays missing."
+        action: "Choose a time after a snapshot in the archive; `tikv-pitr snapshot create -u PD:2379` takes one. Commands that restore or read data also accept `--base URL` for a snapshot that is stored elsewhere, and `--log-only` for the logged changes without the older data."
     }
     TargetIsSource = 1503 {
-        title: "The target is the cluster that the archive was taken from",
-        cause: "The cluster ids are equal.",
+        title: "The target is the source cluster of the archive",
+        cause: "The target has the same cluster ID as the archive.",
         effect: "Nothing was written.",
         action: "Restore into a new cluster."
     }
     TargetClockBehind = 1504 {
         title: "The target's clock is behind the restored time",
-        cause: "Records from the future of a cluster are hidden from its readers and can abort TiKV.",
+        cause: "Records with timestamps in a cluster's future are invisible to its clients and can crash TiKV.",
         effect: "Nothing was written.",
         action: "Correct the clock of the target's PD, or raise its TSO."
     }
     TargetNotEmpty = 1505 {
         title: "The target is not empty",
-        cause: "There is data of somebody else in the ranges to restore, a full copy that was restored before the log, or what is left of a former life: deletes and locks that no read shows, and that would hide what is restored.",
+        cause: "The key ranges to restore contain other data, a snapshot that was restored separately, or remains of deleted data: tombstones and locks that reads do not show, but that would hide restored keys.",
         effect: "Nothing was written.",
-        action: "Restore into a new, empty cluster. A snapshot that belongs to the log is not restored before: `--base URL` brings both."
+        action: "Restore into a new, empty cluster. Do not restore a snapshot separately before its log: `restore point` with `--base URL` restores both."
     }
     RestoredInPart = 1506 {
-        title: "The restore ended in the middle",
-        cause: "The target, the network or the storage failed after the first write, or the target's PD forgot the restore, so that others may have come.",
-        effect: "The target may hold a part of the data: do not use it.",
-        action: "Give the same command again, which resumes the restore. `tikv-pitr restore status` shows how far it is."
+        title: "The restore was interrupted",
+        cause: "The target, the network or the storage failed after the first write. Or the restore's registration in the target's PD expired, so other tools may have written to the target.",
+        effect: "The target may contain partial data: do not use it.",
+        action: "Run the same command again, which resumes the restore. `tikv-pitr restore status -u PD:2379` shows its progress."
     }
     TargetDiffers = 1507 {
-        title: "The target does not show what the archive holds",
-        cause: "Somebody writes to it, or something is broken.",
+        title: "The restored data does not match the archive",
+        cause: "A client wrote to the target, or a hardware or software fault changed the data.",
         effect: "Do not use the target.",
-        action: "Restore again into a new, empty cluster; make sure that nobody writes to it."
+        action: "Restore again into a new, empty target, and make sure that no client writes to it."
     }
     ProofNotMade = 1508 {
-        title: "Restored, but not proven",
+        title: "Restored, but not verified",
         cause: "The target could not be read after the last write.",
-        effect: "The record digests agree; what a reader sees was not compared.",
-        action: "Run `tikv-pitr verify scan` on the target and on the source and compare."
+        effect: "The record digests match, but the data that clients see was not compared.",
+        action: "Run `tikv-pitr verify scan -u PD:2379 --at TIME` on the target and on the source, and compare the digests."
     }
     BadTempDir = 1509 {
-        title: "The directory for temporary files is not usable",
-        cause: "It does not exist, is not writable, is full, or has less room than the restore needs.",
+        title: "The temporary directory is unusable",
+        cause: "The directory does not exist, is not writable, or has too little free space.",
         effect: "Nothing was written to the target.",
-        action: "Make room there, or give a directory on a larger disk with `--temp-dir`."
+        action: "Free up space there, or specify a writable directory on a larger disk with `--temp-dir`."
     }
     TooLittleMemory = 1510 {
-        title: "The memory is too little for the restore",
-        cause: "`--memory` is below what one sort run and one request need, or a quarter of it is below the list of all slices that are to be read (some 300 bytes each).",
+        title: "The memory limit is too low",
+        cause: "`--memory` is less than one sort run and one request need, or the list of slices to read (about 300 bytes each) exceeds a quarter of it.",
         effect: "Nothing was written to the target.",
-        action: "Give more with `--memory`, or restore to an earlier time."
+        action: "Increase `--memory`, or choose an earlier point in time."
     }
     TargetIsLogged = 1511 {
-        title: "A log covers the target",
-        cause: "A log backup task is registered for keys that are to be restored. TiKV's change stream leaves out what a restore ingests, so the log would lack it without a sign.",
+        title: "A log is running on the target",
+        cause: "A log backup task covers keys that would be restored. TiKV's change stream omits data that a restore ingests, so that data would be silently missing from the log.",
         effect: "Nothing was written.",
-        action: "Restore into a new cluster, or end the log (`tikv-pitr log stop`). Begin one after the restore, into another storage, with `--with-base`."
+        action: "Restore into a new cluster, or stop the log with `tikv-pitr log stop -u PD:2379 --task-name NAME`. After the restore, start a new log in an empty storage: `tikv-pitr serve -u PD:2379 -s URL`."
     }
     RestoredAroundGaps = 1512 {
         title: "Restored, but changes are missing from the archive",
-        cause: "`--accept-gaps` was given, and the archive has gaps. Or a range was deleted, files were ingested or the schema of TiDB changed since the last snapshot, which no log contains.",
-        effect: "The target holds what the archive holds. Keys in a gap may have old values, or be missing.",
-        action: "Compare the data of the gaps, which `tikv-pitr gaps` lists, with another source before the target is used."
+        cause: "The archive has gaps, and `--accept-gaps` was specified. Or, since the last snapshot, a range was deleted, files were ingested or the TiDB schema changed, none of which is logged.",
+        effect: "The target matches the archive. Keys in a gap may have old values or be missing.",
+        action: "List the gaps with `tikv-pitr gaps -s URL`, and compare the affected data with another source before you use the target."
     }
     NothingToAbort = 1513 {
-        title: "There is no restored volume under this name",
-        cause: "`--abort` removes what `restore point --volume … --as …` brought back. Nothing was restored to this name, or another volume was formatted there since.",
-        effect: "Nothing was removed.",
-        action: "Look at the name with `tikv-pitr volumes`. Never run `juicefs destroy` on a restored copy: it deletes the files of the living volume, with which the copy shares the bucket."
+        title: "No restored volume has this name",
+        cause: "`--abort` deletes a volume that `restore point` restored with `--volume`. No volume was restored under this name, or another volume has been formatted there since.",
+        effect: "Nothing was deleted.",
+        action: "Check the name with `tikv-pitr volumes -u PD:2379`. Never run `juicefs destroy` on a restored copy: it shares its bucket with the live volume, whose files would be deleted."
     }
     OtherRestoreBegun = 1514 {
         title: "Another restore was interrupted",
-        cause: "The target, or the name that a volume gets, has a part of a restore from another archive, of another moment, or by another version.",
+        cause: "The target, or the name of the restored volume, contains an unfinished restore from another archive, to another point in time, or by another version.",
         effect: "Nothing was written.",
-        action: "Give the command that was interrupted again, which resumes it. Or give it up: `tikv-pitr restore abort --yes`, and for a volume `restore point --volume NAME --abort --yes`."
+        action: "Run the interrupted command again, which resumes that restore. Or abort it with `tikv-pitr restore abort -u PD:2379 --yes`; for a volume, add `--abort --yes` to the interrupted command."
     }
     VolumeReplaced = 1515 {
-        title: "A JuiceFS volume was destroyed in the time that would be restored",
-        cause: "`juicefs destroy` removes a volume past the log. Another one was formatted under the same path since, and its log begins among the files of the old one.",
-        effect: "Nothing was written: files of both would come back mixed.",
-        action: "Restore to a time before the volume was destroyed, or begin with a snapshot that was taken after the new one was formatted (`--base`). `--accept-destroyed` restores both, mixed."
+        title: "A JuiceFS volume was destroyed in the period to restore",
+        cause: "`juicefs destroy` deletes a volume without logging the deletion. Another volume was later formatted at the same path, so its changes would be applied on top of the old volume's files.",
+        effect: "Nothing was written, because the files of both volumes would be mixed.",
+        action: "Choose a point in time before the volume was destroyed, or start from a snapshot taken after the new volume was formatted. Commands that restore or read data accept `--base URL` for such a snapshot, and `--accept-destroyed` to use both volumes, mixed."
     }
     StagingInTheWay = 1516 {
-        title: "The staging storage holds something else",
-        cause: "`--staging` names the archive that is restored, a folder in it or around it, or a storage in which a log or a backup lies.",
+        title: "The staging storage is already in use",
+        cause: "`--staging` points to the archive being restored, to a folder inside or above it, or to a storage that contains a log or a backup.",
         effect: "Nothing was written.",
-        action: "Give a bucket or a folder of its own, beside the archive."
+        action: "Specify a separate bucket or folder outside the archive."
     }
     StagingNotRead = 1517 {
         title: "A store cannot read the staging storage",
-        cause: "`--staging` names a directory of this machine that the store's machine does not share, an endpoint that the store cannot reach, or keys with which it may not read.",
-        effect: "Nothing was written into the target.",
-        action: "Give a storage that each store of the target reaches by the same URL, with the keys in it; or leave out `--staging`: then the files are sent to the stores."
+        cause: "`--staging` points to a local directory that the store's machine does not share, or to an endpoint that the store cannot reach; or its credentials do not allow reading.",
+        effect: "Nothing was written to the target.",
+        action: "Specify a storage that every store of the target can reach at the same URL, with the credentials in the URL. Or omit `--staging`, so that the files are sent directly to the stores."
     }
     RestoredVolumeInUse = 1518 {
         title: "The restored volume is in use",
-        cause: "`--abort` removes a volume that `restore point --volume` brought back. Clients have it mounted, or somebody wrote to it since it was restored.",
-        effect: "Nothing was removed.",
-        action: "Unmount the volume everywhere. `--discard-changes` removes it with what was written since."
+        cause: "`--abort` deletes a volume that `restore point` restored with `--volume`. This volume is mounted, or has been modified since the restore.",
+        effect: "Nothing was deleted.",
+        action: "Unmount the volume on all clients. Add `--discard-changes` to delete it together with the changes made since the restore."
     }
     VolumeNotInArchive = 1519 {
-        title: "The archive does not have the volume",
-        cause: "`--volume` names a JuiceFS volume by the path in its metadata URL, not by the name that `juicefs format` got. The archive has none at this path, or not at that moment.",
+        title: "The volume is not in the archive",
+        cause: "`--volume` identifies a JuiceFS volume by the path in its metadata URL, not by the name given to `juicefs format`. The archive has no volume at this path at that point in time.",
         effect: "Nothing was written.",
-        action: "Give one of the volumes that the message names, or a moment at which the volume was there."
+        action: "Specify one of the volumes that the message lists, or a point in time at which the volume existed."
     }
     NothingToRestore = 1520 {
         title: "There is nothing to restore",
-        cause: "The archive holds no data at that moment: nothing was written by then, or the snapshot was taken of an empty cluster or of keys that do not exist.",
+        cause: "The archive contains no data at that point in time: nothing had been written yet, or the snapshot covers an empty cluster or keys that do not exist.",
         effect: "Nothing was written.",
-        action: "Restore to a later moment. `tikv-pitr archive stat` shows what a log holds, and from when."
+        action: "Choose a later point in time. `tikv-pitr archive stat -s URL` shows the contents and the time range of a log."
     }
     NoUnfinishedRestore = 1521 {
-        title: "There is no restore to look at",
-        cause: "`restore status` and `restore abort` are about a restore of the whole cluster that runs or was interrupted. There is none, or it has written everything.",
+        title: "There is no unfinished restore",
+        cause: "`restore status` and `restore abort` apply to a running or interrupted restore of a whole cluster. There is no such restore, or it has written all data.",
         effect: "None.",
-        action: "For one JuiceFS volume, use `restore point --volume NAME --abort`."
+        action: "To abort the restore of a JuiceFS volume, add `--abort` to its `restore point` command."
     }
     RestoreAborted = 1522 {
-        title: "The restore was given up",
-        cause: "Somebody ran `tikv-pitr restore abort --yes` for this cluster.",
-        effect: "The target may hold a part of the data: do not use it.",
+        title: "The restore was aborted",
+        cause: "`restore abort --yes` was run for this cluster.",
+        effect: "The target may contain partial data: do not use it.",
         action: "Restore into a new, empty cluster."
     }
     BadTargetDirectory = 1523 {
-        title: "The target directory cannot be used",
-        cause: "`--to rocksdb:DIR` names a directory that is not empty, that cannot be written, or in which another restore was interrupted.",
+        title: "The target directory is unusable",
+        cause: "The directory in `--to rocksdb:DIR` is not empty, is not writable, or contains another interrupted restore.",
         effect: "Nothing was restored.",
-        action: "Give a new directory."
+        action: "Specify a new directory."
     }
     TargetFull = 1524 {
-        title: "The target has no room for the data",
-        cause: "A store of the target has less free space than its share of what is restored, by PD's count.",
-        effect: "Nothing was written into the target.",
-        action: "Free space on the stores, or add stores. `restore point --dry-run -u PD` shows how much each of them needs."
+        title: "The target has too little free space",
+        cause: "According to PD, a store of the target has less free space than its share of the restored data.",
+        effect: "Nothing was written to the target.",
+        action: "Free up space on the stores, or add stores. `tikv-pitr restore point -u PD:2379 -s URL --dry-run` shows how much each store needs."
     }
     ClusterDiffers = 1525 {
-        title: "The cluster does not show what its archive holds",
-        cause: "A record is missing from the log or damaged there. Or something changed the cluster past the log: a restore, an import, `juicefs destroy`, a disk.",
-        effect: "A restore to this moment brings back what the archive holds, not what the cluster showed.",
-        action: "Look at the keys that are named: `tikv-pitr history KEY` shows what the archive has of them. If the cluster is right, run `tikv-pitr snapshot create`: restores then begin with a new snapshot."
+        title: "The cluster does not match its archive",
+        cause: "A record is missing from the log or damaged. Or the cluster was changed without logging: by a restore, an import, `juicefs destroy` or a disk fault.",
+        effect: "A restore to this point in time produces the data in the archive, which differs from the data that the cluster had.",
+        action: "Inspect the listed keys with `tikv-pitr history KEY -s URL`. If the cluster is correct, run `tikv-pitr snapshot create -u PD:2379`, so that restores to later times start from a new snapshot."
     }
     UnknownBucket = 1526 {
-        title: "The bucket of the volume cannot be opened",
-        cause: "The settings of the JuiceFS volume name a storage of a kind that is not known here, or in another form.",
-        effect: "Nothing is known of the contents of its files.",
-        action: "Say where the bucket is, with `--bucket`."
+        title: "Cannot open the bucket of the volume",
+        cause: "The settings of the JuiceFS volume specify a storage type or address format that is not supported.",
+        effect: "The state of the volume's file contents is unknown.",
+        action: "Specify the URL of the bucket with `--bucket`."
     }
     ContentsMissing = 1527 {
-        title: "Contents of files are missing",
-        cause: "Their objects were deleted from the bucket: JuiceFS does that once the trash is emptied, or when it rewrites a file.",
-        effect: "The metadata of these files can be restored, and reading them ends with `input/output error`.",
-        action: "`tikv-pitr volumes undelete` shows again what is hidden. Choose another moment for the others, or bring the objects back from a copy of the bucket."
+        title: "File contents are missing",
+        cause: "Their objects were deleted from the bucket. JuiceFS deletes objects when the trash is emptied or a file is rewritten.",
+        effect: "The metadata of these files can be restored, but reading them fails with `input/output error`.",
+        action: "If the bucket retains deleted objects, recover them with `tikv-pitr volumes undelete PATH --volume NAME --at TIME -s URL`. For the other files, choose another point in time, or recover the objects from a copy of the bucket."
     }
     ContentsNotKept = 1528 {
-        title: "The bucket does not keep what is deleted",
-        cause: "Versioning is off, or was suspended: whatever is deleted there now is gone.",
+        title: "The bucket does not retain deleted objects",
+        cause: "Versioning is disabled or suspended, so deletions in the bucket are permanent.",
         effect: "Nothing was changed.",
-        action: "Turn versioning on, and repeat the command."
+        action: "Enable versioning, and run the command again."
     }
     TidbNotVerified = 1529 {
-        title: "Restored, but TiDB may be wrong on this data",
-        cause: "The schema of TiDB changed after the snapshot, or a DDL job was open at the restored time.",
-        effect: "The target holds what the archive holds. An index may be empty, and TiDB continues an open job when it starts.",
-        action: "Restore into a new cluster, to a time before the statement was issued or after the next snapshot; or restore with `br`."
+        title: "Restored, but the TiDB data may be inconsistent",
+        cause: "The TiDB schema changed after the snapshot, or a DDL job was running at the restored time.",
+        effect: "The target matches the archive. An index may be empty, and TiDB resumes an unfinished DDL job when it starts.",
+        action: "Restore into a new cluster, to a time before the statement was issued or after the next snapshot. Or restore with `br`."
     }
     FilesInTheWay = 1530 {
-        title: "Other files are in the way of a recovery",
-        cause: "The destination has other files under the same names, or another recovery into it has not ended.",
+        title: "The destination contains conflicting files",
+        cause: "The destination contains different files with the same names, or another recovery into it has not finished.",
         effect: "These files were not changed.",
-        action: "Repeat the command with `--overwrite`, or choose another destination."
+        action: "Run the command again with `--overwrite`, or choose another destination."
     }
     RecoveredInPart = 1531 {
         title: "Some files were not recovered",
         cause: "JuiceFS could not read them, or they could not be written to the destination.",
         effect: "The files that were copied are complete.",
-        action: "Remove the cause and repeat the command, which continues where it stopped."
+        action: "Fix the cause and run the command again; it continues where it stopped."
     }
     JuicefsFailed = 1532 {
-        title: "The program juicefs does not start",
-        cause: "`volumes recover` reads the contents of files with `juicefs webdav`. The program was not found, or it could not open the volume.",
+        title: "Cannot start juicefs",
+        cause: "`volumes recover` reads file contents through `juicefs webdav`. The program was not found, or could not open the volume.",
         effect: "No file was copied.",
-        action: "Install JuiceFS, or name the program with `--juicefs`. It needs the same environment as a mount of the volume."
+        action: "Install JuiceFS, or specify its path with `--juicefs`. It needs the same environment as a mount of the volume."
     }
     AdminAddressTaken = 1601 {
-        title: "The admin address is in use",
-        cause: "Another process, perhaps another sidecar, listens there.",
+        title: "The status address is in use",
+        cause: "Another process, possibly another `serve`, listens on the address.",
         effect: "Nothing was started.",
-        action: "Choose another `status-addr`, or end the sidecar that already runs here."
+        action: "Choose another `status-addr` (`--status-addr`), or stop the process that uses it."
     }
     AdminAddressDenied = 1602 {
-        title: "The admin address may not be used",
-        cause: "The system does not let this user listen there.",
+        title: "No permission to listen on the status address",
+        cause: "The operating system does not allow this user to listen on the address.",
         effect: "Nothing was started.",
-        action: "Choose a port above 1023, or give the permission."
+        action: "Choose a port above 1023, or grant the permission."
     }
     AdminAddressUnusable = 1603 {
-        title: "The admin address cannot be listened on",
+        title: "Cannot listen on the status address",
         cause: "The address does not belong to this machine.",
         effect: "Nothing was started.",
-        action: "Correct `status-addr`."
+        action: "Correct `status-addr` (`--status-addr`)."
     }
     LastFlushFailed = 1604 {
-        title: "Stopped, but the last flush did not become durable",
-        cause: "The storage or PD failed while the sidecar was leaving.",
-        effect: "Nothing is lost: the next start reads on from the checkpoint.",
-        action: "See the message and the log for the reason; start again once the storage and PD work."
+        title: "Stopped, but the last flush failed",
+        cause: "The storage or PD failed while the sidecar was shutting down.",
+        effect: "Nothing is lost: the next start resumes from the checkpoint.",
+        action: "See the message and the process log for the cause. Start the sidecar again when the storage and PD are available."
     }
     ChangeStreamEnded = 1605 {
         title: "The change stream ended",
-        cause: "The store closed it, went away, or the reader could not go on.",
-        effect: "The checkpoint stays; the changes are read again from it.",
-        action: "None if it passes: a new session begins by itself. Otherwise see the message."
+        cause: "The store closed the stream or became unavailable, or the sidecar could not continue reading it.",
+        effect: "The checkpoint is unchanged, and the changes after it are read again.",
+        action: "The sidecar reconnects automatically. If the error persists, fix the cause that the message names."
     }
     RowRefused = 1606 {
-        title: "A row of the change stream was refused",
-        cause: "It is not what the protocol allows.",
-        effect: "The checkpoint stays; the region is read again from it.",
-        action: "None if it passes. If it repeats, report it with the message."
+        title: "A row in the change stream was rejected",
+        cause: "The row violates the protocol.",
+        effect: "The checkpoint is unchanged, and the region is read again from it.",
+        action: "No action is needed unless the error recurs. If it does, report a bug and include the message."
     }
     ReadTooLate = 1607 {
-        title: "A range was read from too late",
-        cause: "A subscription began above the durable frontier.",
-        effect: "Its checkpoint stays; everything is read again from it.",
-        action: "None if it passes. If it repeats, report it with the message."
+        title: "A range was read from too late a timestamp",
+        cause: "A subscription started after the last durable timestamp of its range.",
+        effect: "The checkpoint of the range is unchanged, and the changes after it are read again.",
+        action: "No action is needed unless the error recurs. If it does, report a bug and include the message."
     }
     StoreTaken = 1608 {
         title: "Another sidecar serves the store",
-        cause: "Two sidecars run with one store id, or this one was stopped for longer than its lease in PD's etcd and another one took over.",
-        effect: "None: the other one captures the store; this one published nothing since.",
-        action: "Run one sidecar for each store. The message names the other's address; end one of the two."
+        cause: "Two sidecars are running with the same store ID, or this one was suspended until its lease in PD's etcd expired and another one took over.",
+        effect: "None: the other sidecar captures the store, and this one has published nothing since.",
+        action: "Run one sidecar per store. The message contains the address of the other sidecar; stop one of the two."
     }
     TikvDoesNotFlush = 1609 {
-        title: "A TiKV does not write its log to the storage",
-        cause: "With `source = \"builtin\"` TiKV writes the log itself, and its flushes fail or do not end.",
-        effect: "Nothing is lost yet: TiKV keeps the changes, and GC is held. The archive does not reach further.",
-        action: "See the log of that TiKV (`log backup`, `flush`). It must reach the storage with the credentials of the task, and have room in `log-backup.temp-path`."
+        title: "A TiKV does not flush its log to the storage",
+        cause: "TiKV writes the log itself, and its flushes fail or hang.",
+        effect: "Nothing is lost yet: TiKV retains the changes, and GC is blocked. The checkpoint does not advance.",
+        action: "Search the log of that TiKV for `log backup` and `flush`. TiKV needs access to the storage, with its own credentials or those of the task (`--send-credentials-to-tikv`), and free space in `log-backup.temp-path`."
     }
     CannotListen = 1610 {
-        title: "The address cannot be listened on",
-        cause: "Another process listens there, the system does not allow it, or the address does not belong to this machine.",
+        title: "Cannot listen on the address",
+        cause: "Another process listens on the address, the operating system denies it, or it does not belong to this machine.",
         effect: "Nothing was started.",
-        action: "Choose another address with `--listen`; `127.0.0.1:0` takes a free port."
+        action: "Stop the process that uses the address, or choose another one. For `view`, `--listen 127.0.0.1:0` selects a free port."
     }
     SnapshotInTheWay = 1701 {
-        title: "The storage is not free for a snapshot",
-        cause: "It holds a finished backup, a log, or a snapshot of other keys that was begun.",
+        title: "The storage for the snapshot is not empty",
+        cause: "It contains a finished backup, a log, or an unfinished snapshot of other keys.",
         effect: "Nothing was changed.",
-        action: "Give an empty storage or folder for each snapshot. To go on with one that was not finished, give the same keys."
+        action: "Use an empty storage or folder for each snapshot. To resume an unfinished snapshot, specify the same keys."
     }
     SnapshotNotTaken = 1702 {
-        title: "The snapshot could not be finished",
-        cause: "A store cannot write into the storage, does not answer, or a transaction holds a lock for very long.",
-        effect: "No `backupmeta` was written, so nobody takes it for a snapshot.",
-        action: "Mend what the message names, and give the same command again: it goes on from there."
+        title: "The snapshot could not be completed",
+        cause: "A store cannot write to the storage or does not respond, or a transaction holds a lock for a long time.",
+        effect: "No `backupmeta` was written, so the partial snapshot is never used for a restore.",
+        action: "Fix the cause that the message names, and run the same command again to resume the snapshot."
     }
     NotASnapshot = 1703 {
-        title: "What lies there is no snapshot of transactional data",
-        cause: "The storage holds a log, a backup of tables or of raw keys, or one that is encrypted.",
+        title: "The storage does not contain a snapshot of transactional data",
+        cause: "The storage contains a log, a backup of tables or raw keys, or an encrypted backup.",
         effect: "Nothing was written.",
-        action: "Give the storage of a `tikv-pitr backup txn` or a `br backup txn`."
+        action: "Specify the storage of a snapshot taken by `backup txn` or `br backup txn`."
     }
     LogNotProven = 1704 {
-        title: "The log does not prove that it has every change",
-        cause: "A part of the log has neither a seal nor the proof of a sidecar, or the cluster was changed past the log. A snapshot that is made of such a log would pass for a full copy of the cluster, and hide what is missing.",
-        effect: "No snapshot was made.",
-        action: "Take one of the cluster: `tikv-pitr snapshot create`."
+        title: "The log is not known to be complete",
+        cause: "Part of the log has neither a seal nor a sidecar's completeness proof, or the cluster was changed without logging. A snapshot created from this log would appear complete and hide any missing changes.",
+        effect: "No snapshot was created.",
+        action: "Take a snapshot of the cluster instead: `tikv-pitr snapshot create -u PD:2379`."
     }
     Internal = 1900 {
-        title: "A fault of ours",
-        cause: "Something happened that must not happen.",
-        effect: "The verb did not do its work; nothing was reported as done.",
-        action: "Report it with the message and the log."
+        title: "Internal error",
+        cause: "tikv-pitr reached an unexpected state. This is a bug.",
+        effect: "The command did not complete.",
+        action: "Report a bug, and include the message and the process log."
     }
     NotReady = 1901 {
-        title: "Something is not ready",
-        cause: "A part that the work needs failed in a way that may pass.",
-        effect: "Nothing was reported as done; a running sidecar keeps its checkpoint.",
+        title: "Temporarily unavailable",
+        cause: "A required component failed. The failure may be temporary.",
+        effect: "The operation did not complete. A running `serve` retains its checkpoint.",
         action: "Try again."
     }
     TooFewFiles = 1902 {
-        title: "The process may not open more files",
-        cause: "Connections and files count alike, and the limit that the process was started with is used up; or that of the whole machine.",
-        effect: "What could not be opened was not done; nothing was reported as done.",
-        action: "Raise the limit: `ulimit -n 65536` in the shell that starts the process, `LimitNOFILE=65536` in its systemd unit, `--ulimit nofile=65536` for `docker run`."
+        title: "Too many open files",
+        cause: "The process or the machine has reached its limit of open files, which includes network connections.",
+        effect: "The operation that needed the file or connection did not complete.",
+        action: "Raise the limit: `ulimit -n 65536` in the shell that starts the process, `LimitNOFILE=65536` in its systemd unit, or `--ulimit nofile=65536` for `docker run`."
     }
 }
 
@@ -795,8 +795,8 @@ impl fmt::Display for Code {
 pub fn reference() -> String {
     let mut out = String::from(
         "# Error codes\n\n\
-         Made from `crates/operations/src/codes.rs`; a test keeps both equal. `tikv-pitr explain CODE` prints\n\
-         the same page.\n",
+         `tikv-pitr explain CODE` prints the entry for one code. This page is generated from\n\
+         `crates/operations/src/foundation/codes.rs`.\n",
     );
     for code in ALL {
         let page = code.page();
