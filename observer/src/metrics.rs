@@ -76,19 +76,19 @@ impl Metrics {
         let log = Family(registry, "tikv_log_backup_");
         let own = Family(registry, "tikv_pitr_");
         Ok(Metrics {
-            handle_kv_batch: log.histogram("handle_kv_batch", "Rows a batch", 1.0)?,
+            handle_kv_batch: log.histogram("handle_kv_batch", "Rows per batch", 1.0)?,
             skip_kv_count: log.counter("skip_kv_count", "Rows dropped")?,
             errors: log.counters("errors", "Errors", &["flush", "publish"])?,
             fatal_errors: log.counters(
                 "fatal_errors",
-                "Errors that need a human",
+                "Errors that require attention",
                 &["frontier_gap", "bad_record"],
             )?,
             heap_memory: log.gauge("heap_memory", "Bytes held in memory")?,
             event_handle_duration: log.stages("event_handle_duration_sec", "Batches", 0.001)?,
             store_checkpoint_ts: log.gauges("store_checkpoint_ts", "Global checkpoint (TSO)")?,
             flush_duration: log.stages("flush_duration_sec", "Stages of a flush", 1.0)?,
-            flush_file_size: log.histogram("flush_file_size", "Bytes a merged file", 1024.0)?,
+            flush_file_size: log.histogram("flush_file_size", "Bytes per log file", 1024.0)?,
             upload_file_size_bytes: log.counters(
                 "upload_file_size_bytes",
                 "Bytes uploaded",
@@ -103,17 +103,17 @@ impl Metrics {
             )?,
             pending_generations: own.gauge(
                 "pending_generations",
-                "Generations of which a flush began and did not succeed yet",
+                "Flushes that have started and not yet succeeded",
             )?,
             flushed_generations: own.counter("flushed_generations", "Generations made durable")?,
-            refused_events: own.counter("refused_events", "Events refused for lack of room")?,
+            refused_events: own.counter("refused_events", "Events refused for lack of space")?,
             memory_budget: own.gauge("memory_budget_bytes", "Limit of heap_memory")?,
             memory_peak: own.gauge("memory_peak_bytes", "Largest heap_memory so far")?,
             temp_bytes: own.gauge("temp_files_bytes", "Bytes in temporary files")?,
             temp_quota: own.gauge("temp_files_quota_bytes", "Limit of temp_files_bytes")?,
             seal_pause: own.histogram(
                 "seal_pause_seconds",
-                "How long a shard stood still to be sealed",
+                "Time that a shard was paused for sealing",
                 0.000_05,
             )?,
         })

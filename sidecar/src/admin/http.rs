@@ -134,7 +134,7 @@ impl AdminServer {
         let serving = tokio::spawn(async move {
             tokio::select! {
                 served = axum::serve(listener, app).into_future() => if let Err(error) = served {
-                    tracing::error!(%error, "the admin HTTP server ended");
+                    tracing::error!(%error, "the admin HTTP server stopped");
                 },
                 () = note_lags(&board, &history) => {}
             }

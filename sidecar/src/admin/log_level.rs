@@ -23,6 +23,6 @@ pub fn set(text: &str) -> Result<(), String> {
     let filter = EnvFilter::try_new(text.trim()).map_err(|error| error.to_string())?;
     match FILTER.get() {
         Some(handle) => handle.reload(filter).map_err(|error| error.to_string()),
-        None => Err("the log of this process cannot be changed".to_owned()),
+        None => Err("the log level of this process cannot be changed".to_owned()),
     }
 }

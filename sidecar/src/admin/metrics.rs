@@ -79,20 +79,20 @@ impl Metrics {
         let registry = Registry::new();
         let enabled = IntCounter::new(
             "tikv_log_backup_enabled",
-            "Incremented once at start of the sidecar.",
+            "Incremented once when the process starts.",
         )?;
         enabled.inc();
         registry.register(Box::new(enabled))?;
         let metadata_events = IntCounterVec::new(
             Opts::new(
                 "tikv_stream_metadata_event_count",
-                "Events of the task registry by kind.",
+                "Task registry events by type.",
             ),
             &["type"],
         )?;
         registry.register(Box::new(metadata_events.clone()))?;
         let ends = IntCounterVec::new(
-            Opts::new("tikv_pitr_cdc_ends", "Ends of subscriptions by kind."),
+            Opts::new("tikv_pitr_cdc_ends", "Ended subscriptions by cause."),
             &["kind"],
         )?;
         registry.register(Box::new(ends.clone()))?;
@@ -104,33 +104,33 @@ impl Metrics {
         let tasks = gauge(
             &registry,
             "tikv_pitr_tasks",
-            "Tasks that are registered, as this process knows them; 0: nothing is captured.",
+            "Registered tasks known to this process; 0 means that nothing is captured.",
         )?;
         let gauges = |name, help, labels| gauges(&registry, name, help, labels);
         let regions = gauges(
             "tikv_pitr_cdc_regions",
-            "Regions that are followed, by state.",
+            "Subscribed regions by state.",
             &["task", "state"],
         )?;
         let stream = gauges(
             "tikv_pitr_cdc_bytes",
-            "Bytes that the change stream holds.",
+            "Bytes buffered by the change stream.",
             &["task", "what"],
         )?;
         let stores = gauges(
             "tikv_pitr_store_state",
-            "1 for the state that a task is in on each store of the cluster.",
+            "1 for the current state of a task on each store.",
             &["store", "task", "state"],
         )?;
         let gc_margin = gauges(
             "tikv_pitr_gc_margin_seconds",
-            "Checkpoint of a task minus PD's GC safepoint; negative: history was lost.",
+            "Checkpoint of a task minus PD's GC safepoint; negative if history was lost.",
             &["task"],
         )?;
         let imports = gauge(
             &registry,
             "tikv_pitr_foreign_imports",
-            "Imports and restores by other tools that are at work in the cluster; the log does not get what they write.",
+            "Running imports and restores by other tools; their writes are not logged.",
         )?;
         let cluster = gauges(
             "tikv_pitr_cluster",
@@ -145,37 +145,37 @@ impl Metrics {
         )?;
         let snapshot_failures = gauges(
             "tikv_pitr_snapshot_failures",
-            "Failed attempts to take a snapshot that is due, since one was taken.",
+            "Failed snapshot attempts since the last successful snapshot.",
             &["task"],
         )?;
         let upkeep_failures = gauges(
             "tikv_pitr_upkeep_failures",
-            "Failed attempts in a row to keep the archive of a task quick to restore.",
+            "Consecutive failures of a background job on the archive of a task.",
             &["task", "work"],
         )?;
         let recoverable_from = gauges(
             "tikv_pitr_recoverable_from_ts",
-            "First moment to which the archive of a task can be restored.",
+            "Earliest point in time to which the archive of a task can be restored.",
             &["task"],
         )?;
         let last_proof = gauges(
             "tikv_pitr_last_proof_ts",
-            "When the archive of a task was last checked, with what was found.",
+            "Time and outcome of the last check of the archive of a task.",
             &["task", "outcome"],
         )?;
         let verification = gauges(
             "tikv_pitr_last_verification_ts",
-            "When a moment of the archive of a task was last verified, with what was found.",
+            "Time and outcome of the last verification of the archive of a task.",
             &["task", "kind", "outcome"],
         )?;
         let verification_time = gauges(
             "tikv_pitr_last_verification_milliseconds",
-            "How long that took.",
+            "Duration of the last verification.",
             &["task", "kind"],
         )?;
         let restore_time = gauges(
             "tikv_pitr_restore_seconds",
-            "About how long a restore of a task to the present takes.",
+            "Estimated duration of a restore of a task to the latest point in time.",
             &["task"],
         )?;
         let archive_bytes = gauges(
@@ -185,17 +185,17 @@ impl Metrics {
         )?;
         let monthly_bytes = gauges(
             "tikv_pitr_archive_monthly_bytes",
-            "What the log of a task adds to its archive in 30 days like the last one.",
+            "Projected growth of the log of a task in 30 days, based on the last day.",
             &["task"],
         )?;
         let monthly_requests = gauges(
             "tikv_pitr_archive_monthly_write_requests",
-            "Write requests to the archive of a task in 30 days like the last one.",
+            "Projected write requests to the archive of a task in 30 days, based on the last day.",
             &["task"],
         )?;
         let archive_losses = gauges(
             "tikv_pitr_archive_losses",
-            "Missing or damaged parts of the archive of a task that its newest state does not need.",
+            "Missing or damaged parts of the archive of a task that are not needed to restore its latest state.",
             &["task"],
         )?;
         let observer = pitr_observer::Metrics::new(&registry)?;
@@ -208,16 +208,16 @@ impl Metrics {
         let flush_interval = gauge(
             &registry,
             "tikv_pitr_flush_interval_seconds",
-            "Longest time between two flushes, as configured.",
+            "Configured maximum time between flushes.",
         )?;
         let restore_time_limit = gauge(
             &registry,
             "tikv_pitr_restore_time_limit_seconds",
-            "Longest time that a restore may take, as configured; 0: any.",
+            "Configured limit for the duration of a restore; 0 means no limit.",
         )?;
         let dropped_log_lines = IntCounter::new(
             "tikv_pitr_dropped_log_lines",
-            "Lines of the process's log that nobody took from stderr in time.",
+            "Log lines dropped because the reader of stderr was too slow.",
         )?;
         registry.register(Box::new(dropped_log_lines.clone()))?;
         Ok(Metrics {
@@ -474,11 +474,11 @@ impl CoordinatorMetrics {
             )?,
             gc_driven: gauge(
                 "tikv_pitr_gc_driver_safe_point_ts",
-                "GC safepoint after the last round of GC that this process drove; 0: it drives none.",
+                "GC safepoint after the last GC round of this process; 0 if it does not drive GC.",
             )?,
             gc_stuck: gauge(
                 "tikv_pitr_gc_driver_stuck",
-                "1 while the last round of GC that this process drove moved nothing by a failure.",
+                "1 if the last GC round of this process failed to advance the safepoint.",
             )?,
         })
     }
@@ -505,17 +505,17 @@ impl CertificateMetrics {
             ends: gauge(
                 registry,
                 "tikv_pitr_certificate_expiry_timestamp_seconds",
-                "When the certificate that this process shows ends, in seconds since 1970.",
+                "Expiry time of the certificate of this process, in seconds since 1970.",
             )?,
             reloads: gauge(
                 registry,
                 "tikv_pitr_certificate_reloads",
-                "How often changed certificate files were taken since the start.",
+                "Certificate reloads since the process started.",
             )?,
             unusable: gauge(
                 registry,
                 "tikv_pitr_certificate_files_unusable",
-                "1 while the certificate files that are there cannot be used, and older ones are.",
+                "1 while the certificate files are unusable and the previous certificates remain in use.",
             )?,
         })
     }

@@ -31,7 +31,7 @@ pub(super) fn time_line(out: &mut Html, task: &TaskStatus, now_ms: u64) {
     let length = now_ms.saturating_sub(begin).max(1) as f64;
     let place = |at: u64| at.saturating_sub(begin).min(length as u64) as f64 / length * WIDTH;
     out.markup(
-        "<svg class=line viewBox=\"0 0 1000 40\" preserveAspectRatio=none role=img aria-label=\"What can be restored\">\
+        "<svg class=line viewBox=\"0 0 1000 40\" preserveAspectRatio=none role=img aria-label=\"Recovery window\">\
          <rect class=lost x=0 y=10 height=20 width=1000 />",
     );
     let mut bar = |kind: &str, from: u64, to: u64| {
@@ -63,9 +63,9 @@ pub(super) fn time_line(out: &mut Html, task: &TaskStatus, now_ms: u64) {
     }
     out.markup("</svg><p class=legend><span>");
     out.text(&clock(begin));
-    out.markup("</span><span><i class=kept></i>can be restored <i class=lost></i>cannot");
+    out.markup("</span><span><i class=kept></i>restorable <i class=lost></i>not restorable");
     if !is_whole {
-        out.markup(" <i class=doubt></i>only with a loss");
+        out.markup(" <i class=doubt></i>restorable with data loss");
     }
     if proof.is_some_and(|proof| !proof.holes.is_empty()) {
         out.markup(" <i class=hole></i>changes are missing");

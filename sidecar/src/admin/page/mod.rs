@@ -84,7 +84,7 @@ pub(super) fn render(overview: &Overview<'_>) -> String {
 fn draw_problems(out: &mut Html, status: &SidecarStatus) {
     let waiting = match &status.waiting_for[..] {
         "" => None,
-        what => Some(format!("This process waits for {what}.")),
+        what => Some(format!("This process is waiting for {what}.")),
     };
     for trouble in waiting.into_iter().chain(status.temp_disk_problem.clone()) {
         let verdict = Verdict {
@@ -151,10 +151,10 @@ fn draw_certificate(out: &mut Html, status: &SidecarStatus) {
     let Some(certificate) = &status.certificate else {
         return;
     };
-    out.markup("<p><small>The certificate ends ")
+    out.markup("<p><small>The certificate expires ")
         .text(&certificate.ends_at);
     if !certificate.problem.is_empty() {
-        out.markup("; changed files are not used: ")
+        out.markup("; the changed certificate files cannot be used: ")
             .text(&certificate.problem);
     }
     out.markup("</small></p>");

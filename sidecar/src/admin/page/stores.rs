@@ -22,7 +22,7 @@ pub(super) fn cards(
     if is_pd_away {
         for card in &mut cards {
             card.urgency = card.urgency.max(Urgency::Look);
-            card.state = format!("before PD was away: {}", card.state);
+            card.state = format!("last known state (PD is unavailable): {}", card.state);
         }
     }
     cards.sort_by_key(|card| (std::cmp::Reverse(card.urgency), card.store.store_id));

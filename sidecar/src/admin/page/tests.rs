@@ -130,7 +130,7 @@ fn what_prevents_a_restore_is_named_with_the_next_step() {
             vec![task("t", TaskState::Paused)],
             all_served(),
             "act",
-            "tikv-pitr log resume --task-name t",
+            "`tikv-pitr log resume -u PD:2379 --task-name t`",
         ),
         (
             vec![gaps],

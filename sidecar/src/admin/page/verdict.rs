@@ -46,18 +46,18 @@ pub(super) fn without_task(status: &SidecarStatus) -> Verdict {
     let (urgency, trouble, next_step) = match &status.waiting_for[..] {
         "" => (
             Urgency::Act,
-            "No log runs: nothing that is written now is protected.",
-            "Begin one: tikv-pitr log start --task-name NAME -s URL --with-base",
+            "No log is running: new writes are not protected.",
+            "Start one: `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`",
         ),
         _ => (
             Urgency::Look,
-            "This sidecar does not know the tasks yet.",
+            "This process has not loaded the tasks yet.",
             "",
         ),
     };
     let waits = match &status.waiting_for[..] {
         "" => String::new(),
-        what => format!(" It waits for {what}."),
+        what => format!(" It is waiting for {what}."),
     };
     Verdict {
         urgency,
@@ -83,7 +83,7 @@ fn trouble_of(
     unserved: &[u64],
     lag_limit: Duration,
 ) -> (Urgency, String, String) {
-    let name = &task.name;
+    let name = quoted(&task.name);
     let lag = task.lag_seconds.unwrap_or_default();
     match &task.state {
         TaskState::Failing {
@@ -93,21 +93,22 @@ fn trouble_of(
             format!("The log is broken: {reason}."),
             // After lost history the coordinator continues it, where sidecars write it.
             format!(
-                "If it does not continue within minutes, begin a new one in an empty storage: tikv-pitr log stop \
-                 --task-name {name}, then log start --with-base"
+                "If it does not continue within minutes, start a new log in an empty storage: \
+                 `tikv-pitr log stop -u PD:2379 --task-name {name}`, then \
+                 `tikv-pitr log start -u PD:2379 --task-name {name} -s URL --with-snapshot`"
             ),
         ),
         TaskState::Failing { reason, .. } => {
             let since = match &task.checkpoint {
                 Some(checkpoint) => checkpoint.to_second(),
-                None => "the log began".to_owned(),
+                None => "the log started".to_owned(),
             };
             (
                 Urgency::Act,
-                format!("What was written since {since} is not protected: {reason}."),
+                format!("Writes since {since} are not protected: {reason}."),
                 match &task.next_attempt {
-                    Some(at) => format!("The next attempt is at {at}. The reason says what to mend."),
-                    None => "It is tried again and again. The reason says what to mend.".to_owned(),
+                    Some(at) => format!("Fix the cause above. The next attempt is at {at}."),
+                    None => "Fix the cause above. The task is retried automatically.".to_owned(),
                 },
             )
         }
@@ -115,23 +116,23 @@ fn trouble_of(
             Urgency::Act,
             match &task.pause {
                 Some(pause) => format!(
-                    "The log is paused, and what is written now is not protected: {}.",
+                    "The log is paused, and new writes are not protected: {}.",
                     pause.one_line()
                 ),
-                None => "The log is paused: what is written now is not protected.".to_owned(),
+                None => "The log is paused: new writes are not protected.".to_owned(),
             },
-            format!("tikv-pitr log resume --task-name {name}"),
+            format!("Resume it: `tikv-pitr log resume -u PD:2379 --task-name {name}`"),
         ),
         TaskState::Finished => (
             Urgency::Look,
-            "The log has reached its end: what is written now is not protected.".to_owned(),
-            format!("Stop it: tikv-pitr log stop --task-name {name}"),
+            "The log has reached its end time: new writes are not protected.".to_owned(),
+            format!("Stop it: `tikv-pitr log stop -u PD:2379 --task-name {name}`"),
         ),
         _ if task.archive.window().has_lost_the_end() => (
             Urgency::Act,
             LOSS.to_owned(),
             format!(
-                "See what, and to when it reaches: tikv-pitr gaps -s {}",
+                "List the gaps and the affected times: `tikv-pitr gaps -s {}`",
                 quoted(&task.storage)
             ),
         ),
@@ -139,18 +140,18 @@ fn trouble_of(
             Urgency::Act,
             failed_verification(task).unwrap_or_default(),
             format!(
-                "Look for damage, and verify again: tikv-pitr verify data -s {}",
+                "Check the archive for damage with `tikv-pitr verify data -s {}`, then verify again.",
                 quoted(&task.storage)
             ),
         ),
         _ if lag > lag_limit.as_secs_f64() => {
             let held = task.held_by.as_ref();
-            let held = held.map_or(String::new(), |held| format!(" It waits for {held}."));
+            let held = held.map_or(String::new(), |held| format!(" It is waiting for {held}."));
             let lag = humantime::format_duration(Duration::from_secs(lag as u64));
             (
                 Urgency::Act,
                 format!("The archive is {lag} behind.{held}"),
-                "What it waits for stands beside it. Without a reason there, look at the storage."
+                "Fix the cause above. If none is shown, check the storage."
                     .to_owned(),
             )
         }
@@ -163,10 +164,10 @@ fn trouble_of(
             (
                 Urgency::Look,
                 format!(
-                    "No sidecar runs for store {}{more}; another one reads its changes over the network.",
+                    "No sidecar runs for store {}{more}; another sidecar captures its changes over the network.",
                     stores.join(", ")
                 ),
-                "Start tikv-pitr serve beside each TiKV.".to_owned(),
+                "Start a sidecar next to each TiKV: `tikv-pitr serve -u PD:2379 --store-address HOST:20160`".to_owned(),
             )
         }
         _ if task.snapshot_problem.is_some() => (
@@ -175,19 +176,19 @@ fn trouble_of(
                 "No new snapshot can be taken: {}.",
                 task.snapshot_problem.as_deref().unwrap_or_default()
             ),
-            "It is tried again. Until then restores begin with an older one, and take longer."
+            "The snapshot is retried automatically. Until it succeeds, restores start from an older one and take longer."
                 .to_owned(),
         ),
         _ if !task.archive.window().reaches_the_end() => (
             Urgency::Look,
-            "A restore put keys into the cluster past the log: its newest state can be restored after the next snapshot."
+            "A restore wrote keys that are not in the log. The latest state can be restored after the next snapshot."
                 .to_owned(),
-            "Sidecars take it by themselves.".to_owned(),
+            "The sidecars take that snapshot automatically.".to_owned(),
         ),
         _ if !task.archive.damaged_snapshots.is_empty() => (
             Urgency::Look,
-            "A snapshot in the archive is damaged. Restores begin with another one.".to_owned(),
-            format!("See what is missing: tikv-pitr gaps -s {}", quoted(&task.storage)),
+            "A snapshot in the archive is damaged. Restores start from another one.".to_owned(),
+            format!("List the missing objects: `tikv-pitr gaps -s {}`", quoted(&task.storage)),
         ),
         TaskState::Loading => (
             Urgency::Look,
@@ -200,8 +201,5 @@ fn trouble_of(
 
 fn failed_verification(task: &TaskStatus) -> Option<String> {
     let failed = task.archive.failed_verification()?;
-    Some(format!(
-        "The last verification of what can be restored {}.",
-        failed.line()
-    ))
+    Some(format!("The last verification {}.", failed.line()))
 }
