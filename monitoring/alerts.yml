@@ -1,10 +1,10 @@
-# Prometheus rules for what needs a person. Scrape each sidecar's status-addr in a job whose name has `tikv-pitr` in it, one job
-# for each cluster. docs/alerts.md has a section for each alert, and says how the links lead there from outside.
+# Prometheus alerting rules. Scrape the status-addr of every `serve` process, with one job per cluster whose name contains
+# `tikv-pitr`. docs/alerts.md has a runbook for each alert, and explains how to point the runbook links to your own copy.
 groups:
   - name: tikv-pitr
     rules:
-      # By the checkpoint and the clock: the lag that a sidecar tells stands still while its task is paused or fails. It counts
-      # until there is a first checkpoint.
+      # Computed from the checkpoint and the clock, because the lag metric is frozen while a task is paused or failing. That
+      # metric is used only until the first checkpoint.
       - alert: TikvPitrLag
         expr: >-
           ((time() - (max by (job, task) (tikv_pitr_coordinator_checkpoint_ts) > 0) / 262144 / 1000
@@ -15,8 +15,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            The archive of task {{ $labels.task }} is {{ $value | humanizeDuration }} behind, more than two flush intervals:
-            `tikv-pitr status` names what holds it.
+            The archive of task {{ $labels.task }} is {{ $value | humanizeDuration }} behind, which is more than two flush
+            intervals. Run `tikv-pitr status -u PD:2379` to see what blocks the checkpoint.
           runbook_url: docs/alerts.md#tikvpitrlag
       - alert: TikvPitrLag
         expr: >-
@@ -28,8 +28,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: >-
-            If the cluster of task {{ $labels.task }} were lost now, the last {{ $value | humanizeDuration }} would be gone:
-            `tikv-pitr status` names what holds the archive.
+            If the cluster of task {{ $labels.task }} were lost now, the last {{ $value | humanizeDuration }} of writes would be
+            lost. Run `tikv-pitr status -u PD:2379` to see what blocks the checkpoint.
           runbook_url: docs/alerts.md#tikvpitrlag
       - alert: TikvPitrPaused
         expr: max by (job, task) (tikv_log_backup_task_status) == 1
@@ -37,8 +37,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            Task {{ $labels.task }} is paused, and nothing is written to its archive: `tikv-pitr log status` says who paused it
-            and why; then `tikv-pitr log resume`.
+            Task {{ $labels.task }} is paused, and nothing is written to its archive. Run `tikv-pitr log status -u PD:2379` to see
+            who paused it and why, then `tikv-pitr log resume -u PD:2379 --task-name {{ $labels.task }}`.
           runbook_url: docs/alerts.md#tikvpitrpaused
       - alert: TikvPitrFails
         expr: max by (job, task) (tikv_log_backup_task_status) == 2
@@ -46,8 +46,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: >-
-            Task {{ $labels.task }} fails or was given up, and its archive ends here: `tikv-pitr log status` gives the reason
-            and what to do.
+            Task {{ $labels.task }} is failing or was paused after a failure, and its archive does not advance. Run
+            `tikv-pitr log status -u PD:2379` for the cause and the fix.
           runbook_url: docs/alerts.md#tikvpitrfails
       - alert: TikvPitrNoTask
         expr: max by (job) (tikv_pitr_tasks) == 0
@@ -55,15 +55,16 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: >-
-            Sidecars run, but there is no task, so nothing of the cluster is logged: begin one with `tikv-pitr log start`.
+            tikv-pitr is running, but there is no task, so the cluster is not backed up. Start one with
+            `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`.
           runbook_url: docs/alerts.md#tikvpitrnotask
       - alert: TikvPitrGcAhead
         expr: min by (job, task) (tikv_pitr_gc_margin_seconds) < 0
         labels: {severity: critical}
         annotations:
           summary: >-
-            GC has passed the checkpoint of task {{ $labels.task }}; a restart or a region that moves would lose history now: leave
-            the sidecars running, and mend what holds the archive.
+            GC has passed the checkpoint of task {{ $labels.task }}, so a restart or a region move would now lose history. Keep the
+            sidecars running, and fix the cause of the lag.
           runbook_url: docs/alerts.md#tikvpitrgcahead
       - alert: TikvPitrFlushFails
         expr: max by (job, instance) (increase(tikv_log_backup_errors{type="flush"}[3m])) > 0
@@ -71,8 +72,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ $labels.instance }} cannot write to the archive; changes wait in memory and on disk: look at the reason in
-            `tikv-pitr status`, then at the storage and its keys.
+            {{ $labels.instance }} cannot write to the archive, and changes are buffered in memory and on disk. Run
+            `tikv-pitr status -u PD:2379` for the cause, then check the storage and its credentials.
           runbook_url: docs/alerts.md#tikvpitrflushfails
       - alert: TikvPitrMemory
         expr: max by (job, instance) (tikv_log_backup_heap_memory / tikv_pitr_memory_budget_bytes) > 0.9
@@ -80,8 +81,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory budget: the storage takes less than is
-            written; see whether it is slow, or raise `memory-budget`.
+            {{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory budget, because the storage does not keep up
+            with the writes. Check the speed of the storage, or raise `memory-budget`.
           runbook_url: docs/alerts.md#tikvpitrmemory
       - alert: TikvPitrDisk
         # Other programs may fill the disk long before the quota is used.
@@ -92,8 +93,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ $labels.instance }} has almost no disk left for changes that wait for the storage: bring the storage back, make room in
-            `temp-path`, or raise `temp-file-quota`.
+            {{ $labels.instance }} is running out of disk space for buffered changes. Make the storage available again, free up
+            space in `temp-path`, or raise `temp-file-quota`.
           runbook_url: docs/alerts.md#tikvpitrdisk
       - alert: TikvPitrSnapshotFails
         expr: max by (job, task) (tikv_pitr_snapshot_failures) > 0
@@ -101,11 +102,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            No new snapshot of task {{ $labels.task }} can be taken, after {{ $value }} attempts, so that restores take longer and longer:
-            `tikv-pitr status` gives the reason.
+            Snapshots of task {{ $labels.task }} have failed {{ $value }} times in a row, so restores take increasingly long. Run
+            `tikv-pitr status -u PD:2379` for the cause.
           runbook_url: docs/alerts.md#tikvpitrsnapshotfails
+      - alert: TikvPitrRetentionFails
+        expr: max by (job, task) (tikv_pitr_upkeep_failures{work="retention"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Data outside the retention period of task {{ $labels.task }} cannot be deleted, so its archive keeps growing. See the
+            log of `serve` for the cause.
+          runbook_url: docs/alerts.md#tikvpitrretentionfails
       - alert: TikvPitrProofOld
-        # An archive that was never checked is as old as its beginning.
+        # For an archive that was never checked, the age is counted from its start.
         expr: >-
           time() - (max by (job, task) (tikv_pitr_last_proof_ts) or max by (job, task) (tikv_pitr_recoverable_from_ts)) / 262144 / 1000
           > 86400
@@ -113,8 +123,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            Nobody has checked the archive of task {{ $labels.task }} for {{ $value | humanizeDuration }}: run
-            `tikv-pitr gaps`, every day.
+            The archive of task {{ $labels.task }} has not been checked for {{ $value | humanizeDuration }}. Run
+            `tikv-pitr gaps -s URL`, and make sure that it is checked daily.
           runbook_url: docs/alerts.md#tikvpitrproofold
       - alert: TikvPitrProofFailed
         expr: >-
@@ -122,16 +132,16 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: >-
-            The last check of the archive of task {{ $labels.task }} failed ({{ $labels.outcome }}): run `tikv-pitr verify data`,
-            which names what is wrong.
+            The last check of the archive of task {{ $labels.task }} failed ({{ $labels.outcome }}). Run
+            `tikv-pitr verify data -s URL` to list the problems.
           runbook_url: docs/alerts.md#tikvpitrprooffailed
       - alert: TikvPitrVerificationFailed
         expr: max by (job, task, kind) (tikv_pitr_last_verification_ts{outcome="failed"}) > 0
         labels: {severity: critical}
         annotations:
           summary: >-
-            The last `verify {{ $labels.kind }}` of task {{ $labels.task }} failed: a restore may not bring back what the cluster showed.
-            `tikv-pitr status` gives the reason.
+            The last `verify {{ $labels.kind }}` of task {{ $labels.task }} failed, so a restore may not reproduce the data of the
+            cluster. Run `tikv-pitr status -u PD:2379` for the cause.
           runbook_url: docs/alerts.md#tikvpitrverificationfailed
       - alert: TikvPitrRestoreSlow
         expr: >-
@@ -141,16 +151,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            A restore of task {{ $labels.task }} would take about {{ $value | humanizeDuration }}, which is more than `restore-time-limit`:
-            take snapshots more often.
+            A restore of task {{ $labels.task }} would take about {{ $value | humanizeDuration }}, which exceeds
+            `restore-time-limit`. Take snapshots more often.
           runbook_url: docs/alerts.md#tikvpitrrestoreslow
       - alert: TikvPitrHole
         expr: max by (job, task) (tikv_pitr_last_proof_ts{outcome="gaps"}) > 0
         labels: {severity: critical}
         annotations:
           summary: >-
-            The newest state of task {{ $labels.task }} cannot be restored, because objects of its archive are missing: take a new
-            snapshot (`log start` again, with `--with-base`), and bring back the objects that `tikv-pitr gaps` names.
+            The latest state of task {{ $labels.task }} cannot be restored, because objects are missing from its archive. Take a
+            snapshot with `tikv-pitr snapshot create -u PD:2379`, and recover the objects that `tikv-pitr gaps -s URL` lists.
           runbook_url: docs/alerts.md#tikvpitrhole
       - alert: TikvPitrHole
         expr: max by (job, task) (tikv_pitr_archive_losses) > 0
@@ -158,8 +168,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            Objects of the archive of task {{ $labels.task }} are missing or damaged. Its newest state can be restored, but some
-            older moments cannot: `tikv-pitr gaps` names both.
+            Objects in the archive of task {{ $labels.task }} are missing or damaged. The latest state can be restored, but some
+            earlier points in time cannot. `tikv-pitr gaps -s URL` lists the objects and the times.
           runbook_url: docs/alerts.md#tikvpitrhole
       - alert: TikvPitrCertificate
         expr: tikv_pitr_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -167,7 +177,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}: replace its files; no restart is
+            The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. Replace its files; no restart is
             needed.
           runbook_url: docs/alerts.md#tikvpitrcertificate
       - alert: TikvPitrCertificateFiles
@@ -176,8 +186,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            The new certificate files of {{ $labels.instance }} cannot be used, and it goes on with the old ones: its log says
-            why.
+            The new certificate files of {{ $labels.instance }} are unusable, so it continues with the previous ones. See its log
+            for the cause.
           runbook_url: docs/alerts.md#tikvpitrcertificatefiles
       - alert: TikvPitrStoreAlone
         expr: max by (job, store) (tikv_pitr_store_state{state="no_sidecar"}) == 1
@@ -185,8 +195,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            Store {{ $labels.store }} has no sidecar in touch with PD: start one beside it. Until then another one reads its
-            changes, which costs lag.
+            Store {{ $labels.store }} has no sidecar that is connected to PD. Start one next to it. Until then, another sidecar
+            captures its changes, which increases the lag.
           runbook_url: docs/alerts.md#tikvpitrstorealone
       - alert: TikvPitrSidecarGone
         expr: up{job=~".*tikv-pitr.*"} == 0
@@ -194,10 +204,10 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            The sidecar at {{ $labels.instance }} does not answer: see on its machine why it ended, and start it.
+            tikv-pitr at {{ $labels.instance }} does not respond. Check its log to see why it stopped, and start it again.
           runbook_url: docs/alerts.md#tikvpitrsidecargone
       - alert: TikvPitrNobody
-        # For each cluster that had sidecars within a day, also where one job has several; else for a Prometheus that has never seen one.
+        # Fires for each cluster that was seen in the last day, even if a job has several, and when no cluster is seen at all.
         expr: >-
           group by (job, cluster_id) (last_over_time(tikv_pitr_cluster[1d])) unless on (job, cluster_id) group by (job, cluster_id)
           (tikv_pitr_cluster) or on () absent(tikv_pitr_cluster)
@@ -205,8 +215,8 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: >-
-            No sidecar answers{{ with $labels.cluster_id }} of cluster {{ . }}{{ end }}, so probably nothing is logged: see whether they
-            run, and whether Prometheus asks the right addresses.
+            No tikv-pitr process{{ with $labels.cluster_id }} of cluster {{ . }}{{ end }} responds, so the cluster is probably not
+            backed up. Check that `serve` is running and that Prometheus scrapes the right addresses.
           runbook_url: docs/alerts.md#tikvpitrnobody
       - alert: TikvPitrGcStuck
         expr: max by (job) (tikv_pitr_gc_driver_stuck) == 1
@@ -214,5 +224,6 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            GC, which tikv-pitr drives here, does not move, and old versions fill the stores: `tikv-pitr status` says why.
+            GC, which tikv-pitr drives in this cluster, does not advance, so old versions accumulate in the stores. Run
+            `tikv-pitr status -u PD:2379` for the cause.
           runbook_url: docs/alerts.md#tikvpitrgcstuck

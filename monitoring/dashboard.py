@@ -78,35 +78,35 @@ def first_screen():
     need = [(None, GREEN), (1, RED)]
     return [
         (4, [
-            (6, figure("Can be restored from", "The first moment to which the archive can be restored.",
+            (6, figure("Restorable from", "The earliest point in time to which the archive can be restored.",
                        f"{begin} {MOMENT}", "dateTimeAsIso")),
-            (6, figure("… up to", "The checkpoint: every change up to then is in the archive.",
+            (6, figure("Restorable to", "The checkpoint: every change up to this time is in the archive.",
                        f"{end} {MOMENT}", "dateTimeAsIso")),
-            (6, figure("How far back", "From the first moment that can be restored to the last one.",
+            (6, figure("Recovery window", "The time between the earliest and the latest restorable point in time.",
                        f"({end} - {begin}) {AGE}", "s")),
-            (6, figure("Would be lost now", "How far the archive is behind the cluster. Red: more than 10 minutes.",
+            (6, figure("Data at risk", "How far the archive is behind the cluster. Red: more than 10 minutes.",
                        lag, "s", [(None, GREEN), (360, ORANGE), (600, RED)], noValue="no task")),
         ]),
         (4, [
-            (6, figure("Last proof", "How long ago `gaps`, `verify data` or `restore point` checked the archive, and what was found.",
+            (6, figure("Last check", "Age and outcome of the last check of the archive by `gaps`, `verify data` or `restore point`.",
                        f"time() - {proof} {AGE}", "s", [(None, GREEN), (86400, ORANGE)], "{{task}}: {{outcome}}", "value_and_name",
                        noValue="never")),
-            (5, figure("GC margin", "How far GC is behind the checkpoint. Below 0, history that is not in the archive yet may be gone.",
+            (5, figure("GC margin", "How far GC is behind the checkpoint. If negative, GC may have removed history that is not archived yet.",
                        f"{by_task('tikv_pitr_gc_margin_seconds', 'min')} < 1e9", "s", [(None, RED), (0, GREEN)], noValue="no GC yet")),
-            (3, figure("Tasks", "Tasks that are registered. 0: nothing is captured.",
+            (3, figure("Tasks", "Registered tasks. 0 means that nothing is captured.",
                        f"max(tikv_pitr_tasks{JOB})", "none", [(None, RED), (1, GREEN)], "tasks")),
-            (5, figure("Paused or failed tasks", "Nothing of them is captured.",
+            (5, figure("Paused or failed tasks", "These tasks capture no changes.",
                        f"count({by_task('tikv_log_backup_task_status')} > 0) or {none}", "none", need, "tasks")),
-            (5, figure("Stores without a sidecar", "Another sidecar has to read their changes too.",
+            (5, figure("Stores without a sidecar", "Another sidecar has to capture their changes.",
                        f"count(max by (store) ({unserved}) > 0) or {none}", "none", need, "stores")),
         ]),
         (9, [
-            (6, figure("What needs a person", "Alerts that fire. Each has its section in docs/alerts.md.",
+            (6, figure("Firing alerts", "Each alert has a runbook in docs/alerts.md.",
                        'max by (alertname, task) (ALERTS{alertname=~"TikvPitr.*",alertstate="firing"})', "none", [(None, RED)],
-                       "{{alertname}} {{task}}", "name", noValue="nothing")),
-            (9, curve("Lag", "What would be lost, over time, and two flush intervals, which it should not exceed.",
+                       "{{alertname}} {{task}}", "name", noValue="none")),
+            (9, curve("Lag", "How far the archive is behind the cluster. It should stay below two flush intervals.",
                       [(lag, "{{task}}"), (interval, "two intervals")], "s", min=0)),
-            (9, curve("Memory against budget", "Near 100 % when the storage takes less than is written; then changes wait on disk.",
+            (9, curve("Memory budget usage", "Approaches 100 % when the storage does not keep up with the writes. Changes then spill to disk.",
                       [(f"tikv_log_backup_heap_memory{JOB} / tikv_pitr_memory_budget_bytes{JOB}", "{{instance}}")],
                       "percentunit", min=0, max=1)),
         ]),
@@ -171,7 +171,7 @@ def dashboard():
     for number, each in enumerate((part for top in panels for part in (top, *top.get("panels", ()))), 1):
         each["id"] = number
     return {
-        "uid": "tikv-pitr", "title": "tikv-pitr", "description": "Could I restore, and how far back?", "tags": ["tikv", "backup"],
+        "uid": "tikv-pitr", "title": "tikv-pitr", "description": "Recovery window and backup health of a TiKV cluster", "tags": ["tikv", "backup"],
         "schemaVersion": 39, "version": 1, "id": None, "editable": True, "graphTooltip": 1, "timezone": "browser", "refresh": "30s",
         "time": {"from": "now-6h", "to": "now"}, "timepicker": {}, "annotations": {"list": []}, "links": [],
         "templating": {"list": [

@@ -14,13 +14,14 @@ DASHBOARD = HERE / "dashboard.json"
 HEAD = """\
 # Metrics
 
-`/metrics` of every sidecar is Prometheus text. Names that begin with `tikv_log_backup_` are those of TiKV's log backup, with its labels and buckets, so that
-its dashboards work; `tikv_pitr_` is for the rest. Counters carry no `_total`, as in TiKV. What to alert on, and a dashboard: [alerts](alerts.md).
+Every `serve` process exposes Prometheus metrics at `/metrics`. Metrics that start with `tikv_log_backup_` have the same names, labels and buckets as in TiKV's
+log backup, so its dashboards work. Metrics specific to this tool start with `tikv_pitr_`. As in TiKV, counters have no `_total` suffix. For alerting rules and
+a dashboard, see [alerts](alerts.md).
 
-The series of a task go when it is stopped. A TSO becomes seconds since 1970 by `/ 262144 / 1000`. This page is written by `monitoring/write.py` from
-`monitoring/metrics.py`.
+The series of a task are removed when it is stopped. To convert a TSO to seconds since 1970, use `/ 262144 / 1000`. This page is generated from
+`monitoring/metrics.py` by `monitoring/write.py`.
 """
-NOTES = {"Certificates": "With TLS only.\n\n"}
+NOTES = {"Certificates": "Available only with TLS.\n\n"}
 
 
 def page():

@@ -34,6 +34,7 @@ TABLE = {metric.name: metric for metrics in SECTIONS.values() for metric in metr
 REACHED, INTERVAL = 'tikv_pitr_coordinator_checkpoint_ts{task="t"}', "tikv_pitr_flush_interval_seconds"
 STATUS, PROOF = 'tikv_log_backup_task_status{task="t"}', 'tikv_pitr_last_proof_ts{{task="t",outcome="{}"}}'
 VERIFIED = 'tikv_pitr_last_verification_ts{{task="t",kind="live",outcome="{}"}}'
+UPKEEP = 'tikv_pitr_upkeep_failures{{task="t",work="{}"}}'
 # When a case is judged, in minutes.
 AT = 120
 
@@ -67,6 +68,9 @@ CASES = {
     ),
     ("TikvPitrSnapshotFails", "warning"): (
         {'tikv_pitr_snapshot_failures{task="t"}': "2"}, {'tikv_pitr_snapshot_failures{task="t"}': "0"},
+    ),
+    ("TikvPitrRetentionFails", "warning"): (
+        {UPKEEP.format("retention"): "1"}, {UPKEEP.format("retention"): "0", UPKEEP.format("index"): "3"},
     ),
     ("TikvPitrProofOld", "warning"): (
         {'tikv_pitr_recoverable_from_ts{task="t"}': str(-DAY * SECOND)},
