@@ -1,4 +1,4 @@
-# Three TiKV, each with its sidecar; PD is at pd:2379. For a TiKV that runs already take over the container `tikv-pitr`, its two
+# Three TiKVs, each with a sidecar; PD is at pd:2379. For an existing TiKV, copy the container `tikv-pitr`, its two
 # volumes, and the ConfigMap.
 apiVersion: v1
 kind: ConfigMap
@@ -11,7 +11,7 @@ data:
     store-address = "POD.tikv:20160"
     status-addr = "0.0.0.0:20190"
     log-backup-addr = "0.0.0.0:20191"
-  # The sidecar writes the log, and not TiKV.
+  # The sidecar writes the log instead of TiKV.
   tikv.toml: |
     [log-backup]
     enable = false
@@ -102,7 +102,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-          # The storage's credentials. Without the secret it is the identity of the pod.
+          # The storage's credentials. Without the Secret, the pod's identity is used.
           envFrom:
             - secretRef:
                 name: tikv-pitr
@@ -118,7 +118,7 @@ spec:
               port: pitr-status
             periodSeconds: 10
             timeoutSeconds: 5
-          # Any answer will do: a restart helps a process that hangs, and neither a storage nor a PD that is away.
+          # Any response counts: a restart fixes a hung process, but not an unavailable storage or PD.
           livenessProbe:
             httpGet:
               path: /config
@@ -148,7 +148,7 @@ spec:
         - name: config
           configMap:
             name: tikv-pitr
-        # Without a sizeLimit, beyond which the store would be evicted too; `temp-file-quota` bounds it.
+        # No sizeLimit, because exceeding it would evict TiKV too; `temp-file-quota` limits the size.
         - name: temp
           emptyDir: {}
   volumeClaimTemplates:

@@ -301,7 +301,7 @@ impl KubernetesApi {
     {
         self.writes.take().await;
         if let Err(error) = self.recorder.publish(event, &object.object_ref(&())).await {
-            tracing::debug!(name = object.name_any(), %error, "an event was not written");
+            tracing::debug!(name = object.name_any(), %error, "cannot write an event");
         }
     }
 

@@ -120,13 +120,13 @@ kubeVersion: \">=1.31.0-0\"
 const VALUES: &str = "\
 # Image of the operator and of the pods that it creates.
 image: \"\"
-# Also let it make PersistentVolumes of JuiceFS volumes as they were. This takes a ClusterRole.
+# Allow the operator to create PersistentVolumes for past states of JuiceFS volumes. Requires a ClusterRole.
 volumes: false
-# Install the definitions of the kinds. Turn it off for all but one release in a Kubernetes cluster.
+# Install the CustomResourceDefinitions. Disable this for all but one release in a Kubernetes cluster.
 definitions: true
-# One operator works, the others wait until it ends.
+# One replica is active; the others are on standby.
 replicas: 1
-# For clouds that give rights to service accounts.
+# For clouds that grant permissions to service accounts.
 serviceAccountAnnotations: {}
 resources: RESOURCES
 nodeSelector: {}

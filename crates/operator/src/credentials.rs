@@ -66,7 +66,7 @@ impl Certificates {
                 return Err(Problem::new(
                     format!("Secret {name:?} has no key {key:?}"),
                     format!(
-                        "put the certificates of the cluster there, as {CA}, {CERTIFICATE} and {KEY}"
+                        "add the cluster's certificates to the Secret as {CA}, {CERTIFICATE} and {KEY}"
                     ),
                 ));
             };

@@ -56,7 +56,7 @@ pub fn of_archive(
     let mut events = Vec::new();
     let known = before.and_then(|before| before.last_snapshot.as_ref());
     if let Some(at) = after.last_snapshot.as_ref().filter(|at| Some(*at) != known) {
-        let note = format!("A restore can begin with the snapshot of {at}.");
+        let note = format!("The snapshot taken at {at} is available for restores.");
         events.push(event(EventType::Normal, "SnapshotTaken", note));
     }
     let known = before.and_then(|before| before.last_verification.as_ref());
@@ -79,7 +79,7 @@ pub fn of_archive(
 /// What a ProtectedCluster leaves behind that was deleted by force.
 pub fn log_left_behind(task: &str, problem: &Problem) -> Event {
     let note = format!(
-        "Log {task:?} was not stopped, and blocks GC if its cluster still runs: {}",
+        "Log {task:?} was not stopped, and blocks GC if its cluster is still running: {}",
         problem.what
     );
     Event {

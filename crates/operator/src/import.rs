@@ -28,7 +28,7 @@ pub enum ImportError {
     #[error("the objects cannot be read: {0}")]
     Syntax(String),
     /// None of them is ours to import.
-    #[error("there is no BackupSchedule and no Backup of a log among the {0} objects")]
+    #[error("none of the {0} objects is a BackupSchedule or a log Backup")]
     Nothing(usize),
     /// Deleting that object could delete the new archive, wherever it lies in the bucket.
     #[error(
@@ -121,21 +121,24 @@ impl Import<'_> {
             Some((field, value)) => protected[field] = json!(value),
             None => self.note(
                 object,
-                "its schedule is not known here: snapshots are taken daily",
+                "its schedule is not supported, so snapshots are taken daily",
             ),
         }
         if let Some(kept) = retention_of(object) {
             match kept {
                 Ok(kept) => protected["retention"] = json!(format!("{}h", hours(kept))),
-                Err(_) => self.note(object, "maxReservedTime cannot be read: nothing is removed"),
+                Err(_) => self.note(
+                    object,
+                    "maxReservedTime cannot be parsed, so nothing is deleted",
+                ),
             }
         }
         for (field, what) in [
             (
                 "maxBackups",
-                "maxBackups has no counterpart: set `retention` to a time",
+                "maxBackups has no equivalent: set `retention` to a duration",
             ),
-            ("pause", "its pause is not taken over"),
+            ("pause", "its `pause` setting is not imported"),
         ] {
             let value = &spec[field];
             if !value.is_null() && value != &json!(false) && value != &json!(0) {
@@ -158,8 +161,9 @@ impl Import<'_> {
             self.made.manifests.push(location);
             self.note(
                 object,
-                "its archive contains no snapshot, so a Restore of it is refused. Restore it with `br`, or with `tikv-pitr restore point \
-                 --base URL_OF_A_SNAPSHOT` if that was taken by `br backup txn`",
+                "its archive contains no snapshot, so a Restore from it is refused. Restore it with `br`, or, if you \
+                 have a snapshot taken by `br backup txn`, with `tikv-pitr restore point -u PD:2379 -s URL --base \
+                 SNAPSHOT_URL`",
             );
         }
         Ok(())
@@ -174,11 +178,11 @@ impl Import<'_> {
     ) -> Result<(), ImportError> {
         let find = |pointer| sources.iter().find_map(|source| text_at(source, pointer));
         let Some(cluster) = find("/br/cluster") else {
-            self.note(object, "it names no cluster, and is left out");
+            self.note(object, "skipped: it names no cluster");
             return Ok(());
         };
         let Some(storage) = Storage::of(sources) else {
-            self.note(object, "it has no storage in a cloud, and is left out");
+            self.note(object, "skipped: it has no cloud storage");
             return Ok(());
         };
         let own = text_at(object, "/metadata/namespace").unwrap_or("default");
@@ -189,7 +193,7 @@ impl Import<'_> {
             if object["kind"] == "BackupSchedule" {
                 self.note(
                     object,
-                    "it is left out: another schedule of its cluster retains at least as much",
+                    "skipped: another schedule of its cluster retains at least as much",
                 );
             }
             return Ok(());
@@ -213,8 +217,9 @@ impl Import<'_> {
         self.note(
             object,
             &format!(
-                "cluster {cluster:?} gets an archive of its own at {url}. A cluster has only one log: the new one begins when you have \
-                 stopped the old one. If the cluster has TLS, set `cluster.tlsSecret`: {cluster}-cluster-client-secret"
+                "cluster {cluster:?} gets a separate archive at {url}. A cluster can have only one log, so the new log \
+                 starts after you stop the old one. If the cluster uses TLS, set `cluster.tlsSecret`: \
+                 {cluster}-cluster-client-secret"
             ),
         );
         Ok(())
@@ -454,8 +459,8 @@ items:
         let imported = import(directory).unwrap();
         assert_eq!(imported.manifests, [] as [Value; 0]);
         let notes = imported.notes.join("\n");
-        assert!(notes.contains("maxBackups has no counterpart"), "{notes}");
-        assert!(notes.contains("no storage in a cloud"), "{notes}");
+        assert!(notes.contains("maxBackups has no equivalent"), "{notes}");
+        assert!(notes.contains("no cloud storage"), "{notes}");
         assert!(matches!(import("kind: Pod"), Err(ImportError::Nothing(1))));
         assert!(matches!(import("a: [b"), Err(ImportError::Syntax(_))));
     }
@@ -510,7 +515,7 @@ items:
         let spec: ProtectedClusterSpec = spec_of(&imported, "ProtectedCluster", "main");
         assert_eq!(spec.cluster.pd_addresses("db"), ["pd-pd.db:2379"]);
         assert!(
-            imported.notes[0].contains("stopped the old one"),
+            imported.notes[0].contains("stop the old one"),
             "{imported:?}"
         );
     }

@@ -54,7 +54,7 @@ impl JobState {
         if has("Failed") {
             let unknown = || {
                 Problem::new(
-                    format!("Job {name:?} failed, and its command left no message"),
+                    format!("Job {name:?} failed without an error message"),
                     format!("see `kubectl describe job {name}` and the logs of its pods"),
                 )
             };
@@ -104,7 +104,7 @@ fn not_started(pods: &[Pod]) -> Option<Problem> {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let message = waiting.message.as_deref().unwrap_or("no reason was given");
         Some(Problem::new(
-            format!("pod {name:?} does not start: {reason}: {message}"),
+            format!("pod {name:?} cannot start: {reason}: {message}"),
             format!("see `kubectl describe pod {name}`"),
         ))
     };

@@ -27,7 +27,7 @@ impl Leadership {
             .with_grace(GRACE);
         let (mut is_held, renewing) = lease.build().await?.watch().await;
         if !*is_held.borrow() {
-            tracing::info!("waiting until no other operator works in this namespace");
+            tracing::info!("waiting until no other operator is active in this namespace");
         }
         // It fails only if the task that renews is gone, which `lost` reports.
         let _ = is_held.wait_for(|is_held| *is_held).await;

@@ -107,7 +107,7 @@ pub async fn read_secret(
                 "there is no Secret {name:?} in namespace {:?}",
                 api.namespace()
             ),
-            "create it: `kubectl create secret generic` takes the variables from a file",
+            "create it, for example with `kubectl create secret generic NAME --from-env-file FILE`",
         )),
     })
 }

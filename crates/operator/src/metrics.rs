@@ -41,21 +41,21 @@ impl Series {
         let conditions = IntGaugeVec::new(
             Opts::new(
                 "tikv_pitr_operator_condition",
-                "1 for the status that a condition of an object has.",
+                "1 for the current status of each condition of an object.",
             ),
             &["kind", "name", "condition", "status"],
         )?;
         let recoverable_from = GaugeVec::new(
             Opts::new(
                 "tikv_pitr_operator_recoverable_from_timestamp_seconds",
-                "First moment from which on every second can be restored.",
+                "Start of the latest period in which every second can be restored.",
             ),
             &["kind", "name"],
         )?;
         let recoverable_to = GaugeVec::new(
             Opts::new(
                 "tikv_pitr_operator_recoverable_to_timestamp_seconds",
-                "Newest moment that can be restored.",
+                "Latest point in time that can be restored.",
             ),
             &["kind", "name"],
         )?;

@@ -53,7 +53,7 @@ pub enum StartError {
     #[error("the configuration for the Kubernetes API cannot be used: {0}")]
     Client(#[from] kube::Error),
     /// Whether another operator works in the namespace is unknown.
-    #[error("the Lease of the operators cannot be used: {0}")]
+    #[error("cannot use the Lease for leader election: {0}")]
     Lease(#[from] LeaseManagerError),
 }
 
@@ -67,11 +67,7 @@ pub async fn run(
         .namespace
         .unwrap_or_else(|| config.default_namespace.clone());
     let client = Client::try_from(config)?;
-    tracing::info!(
-        namespace,
-        image = options.image,
-        "the operator watches a namespace"
-    );
+    tracing::info!(namespace, image = options.image, "watching the namespace");
     tokio::pin!(stop);
     let mut leadership = tokio::select! {
         taken = Leadership::take(client.clone(), &namespace) => taken?,
@@ -113,8 +109,8 @@ pub async fn run(
         () = work => {}
         () = &mut stop => {}
         () = serve_metrics(options.status_addr, known) => {}
-        () = leadership.lost() => tracing::warn!("the operator stops, because another one may have taken over"),
-        () = api.writes().reached() => tracing::info!("the operator stops after the number of writes that it was given"),
+        () = leadership.lost() => tracing::warn!("the operator is stopping, because another instance may have taken over"),
+        () = api.writes().reached() => tracing::info!("the operator is stopping, because it reached its limit of writes"),
     }
     leadership.give_up().await;
     Ok(())
@@ -164,7 +160,7 @@ async fn drive<K, F>(
 {
     let retry = |object: Arc<K>, error: &ApiError, _: Arc<Context>| {
         let object = ObjectRef::from_obj(&*object);
-        tracing::warn!(%object, %error, "it is tried again");
+        tracing::warn!(%object, %error, "the reconciliation will be retried");
         Action::requeue(RETRY_INTERVAL)
     };
     let results = controller.run(reconcile, retry, context.clone());

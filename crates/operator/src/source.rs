@@ -48,7 +48,7 @@ impl Source {
         };
         let Some(recoverable) = recoverable else {
             let what = format!("nothing can be restored yet from StorageLocation {name:?}");
-            let next_step = "wait: this begins by itself after the first snapshot";
+            let next_step = "wait: this starts automatically after the first snapshot";
             return Ok(Err(Problem::new(what, next_step)));
         };
         let location = Location::of(api, &found).await?;
@@ -66,6 +66,6 @@ fn missing(api: &KubernetesApi, kind: &str, name: &str) -> Problem {
             "there is no {kind} {name:?} in namespace {:?}",
             api.namespace()
         ),
-        "create it. For an archive whose cluster is gone, name its StorageLocation",
+        "create it, or, for an archive whose cluster no longer exists, name its StorageLocation",
     )
 }

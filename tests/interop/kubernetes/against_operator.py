@@ -213,17 +213,17 @@ class Operator(OperatorTest):
             f"{good}&Secret_Access_Key=x": "name a Secret",
             f"{good}&secret-access%2Dkey=x": "name a Secret",
             "s3://key@bucket/folder": "expected s3://",
-            "local:///archive": "does not see the directories",
+            "local:///archive": "cannot access the directories",
         }.items():
             self.assertIn(word, self.refusal(location | {"spec": {"url": url}}))
         self.apply(location)
-        self.assertIn("stays where it is", self.refusal(location | {"spec": {"url": f"{good}&force-path-style=true"}}))
+        self.assertIn("url is immutable", self.refusal(location | {"spec": {"url": f"{good}&force-path-style=true"}}))
         main = {"protectedCluster": "main"}
         for spec, word in (
-            ({"source": main}, "give a target"),
-            ({"source": {}, "volume": "v"}, "either protectedCluster or storageLocation"),
+            ({"source": main}, "target is required"),
+            ({"source": {}, "volume": "v"}, "exactly one of protectedCluster and storageLocation"),
             ({"source": main, "volume": "v", "time": "2026-11-22 10:00"}, "should match"),
-            ({"source": main, "target": {}}, "either pdAddresses or tidbCluster"),
-            ({"source": main, "target": {"pdAddresses": ["a"]}, "newName": "n"}, "newName is that of a volume"),
+            ({"source": main, "target": {}}, "exactly one of pdAddresses and tidbCluster"),
+            ({"source": main, "target": {"pdAddresses": ["a"]}, "newName": "n"}, "newName requires volume"),
         ):
             self.assertIn(word, self.refusal(self.object("Restore", "wrong", spec)))

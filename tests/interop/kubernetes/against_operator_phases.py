@@ -257,7 +257,7 @@ class Phases(OperatorTest):
         self.wait_logged(self.now(fleet))
         self.assertEqual(began(), first)
         set_key("a wrong key")
-        self.has_problem("protectedcluster", "main", "could not be started again")
+        self.has_problem("protectedcluster", "main", "could not be restarted")
         self.assertEqual(began(), first)
         set_key(self.minio.KEY)
         wait_until("the log runs with the new Secret", 120, lambda: began() > first)

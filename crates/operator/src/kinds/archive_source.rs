@@ -3,19 +3,19 @@
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-/// Where the data come from.
+/// The archive to read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("has(self.protectedCluster) != has(self.storageLocation)")
-        .message("give either protectedCluster or storageLocation")
+        .message("specify exactly one of protectedCluster and storageLocation")
 )]
 pub struct ArchiveSource {
     /// Name of a ProtectedCluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub protected_cluster: Option<String>,
-    /// Name of a StorageLocation, for an archive whose cluster is gone.
+    /// Name of a StorageLocation. Use this for an archive whose cluster no longer exists.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_location: Option<String>,

@@ -3,37 +3,37 @@
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-/// Where a TiKV cluster is. It needs neither TiDB nor an operator of its own.
+/// The address of a TiKV cluster. Neither TiDB nor TiDB Operator is required.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("has(self.pdAddresses) != has(self.tidbCluster)")
-        .message("give either pdAddresses or tidbCluster")
+        .message("specify exactly one of pdAddresses and tidbCluster")
 )]
 pub struct ClusterAddress {
-    /// Client addresses of PD, `host:port`. One is enough, more help where one is down.
+    /// PD client addresses, as `host:port`. One is enough; additional addresses are used when a member is unavailable.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(min = 1, max = 16),
         inner(length(min = 1, max = 256), regex(pattern = r"^[^\s,]+$"))
     )]
     pub pd_addresses: Vec<String>,
-    /// A cluster of TiDB Operator, instead of `pdAddresses`.
+    /// A cluster managed by TiDB Operator. An alternative to `pdAddresses`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tidb_cluster: Option<TidbCluster>,
-    /// Name of a Secret with the certificates of a cluster with TLS: `ca.crt`, `tls.crt` and `tls.key`.
+    /// For a cluster with TLS, the name of a Secret that contains `ca.crt`, `tls.crt` and `tls.key`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub tls_secret: Option<String>,
 }
 
-/// A `TidbCluster` of TiDB Operator. It is only used to find PD, and never changed.
+/// A reference to a `TidbCluster` of TiDB Operator. It is only used to find PD, and is never modified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 pub struct TidbCluster {
-    /// Its name.
+    /// Name of the TidbCluster.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Its namespace. Default: that of this object.
+    /// Namespace of the TidbCluster. Default: the namespace of this object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub namespace: Option<String>,

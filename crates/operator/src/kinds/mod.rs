@@ -31,7 +31,7 @@ pub use verification::{Verification, VerificationSpec, VerificationStatus};
 
 /// A status with conditions.
 pub trait Conditions {
-    /// They.
+    /// The conditions of the status.
     fn conditions(&self) -> &[Condition];
 }
 

@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 use super::archive_source::{ArchiveSource, MOMENT, VOLUME, latest};
 
-/// An archive as a read-only cluster of one moment.
+/// A read-only view of an archive at one point in time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, CustomResource, KubeSchema)]
 #[kube(
     group = "tikv-pitr.io",
     version = "v1alpha1",
     kind = "PastView",
-    doc = "An archive as a read-only cluster of one moment, without a restore.",
+    doc = "Serves an archive as a read-only cluster at one point in time, without a restore.",
     namespaced,
     status = "PastViewStatus",
     derive = "PartialEq",
@@ -29,41 +29,41 @@ use super::archive_source::{ArchiveSource, MOMENT, VOLUME, latest};
     printcolumn(name = "Problem", type_ = "string", json_path = ".status.problem")
 )]
 #[serde(rename_all = "camelCase")]
-#[x_kube(validation = Rule::new("self == oldSelf").message("a view cannot be changed: create another one"))]
+#[x_kube(validation = Rule::new("self == oldSelf").message("a PastView is immutable: create a new one"))]
 pub struct PastViewSpec {
-    /// What is shown.
+    /// The archive to serve.
     pub source: ArchiveSource,
-    /// The moment: RFC 3339 with an offset (`2026-11-22T10:00:00Z`), a TSO, or `latest`, which is the newest one when the view is created.
+    /// The point in time: RFC 3339 with an offset (`2026-11-22T10:00:00Z`), a TSO, or `latest`, which is resolved when the view is created.
     #[serde(default = "latest")]
     #[schemars(regex(pattern = MOMENT))]
     pub time: String,
-    /// Also make a read-only PersistentVolumeClaim of this JuiceFS volume, by the path in its metadata URL. It has the name of this object, and
-    /// needs the CSI driver of JuiceFS.
+    /// A JuiceFS volume, identified by the path in its metadata URL, for which a read-only PersistentVolumeClaim is created. The claim has
+    /// the name of this object, and requires the JuiceFS CSI driver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253), regex(pattern = VOLUME))]
     pub volume: Option<String>,
 }
 
-/// How a view is reached.
+/// The observed state of the view.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PastViewStatus {
     /// `Ready`: clients can connect.
     #[serde(default)]
     pub conditions: Vec<Condition>,
-    /// The moment that is shown.
+    /// The point in time that the view serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moment: Option<String>,
-    /// Where clients of TiKV connect, as they do to a PD.
+    /// The address that TiKV clients use as their PD address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pd_address: Option<String>,
     /// Name of the claim that pods can mount.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<String>,
-    /// What is wrong.
+    /// The current problem, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// What to do about it.
+    /// The suggested fix for the problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_step: Option<String>,
 }

@@ -3,16 +3,16 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// How far the work of an object is.
+/// The progress of the operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Phase {
-    /// It has not begun.
+    /// The operation has not started.
     #[default]
     Pending,
-    /// It runs, or waits for its next attempt.
+    /// The operation is running, or waiting to be retried.
     Running,
-    /// It is done.
+    /// The operation succeeded.
     Complete,
-    /// It ended early and is not tried again.
+    /// The operation failed and will not be retried.
     Failed,
 }

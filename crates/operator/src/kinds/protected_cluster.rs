@@ -54,29 +54,30 @@ use super::{ClusterAddress, Recoverable};
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("!has(self.snapshotInterval) || !has(self.snapshotSchedule)")
-        .message("give either snapshotInterval or snapshotSchedule"),
-    validation = Rule::new("!has(self.timeZone) || has(self.snapshotSchedule)").message("timeZone is that of snapshotSchedule")
+        .message("specify at most one of snapshotInterval and snapshotSchedule"),
+    validation = Rule::new("!has(self.timeZone) || has(self.snapshotSchedule)").message("timeZone requires snapshotSchedule")
 )]
 pub struct ProtectedClusterSpec {
-    /// The cluster.
+    /// The cluster to protect.
     pub cluster: ClusterAddress,
-    /// Name of the StorageLocation that gets the archive. Each cluster needs one of its own.
+    /// Name of the StorageLocation for the archive. Each cluster needs its own.
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(
         validation = Rule::new("self == oldSelf")
-            .message("an archive cannot move: delete this object, which keeps the archive, and create one with another storage")
+            .message("storage is immutable: delete this object, which retains the archive, and create a new one with \
+             another storage")
     )]
     pub storage: String,
-    /// For how long you can go back, such as `7d`. Older snapshots and logs are removed once a day. Default: nothing is removed.
+    /// The retention period, such as `7d`. Snapshots and log files outside it are deleted automatically. Default: nothing is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[hdw]$"))]
     pub retention: Option<String>,
-    /// Age at which the newest snapshot is followed by another one. A restore reads a snapshot and the log since then, so frequent
-    /// ones make it faster. Default: `1d`, if there is no `snapshotSchedule`.
+    /// Interval between snapshots. A restore reads one snapshot and the log after it, so frequent snapshots make restores faster. Default:
+    /// `1d`, unless `snapshotSchedule` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[mhdw]$"))]
     pub snapshot_interval: Option<String>,
-    /// When snapshots are taken, as a CronJob writes it: `0 3 * * *`. A time that was missed is made up for once.
+    /// Snapshot schedule in CronJob format, such as `0 3 * * *`. After missed runs, one snapshot is taken to catch up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 100), regex(pattern = r"^(\S+ +){4}\S+$"))]
     pub snapshot_schedule: Option<String>,
@@ -84,24 +85,26 @@ pub struct ProtectedClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[A-Za-z0-9_+/-]{1,64}$"))]
     pub time_zone: Option<String>,
-    /// Makes a new snapshot out of the archive, without reading the cluster, once the log since the newest one has this share of its size,
-    /// such as `50%`. With it, a long `snapshotInterval` is enough. Only where sidecars write the log. Default: none is made.
+    /// Creates a snapshot from the archive, without reading the cluster, when the log since the latest snapshot reaches this percentage of
+    /// that snapshot's size, such as `50%`. This allows a long `snapshotInterval`. Applies only if sidecars write the log. Default:
+    /// disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,2}%$"))]
     pub base_make_after: Option<String>,
-    /// Sorts the log in the background, so that restores read a long history faster. It takes up to twice the room then.
+    /// Sorts the log in the background, so that restores read a long history faster. The log then needs up to twice the storage space.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sort_log: bool,
-    /// How often a random moment is restored into a temporary directory and compared, such as `1d`. Default: never.
+    /// Interval between test restores, such as `1d`. Each restores a random point in time into a temporary directory and verifies it.
+    /// Default: never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[mhdw]$"))]
     pub verification_interval: Option<String>,
-    /// Longest time between two flushes of the log, which is what you can lose with the cluster. Only where sidecars write the log:
-    /// for TiKV it is its own setting `log-backup.max-flush-interval`. Default: `3m`.
+    /// Maximum time between log flushes, which determines how much recent data is lost if the cluster is lost. Applies only if sidecars
+    /// write the log; TiKV uses its own setting `log-backup.max-flush-interval`. Default: `3m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[smh]$"))]
     pub flush_interval: Option<String>,
-    /// Stops logging for a while. PD keeps the history that the log still needs for a day.
+    /// Pauses the log. PD retains the history that the log needs for one day.
     #[serde(default)]
     pub paused: bool,
 }
@@ -127,53 +130,53 @@ impl ProtectedClusterSpec {
     }
 }
 
-/// Who writes the log.
+/// The component that writes the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum LogWriter {
-    /// Every TiKV writes its own (`log-backup.enable = true`, its default).
+    /// Each TiKV writes its own log (`log-backup.enable = true`, the default).
     TiKV,
-    /// One process of ours for each TiKV.
+    /// One tikv-pitr process per TiKV writes the log.
     Sidecars,
 }
 
-/// How the cluster is protected.
+/// The observed state of the cluster's protection.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProtectedClusterStatus {
-    /// `Protected`: what is written now is logged. `Recoverable`: there is a moment that can be restored.
+    /// `Protected`: new writes are being logged. `Recoverable`: at least one point in time can be restored.
     #[serde(default)]
     pub conditions: Vec<Condition>,
-    /// Which moments can be restored; absent if there is none yet.
+    /// The recovery window. Absent if nothing can be restored yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recoverable: Option<Recoverable>,
     /// How far the archive is behind the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag: Option<String>,
-    /// When the newest snapshot was taken with which a restore can begin (RFC 3339, UTC).
+    /// Time of the latest snapshot that a restore can start from (RFC 3339, UTC).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_snapshot: Option<String>,
-    /// When the next snapshot is taken by `snapshotSchedule` (RFC 3339, UTC).
+    /// Time of the next snapshot according to `snapshotSchedule` (RFC 3339, UTC).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_snapshot: Option<String>,
-    /// About how long a restore to the present takes, as fast as the last verification was. Absent before the first one.
+    /// Estimated duration of a restore to the latest point in time, based on the last verification. Absent before the first verification.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub estimated_restore_time: Option<String>,
-    /// When the archive was verified last, and the result.
+    /// Time and result of the last verification.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_verification: Option<String>,
-    /// Who writes the log: TiKV where its log backup is enabled, sidecars where it is not.
+    /// The component that writes the log: TiKV if its log backup is enabled, otherwise sidecars.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub written_by: Option<LogWriter>,
-    /// Name of the log in PD, for `tikv-pitr` commands.
+    /// Name of the log backup task in PD, for the `--task-name` flag of tikv-pitr.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<String>,
-    /// Changes when the log has to be started again, because the Secret of the storage has changed.
+    /// Changes when the storage's Secret changes, which requires the log to be started again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_with: Option<String>,
-    /// What is wrong.
+    /// The current problem, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// What to do about it.
+    /// The suggested fix for the problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_step: Option<String>,
 }

@@ -9,23 +9,23 @@ use serde::{Deserialize, Serialize};
 /// Stretches that a status lists, so that its size has a bound.
 const MAX_STRETCHES: usize = 10;
 
-/// Every second between two moments, both included.
+/// A period in which every second can be restored, including both ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Stretch {
-    /// The first one (RFC 3339, UTC).
+    /// Start of the period (RFC 3339, UTC).
     pub from: String,
-    /// The last one.
+    /// End of the period (RFC 3339, UTC).
     pub to: String,
 }
 
-/// Which moments can be restored from an archive alone.
+/// The points in time that can be restored from the archive alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Recoverable {
-    /// The first moment (RFC 3339, UTC) from which on every second can be restored, up to `to`.
+    /// Start of the latest period without gaps (RFC 3339, UTC). Every second from here to `to` can be restored.
     pub from: String,
-    /// The newest moment that can be restored.
+    /// The latest point in time that can be restored.
     pub to: String,
-    /// Earlier stretches, before a gap in the log; the newest ones.
+    /// Earlier periods, separated by gaps in the log. Only the most recent are listed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<Stretch>,
 }

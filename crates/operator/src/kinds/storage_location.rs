@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use super::Recoverable;
 
-/// A bucket, or a folder in one, that holds the archive of a cluster. The status says what can be restored from it, also when the
-/// cluster is gone.
+/// A bucket, or a folder in a bucket, that contains the archive of a cluster. The status reports the recovery window, even if the cluster
+/// no longer exists.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, CustomResource, KubeSchema)]
 #[kube(
     group = "tikv-pitr.io",
     version = "v1alpha1",
     kind = "StorageLocation",
-    doc = "A bucket, or a folder in one, that holds the archive of a cluster.",
+    doc = "A bucket, or a folder in a bucket, that contains the archive of a cluster.",
     namespaced,
     status = "StorageLocationStatus",
     derive = "PartialEq",
@@ -35,51 +35,51 @@ use super::Recoverable;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct StorageLocationSpec {
-    /// URL of the storage, as every command takes it: `s3://BUCKET/FOLDER?region=REGION`. Keys belong into `credentials`.
+    /// Storage URL, as on the command line: `s3://BUCKET/FOLDER?region=REGION`. Put access keys in `credentials`, not in the URL.
     #[schemars(length(min = 1, max = 1024))]
     #[x_kube(
-        validation = Rule::new("self == oldSelf").message("a location stays where it is: create another one"),
+        validation = Rule::new("self == oldSelf").message("url is immutable: create a new StorageLocation"),
         validation = Rule::new("self.matches('^(s3|gcs|gs|azure|azblob)://[^/?#@%]+([/?][^#@]*)?$')")
-            .message("expected s3://, gcs:// or azure:// and a bucket; a pod does not see the directories of its node"),
+            .message("expected s3://, gcs:// or azure:// and a bucket; pods cannot access the directories of their node"),
         validation = Rule::new(
             "!self.matches('(?i)[?&][^=&]*(access.key|token|account.key|encryption.key|credentials.file|ca.path|profile|%)[^=&]*=')"
         )
-        .message("keys and files do not belong into the URL: name a Secret in credentials")
+        .message("the URL must not contain keys or file paths: name a Secret in credentials")
     )]
     pub url: String,
-    /// Name of a Secret. Its keys are the environment variables that the commands read, such as `AWS_ACCESS_KEY_ID`. Secrets of TiDB Operator
-    /// work too. Without one, the identity of the node or pod is used.
+    /// Name of a Secret whose keys are environment variables for the storage, such as `AWS_ACCESS_KEY_ID`. Secrets in TiDB Operator's
+    /// format also work. Default: the identity of the node or pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub credentials: Option<String>,
-    /// Service account of the pods that use the storage, for clouds that give rights to service accounts. Default: `default`. The operator has
-    /// its own, `tikv-pitr-operator`, which needs the right to read.
+    /// Service account of the pods that access the storage, for clouds that grant permissions to service accounts. Default: `default`. The
+    /// operator uses its own account, `tikv-pitr-operator`, which needs read permission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub service_account: Option<String>,
-    /// Also create a StorageLocation for each archive in a folder directly below the URL. So a new Kubernetes cluster finds all archives that
-    /// others have left there.
+    /// Also creates a StorageLocation for each archive in a folder directly under the URL. This lets a new Kubernetes cluster discover
+    /// existing archives.
     #[serde(default)]
     pub find_archives: bool,
 }
 
-/// What was found there.
+/// The observed state of the storage.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StorageLocationStatus {
     /// `Available`: the storage can be read with these credentials.
     #[serde(default)]
     pub conditions: Vec<Condition>,
-    /// Which moments can be restored; absent if there is no archive yet.
+    /// The recovery window. Absent if there is no archive yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recoverable: Option<Recoverable>,
-    /// Id of the cluster whose archive this is.
+    /// ID of the cluster that the archive belongs to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// What is wrong.
+    /// The current problem, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// What to do about it.
+    /// The suggested fix for the problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_step: Option<String>,
 }

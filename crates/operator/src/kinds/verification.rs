@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use super::archive_source::{ArchiveSource, MOMENT};
 use super::phase::Phase;
 
-/// One verification of an archive. `verificationInterval` of a ProtectedCluster repeats it.
+/// A single verification of an archive. For periodic verification, set `verificationInterval` in the ProtectedCluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, CustomResource, KubeSchema)]
 #[kube(
     group = "tikv-pitr.io",
     version = "v1alpha1",
     kind = "Verification",
-    doc = "One verification that an archive can be restored.",
+    doc = "Verifies once that an archive can be restored.",
     namespaced,
     status = "VerificationStatus",
     derive = "PartialEq",
@@ -31,54 +31,54 @@ use super::phase::Phase;
 )]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("self == oldSelf").message("a verification cannot be changed: create another one"),
-    validation = Rule::new("!has(self.time) || self.check == 'Restore'").message("only the check Restore is of one moment")
+    validation = Rule::new("self == oldSelf").message("a Verification is immutable: create a new one"),
+    validation = Rule::new("!has(self.time) || self.check == 'Restore'").message("time requires check: Restore")
 )]
 pub struct VerificationSpec {
-    /// What is verified.
+    /// The archive to verify.
     pub source: ArchiveSource,
-    /// What is done.
+    /// The type of verification.
     #[serde(default)]
     pub check: Check,
-    /// The moment that is restored: RFC 3339 with an offset, a TSO, or `latest`. Default: a random one.
+    /// The point in time to restore: RFC 3339 with an offset, a TSO, or `latest`. Default: a random point in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = MOMENT))]
     pub time: Option<String>,
 }
 
-/// What a verification does.
+/// The type of verification.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Check {
-    /// It restores one moment into a temporary directory, and compares what a reader sees there with the archive.
+    /// Restores one point in time into a temporary directory, and compares the result with the archive.
     #[default]
     Restore,
-    /// It reads every object of the archive, and compares each with its digest.
+    /// Reads every object in the archive, and compares it with its digest.
     Data,
 }
 
-/// What a verification found.
+/// The result of the verification.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VerificationStatus {
     /// Summary of the conditions.
     #[serde(default)]
     pub phase: Phase,
-    /// `Complete`: nothing is wrong. `Failed`: something is, or it could not be found out.
+    /// `Complete`: the verification passed. `Failed`: it found a problem, or could not be completed.
     #[serde(default)]
     pub conditions: Vec<Condition>,
-    /// The moment that can be restored (RFC 3339, UTC).
+    /// The point in time that was verified (RFC 3339, UTC).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moment: Option<String>,
-    /// Number of keys at that moment.
+    /// Number of keys at that point in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<i64>,
-    /// Name of the Job, whose pods have the log.
+    /// Name of the Job. See its pods for the logs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
-    /// What is wrong.
+    /// The current problem, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// What to do about it.
+    /// The suggested fix for the problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_step: Option<String>,
 }

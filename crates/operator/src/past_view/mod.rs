@@ -56,7 +56,8 @@ pub async fn reconcile(view: Arc<PastView>, context: Arc<Context>) -> Result<Act
             match apply(&objects, &context, deployment.as_ref()).await {
                 Err(error) if error.is_forbidden() => Some(Problem::new(
                     error.to_string(),
-                    "install the operator with `operator manifests --volumes`, which lets it make PersistentVolumes",
+                    "install the operator with `tikv-pitr operator manifests --image IMAGE --volumes`, which allows it \
+                     to create PersistentVolumes",
                 )),
                 applied => {
                     applied?;

@@ -108,8 +108,8 @@ pub fn plan(
             .map(|deployed| deployed.name.clone())
             .collect();
         let problem = Problem::new(
-            format!("the cluster has the log {other:?} already, and can have only one"),
-            "delete this object, or stop that log: a name NAMESPACE_NAME is that of another ProtectedCluster",
+            format!("the cluster already has the log {other:?}, and can have only one"),
+            "delete this object, or stop that log; a log named NAMESPACE_NAME belongs to another ProtectedCluster",
         );
         return plan.conclude(object, Truth::False, "OtherLog", &problem, now);
     }
@@ -351,7 +351,7 @@ impl Plan {
                     None => (
                         Truth::True,
                         "Logged",
-                        "What is written now is logged.".to_owned(),
+                        "New writes are being logged.".to_owned(),
                     ),
                     Some(trouble) => (Truth::False, "NotLogged", trouble.what.clone()),
                 }

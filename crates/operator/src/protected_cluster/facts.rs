@@ -123,7 +123,7 @@ fn writer(
             Err(why) => {
                 return Err(Problem::new(
                     format!(
-                        "it is not known who writes the log: {store} does not show its settings: {why}"
+                        "cannot determine whether TiKV writes the log: cannot read the configuration of {store}: {why}"
                     ),
                     "make the status address of every TiKV reachable from the operator",
                 ));
@@ -140,7 +140,7 @@ fn writer(
                 on.join(", "),
                 off.join(", ")
             ),
-            "give all TiKVs the same setting, and restart those that change",
+            "use the same setting on all TiKVs, and restart those that you change",
         )),
     }
 }
@@ -209,7 +209,7 @@ mod tests {
         assert!(
             silent
                 .what
-                .contains("store 1 does not show its settings: connection refused"),
+                .contains("cannot read the configuration of store 1: connection refused"),
             "{silent:?}"
         );
         assert!(asked(&[]).is_err());

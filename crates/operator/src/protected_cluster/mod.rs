@@ -201,7 +201,7 @@ fn check_names(
     check_host(secret, &format!("store-1.{domain}")).map_err(|why| {
         let name = secret.name_any();
         Problem::new(
-            format!("Secret {name:?} does not do for processes that write the log: {why}"),
+            format!("Secret {name:?} cannot be used by the processes that write the log: {why}"),
             format!(
                 "issue a certificate that is also valid for \"*.{domain}\", or set `log-backup.enable = true` in every TiKV and restart \
                  it, so that TiKV writes the log"
@@ -254,7 +254,7 @@ async fn change_log(
         }
         LogChange::Stop => {
             log::restart::check(cluster, task, &location.url, &location.clouds).await.map_err(|failure| {
-                let what = format!("the log keeps its former storage and credentials, because it could not be started again: {}", failure.what);
+                let what = format!("the log could not be restarted, and still uses its previous storage and credentials: {}", failure.what);
                 Failure { what, ..failure }
             })?;
             stop_log(cluster, task).await?;
@@ -339,7 +339,7 @@ fn cannot_stop(
         ),
         problem: Some(what),
         next_step: Some(format!(
-            "if the cluster is gone for good: `kubectl annotate protectedcluster {} {FORCE_DELETE}=true`",
+            "if the cluster no longer exists: `kubectl annotate protectedcluster {} {FORCE_DELETE}=true`",
             object.name_any()
         )),
         ..before

@@ -58,7 +58,7 @@ pub fn plan(
     let result = |pointer| progress.result.as_ref()?.pointer(pointer);
     let status = RestoreStatus {
         phase: progress.phase,
-        conditions: progress.conditions(before, "Everything is restored.", generation, now),
+        conditions: progress.conditions(before, "The restore is complete.", generation, now),
         restored_to: result("/restored/tso")
             .and_then(Value::as_u64)
             .map(second_of),

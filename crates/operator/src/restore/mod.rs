@@ -49,7 +49,7 @@ async fn path(api: &KubernetesApi, restore: &Restore) -> Result<Result<Path, Pro
     let Some(target) = restore.spec.target.as_ref().or(own) else {
         return Ok(Err(Problem::new(
             "the restore has no target",
-            "create another one with a target",
+            "create a new Restore with a target",
         )));
     };
     Ok(Ok(Path {
