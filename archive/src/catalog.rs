@@ -58,8 +58,8 @@ pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<StoredCata
             }
         };
         let what = format!(
-            "{}, and so is its copy. Bring one back from a copy of the archive, or delete `{CATALOG_DIR}`: it is then made again of \
-             the other objects",
+            "{}, and so is its copy. Recover one of them from a copy of the archive, or delete `{CATALOG_DIR}`, which is \
+             then rebuilt from the other objects",
             failed.what
         );
         return Err(Damage::new(failed.object, what).into());
@@ -99,7 +99,7 @@ pub async fn update(
         let is_old = |generation: &u64| generation + RETAINED_GENERATIONS <= next.generation;
         for old in listed.into_iter().filter(is_old) {
             if let Err(error) = storage.delete(&catalog::path(old)).await {
-                tracing::debug!(%error, "an old generation of the catalog stays");
+                tracing::debug!(%error, "cannot delete an old generation of the catalog");
                 break;
             }
         }

@@ -42,7 +42,9 @@ impl Scratch {
                 return Ok(Scratch { dir, _lock: lock });
             }
         }
-        Err(io::Error::other("others remove every directory made here"))
+        Err(io::Error::other(
+            "another process keeps deleting the directories created here",
+        ))
     }
 
     /// Where it is.
@@ -70,9 +72,11 @@ fn remove_leftovers(parent: &Path) {
             continue;
         }
         match fs::remove_dir_all(&dir) {
-            Ok(()) => tracing::info!(dir = %dir.display(), "removed what a killed restore left"),
+            Ok(()) => {
+                tracing::info!(dir = %dir.display(), "deleted the temporary files of a killed restore")
+            }
             Err(error) => {
-                tracing::warn!(dir = %dir.display(), %error, "what a killed restore left stays");
+                tracing::warn!(dir = %dir.display(), %error, "cannot delete the temporary files of a killed restore");
             }
         }
     }

@@ -159,7 +159,8 @@ async fn check_sorted_parts(
             // A sidecar removes parts that it has joined, and those of a truncated log.
             Err(Unread::Damaged(_)) if archive.storage().head(&part.path).await?.is_none() => {}
             Err(Unread::Damaged(damage)) => warnings.push(format!(
-                "{} is damaged: {}. Restores read the log in place of this sorted part; delete it, and `log compact` makes a new one",
+                "{} is damaged: {}. Restores read the log instead of this sorted part; delete it, and `log compact` \
+                 creates a new one",
                 part.path, damage.what
             )),
             Err(Unread::Failed(error)) => return Err(error),

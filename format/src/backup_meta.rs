@@ -82,7 +82,7 @@ pub fn decode(bytes: &[u8]) -> Result<LogBackupMeta, BackupMetaError> {
     // Any protobuf message may be cut between two fields, or be empty, and still be one.
     let missing = match (message.cluster_id, message.start_version) {
         (0, _) => Some("it names no cluster"),
-        (_, 0) => Some("it names no begin of the log"),
+        (_, 0) => Some("it names no start of the log"),
         _ => None,
     };
     if let Some(missing) = missing {

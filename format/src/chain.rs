@@ -366,7 +366,7 @@ fn pack(covered: &[CoveredRange]) -> Vec<u8> {
 }
 
 fn unpack(bytes: &[u8]) -> Result<Vec<CoveredRange>, ChainError> {
-    unpack_lines(bytes).ok_or_else(|| ChainError("a range is cut".to_owned()))
+    unpack_lines(bytes).ok_or_else(|| ChainError("a range is truncated".to_owned()))
 }
 
 fn unpack_lines(mut bytes: &[u8]) -> Option<Vec<CoveredRange>> {

@@ -218,7 +218,7 @@ impl PartReader {
                 return if plain == self.entries.count && self.rest.is_empty() {
                     Ok(None)
                 } else {
-                    Err(IndexError("it does not end where it says"))
+                    Err(IndexError("its length differs from the declared length"))
                 };
             }
             if plain as usize > MAX_BLOCK {
@@ -270,7 +270,7 @@ impl Entries {
         let len = take(&mut self.block, 2)?;
         let len = usize::from(u16::from_le_bytes([len[0], len[1]]));
         let name = take(&mut self.block, len)?;
-        let name = std::str::from_utf8(&name).map_err(|_| IndexError("a name is no text"))?;
+        let name = std::str::from_utf8(&name).map_err(|_| IndexError("a name is not text"))?;
         if *self.last >= *name || !name.ends_with(META_SUFFIX) {
             return Err(IndexError("its names are not in order"));
         }

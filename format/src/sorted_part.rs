@@ -34,7 +34,7 @@ const MAX_INDEX: u64 = 256 << 20;
 
 /// Why an object is no sorted part. The caller adds its name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no sorted part of the log: {0}")]
+#[error("not a sorted part of the log: {0}")]
 pub struct SortedPartError(String);
 
 impl SortedPartError {
@@ -176,7 +176,7 @@ impl SortedIndex {
         let (length, magic) = trailer.split_at(8);
         if magic != MAGIC {
             return Err(damaged(
-                "it does not end as one, or a newer version wrote it",
+                "its footer is invalid, or a newer version wrote it",
             ));
         }
         let length = length.first_chunk().copied().map_or(0, u64::from_be_bytes);
@@ -189,7 +189,7 @@ impl SortedIndex {
     /// Reads the index from the last bytes of an object of `size` bytes, which are [`SortedIndex::length`] at least.
     pub fn decode(end: &[u8], size: u64) -> Result<Self, SortedPartError> {
         let length = SortedIndex::length(end)?;
-        let short = || damaged("it is cut");
+        let short = || damaged("it is truncated");
         let at = (end.len() as u64).checked_sub(length).ok_or_else(short)?;
         let index = &end[at as usize..end.len() - TRAILER];
         let (header, frame) = index.split_at_checked(HEADER).ok_or_else(short)?;
@@ -203,7 +203,7 @@ impl SortedIndex {
         }
         let plain = decompress(frame, plain_len).map_err(damaged)?;
         if Sha256::digest(&plain)[..] != *sha256 {
-            return Err(damaged("its index has another SHA-256 than it says"));
+            return Err(damaged("the SHA-256 of its index does not match"));
         }
         let stored = Stored::decode(&plain[..]).map_err(damaged)?;
         let sum = stored.metas.first_chunk().copied().ok_or_else(short)?;
@@ -220,7 +220,7 @@ impl SortedIndex {
             last.range_offset.saturating_add(last.range_length)
         });
         if end.saturating_add(length) != size {
-            return Err(damaged("it has another size than its index says"));
+            return Err(damaged("its size differs from that in its index"));
         }
         Ok(SortedIndex {
             metas: MetaSum {

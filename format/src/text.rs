@@ -9,7 +9,7 @@ use std::io;
 pub enum TextError {
     /// Neither UTF-8 nor marked as something else.
     #[error(
-        "line {line} is not UTF-8 (byte 0x{byte:02X}), but perhaps of an old code page such as Windows-1252: save the file as UTF-8"
+        "line {line} is not UTF-8 (byte 0x{byte:02X}) and may use a legacy encoding such as Windows-1252: save the file as UTF-8"
     )]
     NotUtf8 {
         /// Counted from 1.
@@ -18,7 +18,7 @@ pub enum TextError {
         byte: u8,
     },
     /// Half a character, or half a pair of them.
-    #[error("line {line} is not whole UTF-16: save the file as UTF-8")]
+    #[error("line {line} is not valid UTF-16: save the file as UTF-8")]
     NotUtf16 {
         /// Counted from 1.
         line: usize,

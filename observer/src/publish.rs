@@ -85,7 +85,7 @@ pub enum PublishError {
     #[error("cannot read the store's checkpoint object: {0}")]
     Open(#[source] StorageError),
     /// Nobody took the flush table.
-    #[error("cannot tell what is durable, up to {ts}: {source}")]
+    #[error("cannot report durable progress up to {ts}: {source}")]
     Tell {
         /// The value.
         ts: Ts,
@@ -101,7 +101,7 @@ pub enum PublishError {
         source: StorageError,
     },
     /// PD did not take the storage checkpoint.
-    #[error("cannot note the archive's checkpoint {ts}: {source}")]
+    #[error("cannot record the archive's checkpoint {ts}: {source}")]
     StorageCheckpoint {
         /// The value.
         ts: Ts,

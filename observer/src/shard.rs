@@ -137,7 +137,7 @@ impl ShardCore {
         }
         let fatal = &self.env.metrics.fatal_errors;
         fatal.with_label_values(&["bad_record"]).inc();
-        tracing::error!(sub, region_id, %error, "a row could not be kept");
+        tracing::error!(sub, region_id, %error, "a row could not be stored");
         self.faults.push(Fault {
             sub,
             region_id,

@@ -96,7 +96,7 @@ impl Location {
             }
             Some(Backend::Noop(_)) => Err(at("noop://").fail(
                 StorageErrorKind::InvalidConfig,
-                "a noop storage keeps nothing, so nothing could be restored",
+                "a noop storage discards all data, so nothing could be restored",
             )),
             None => Err(at("(no backend)").fail(
                 StorageErrorKind::InvalidConfig,

@@ -21,7 +21,7 @@ pub(crate) fn object_path(name: &str, context: Context<'_>) -> Result<Path, Stor
     check_parts(name, context)?;
     let last = name.rsplit('/').next().unwrap_or(name);
     if is_hidden(last) {
-        return refuse("names of this form are kept for unfinished writes");
+        return refuse("names of this form are reserved for unfinished writes");
     }
     Path::parse(name).map_err(|error| context.fail(StorageErrorKind::InvalidPath, error))
 }

@@ -116,7 +116,7 @@ impl Payload {
         match &self.permit {
             Some(Permit(permitted)) if !permitted() => Err(io::Error::new(
                 io::ErrorKind::TimedOut,
-                "the time in which this write was permitted is over",
+                "the permit for this write has expired",
             )),
             _ => Ok(()),
         }

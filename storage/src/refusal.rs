@@ -8,11 +8,11 @@
 use crate::StorageErrorKind;
 
 /// How the detail of an error begins that is about an archived object.
-pub(crate) const ARCHIVED: &str = "the object is in an archive tier, where nobody can read it";
+pub(crate) const ARCHIVED: &str = "the object is in an archive tier and cannot be read";
 
 /// How the detail of an error begins that is about an object that cannot be replaced or deleted for now.
 pub(crate) const RETAINED: &str =
-    "a retention policy or a hold of the storage forbids to replace or delete the object";
+    "a retention policy or a hold of the storage forbids replacing or deleting the object";
 
 /// What a refusal means.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ const KNOWN: [Refusal; 19] = {
         refusal(
             "BlobBeingRehydrated",
             K::Transient,
-            "the object is on its way out of an archive tier, which takes hours",
+            "the object is being retrieved from an archive tier, which takes hours",
         ),
         refusal("BlobImmutableDueToPolicy", K::PermissionDenied, RETAINED),
         refusal("BlobImmutableDueToLegalHold", K::PermissionDenied, RETAINED),
@@ -54,7 +54,7 @@ const KNOWN: [Refusal; 19] = {
         refusal(
             "NoSuchUpload",
             K::Transient,
-            "the server has forgotten the unfinished upload",
+            "the server no longer has the unfinished upload",
         ),
         refusal(
             "RequestTimeTooSkewed",

@@ -62,7 +62,7 @@ pub async fn read<E: From<Damage> + From<StorageError>>(
             let bytes = get(storage, clock, &list.path, ATTEMPTS).await?;
             let decoded = LogFileSubcompactions::decode(bytes);
             Ok((
-                Damage::new(list.path, "it is no list of tables"),
+                Damage::new(list.path, "it is not a list of tables"),
                 decoded.ok(),
             ))
         })

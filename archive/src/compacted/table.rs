@@ -38,7 +38,7 @@ impl Table {
         let (object, size) = (&slice.object, slice.info.range_length);
         let file = TableFile::open(storage, clock, object, size, attempts).await?;
         if i64::try_from(file.entries()) != Ok(slice.info.number_of_entries) {
-            let what = "it has another number of records than its list says";
+            let what = "its number of records differs from that in its list";
             return Err(Damage::new(object, what).into());
         }
         Ok(Table {
@@ -116,7 +116,9 @@ impl Table {
                 && info.start_key <= key
                 && key <= &info.end_key[..];
             if !is_listed {
-                return Err(TableError::Damaged("it has a record that its list denies"));
+                return Err(TableError::Damaged(
+                    "it has a record that contradicts its list",
+                ));
             }
             see(key, value)
         });

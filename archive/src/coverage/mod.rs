@@ -446,6 +446,6 @@ async fn save(archive: &Archive, file: &Path, outlines: Vec<Outline>) {
         .env()
         .unblock(move || KeptOutlines::save(&path, outlines));
     if let Err(error) = saved.await.flatten() {
-        tracing::info!(file = %shown, %error, "what was read of the archive is not kept");
+        tracing::info!(file = %shown, %error, "cannot cache the metadata that was read from the archive");
     }
 }

@@ -218,7 +218,7 @@ impl Outline {
         });
         if link.is_some() && note.is_none() && !was_rewritten {
             return Err(damaged(
-                "it ends before it says which ranges it covers: it was cut",
+                "it is truncated: it ends before its list of ranges",
             ));
         }
         Ok(SeenMeta {

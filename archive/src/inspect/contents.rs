@@ -175,7 +175,10 @@ async fn small(
         return Err(InspectError::UnknownKind);
     }
     if object.size > MAX_ROOT_OBJECT {
-        let what = format!("{} bytes are more than such an object has", object.size);
+        let what = format!(
+            "{} bytes are too many for an object of this type",
+            object.size
+        );
         return Ok(Err(Damage::new(path, what)));
     }
     let bytes = storage.get(path).await?;

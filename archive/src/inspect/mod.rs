@@ -59,7 +59,7 @@ pub enum InspectError {
     #[error("no meta refers to the log file")]
     UnreferencedLog,
     /// Nobody knows how to read it.
-    #[error("the object is none that a log archive has")]
+    #[error("the object is not part of a log archive")]
     UnknownKind,
     /// It is the archive of something else.
     #[error(transparent)]

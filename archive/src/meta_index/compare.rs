@@ -116,5 +116,5 @@ impl Copies {
 }
 
 fn useless(object: &str, why: &dyn std::fmt::Display) -> String {
-    format!("{object}: {why}. Delete this object: it holds copies only, and is written again")
+    format!("{object}: {why}. Delete this object: it contains only copies, and will be rebuilt")
 }

@@ -145,20 +145,20 @@ impl ArchiveInfo {
         }
         if self.lacks_head() {
             out.push(
-                "`backupmeta` is gone: the start of the log and its cluster are taken from `tikv-pitr/`; \
-                 `log start` into this storage writes it anew"
+                "`backupmeta` is missing: the start of the log and its cluster are taken from `tikv-pitr/`; `log start` \
+                 with this storage recreates it"
                     .to_owned(),
             );
         }
         if self.log_max.is_none() {
             out.push(
-                "no `.ts` object: nothing says up to which time the log is complete".to_owned(),
+                "no `.ts` object: the time up to which the log is complete is unknown".to_owned(),
             );
         }
         for migration in &self.migrations {
             out.push(format!(
-                "{migration}: another tool took records out of the log, or did what this version cannot read: a restore that \
-                 needs them is refused"
+                "{migration}: another tool removed records from the log, or made a change that this version cannot read: \
+                 a restore that needs them is refused"
             ));
         }
         let ignored = |path: &String| format!("{path} is not a checkpoint of 8 bytes; ignored");

@@ -78,7 +78,10 @@ impl MetaObject {
 fn content(path: &str, name: Option<&MetaName>, meta: Metadata) -> Result<MetaContent, Damage> {
     let (store_id, min_ts, max_ts) = (meta.store_id, meta.min_ts, meta.max_ts);
     if !meta.file_groups.is_empty() && meta.meta_version() != MetaVersion::V2 {
-        return Err(Damage::new(path, "it ends before its version: it was cut"));
+        return Err(Damage::new(
+            path,
+            "it is truncated: it ends before its version",
+        ));
     }
     let groups = file_groups(meta);
     check_message(name, store_id, (min_ts, max_ts), &groups)
@@ -119,12 +122,12 @@ fn check_message(
     groups: &[DataFileGroup],
 ) -> Result<(), String> {
     if store_id <= 0 {
-        return Err("it names no store: it was cut".to_owned());
+        return Err("it is truncated: it names no store".to_owned());
     }
     let Some(held) = bounds(groups) else {
         let flags = name.and_then(|name| name.flags).unwrap_or_default();
         return match flags & FLAG_EMPTY {
-            0 => Err("it refers to nothing, and its name does not say so: it was cut".to_owned()),
+            0 => Err("it is truncated: it refers to no files, contrary to its name".to_owned()),
             _ => Ok(()),
         };
     };
@@ -139,7 +142,7 @@ fn check_message(
     // BR leaves the bounds of a group as they were when it takes slices out that were compacted.
     if told != (0, 0) && told != held && Some(told) != group_bounds(groups) {
         return Err(format!(
-            "it says records from {} to {}, its slices are from {} to {}",
+            "it declares records from {} to {}, but its slices are from {} to {}",
             told.0, told.1, held.0, held.1
         ));
     }
@@ -167,7 +170,7 @@ fn check_name(name: &MetaName, store_id: i64, groups: &[DataFileGroup]) -> Resul
         && u64::try_from(store_id) != Ok(store)
     {
         return Err(format!(
-            "its name says store {store}, its content {store_id}"
+            "its name indicates store {store}, but its content store {store_id}"
         ));
     }
     let empty = name.flags.map(|flags| flags & FLAG_EMPTY != 0);
@@ -176,7 +179,7 @@ fn check_name(name: &MetaName, store_id: i64, groups: &[DataFileGroup]) -> Resul
     {
         let (named, held) = (if empty { "no" } else { "some" }, groups.len());
         return Err(format!(
-            "its name says {named} files, its content holds {held} groups"
+            "its name indicates {named} files, but it contains {held} groups"
         ));
     }
     if name.generation < Generation::G2 || name.max_ts.is_zero() || empty == Some(true) {
@@ -186,7 +189,7 @@ fn check_name(name: &MetaName, store_id: i64, groups: &[DataFileGroup]) -> Resul
     let held = bounds(groups).unwrap_or_default();
     if held.0 < name.min_ts.get() || held.1 > name.max_ts.get() {
         return Err(format!(
-            "its name says records from {} to {}, its content from {} to {}",
+            "its name indicates records from {} to {}, but its content from {} to {}",
             name.min_ts, name.max_ts, held.0, held.1
         ));
     }

@@ -32,7 +32,7 @@ pub use walk::{MetaWalk, meta_paths};
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// `backupmeta` belongs to a snapshot backup.
-    #[error("{uri}: {error}; give the storage of the log backup")]
+    #[error("{uri}: {error}; specify the storage of the log backup")]
     NotALog {
         /// The archive.
         uri: String,

@@ -55,8 +55,8 @@ pub struct Window {
 pub enum PlanError {
     /// `backupmeta` is missing.
     #[error(
-        "archive {uri} has no `backupmeta` object: it was not begun by `log start`, so its start \
-         and its cluster are unknown; `verify data` can still check it"
+        "archive {uri} has no `backupmeta` object: it was not started by `serve` or `log start`, so its start and its \
+         cluster are unknown; `verify data` can still check it"
     )]
     NoBackupMeta {
         /// The archive.
@@ -64,15 +64,15 @@ pub enum PlanError {
     },
     /// No readable `.ts` object.
     #[error(
-        "archive {uri} has no checkpoint (`v1/global_checkpoint/*.ts`): nothing says up to which \
-         time it is complete; wait for the first checkpoint of the log task"
+        "archive {uri} has no checkpoint (`v1/global_checkpoint/*.ts`), so the time up to which it is complete is \
+         unknown; wait for the first checkpoint of the log task"
     )]
     NoCheckpoint {
         /// The archive.
         uri: String,
     },
     /// T or the start lies outside of what the archive holds.
-    #[error("{what} {asked} is outside of what the archive holds: {min} to {max}")]
+    #[error("{what} {asked} is outside the time range of the archive: {min} to {max}")]
     OutsideWindow {
         /// "restored-ts" or "start-ts".
         what: &'static str,
@@ -85,8 +85,8 @@ pub enum PlanError {
     },
     /// Nothing proves that the ranges were empty when the log began.
     #[error(
-        "the archive holds changes only since {start}, and nothing proves that its ranges were \
-         empty then: a restore needs `--log-only` for the changes, and a full copy for what is older"
+        "the archive holds changes only since {start}, and its ranges are not known to have been empty then: a restore \
+         needs a snapshot for the older data, or `--log-only` for the changes alone"
     )]
     NotProvenEmpty {
         /// Start of the log.
@@ -329,16 +329,16 @@ fn refuse_moved(migrations: &Migrations, from: Ts, to: Ts) -> Result<(), PlanErr
         return Err(PlanError::Unsupported {
             object: unread.object.clone(),
             what: "another tool changed the archive in a way that this version cannot read, and records may be missing from \
-                   the log: use a newer version. Deleting the object brings no record back",
+             the log: use a newer version. Deleting the object does not bring the records back",
         });
     }
     match migrations.moved_between(from, to) {
         None => Ok(()),
         Some(migration) => Err(PlanError::Unsupported {
             object: migration.to_owned(),
-            what: "another tool took records that are needed out of the log, and does not say where it put them: restore to \
-                   another time, or by `br`. Deleting the object brings no record back, and `br` could not restore them any more \
-                   either",
+            what: "another tool removed required records from the log without recording their new location: restore to another \
+             time, or with `br`. Deleting the object does not bring the records back, and `br` could no longer restore \
+             them either",
         }),
     }
 }

@@ -108,7 +108,7 @@ pub(super) async fn remove_replaced(storage: &SharedStorage, seals: &Seals, now:
     let listed = storage.list(SEALS_DIR).await.unwrap_or_default();
     for object in listed.iter().filter(|object| is_replaced(&object.path)) {
         if let Err(error) = storage.delete(&object.path).await {
-            return tracing::debug!(%error, "replaced seals stay in the archive");
+            return tracing::debug!(%error, "cannot delete replaced seals from the archive");
         }
     }
 }

@@ -31,7 +31,7 @@ pub async fn recover(
         return Ok(Vec::new());
     };
     let Some(part) = SortedPartName::parse(object) else {
-        return Err(Damage::new(object, "it is no sorted part of the log").into());
+        return Err(Damage::new(object, "it is not a sorted part of the log").into());
     };
     tracing::warn!(
         object,
@@ -71,7 +71,7 @@ pub async fn recover(
             return Ok(plain);
         }
         let what =
-            "it is damaged, and the log no longer has the same records: give the command again";
+            "it is damaged, and the log no longer has the same records: run the command again";
         Err(Damage::new(object, what).into())
     });
     plain.collect()

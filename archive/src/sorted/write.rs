@@ -108,7 +108,7 @@ pub enum SortError {
     #[error(transparent)]
     Index(#[from] SortedPartError),
     /// What was read back is not what was sorted.
-    #[error("the sorted records are not those of the log, and were thrown away: {0}")]
+    #[error("the sorted records do not match the log, and were discarded: {0}")]
     NotProven(String),
     /// A worker ended early.
     #[error("a worker ended early: {0}")]

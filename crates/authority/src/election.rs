@@ -165,7 +165,7 @@ impl Candidate {
         match timeout(BEAT, self.lease.renew()).await {
             Ok(Ok(is_alive)) => return is_alive,
             Ok(Err(error)) => {
-                tracing::debug!(%error, "the lease of the coordinator is not renewed")
+                tracing::debug!(%error, "cannot renew the coordinator's lease")
             }
             Err(_) => {}
         }
@@ -175,7 +175,7 @@ impl Candidate {
     /// Leaves the queue, so that the next one need not wait for the lease to end.
     pub async fn resign(self) {
         if !self.lease.end(BEAT).await {
-            tracing::debug!("the lease of the coordinator ends by itself");
+            tracing::debug!("cannot revoke the coordinator's lease; it will expire");
         }
     }
 }

@@ -54,7 +54,7 @@ pub enum AuthorityError {
         was_stopped: bool,
     },
     /// The archive says itself that no log continues it.
-    #[error("the archive holds a history that was given up")]
+    #[error("the archive holds a history that was discarded")]
     Closed {
         /// The archive.
         uri: String,
@@ -73,7 +73,7 @@ pub enum AuthorityError {
     },
     /// Another cluster has written into the archive since this one did: a copy with the same addresses, or this cluster itself
     /// before its disks were set back.
-    #[error("the archive holds what this cluster did not write, or does not have any more")]
+    #[error("the archive holds data that this cluster did not write, or no longer has")]
     WrittenByOthers {
         /// The archive.
         uri: String,
@@ -81,7 +81,7 @@ pub enum AuthorityError {
         since: Ts,
     },
     /// Another cluster has the archive.
-    #[error("the archive is that of the cluster whose PD is at {}", pd.join(", "))]
+    #[error("the archive belongs to the cluster whose PD is at {}", pd.join(", "))]
     OtherPd {
         /// The archive.
         uri: String,
@@ -124,7 +124,7 @@ pub enum AuthorityError {
         uri: String,
     },
     /// The task was stopped, or registered anew.
-    #[error("the task was stopped or registered anew meanwhile")]
+    #[error("the task was stopped or registered again in the meantime")]
     TaskReplaced,
 }
 

@@ -49,7 +49,7 @@ pub enum SeatError {
         by: Bytes,
     },
     /// etcd does not answer, so nothing is known.
-    #[error("cannot confirm that store {store_id} is still ours: {source}")]
+    #[error("cannot confirm that this process still serves store {store_id}: {source}")]
     Unknown {
         /// The store.
         store_id: u64,
@@ -243,7 +243,7 @@ impl Seat {
                 (held.lease, held.revision, held.renewed) = (lease, revision, began);
                 tracing::info!(
                     store = self.keys.store_id,
-                    "the seat of the store is ours again"
+                    "reacquired the seat of the store"
                 );
                 Ok(())
             }
@@ -313,7 +313,7 @@ impl Keys {
     /// Ends a lease that nothing needs; it would end by itself.
     async fn forget(&self, lease: i64) {
         if let Err(error) = self.etcd.end_lease(lease).await {
-            tracing::debug!(%error, "a lease ends by itself");
+            tracing::debug!(%error, "cannot revoke a lease; it will expire");
         }
     }
 }

@@ -117,8 +117,8 @@ fn show(status: &watch::Sender<CoordinatorStatus>, advancer: Option<String>) {
         if let Some(advancer) = advancer.as_ref().filter(|_| changed) {
             tracing::warn!(
                 advancer,
-                "a TiDB or `br log advancer` leads the election of the checkpoint advancer; \
-                 the checkpoint is raised beside it"
+                "a TiDB or `br log advancer` leads the election of the checkpoint advancer; this process advances the \
+                 checkpoint as well"
             );
         }
         status.advancer = advancer;

@@ -238,7 +238,7 @@ impl Coordinator {
                 }
                 event = events.recv() => match event {
                     Some(event) => seat(&shared, &mut work, &mut seats, event),
-                    None => return "the follower of the task registry ended",
+                    None => return "the watch of the task registry ended",
                 },
                 Some(_) = work.join_next() => {}
             }
@@ -273,7 +273,7 @@ fn seat(
         TaskEvent::Disconnected(error) => {
             tracing::debug!(
                 error,
-                "the task registry cannot be read; the task coordinators go on"
+                "the task registry cannot be read; the task coordinators continue"
             );
         }
     }
@@ -337,7 +337,7 @@ async fn set_safe_point(shared: &Leadership, wanted: SafePoint) -> bool {
     let told = match wanted {
         SafePoint::At(ts) => shared.pd.hold_gc(SERVICE, TTL, ts).await.map(|min| {
             if min > ts {
-                tracing::warn!(asked = %ts, %min, "PD did not take the coordinator's safepoint");
+                tracing::warn!(asked = %ts, %min, "PD did not accept the coordinator's safepoint");
             }
         }),
         SafePoint::Leave => return true,
@@ -350,7 +350,7 @@ async fn set_safe_point(shared: &Leadership, wanted: SafePoint) -> bool {
     match told {
         Ok(()) => true,
         Err(error) => {
-            tracing::warn!(%error, "the coordinator's safepoint is not renewed");
+            tracing::warn!(%error, "cannot renew the coordinator's safepoint");
             false
         }
     }

@@ -41,8 +41,8 @@ pub struct GcDriver {
 #[derive(Debug, thiserror::Error)]
 enum Trouble {
     #[error(
-        "a TiDB server is registered ({key}) and drives GC itself; leave `gc-driver` off, or remove \
-         the key if the server is gone for good"
+        "a TiDB server is registered ({key}) and drives GC itself; disable `gc-driver`, or delete the key if the server \
+         no longer exists"
     )]
     TidbServes { key: String },
     #[error("the checkpoint of task {task:?} is not known yet")]

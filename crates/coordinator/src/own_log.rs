@@ -185,7 +185,7 @@ pub(crate) async fn speaks_since(
                 task,
                 status_address,
                 why,
-                "the metrics of the store cannot be read; what it says of the log is believed from now on"
+                "the metrics of the store cannot be read; its reported log progress is trusted from now on"
             );
         }
         Err(why) => return Err(format!("its metrics cannot be read: {why}")),

@@ -91,7 +91,7 @@ pub async fn poll(
                 }
             }
             Some(Err(error)) => polled.fail_all(&regions, &error.to_string()),
-            None => polled.fail_all(&regions, "no store leads it that could be asked"),
+            None => polled.fail_all(&regions, "it has no leader on a store that can be queried"),
         }
     }
     Ok(polled)
@@ -158,7 +158,7 @@ fn read(
         match checkpoint.err {
             Some(error) => polled.fail(region, &error.message),
             None if identity_of != identity(region) => {
-                polled.fail(region, "the store answered for another version of it");
+                polled.fail(region, "the store responded for another version of it");
             }
             None if checkpoint.checkpoint <= since.get() => {
                 polled.fail(region, "it was not flushed for this task yet");
@@ -171,7 +171,7 @@ fn read(
         }
     }
     for region in asked.into_values() {
-        polled.fail(region, "the store left it out of its answer");
+        polled.fail(region, "the store omitted it from its response");
     }
 }
 

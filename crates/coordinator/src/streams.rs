@@ -225,7 +225,7 @@ fn told_by(event: FlushEvent, store_id: u64) -> Option<(EncodedRange, Ts)> {
         tracing::warn!(
             store_id,
             ?range,
-            "a flush event has no usable bounds; it is left out"
+            "ignoring a flush event without usable bounds"
         );
         return None;
     }

@@ -51,7 +51,7 @@ const AT_A_TIME: usize = 16;
 const URGE: Duration = Duration::from_secs(60);
 
 /// Until whoever runs beside a task coordinator has looked.
-const NOT_LOOKED_YET: &str = "it is not known yet whether the archive is ours";
+const NOT_LOOKED_YET: &str = "it is not known yet whether the archive belongs to this cluster";
 
 /// Work that runs beside the coordinator.
 enum Done {
@@ -66,7 +66,7 @@ enum Done {
 enum RaiseError {
     #[error(transparent)]
     Cluster(#[from] CoordinatorError),
-    #[error("stores told {reported}, which PD's clock has not reached")]
+    #[error("stores reported {reported}, which PD's clock has not reached")]
     AheadOfClock { reported: Ts },
     #[error(
         "GC passed the checkpoint {checkpoint}, its safepoint is {safe_point}: history after it may \
@@ -545,8 +545,8 @@ impl TaskCoordinator {
             Some((region, store, why)) => self.explain(Some((region, store)), &why),
             None => self.explain(
                 polled.first,
-                "its store answers, but its checkpoint stands: an unfinished transaction holds a \
-                 lock there, or its flushes fail",
+                "its store responds, but its checkpoint is stalled: an unfinished transaction holds a lock there, or its \
+                 flushes fail",
             ),
         }
     }
@@ -584,7 +584,9 @@ impl TaskCoordinator {
         // Somebody may have asked for a pause while the archive was checked.
         match tasks.resume_unchanged(&task, paused).await {
             Ok(true) => tracing::warn!(task, ?cause, "the paused task was resumed"),
-            Ok(false) => tracing::info!(task, "somebody else resumed the task, or paused it again"),
+            Ok(false) => {
+                tracing::info!(task, "another process resumed the task, or paused it again")
+            }
             Err(error) => tracing::warn!(task, %error, "the task cannot be resumed"),
         }
         self.checkpoint.resume_attempted();
@@ -737,7 +739,7 @@ async fn flush_now(security: &Security, endpoint: &Endpoint) {
             for result in answer.into_inner().results {
                 let (task, why) = (result.task_name, result.error_message);
                 if !result.success {
-                    tracing::error!(store, task, why, "a flush that was asked for failed");
+                    tracing::error!(store, task, why, "a requested flush failed");
                 }
             }
         }

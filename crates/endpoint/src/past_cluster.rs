@@ -153,7 +153,7 @@ struct NoSplits;
 
 impl IdAllocator for NoSplits {
     fn alloc(&self, _: &metapb::Region, _: usize) -> Result<Vec<RegionIds>, String> {
-        Err("the regions of the past cannot be split".to_owned())
+        Err("the regions of a view cannot be split".to_owned())
     }
 }
 
@@ -199,6 +199,6 @@ impl Topology for OneStore {
     fn scatter(&self, _: u64) {}
 
     fn split(&self, _: &[Bytes]) -> Result<Vec<u64>, String> {
-        Err("the regions of the past cannot be split".to_owned())
+        Err("the regions of a view cannot be split".to_owned())
     }
 }

@@ -216,7 +216,7 @@ pub fn for_each_value<E: From<TableError>>(
 ) -> Result<(), E> {
     for_each_entry(block, |key, value| {
         let Some((key, [VALUE, ..])) = key.split_last_chunk::<KEY_SUFFIX>() else {
-            return Err(TableError::Damaged("an entry is no value").into());
+            return Err(TableError::Damaged("an entry is not a value").into());
         };
         see(key, value)
     })

@@ -171,7 +171,7 @@ impl Ingest<'_> {
             if attempt >= self.options.attempts || error.class() == Class::Permanent {
                 return Err(error.into());
             }
-            tracing::info!(range = ?batch.range(), attempt, %error, "ingest is repeated");
+            tracing::info!(range = ?batch.range(), attempt, %error, "retrying the ingest");
             let clock = self.options.env.clock.as_ref();
             back_off_as_asked(clock, attempt, error.wait).await;
             if error.class() == Class::Refresh {
@@ -262,6 +262,6 @@ fn remove(path: &Path) {
     if let Err(e) = std::fs::remove_file(path)
         && e.kind() != std::io::ErrorKind::NotFound
     {
-        tracing::debug!(path = %path.display(), error = %e, "SST file stays until the end");
+        tracing::debug!(path = %path.display(), error = %e, "cannot delete an SST file; it remains until the restore ends");
     }
 }

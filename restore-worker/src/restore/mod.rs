@@ -149,15 +149,17 @@ pub enum RestoreError {
         source: std::io::Error,
     },
     /// The memory budget is too small.
-    #[error("{limit} bytes of memory are too few for a restore; give it at least {MIN_MEMORY}")]
+    #[error(
+        "{limit} bytes of memory are not enough for a restore; at least {MIN_MEMORY} are required"
+    )]
     TooLittleMemory {
         /// What was given.
         limit: u64,
     },
     /// Others hold the memory budget, and do not give it back.
     #[error(
-        "no {bytes} bytes became free in a memory budget of {limit}; give the restore more memory, \
-         or stop what else uses the budget"
+        "cannot reserve {bytes} bytes in a memory budget of {limit}; give the restore more memory, or stop other work \
+         that uses the budget"
     )]
     MemoryInUse {
         /// Bytes needed.
@@ -166,7 +168,7 @@ pub enum RestoreError {
         limit: u64,
     },
     /// The proof failed: do not use the target.
-    #[error("the restore is not proven, do not use the target: {0}")]
+    #[error("the restore failed verification, do not use the target: {0}")]
     NotProven(String),
     /// A worker ended early.
     #[error("a worker of the restore ended early: {0}")]

@@ -88,7 +88,7 @@ impl Tail {
 fn unknown_form() -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        "the end of the table has a form that is not known",
+        "the end of the table has an unknown format",
     )
 }
 

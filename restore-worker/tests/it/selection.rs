@@ -304,7 +304,7 @@ async fn records_that_a_compaction_took_out_of_the_log_are_not_passed_over() {
     let text = error.to_string();
     assert!(text.starts_with("v1/migrations/BASE: "), "{text}");
     assert!(
-        text.contains("Deleting the object brings no record back"),
+        text.contains("Deleting the object does not bring the records back"),
         "{text}"
     );
     plan(&opened, &log_only(50, 99)).await.unwrap();

@@ -67,7 +67,7 @@ impl GrpcFront {
         let listener = security.listen(listener);
         let serving = tokio::spawn(async move {
             if let Err(error) = axum::serve(listener, router).await {
-                tracing::error!(%error, "the gRPC server ended");
+                tracing::error!(%error, "the gRPC server stopped");
             }
         });
         Ok(GrpcFront { addr, serving })

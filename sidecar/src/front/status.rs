@@ -79,7 +79,7 @@ impl StatusFront {
         let app = Router::new().fallback(answer).with_state(front);
         let serving = tokio::spawn(async move {
             if let Err(error) = axum::serve(listener, app).await {
-                tracing::error!(%error, "the status front ended");
+                tracing::error!(%error, "the status front stopped");
             }
         });
         Ok(StatusFront { addr, serving })
@@ -160,7 +160,7 @@ impl Front {
     }
 
     fn with_ours(&self, theirs: &[u8]) -> Result<String, String> {
-        let theirs = std::str::from_utf8(theirs).map_err(|_| "its metrics are no text")?;
+        let theirs = std::str::from_utf8(theirs).map_err(|_| "its metrics are not text")?;
         let ours = self.metrics.text().map_err(|error| error.to_string())?;
         Ok(exposition::joined(theirs, &ours))
     }
@@ -169,15 +169,15 @@ impl Front {
 /// TiKV's configuration, as the store and its sidecar have it together.
 fn enabled(config: &[u8]) -> Result<String, String> {
     let parsed: Result<serde_json::Value, _> = serde_json::from_slice(config);
-    let mut config = parsed.map_err(|error| format!("its configuration is no JSON: {error}"))?;
+    let mut config = parsed.map_err(|error| format!("its configuration is not JSON: {error}"))?;
     let Some(items) = config.as_object_mut() else {
-        return Err("its configuration is no JSON object".to_owned());
+        return Err("its configuration is not a JSON object".to_owned());
     };
     let section = items
         .entry("log-backup")
         .or_insert_with(|| serde_json::json!({}));
     let Some(section) = section.as_object_mut() else {
-        return Err("its `log-backup` is no section".to_owned());
+        return Err("its `log-backup` is not a section".to_owned());
     };
     if section.insert("enable".to_owned(), true.into()) != Some(true.into()) {
         section.insert(BY_SIDECAR.to_owned(), true.into());

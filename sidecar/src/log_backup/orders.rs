@@ -37,7 +37,7 @@ impl FlushOrders {
         for (task, orders) in tasks {
             let (order, answer) = oneshot::channel();
             let placed = orders.try_send(order).map_err(|error| match error {
-                mpsc::error::TrySendError::Full(_) => "too many flushes are asked for at once",
+                mpsc::error::TrySendError::Full(_) => "too many concurrent flush requests",
                 mpsc::error::TrySendError::Closed(_) => "the task is being unloaded",
             });
             waiting.push((task, placed.map(|()| answer)));

@@ -49,7 +49,7 @@ fn registration<T>(request: &Request<T>) -> Result<Option<i64>, Status> {
         return Ok(None);
     };
     let parsed = value.to_str().ok().and_then(|text| text.parse().ok());
-    let refused = || Status::invalid_argument(format!("{REGISTRATION} is no revision"));
+    let refused = || Status::invalid_argument(format!("{REGISTRATION} is not a revision"));
     parsed.map(Some).ok_or_else(refused)
 }
 
@@ -88,7 +88,7 @@ impl LogBackup for LogBackupService {
     ) -> Result<Response<Self::SubscribeFlushEventStream>, Status> {
         let registered = registration(&request)?;
         let client = request.into_inner().client_id;
-        tracing::debug!(client, "somebody listens to flush events");
+        tracing::debug!(client, "a client subscribed to flush events");
         let told = futures::stream::unfold(
             self.state.tables.subscribe(registered),
             |mut subscription| async move { Some((Ok(subscription.next().await), subscription)) },

@@ -65,7 +65,7 @@ impl Supervisor {
                 event = self.events.recv() => match event {
                     Some(event) => self.handle(event).await,
                     None => return Err(Failure::new(
-                        Code::Internal, "the follower of the task registry ended",
+                        Code::Internal, "the watch of the task registry ended",
                     )),
                 },
             }
@@ -86,7 +86,7 @@ impl Supervisor {
     fn last_flush_failed(&self) -> Failure {
         let pd = &self.capture.cluster.pd;
         if !self.capture.cluster.is_pd_away() {
-            let what = "stopped, but the last flush did not become durable";
+            let what = "stopped, but the last flush failed";
             return Failure::new(Code::LastFlushFailed, what);
         }
         let what = "stopped without a last flush: no member of PD answers";
@@ -94,8 +94,8 @@ impl Supervisor {
         Failure::new(Code::LastFlushFailed, what)
             .at(pd.urls().join(", "))
             .effect(format!(
-                "the log ends at the checkpoint for now; the next start continues from there, and \
-                 GC keeps what it needs for {minutes} minutes after PD answered last"
+                "the log ends at the checkpoint for now; the next start continues from there, and GC retains the \
+                 required history for {minutes} minutes after PD's last response"
             ))
             .action("check PD and the network to it, and start the sidecar again within that time")
     }
@@ -190,7 +190,7 @@ async fn finish(name: &str, running: Running) -> bool {
     match running.done.await {
         Ok(clean) => clean,
         Err(error) => {
-            tracing::error!(task = name, %error, "the runner of the task broke");
+            tracing::error!(task = name, %error, "the runner of the task failed");
             false
         }
     }

@@ -193,7 +193,10 @@ fn a_sidecar_that_was_killed_is_replaced_at_once_on_its_machine_and_nothing_is_l
     });
     // It does not wait until the lease ends by itself.
     let said = second.said();
-    assert!(said.contains("is dead, its lease is ended"), "{said}");
+    assert!(
+        said.contains("is no longer running; revoking its lease"),
+        "{said}"
+    );
     cluster.wait_checkpoint(client.now());
     second.stop();
     assert_restores(&cluster, &archive, &Cluster::start());

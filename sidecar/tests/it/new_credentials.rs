@@ -22,7 +22,7 @@ fn a_log_whose_keys_have_ended_goes_on_with_new_ones_and_lacks_nothing() {
 
     bucket.accept_only("new-token");
     client.write(&load(1));
-    sidecar.wait_status("have ended");
+    sidecar.wait_status("have expired");
     // The old ones do not do, and are not put into the task again.
     let refused = cluster.log_start(&url);
     assert_ne!(refused.code, 0, "{}", refused.stdout);

@@ -21,7 +21,7 @@ use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
 use crate::troubles::{assert_restores, split};
 
 /// What the log says when a region is registered anew for such a lock.
-const FOUND: &str = "the store waits for a lock that does not exist, registering the region anew";
+const FOUND: &str = "the store waits for a lock that does not exist, registering the region again";
 
 /// A key where it is led.
 struct Place {

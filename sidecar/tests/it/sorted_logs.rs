@@ -79,7 +79,7 @@ fn a_sorted_log_restores_to_the_same_with_and_without_its_parts() {
     }
     let checked = tikv_pitr(&["verify", "data", "-s", &url, "--json"]).json();
     let warned = checked["warnings"].to_string();
-    assert!(warned.contains("in place of this sorted part"), "{checked}");
+    assert!(warned.contains("instead of this sorted part"), "{checked}");
     restores(&source, &url, moments[2]);
     for part in parts(archive.dir()) {
         fs::remove_file(part).unwrap();

@@ -108,7 +108,7 @@ fn with_certificates_everything_from_start_to_restore_goes_by_tls() {
     let in_the_clear = sidecar.page("/status.json");
     assert!(!in_the_clear.contains("HTTP"), "{in_the_clear}");
     let plain = tikv_pitr(&["log", "status", "-u", &source.pd(), "--json"]);
-    plain.fails_with(75, &["PITR1101", "--ca --cert --key"]);
+    plain.fails_with(75, &["PITR1101", "`--ca`, `--cert` and `--key`"]);
     sidecar.stop();
     let url = archive.url();
     tikv_pitr(&["base", "make", "-s", &url, "--json"]).json();
@@ -163,7 +163,7 @@ fn certificates_are_changed_under_a_running_sidecar_without_a_gap() {
     assert!(said.contains("change stream ended"), "{said}");
     site.trust("person", &[&old]);
     let stranger = source.run(&["log", "status", "--json"]);
-    stranger.fails_with(75, &["PITR1101", "not signed by our CA"]);
+    stranger.fails_with(75, &["PITR1101", "not signed by the configured CA"]);
     site.trust("person", &[&new]);
     sidecar.stop();
     assert_restores(&source, &archive, &Cluster::start());
@@ -208,7 +208,10 @@ fn a_certificate_that_has_ended_is_said_to_have_ended() {
     };
     site.issue("person", &authority, &ended);
     let told = source.run(&["log", "status", "--json"]);
-    told.fails_with(75, &["our certificate ends soon, or has ended"]);
+    told.fails_with(
+        75,
+        &["the certificate of this process expires soon, or has expired"],
+    );
     let ended = Subject {
         days: -1,
         ..Subject::local("cluster")
@@ -217,7 +220,7 @@ fn a_certificate_that_has_ended_is_said_to_have_ended() {
     site.issue("cluster", &authority, &ended);
     wait_until("the cluster shows the ended one", || {
         let told = source.run(&["log", "status", "--json"]);
-        told.code == 75 && told.stderr.contains("its certificate has ended")
+        told.code == 75 && told.stderr.contains("its certificate has expired")
     });
 }
 

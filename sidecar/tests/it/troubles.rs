@@ -250,7 +250,7 @@ fn an_archive_that_lost_its_backupmeta_is_restored_and_gets_it_back() {
 
     let metadata = tikv_pitr(&["log", "metadata", "-s", &archive.url()]);
     assert_eq!(metadata.code, 0, "{}", metadata.stderr);
-    let told = "`backupmeta` is gone";
+    let told = "`backupmeta` is missing";
     assert!(metadata.stderr.contains(told), "{}", metadata.stderr);
     assert_restores(&source, &archive, &Cluster::start());
 

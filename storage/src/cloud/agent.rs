@@ -32,7 +32,7 @@ impl Lender for Agent {
         let token = self.token().await?;
         if let Some(token) = &token {
             let value = HeaderValue::from_str(token.reveal())
-                .map_err(|_| refused(&self.url, "the token is no text".to_owned()))?;
+                .map_err(|_| refused(&self.url, "the token is not text".to_owned()))?;
             asked.headers_mut().insert(AUTHORIZATION, value);
         }
         let answer = self

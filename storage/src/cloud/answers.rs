@@ -23,15 +23,16 @@ impl KeysOf {
     pub(super) fn advice_when_ended(self) -> &'static str {
         match self {
             Self::Place => {
-                "the temporary keys of the storage have ended: get new ones; a log that runs takes them from `log \
-                 start`, given again with the new URL"
+                "the temporary credentials for the storage have expired: get new ones; for a running log, run `log \
+                 start` again with the new URL"
             }
             Self::Process => {
-                "the temporary keys in the environment of this process have ended: start it with new ones, or give it \
-                 a role, whose keys are renewed"
+                "the temporary credentials in the environment of this process have expired: restart it with new ones, or \
+                 give it a role, whose credentials are renewed automatically"
             }
             Self::Service => {
-                "the keys have ended, although they were renewed in time by the clock of this machine: check the clock"
+                "the credentials have expired, although they were renewed in time according to this machine's clock: \
+                 check the clock"
             }
         }
     }
@@ -158,7 +159,7 @@ mod tests {
             let body = format!("<Error><Code>{word}</Code></Error>");
             let (status, text) = meaning(status, None, &body).unwrap();
             assert_eq!(status, 403);
-            assert!(text.contains("have ended"), "{text}");
+            assert!(text.contains("have expired"), "{text}");
         }
         let named = "<Error><Code>NoSuchKey</Code><Key>ExpiredToken</Key></Error>";
         assert_eq!(meaning(404, None, named), None);

@@ -46,10 +46,10 @@ impl Kind {
     /// Reads the content of a file.
     pub(super) fn of(text: &str) -> Result<Self, String> {
         let file: Value =
-            serde_json::from_str(text).map_err(|_| "the credentials of Google are no JSON")?;
+            serde_json::from_str(text).map_err(|_| "the Google credentials are not JSON")?;
         let part = |name: &str| match file[name].as_str() {
             Some(value) => Ok(value.trim().to_owned()),
-            None => Err(format!("the credentials of Google have no {name:?}")),
+            None => Err(format!("the Google credentials have no {name:?}")),
         };
         // Where an emulator answers.
         if let Some(url) = file["gcs_base_url"].as_str() {
@@ -69,8 +69,8 @@ impl Kind {
                 }))
             }
             other => Err(format!(
-                "credentials of Google of the type {other:?} are not supported: use the key of a service account, a \
-                 login of `gcloud auth application-default login`, or the identity of the machine or pod"
+                "Google credentials of type {other:?} are not supported: use a service account key, a login from `gcloud \
+                 auth application-default login`, or the identity of the machine or pod"
             )),
         }
     }
@@ -171,7 +171,7 @@ impl FromFile {
 
 fn read(file: &Path) -> object_store::Result<String> {
     std::fs::read(file).and_then(text::decode).map_err(|error| {
-        let why = format!("cannot read the credentials of Google: {error}");
+        let why = format!("cannot read the Google credentials: {error}");
         refused(&file.display().to_string(), why)
     })
 }

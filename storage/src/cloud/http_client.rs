@@ -106,7 +106,7 @@ pub(super) fn request(method: Method, url: &str) -> object_store::Result<HttpReq
     check_url("it", url).map_err(invalid)?;
     let built = http::Request::builder().method(method).uri(url);
     let built = built.body(HttpRequestBody::empty());
-    built.map_err(|error| invalid(format!("{url} is no URL: {error}")))
+    built.map_err(|error| invalid(format!("{url} is not a URL: {error}")))
 }
 
 /// A form, as services want it that lend credentials.
@@ -324,7 +324,7 @@ impl Service {
             .iter()
             .any(|word| words.contains(word))
         {
-            return with_words(format!("the certificate of {host} is not good"), error);
+            return with_words(format!("the certificate of {host} is not valid"), error);
         }
         let what = match &self.connector.network.ca_path {
             Some(path) => format!(

@@ -235,7 +235,7 @@ fn what_follows(
     let token = page.page_token.clone().filter(|token| !token.is_empty());
     if token.is_some() {
         if token == asked.page_token {
-            return Err("the server answers with the same page for ever".to_owned());
+            return Err("the server keeps returning the same page".to_owned());
         }
         return Ok(Some(PaginatedListOptions {
             page_token: token,
@@ -247,7 +247,7 @@ fn what_follows(
     }
     let names = page.result.objects.iter().map(|meta| &meta.location);
     let obstacle = match names.clone().next_back() {
-        None => "names nothing to go on from",
+        None => "lists no name to continue from",
         // What is missing could stand anywhere.
         Some(_) if !names.clone().is_sorted() => "its names are not in order",
         Some(last) if asked.offset.as_deref() >= Some(last.as_ref()) => "ignores `start-after`",
@@ -260,8 +260,8 @@ fn what_follows(
         }
     };
     Err(format!(
-        "the server cuts its listing and gives no token to go on with, and {obstacle}: copy the archive \
-         to a storage that lists all of it"
+        "the server truncates its listing without a continuation token, and {obstacle}: copy the archive to a storage \
+         that lists all of it"
     ))
 }
 
@@ -299,7 +299,7 @@ impl HttpService for ListingReader {
         // `object_store` would take any other document for a listing without objects. Elements may have
         // a prefix of their namespace.
         if !text.contains("ListBucket") && !text.contains("EnumerationResults") {
-            let why = "the answer is no listing";
+            let why = "the response is not a listing";
             return Err(HttpError::new_boxed(HttpErrorKind::Decode, why.into()));
         }
         let truncated = text.split_once("IsTruncated>");

@@ -247,7 +247,7 @@ impl CloudLocation {
             Backend::S3(s3) => params::check_s3(s3),
             Backend::Gcs(gcs) => params::check_gcs(gcs),
             Backend::AzureBlobStorage(azure) => params::check_azure(azure),
-            _ => Err("this is no cloud storage".to_owned()),
+            _ => Err("this is not a cloud storage".to_owned()),
         }
     }
 }

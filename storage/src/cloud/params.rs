@@ -11,7 +11,7 @@ type Checked = Result<(), String>;
 pub(super) fn check_s3(s3: &S3) -> Checked {
     check_place(&s3.bucket, &s3.prefix, &s3.endpoint)?;
     if s3.access_key.is_empty() != s3.secret_access_key.is_empty() {
-        return Err("access-key and secret-access-key are given together or not at all".into());
+        return Err("access-key and secret-access-key must be specified together".into());
     }
     if !s3.session_token.is_empty() && s3.access_key.is_empty() {
         return Err("session-token needs access-key and secret-access-key".into());
@@ -30,7 +30,7 @@ pub(super) fn check_s3(s3: &S3) -> Checked {
     match (s3.sse.as_str(), s3.sse_kms_key_id.is_empty()) {
         ("" | "AES256", true) | ("aws:kms" | "aws:kms:dsse", _) => {}
         ("" | "AES256", false) => return Err("sse-kms-key-id needs sse=aws:kms".into()),
-        (_, _) => return Err("sse is AES256, aws:kms or aws:kms:dsse".into()),
+        (_, _) => return Err("sse must be AES256, aws:kms or aws:kms:dsse".into()),
     }
     check_headers(&[
         ("storage-class", &s3.storage_class),
@@ -87,15 +87,15 @@ fn check_headers(settings: &[(&str, &str)]) -> Checked {
 fn check_place(bucket: &str, prefix: &str, endpoint: &str) -> Checked {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     if bucket.is_empty() || !bucket.chars().all(plain) {
-        return Err("the bucket's name has letters, digits, '-', '_' and '.' only".into());
+        return Err("the bucket name may contain only letters, digits, '-', '_' and '.'".into());
     }
     let prefix = prefix.trim_matches('/');
     let bad = |part: &str| part.is_empty() || part == "." || part == "..";
     if !prefix.is_empty() && prefix.split('/').any(bad) {
-        return Err("the prefix has no empty part and no '.' or '..'".into());
+        return Err("the prefix must not have an empty part, '.' or '..'".into());
     }
     if prefix.chars().any(char::is_control) || prefix.contains('\\') {
-        return Err("the prefix has no control characters and no backslashes".into());
+        return Err("the prefix must not contain control characters or backslashes".into());
     }
     if endpoint.is_empty() {
         return Ok(());
@@ -104,11 +104,11 @@ fn check_place(bucket: &str, prefix: &str, endpoint: &str) -> Checked {
         return Err("endpoint is not a URL; write it with http:// or https://".into());
     };
     if !matches!(url.scheme(), "http" | "https") || !url.has_host() {
-        return Err("endpoint is an http:// or https:// URL with a host".into());
+        return Err("endpoint must be an http:// or https:// URL with a host".into());
     }
     let has_user = !url.username().is_empty() || url.password().is_some();
     if has_user || url.query().is_some() || url.fragment().is_some() {
-        return Err("endpoint has no user, no query and no fragment".into());
+        return Err("endpoint must not have a user, a query or a fragment".into());
     }
     Ok(())
 }

@@ -149,7 +149,7 @@ fn without_comment(value: &str) -> &str {
 pub(super) fn read(file: &Path, name: &str) -> Result<object_store::aws::AwsCredential, String> {
     let place = format!("the profile {name:?} (AWS_PROFILE) in {}", file.display());
     let profile = Profile::read(file, name).map_err(|e| format!("cannot read {place}: {e}"))?;
-    let profile = profile.ok_or(format!("there is no such thing as {place}"))?;
+    let profile = profile.ok_or(format!("cannot find {place}"))?;
     let (key_id, secret_key) = profile.keys().ok_or(format!(
         "{place} has no {KEY_ID} with {SECRET_KEY}: other kinds of profiles are not supported"
     ))?;
@@ -172,7 +172,7 @@ mod tests {
         let keys = read(&file, "backup").unwrap();
         assert_eq!((&*keys.key_id, &*keys.secret_key), ("b", "s=/+"));
         assert_eq!(keys.token, None);
-        for (name, why) in [("sso", "not supported"), ("other", "no such thing")] {
+        for (name, why) in [("sso", "not supported"), ("other", "cannot find")] {
             let error = read(&file, name).unwrap_err();
             assert!(error.contains(why) && error.contains(name), "{error}");
         }

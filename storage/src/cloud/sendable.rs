@@ -48,7 +48,7 @@ pub(super) fn check_url(name: &str, url: &str) -> Checked<()> {
     }
     let shown = crate::redact::scrub(url, &[]);
     Err(format!(
-        "{name} is no address that requests can be sent to: {shown:?}"
+        "{name} is not an address that requests can be sent to: {shown:?}"
     ))
 }
 

@@ -206,7 +206,7 @@ impl Options {
             Some(value) => match value.as_str() {
                 "true" | "1" | "t" => Ok(Some(true)),
                 "false" | "0" | "f" => Ok(Some(false)),
-                _ => Err(format!("{key} is true or false")),
+                _ => Err(format!("{key} must be true or false")),
             },
         }
     }

@@ -153,8 +153,8 @@ fn aws(text: Read<'_>) -> Result<AwsIdentity, String> {
     }
     if machine_is_forbidden(text) {
         return Err(
-            "there are no credentials: the storage's URL has none, the environment neither, and \
-                    AWS_EC2_METADATA_DISABLED forbids to ask for those of the machine"
+            "there are no credentials in the storage URL or the environment, and AWS_EC2_METADATA_DISABLED prevents \
+             using those of the machine"
                 .to_owned(),
         );
     }
@@ -235,7 +235,7 @@ fn container(text: Read<'_>) -> Result<Option<AwsIdentity>, String> {
 /// The rule of AWS's tools: unencrypted only to this machine and to the agents of ECS and EKS.
 fn may_see_a_token(url: &str) -> Result<(), String> {
     let agents = ["169.254.170.2", "169.254.170.23", "[fd00:ec2::23]"];
-    let parsed = ::url::Url::parse(url).map_err(|error| format!("is no URL: {error}"))?;
+    let parsed = ::url::Url::parse(url).map_err(|error| format!("is not a URL: {error}"))?;
     let local = match parsed.host() {
         Some(::url::Host::Domain(name)) => name == "localhost",
         Some(::url::Host::Ipv4(ip)) => ip.is_loopback(),

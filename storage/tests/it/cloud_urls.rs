@@ -135,7 +135,7 @@ fn what_cannot_be_honoured_is_refused() {
         ("s3://b?session-token=a", "session-token needs"),
         ("s3://b?external-id=x", "needs role-arn"),
         ("s3://b?acl=public-read", "acl"),
-        ("s3://b?sse=rot13", "sse is"),
+        ("s3://b?sse=rot13", "sse must be"),
         ("s3://b?sse-kms-key-id=k", "needs sse"),
         ("s3://b?force-path-style=maybe", "true or false"),
         ("s3://b?region=a&region=b", "twice"),

@@ -147,6 +147,6 @@ async fn a_listing_that_fails_in_the_middle_is_an_error() {
 /// A proxy's page of welcome would else be an empty archive.
 #[tokio::test]
 async fn an_answer_that_is_no_listing_or_half_of_one_is_an_error() {
-    is_refused(Pages::Foreign, StorageErrorKind::Transient, "no listing").await;
+    is_refused(Pages::Foreign, StorageErrorKind::Transient, "not a listing").await;
     is_refused(Pages::Unfinished, StorageErrorKind::Transient, "").await;
 }

@@ -46,7 +46,7 @@ async fn keys_that_have_ended_are_named_as_that_by_every_call_and_are_not_tried_
             assert_eq!(error.kind, StorageErrorKind::PermissionDenied, "{error}");
             let text = error.to_string();
             assert!(
-                text.contains("have ended") && text.contains("`log start`"),
+                text.contains("have expired") && text.contains("`log start`"),
                 "{text}"
             );
             assert!(text.contains(code) && !text.contains("toktoktok"), "{text}");
@@ -131,11 +131,11 @@ async fn a_shared_access_signature_that_has_ended_is_told_with_its_end() {
     };
     let error = open("2020-01-02").head("a").await.unwrap_err().to_string();
     assert!(
-        error.contains("have ended") && error.contains("2020-01-02T"),
+        error.contains("have expired") && error.contains("2020-01-02T"),
         "{error}"
     );
     let error = open("2099-01-02").head("a").await.unwrap_err().to_string();
-    assert!(!error.contains("have ended"), "{error}");
+    assert!(!error.contains("have expired"), "{error}");
 }
 
 #[tokio::test]

@@ -69,7 +69,7 @@ class KeysThatEnded(WithServer, unittest.TestCase):
         self.addCleanup(elsewhere.stop_all)
         url = Minio(elsewhere).start().url_without_keys("pitr/one")
         command = ["env", *(f"{name}={value}" for name, value in keys.items()), TARGET / "tikv-pitr", "archive", "stat", "-s", url]
-        with self.assertRaisesRegex(Failure, "have ended"):
+        with self.assertRaisesRegex(Failure, "have expired"):
             self.place.run(*command)
 
 

@@ -62,14 +62,14 @@ pub async fn close(
     if !change(storage, Some(standing), &closed).await? {
         return Err(AuthorityError::Contended {
             uri: storage.uri(),
-            what: "the claim on the archive was changed meanwhile",
+            what: "the claim on the archive was changed concurrently",
         });
     }
     let clock = SystemClock::new();
     let recorded = catalog::update(storage.as_ref(), &clock, |catalog| catalog.close(at));
     // The claim suffices as long as it is intact, and the next change of the catalog adopts it.
     if let Err(error) = recorded.await {
-        tracing::warn!(%error, "the end of the archive is not in its catalog");
+        tracing::warn!(%error, "cannot record the end of the archive in its catalog");
     }
     Ok(())
 }
@@ -97,7 +97,7 @@ async fn remove_below(storage: &SharedStorage, version: u64) {
     let versions = found.iter().filter_map(|o| claim::version_of(&o.path));
     for old in versions.filter(|old| *old < version) {
         if let Err(error) = storage.delete(&claim::path(old)).await {
-            tracing::debug!(%error, "an old version of the claim stays");
+            tracing::debug!(%error, "cannot delete an old version of the claim");
             return;
         }
     }

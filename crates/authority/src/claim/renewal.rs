@@ -161,7 +161,7 @@ impl ClaimRenewal {
         if !object::change(archive, standing.as_ref(), &next).await? {
             return Err(AuthorityError::Contended {
                 uri,
-                what: "the claim on the archive was changed meanwhile",
+                what: "the claim on the archive was changed concurrently",
             });
         }
         Ok(next.number)

@@ -43,7 +43,7 @@ pub async fn remember(etcd: &EtcdClient, uri: &str, claim: &Claim) -> Result<(),
     }
     Err(AuthorityError::Contended {
         uri: uri.to_owned(),
-        what: "what PD remembers of the claims on the archive changes faster than it can be written",
+        what: "cannot update PD's record of the claims on the archive: it keeps changing concurrently",
     })
 }
 

@@ -261,7 +261,7 @@ impl Driver {
         self.queue.purge(victim);
         if self.feed.unsubscribe(victim) {
             self.gone.push(victim);
-            let text = "memory and disk for changes that wait are full";
+            let text = "memory and disk space for queued changes are exhausted";
             let reason = EndReason::new(EndKind::Overrun, text);
             let sub = victim;
             self.tell(CdcEvent::Ended { sub, reason });

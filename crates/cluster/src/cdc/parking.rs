@@ -46,7 +46,7 @@ pub(super) struct Parked {
 pub(super) enum ParkingError {
     #[error(transparent)]
     Spill(#[from] SpillError),
-    #[error("a batch in a temporary file is cut")]
+    #[error("a batch in a temporary file is truncated")]
     Cut,
 }
 
@@ -69,7 +69,7 @@ impl Parking {
         // One that could not be written stays in memory, is tried again, and nothing joins it.
         if full(&self.open.0.lock()) {
             if let Err(error) = self.write() {
-                tracing::debug!(%error, "no room on disk for queued changes");
+                tracing::debug!(%error, "no disk space for queued changes");
                 return None;
             }
             self.open = Lot::open();

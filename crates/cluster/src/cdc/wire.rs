@@ -16,7 +16,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// Bytes of the store that are no message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the store sent bytes that are no change event: {0}")]
+#[error("the store sent an invalid change event: {0}")]
 pub struct WireError(pub(super) &'static str);
 
 /// Requests as messages, answers as bytes.

@@ -54,7 +54,7 @@ impl Lease {
     pub async fn end(&self, limit: Duration) -> bool {
         let ended = timeout(limit, self.etcd.end_lease(self.id)).await;
         if let Ok(Err(error)) = &ended {
-            tracing::debug!(%error, "a lease ends by itself");
+            tracing::debug!(%error, "cannot revoke a lease; it will expire");
         }
         matches!(ended, Ok(Ok(())))
     }

@@ -56,7 +56,7 @@ pub enum KvError {
         setting: ApiSetting,
     },
     /// The answer is larger than a message may be: ask for less.
-    #[error("the answer to {call} is larger than a message may be: {text}")]
+    #[error("the response to {call} exceeds the message size limit: {text}")]
     TooLarge {
         /// The call.
         call: &'static str,
@@ -92,7 +92,7 @@ impl ApiSetting {
     fn meaning(self) -> &'static str {
         match self {
             ApiSetting::V2 => "each of its keys has a prefix for its kind and keyspace",
-            ApiSetting::Ttl => "it keeps RawKV data only, and knows no transactions",
+            ApiSetting::Ttl => "it stores RawKV data only, and does not support transactions",
         }
     }
 }

@@ -246,7 +246,7 @@ async fn keep_up(client: Weak<PdClient>, every: Duration) {
             return;
         };
         if let Err(reason) = client.look_up().await {
-            tracing::debug!(%reason, "PD's members are not known anew");
+            tracing::debug!(%reason, "cannot refresh the list of PD members");
         }
     }
 }

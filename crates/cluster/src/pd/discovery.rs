@@ -126,7 +126,7 @@ async fn find_through(
             tracing::debug!(
                 through = url,
                 leader = leader_url,
-                "PD's leader is out of reach"
+                "PD's leader is unreachable"
             );
             Ok((found(url, Route(Some(told)))?, answer))
         }

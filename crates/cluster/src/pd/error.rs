@@ -39,7 +39,7 @@ pub enum PdError {
         endpoints: Vec<String>,
     },
     /// PD answers, and can store nothing.
-    #[error("PD cannot store what {call} needs: {text}")]
+    #[error("PD has no space left for {call}: {text}")]
     NoSpace {
         /// The call.
         call: &'static str,
@@ -77,7 +77,7 @@ pub enum PdError {
         text: String,
     },
     /// GC has passed what it is asked to keep.
-    #[error("PD cannot hold GC any more: {text}")]
+    #[error("PD can no longer block GC: {text}")]
     BehindGc {
         /// PD's words.
         text: String,

@@ -135,7 +135,7 @@ impl Members {
         let known = |url: &String| named.contains(url) || self.given.contains(url);
         let mut state = self.state.lock();
         if named.iter().any(|url| !state.named.contains(url)) {
-            tracing::debug!(members = ?named, "PD's members are others than before");
+            tracing::debug!(members = ?named, "PD's members have changed");
         }
         state.answered = state.answered.take().filter(|url| known(url));
         state.failed.retain(|url| known(url));

@@ -601,7 +601,7 @@ impl Core {
         self.actions.push_back(Action::Unsubscribe(sub));
         if let Some(tracked) = self.end(sub, EndReason::new(EndKind::PhantomLock, text)) {
             let (region, range) = (tracked.region_id, tracked.range);
-            tracing::warn!(region, ?range, %resolved, "{text}, registering the region anew");
+            tracing::warn!(region, ?range, %resolved, "{text}, registering the region again");
             self.load_at(range, now);
         }
     }
@@ -611,11 +611,11 @@ impl Core {
         self.actions.push_back(Action::Unsubscribe(sub));
         let reason = EndReason::new(
             EndKind::Silent,
-            "the store says nothing of the region any more",
+            "the store has stopped reporting on the region",
         );
         if let Some(tracked) = self.end(sub, reason.clone()) {
             let region = tracked.region_id;
-            tracing::warn!(region, range = ?tracked.range, "{}, registering it anew", reason.text);
+            tracing::warn!(region, range = ?tracked.range, "{}, registering it again", reason.text);
             self.after_end(&tracked, sub, reason, now);
         }
     }

@@ -170,16 +170,16 @@ impl fmt::Display for Holder {
                 lock.age.as_secs()
             ),
             Holder::Phantom => f.write_str(
-                "the store waits for a lock that does not exist (phantom lock); the region was registered \
-                 anew, which helps unless another change stream follows it: then move its leader",
+                "the store waits for a lock that does not exist (phantom lock); the region was registered again, which \
+                 helps unless another change stream subscribes to it: in that case, transfer its leader",
             ),
             Holder::Neighbour(_) => f.write_str(
-                "the store tells one resolved ts of it and of a region that a lock holds",
+                "the store reports a shared resolved ts for it and for a region that a lock blocks",
             ),
             Holder::Store => f.write_str(
-                "the store does not raise its resolved ts, and no lock is there that would hold it",
+                "the store does not advance its resolved ts, although no lock blocks it",
             ),
-            Holder::Unknown(why) => write!(f, "its locks could not be looked at: {why}"),
+            Holder::Unknown(why) => write!(f, "its locks could not be inspected: {why}"),
         }
     }
 }

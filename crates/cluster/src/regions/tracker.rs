@@ -183,8 +183,8 @@ fn address(pd: Arc<PdClient>, options: &TrackerOptions) -> Address {
                         *last.lock() = store.address;
                     }
                 }
-                Ok(Err(error)) => tracing::debug!(%error, "PD does not tell where the store is"),
-                Err(_) => tracing::debug!("PD does not tell where the store is"),
+                Ok(Err(error)) => tracing::debug!(%error, "cannot get the store's address from PD"),
+                Err(_) => tracing::debug!("cannot get the store's address from PD"),
             }
             last.lock().clone()
         }

@@ -95,7 +95,8 @@ pub enum TaskError {
     Etcd(#[from] EtcdError),
     /// A task of that name, or with keys of the ranges asked for.
     #[error(
-        "task {existing:?} is already registered, with that name or with keys of these ranges; stop it first (`log stop --task-name {existing}`)"
+        "task {existing:?} is already registered with that name or with overlapping key ranges; stop it first \
+         (`tikv-pitr log stop -u PD:2379 --task-name {existing}`)"
     )]
     Exists {
         /// The task that is in the way.
@@ -125,7 +126,7 @@ pub enum TaskError {
         reason: String,
     },
     /// Others changed the key all the time.
-    #[error("{key:?} in PD is being changed by others; try again")]
+    #[error("{key:?} in PD is being changed concurrently; try again")]
     Contended {
         /// The key.
         key: String,

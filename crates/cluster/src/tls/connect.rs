@@ -133,20 +133,21 @@ fn advice(error: &rustls::Error) -> Option<&'static str> {
         rustls::Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
         ) => {
-            "dial it by a name of its certificate, or set the domain name that certificates have; a common name alone does not count"
+            "connect with a name that its certificate lists, or set the TLS domain name to one; a common name alone is \
+             not sufficient"
         }
         // An authority that was made anew under its old name gives the second.
         rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        ) => "its certificate is not signed by our CA",
+        ) => "its certificate is not signed by the configured CA",
         rustls::Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
-        ) => "its certificate has ended, or our clock is wrong",
+        ) => "its certificate has expired, or this machine's clock is wrong",
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "it does not speak TLS there"
+            "it does not use TLS at that address"
         }
         rustls::Error::AlertReceived(AlertDescription::CertificateExpired) => {
-            "our certificate has ended"
+            "the client certificate has expired"
         }
         rustls::Error::AlertReceived(
             AlertDescription::BadCertificate
@@ -154,7 +155,9 @@ fn advice(error: &rustls::Error) -> Option<&'static str> {
             | AlertDescription::UnknownCA
             | AlertDescription::AccessDenied
             | AlertDescription::CertificateRequired,
-        ) => "it refuses our certificate: look at its CA, and at the names that it allows",
+        ) => {
+            "it rejects the client certificate: check the server's CA and the names that it allows"
+        }
         _ => return None,
     })
 }

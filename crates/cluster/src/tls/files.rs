@@ -49,7 +49,7 @@ pub enum TlsError {
         reason: String,
     },
     /// No host can have this name.
-    #[error("{name:?} is no host name")]
+    #[error("{name:?} is not a host name")]
     DomainName {
         /// As given.
         name: String,

@@ -91,7 +91,7 @@ impl Listener {
                 io::ErrorKind::ConnectionReset,
             ];
             if !theirs.contains(&refused.kind()) {
-                tracing::error!(error = %refused, "no connection can be taken");
+                tracing::error!(error = %refused, "cannot accept a connection");
                 sleep(EXHAUSTED).await;
             }
         }

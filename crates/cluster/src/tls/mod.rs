@@ -163,7 +163,7 @@ impl Credentials {
         {
             tracing::warn!(
                 reason,
-                "the certificates in use stay: the new ones cannot be used"
+                "the new certificates cannot be used; continuing with the previous ones"
             );
         }
         state.complaint = complaint;
@@ -190,6 +190,6 @@ fn warn_of_end(config: &TlsConfig, loaded: &Loaded) {
     let days = days_left(loaded.not_after);
     if days < ENDS_SOON {
         let cert = config.cert_path.display();
-        tracing::warn!(%cert, days, "our certificate ends soon, or has ended");
+        tracing::warn!(%cert, days, "the certificate of this process expires soon, or has expired");
     }
 }

@@ -240,7 +240,7 @@ async fn both_sides_need_a_certificate_of_the_authority() {
     // One that does not trust the server.
     let error = once(&foreign.security(), &server).await.unwrap_err();
     assert!(error.contains("handshake: TLS with 127.0.0.1:"), "{error}");
-    assert!(error.contains("not signed by our CA"), "{error}");
+    assert!(error.contains("not signed by the configured CA"), "{error}");
     // One that speaks in the clear gets nothing.
     assert!(once(&Security::default(), &server).await.is_err());
 }
@@ -278,7 +278,7 @@ async fn a_server_is_known_by_the_names_of_its_certificate_and_a_common_name_is_
         let server = page(&gives(&says)).await;
         let error = once(&ours.security(), &server).await.unwrap_err();
         assert!(
-            error.contains("a common name alone does not count"),
+            error.contains("a common name alone is not sufficient"),
             "{error}"
         );
         let named = Security::load(TlsConfig {
@@ -294,14 +294,14 @@ async fn a_server_is_known_by_the_names_of_its_certificate_and_a_common_name_is_
     };
     let server = page(&gives(&ended)).await;
     let error = once(&ours.security(), &server).await.unwrap_err();
-    assert!(error.contains("its certificate has ended"), "{error}");
+    assert!(error.contains("its certificate has expired"), "{error}");
 }
 
 #[tokio::test]
 async fn a_server_without_tls_is_told_as_such() {
     let server = page(&Security::default()).await;
     let error = once(&Site::new().security(), &server).await.unwrap_err();
-    assert!(error.contains("does not speak TLS"), "{error}");
+    assert!(error.contains("does not use TLS"), "{error}");
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ pub enum MergeError {
     #[error("region {0} does not exist; look the regions up again")]
     Region(u64),
     /// The regions do not touch.
-    #[error("regions {source_id} and {target_id} are no neighbours; look the regions up again")]
+    #[error("regions {source_id} and {target_id} are not adjacent; look the regions up again")]
     Apart {
         /// The one to be merged.
         source_id: u64,

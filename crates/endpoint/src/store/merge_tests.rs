@@ -308,8 +308,8 @@ fn what_cannot_be_merged_is_named_and_stays_as_it_is() {
     let refused = |source, target| fixture.store.merge(source, target).unwrap_err().to_string();
     assert!(refused(before[0], 99).contains("region 99 does not exist"));
     assert!(refused(99, before[0]).contains("region 99 does not exist"));
-    assert!(refused(before[0], before[2]).contains("no neighbours"));
-    assert!(refused(before[1], before[1]).contains("no neighbours"));
+    assert!(refused(before[0], before[2]).contains("not adjacent"));
+    assert!(refused(before[1], before[1]).contains("not adjacent"));
     fixture.store.leave();
     assert!(refused(before[0], before[1]).contains("has no leader"));
     assert_eq!(ids(&fixture), before);

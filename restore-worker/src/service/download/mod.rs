@@ -93,7 +93,7 @@ pub(super) async fn download<H: ImportHost>(
             // What an earlier attempt left may be what is damaged; the parts are gone by now.
             Err(ImportError::CannotRead { what, .. }) if resumed && !anew => {
                 anew = true;
-                tracing::info!(path = %path.display(), what, "a resumed download begins anew");
+                tracing::info!(path = %path.display(), what, "a resumed download starts over");
             }
             done => return done,
         }

@@ -99,7 +99,7 @@ impl ArchiveClaims {
                 keeper.run(endpoints).await;
             }
             Err(error) => {
-                tracing::info!(task = task.name, %error, "its archive is not claimed from here");
+                tracing::info!(task = task.name, %error, "this process cannot claim the task's archive");
                 hold.send_replace(String::new());
             }
         }
@@ -123,7 +123,10 @@ impl ArchiveClaims {
         };
         let released = timeout(LEAVE_TIMEOUT, release(&kept.archive, &kept.number)).await;
         if !matches!(released, Ok(Ok(()))) {
-            tracing::info!(uri, "the claim on the archive stays until it ends");
+            tracing::info!(
+                uri,
+                "cannot release the claim on the archive; it remains until it expires"
+            );
         }
     }
 }
@@ -185,7 +188,7 @@ impl ClaimKeeper {
                 RETRY_INTERVAL
             }
             Err(_) => {
-                let what = "the archive does not answer";
+                let what = "the archive does not respond";
                 self.show_failing(false, &Failure::new(Code::StorageUnreachable, what));
                 RETRY_INTERVAL
             }
@@ -203,7 +206,7 @@ impl ClaimKeeper {
         }
         if !self.is_failing {
             let task = &self.renewal.task().name;
-            tracing::warn!(task, reason, "the claim on the archive is not renewed");
+            tracing::warn!(task, reason, "cannot renew the claim on the archive");
         }
         self.is_failing = true;
     }

@@ -32,7 +32,7 @@ impl CheckpointSink {
         let store = self.seat.authority();
         // If PD was set back, the next step reports it once it is known.
         if let Err(error) = store.renew_mark().await {
-            tracing::debug!(%error, "the store's mark is not renewed");
+            tracing::debug!(%error, "cannot renew the store's mark");
         }
         match store.confirm().await {
             Err(taken @ SeatError::Taken { .. }) => {

@@ -93,6 +93,6 @@ pub(in crate::serve) fn check_clock(now: Ts, checkpoint: Ts) -> Result<(), Failu
                 time::line(now),
                 time::line(checkpoint)
             ))
-            .effect("nothing is published; changes made now would not count as new"),
+            .effect("no checkpoint is published, because new changes would be mistaken for archived ones"),
     )
 }

@@ -73,7 +73,7 @@ impl StoreSeat {
             let member = Member::decode(&holder);
             let is_dead = member.process.as_ref().is_some_and(ProcessName::is_dead);
             if is_dead && buried.as_ref() != Some(&holder) {
-                tracing::info!("{member} is dead, its lease is ended");
+                tracing::info!("{member} is no longer running; revoking its lease");
                 Seat::bury(&cluster.etcd, store_id, &holder).await?;
                 buried = Some(holder);
                 continue;
@@ -84,7 +84,9 @@ impl StoreSeat {
             }
             let what = format!("store {store_id}, which is held by {member}");
             if waiting_for != what {
-                tracing::warn!("waiting for {what}: it is alive, or its lease has yet to end");
+                tracing::warn!(
+                    "waiting for {what}: that process is still running, or its lease has not expired yet"
+                );
                 let board = &reports.board;
                 board.update(|page| page.waiting_for.clone_from(&what));
                 waiting_for = what;
@@ -165,7 +167,7 @@ impl StoreSeat {
             if !is_pd_away && marked.is_none_or(|at| at.elapsed() >= MARK_INTERVAL) {
                 match self.authority.renew_mark().await {
                     Ok(()) => marked = Some(Instant::now()),
-                    Err(error) => tracing::debug!(%error, "the store's mark is not renewed"),
+                    Err(error) => tracing::debug!(%error, "cannot renew the store's mark"),
                 }
             }
             if !is_pd_away && listed.is_none_or(|at| at.elapsed() >= STORE_POLL_INTERVAL) {
@@ -185,7 +187,7 @@ impl StoreSeat {
             }
             Err(failure) => {
                 let reason = failure.one_line();
-                tracing::debug!(reason, "the other stores are not known");
+                tracing::debug!(reason, "cannot list the other stores");
             }
         }
     }
@@ -194,8 +196,10 @@ impl StoreSeat {
     pub(in crate::serve) async fn leave(&self) {
         match timeout(LEAVE_TIMEOUT, self.authority.leave()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::info!(%error, "the store's key stays until its lease ends"),
-            Err(_) => tracing::info!("the store's key stays until its lease ends"),
+            Ok(Err(error)) => {
+                tracing::info!(%error, "the store's key remains in PD until its lease expires")
+            }
+            Err(_) => tracing::info!("the store's key remains in PD until its lease expires"),
         }
     }
 }

@@ -52,7 +52,7 @@ impl Announcement {
         let mut listed: Option<Instant> = None;
         loop {
             if let Err(error) = self.publish(published).await {
-                tracing::debug!(%error, "the state of the log is not published");
+                tracing::debug!(%error, "cannot publish the state of the log");
             }
             if listed.is_none_or(|at| at.elapsed() >= STORE_POLL_INTERVAL) {
                 listed = Some(Instant::now());
@@ -97,7 +97,7 @@ impl Announcement {
             }
             Err(failure) => {
                 let reason = failure.one_line();
-                tracing::debug!(reason, "the stores are not known");
+                tracing::debug!(reason, "cannot list the stores");
             }
         }
     }

@@ -185,8 +185,8 @@ impl FlushMonitor {
         let answer = answer.map_err(|failure| match failure.code {
             // TiKV reads the credentials of a task only when it loads the task.
             Code::StorageDenied => failure.action(
-                "give the storage's permissions back; for new credentials run `log stop`, then the same `log start` with them, which \
-                 continues the archive",
+                "grant the permissions on the storage again; to use new credentials, run `log stop` and then `log start` \
+                 with them and the same storage, which continues the archive",
             ),
             _ => failure,
         });

@@ -47,7 +47,7 @@ impl TaskWatcher {
                 event = events.recv() => event,
             };
             let Some(event) = event else {
-                let what = "the follower of the task registry ended";
+                let what = "the watch of the task registry ended";
                 return Err(Failure::new(Code::Internal, what));
             };
             match event {

@@ -106,7 +106,7 @@ impl BrRestores {
 /// Shows a task as paused, and holds GC for it, until no restore is at work any more.
 pub(super) async fn wait(capture: &Capture, task: &Task, restore: &str) {
     let message = format!(
-        "BR restores into the cluster ({restore}): the log resumes by itself once that is over"
+        "BR is restoring into the cluster ({restore}): the log resumes automatically afterwards"
     );
     tracing::warn!(
         task = task.name,
@@ -120,7 +120,7 @@ pub(super) async fn wait(capture: &Capture, task: &Task, restore: &str) {
     let global = capture.cluster.tasks.global_checkpoint(&task.name).await;
     let checkpoint = global.ok().flatten().unwrap_or(start_ts).max(start_ts);
     if let Err(error) = capture.gc.hold(&task.name, checkpoint).await {
-        tracing::warn!(task = task.name, %error, "GC is not held for the paused log yet");
+        tracing::warn!(task = task.name, %error, "GC is not blocked for the paused log yet");
     }
     let (_keeps_holding, checkpoints) = watch::channel(checkpoint);
     let mut restores = BrRestores::of(&capture.imports, &task.encoded_ranges());
@@ -130,6 +130,6 @@ pub(super) async fn wait(capture: &Capture, task: &Task, restore: &str) {
     }
     tracing::info!(
         task = task.name,
-        "the restore by BR is over, the log resumes"
+        "the BR restore has finished; resuming the log"
     );
 }

@@ -22,8 +22,8 @@ use crate::serve::reporting::Reports;
 pub(in crate::serve) const LOG_CONTINUES: &str =
     "the coordinator continues the log after the gap, and takes a snapshot";
 /// What an operator has to do where TiKV writes it.
-pub(in crate::serve) const START_NEW_TASK: &str =
-    "start a new task into an empty storage, with `--with-base`";
+pub(in crate::serve) const START_NEW_TASK: &str = "stop the task, and start a new one in an empty storage: \
+     `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`";
 
 /// How often a broken task checks whether its checkpoint was moved.
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,7 +74,7 @@ pub(in crate::serve) async fn declare(
     };
     let key = last_error_key(task, store);
     if let Err(error) = cluster.etcd.put(key, error.encode_to_vec()).await {
-        tracing::warn!(task, %error, "that could not be noted in PD");
+        tracing::warn!(task, %error, "cannot record the error in PD");
     }
 }
 
@@ -85,7 +85,7 @@ pub(in crate::serve) async fn forget(cluster: &Cluster, task: &str, store: u64) 
         .delete(last_error_key(task, store).as_bytes())
         .await
     {
-        tracing::warn!(task, %error, "the earlier error stays in PD");
+        tracing::warn!(task, %error, "cannot clear the earlier error in PD");
     }
 }
 

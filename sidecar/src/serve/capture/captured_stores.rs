@@ -136,7 +136,11 @@ impl CapturedStores {
         let pump = tokio::spawn(async move {
             match pump.run().await {
                 Lost::Broken(failure) if store != own => {
-                    tracing::warn!(store, reason = failure.one_line(), "cannot tail this store");
+                    tracing::warn!(
+                        store,
+                        reason = failure.one_line(),
+                        "cannot capture this store"
+                    );
                 }
                 // A session that is gone does not care.
                 why => drop(lost.send(why).await),
@@ -176,14 +180,14 @@ impl CapturedStores {
         for store in decision.give_back {
             tracing::info!(
                 store,
-                "its own sidecar tails the store again, or it is gone"
+                "no longer capturing this store: its own sidecar is back, or the store was removed"
             );
             self.leave(store, "given back").await;
         }
         for store in decision.adopt {
             let known = stores.iter().find(|known| known.store_id == store);
             let address = known.map(|known| known.store_address.clone());
-            tracing::warn!(store, "no sidecar tails this store: tailing it from here");
+            tracing::warn!(store, "this store has no sidecar: capturing it from here");
             self.follow(store, address.unwrap_or_default());
         }
     }
@@ -194,7 +198,7 @@ impl CapturedStores {
         let ended: BTreeSet<u64> = ended.map(|(store, _)| *store).collect();
         for store in ended {
             if store != self.capture.store.id {
-                self.leave(store, "cannot be tailed from here").await;
+                self.leave(store, "cannot be captured from here").await;
                 self.adoption.gave_up(store, Instant::now());
             }
         }

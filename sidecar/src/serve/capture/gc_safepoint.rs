@@ -42,7 +42,7 @@ impl GcSafepoints {
         let reached = gc_holds::hold_after(pd, &id, gc_holds::STORE_TTL, checkpoint).await?;
         if is_history_lost(checkpoint, reached) {
             // The effective safepoint shows whether history is lost already.
-            tracing::warn!(id, %checkpoint, %reached, "PD did not take the safepoint");
+            tracing::warn!(id, %checkpoint, %reached, "PD did not accept the safepoint");
         }
         let effective = pd.gc_safe_point().await?;
         self.show(task, effective);
@@ -56,7 +56,7 @@ impl GcSafepoints {
             match self.cluster.pd.release_gc(&id).await {
                 Ok(()) => break,
                 Err(error) => {
-                    tracing::warn!(id, attempt, %error, "safepoint stays until it expires");
+                    tracing::warn!(id, attempt, %error, "cannot remove the safepoint; it remains until it expires");
                 }
             }
         }

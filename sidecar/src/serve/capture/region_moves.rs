@@ -97,7 +97,7 @@ async fn notify(security: &Security, address: String, regions: Vec<RegionIdentit
     if !matches!(answer, Ok(Ok(_))) {
         tracing::debug!(
             address,
-            "a sidecar did not hear which regions its store leads"
+            "cannot notify a sidecar of the regions that its store leads"
         );
     }
 }

@@ -55,8 +55,8 @@ impl<'a> Requirements<'a> {
         if reached.is_some() || archive::info(archive.as_ref()).await?.start_probe.is_some() {
             self.preflight.continue_log();
         }
-        let failure =
-            failure.effect("nothing is captured; GC is held, so nothing is lost meanwhile");
+        let failure = failure
+            .effect("nothing is captured; GC is blocked, so nothing is lost in the meantime");
         self.preflight.require(&STABLE_TIKV, Err(failure))
     }
 
@@ -86,7 +86,7 @@ pub(super) fn check_task(task: &Task) -> Result<(), Failure> {
         // A task without ranges would look complete immediately.
         return Err(
             Failure::new(Code::TaskWithoutRanges, "the task has no key ranges")
-                .effect("nothing is captured; the checkpoint stays")
+                .effect("nothing is captured, and the checkpoint does not advance")
                 .action("stop the task and start it again"),
         );
     }
@@ -99,9 +99,11 @@ pub(super) fn check_task(task: &Task) -> Result<(), Failure> {
     if is_encrypted {
         return Err(Failure::new(
             Code::EncryptionUnsupported,
-            "the task asks for an encrypted log",
+            "the task requires an encrypted log",
         )
-        .effect("nothing is written: it would be readable; the checkpoint stays")
+        .effect(
+            "nothing is written, because it would be unencrypted; the checkpoint does not advance",
+        )
         .action("this version cannot encrypt; start the task without encryption"));
     }
     Ok(())

@@ -31,7 +31,7 @@ pub(super) async fn refuse_second_writer(
             tracing::warn!(
                 address,
                 why,
-                "cannot read whether the TiKV backs up by itself"
+                "cannot determine whether TiKV's built-in log backup is enabled"
             );
             Ok(())
         }

@@ -384,9 +384,9 @@ impl Session {
                     }
                     Ok(_) => Failure::new(
                         Code::ReadTooLate,
-                        "GC passed the checkpoint that this sidecar knew, and others have carried the log on",
+                        "GC passed this sidecar's last known checkpoint, but other sidecars have continued the log",
                     )
-                    .effect("nothing is missing; everything is read on from the checkpoint of now"),
+                    .effect("nothing is missing; capture resumes from the current checkpoint"),
                     Err(error) => error.into(),
                 }
             }
@@ -505,9 +505,9 @@ fn failure_of(error: WriteError<Failure>) -> Failure {
         }
         WriteError::RowRefused(ref fault) => Failure::new(Code::RowRefused, error.to_string())
             .at(format!("region {}", fault.region_id))
-            .effect("the checkpoint stays; the regions are read again from it"),
+            .effect("the checkpoint is unchanged; the regions are read again from it"),
         WriteError::ReadTooLate(_) => Failure::new(Code::ReadTooLate, error.to_string())
-            .effect("their checkpoint stays; everything is read again from it"),
+            .effect("their checkpoint is unchanged; the changes after it are read again"),
     }
 }
 
@@ -649,7 +649,7 @@ async fn registered(capture: &Capture, task: &Task) -> Result<i64, End> {
         _ => Err(End::not_loaded(
             Failure::new(
                 Code::TaskReplaced,
-                "the task was stopped or registered anew meanwhile",
+                "the task was stopped or registered again in the meantime",
             )
             .effect("nothing is written; the task list is read again"),
         )),

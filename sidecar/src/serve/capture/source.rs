@@ -100,7 +100,7 @@ impl Source {
     /// Waits until the source ends, which it only does when it must. Cancel-safe; to be awaited
     /// to its end at most once.
     pub async fn lost(&mut self) -> Lost {
-        let broke = || Failure::new(Code::Internal, "the reader of the change stream broke");
+        let broke = || Failure::new(Code::Internal, "the reader of the change stream failed");
         let lost = self.lost.recv().await;
         lost.unwrap_or_else(|| Lost::Broken(broke()))
     }
@@ -211,7 +211,9 @@ async fn take(
         }
         TrackerEvent::Failed { text } => {
             let failure = Failure::new(Code::ChangeStreamEnded, text);
-            return Err(Lost::Broken(failure.effect("the checkpoint stays")));
+            return Err(Lost::Broken(
+                failure.effect("the checkpoint does not advance"),
+            ));
         }
         TrackerEvent::Resolved { subs, ts } => {
             let subs: Vec<u64> = subs.into_iter().map(|sub| sub.0).collect();

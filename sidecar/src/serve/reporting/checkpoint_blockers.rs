@@ -209,11 +209,11 @@ impl Known {
             Some(ended) => Found {
                 store_id: Some(ended.was.store_id),
                 region_id: Some(ended.was.region_id),
-                why: format!("it is not tailed: {}", ended.why),
+                why: format!("it is not captured: {}", ended.why),
                 ..Found::default()
             },
             None => Found {
-                why: "no region was tailed there yet: PD was not asked, or its scan waits"
+                why: "no region has been captured there yet: it was not looked up in PD, or its scan is waiting"
                     .to_owned(),
                 ..Found::default()
             },
@@ -250,8 +250,8 @@ impl Found {
             _ => None,
         };
         let unknown = || {
-            "its resolved ts does not move: too few of its replicas answer, a transaction that is not finished holds a \
-             lock, or its first scan still runs"
+            "its resolved ts does not advance: too few of its replicas respond, an unfinished transaction holds a lock, \
+             or its initial scan is still running"
                 .to_owned()
         };
         Found {
@@ -265,10 +265,10 @@ impl Found {
 
     fn elsewhere(located: &Located) -> Found {
         let why = match (located.store_id, &located.sidecar) {
-            (0, _) => "PD knows no leader of it".to_owned(),
+            (0, _) => "PD reports no leader for it".to_owned(),
             (store, None) => format!("store {store} leads it and has no sidecar"),
             (store, Some(at)) => {
-                format!("store {store} leads it, whose sidecar at {at} has not got further")
+                format!("store {store} leads it, and the sidecar at {at} has not advanced further")
             }
         };
         Found {
@@ -352,7 +352,7 @@ mod tests {
         let regions = CheckpointBlockers::default();
         let nobody = held(&regions, None).unwrap();
         assert_eq!(nobody.region_id, None);
-        assert!(nobody.reason.contains("no region was tailed"));
+        assert!(nobody.reason.contains("no region has been captured"));
 
         regions.started(1, 7, 44, range("a", "m"));
         let tailed = held(&regions, None).unwrap();

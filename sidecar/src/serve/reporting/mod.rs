@@ -86,11 +86,7 @@ impl Reports {
         self.show_running(task, start_ts);
         if let Some(outage) = self.board.end_outage(task) {
             let seconds = outage.as_secs();
-            tracing::info!(
-                task,
-                seconds,
-                "the task works again; it had failed for this long"
-            );
+            tracing::info!(task, seconds, "the task has recovered");
         }
     }
 

@@ -49,8 +49,8 @@ async fn run(folder: PathBuf, reports: Reports) {
 fn problem(folder: &Path, free: u64) -> Option<String> {
     (free < FULL_BELOW).then(|| {
         format!(
-            "the disk of `temp-path` is almost full ({} MiB free in {}): while the storage is slow or away, changes have to be read again from \
-             TiKV; make room there, or set `temp-path` to a larger disk",
+            "the disk of `temp-path` is almost full ({} MiB free in {}): while the storage is slow or unavailable, \
+             changes have to be read again from TiKV; free up space there, or set `temp-path` to a larger disk",
             free >> 20,
             folder.display()
         )

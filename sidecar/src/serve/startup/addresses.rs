@@ -23,8 +23,8 @@ pub async fn log_backup(config: &Config, store_address: &str) -> SocketAddr {
     if own.is_none() {
         tracing::warn!(
             store = store_address,
-            "the store's address is none of this machine: a coordinator elsewhere finds the log backup service only if \
-             `log-backup-addr` and `advertise-log-backup-addr` say where"
+            "the store's address does not belong to this machine: set `log-backup-addr` and `advertise-log-backup-addr`, \
+             so that a coordinator on another machine can reach the log backup service"
         );
     }
     SocketAddr::new(own.unwrap_or(status), 0)

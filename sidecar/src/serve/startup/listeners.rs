@@ -45,12 +45,12 @@ pub(super) async fn log_backup(
     let addr = addresses::log_backup(config, store_address).await;
     let advertised = config.advertise_log_backup_addr.clone();
     if [advertised, Some(addr.to_string())].contains(&Some(store_address.to_owned())) {
-        let what = "the log backup service has the address under which PD knows the store";
+        let what = "the log backup service has the same address as the store in PD";
         return Err(Failure::new(Code::BadConfig, what)
             .at(addr.to_string())
-            .effect("nothing was started: calls of the store would be relayed in a circle")
+            .effect("nothing was started: requests to the store would be forwarded in a loop")
             .action(
-                "give `log-backup-addr` an address of its own, and the store its `peer_address`",
+                "set `log-backup-addr` to a separate address, and give the store its `peer_address`",
             ));
     }
     let front = GrpcFront::start(addr, routes, Some(store_address), cluster.pd.security()).await;

@@ -31,15 +31,15 @@ pub(super) fn environment(
         None => open_default(&std::env::temp_dir(), store_id, quota),
     };
     let dir = opened.map_err(|error| refused(&error))?;
-    tracing::info!(path = %dir.path().display(), "temporary files go here");
+    tracing::info!(path = %dir.path().display(), "using this directory for temporary files");
     let budget = MemoryBudget::new(config.memory_budget.get());
     Ok(Env::system(metrics, budget).with_spill(dir))
 }
 
 fn refused(error: &SpillError) -> Failure {
     Failure::from_error(Code::BadConfig, error)
-        .effect("nothing is tailed; the checkpoint stays")
-        .action("set `temp-path` to a directory that only this sidecar uses")
+        .effect("nothing is captured, and the checkpoint does not advance")
+        .action("set `temp-path` (`--temp-dir`) to a directory that only this process uses")
 }
 
 /// The first directory of the name that is free and ours.

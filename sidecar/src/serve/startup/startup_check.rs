@@ -26,7 +26,7 @@ pub(in crate::serve) fn start(
         let clouds = environment_of(&storage);
         let checking = check::before_sidecar(seen, &cluster, &clouds);
         let Ok(report) = timeout(CHECK_TIMEOUT, checking).await else {
-            return tracing::warn!("the startup check did not end within {CHECK_TIMEOUT:?}");
+            return tracing::warn!("the startup check did not finish within {CHECK_TIMEOUT:?}");
         };
         for trouble in report.troubles() {
             tracing::warn!("check: {trouble}");

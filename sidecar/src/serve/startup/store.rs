@@ -55,8 +55,8 @@ fn choose(
     Err(
         Failure::new(Code::StoreNotFound, format!("PD does not know {wanted}"))
             .at(format!("stores of PD: {}", known.join(", ")))
-            .effect("nothing is tailed")
-            .action("set `store-address` to the address as PD has it, or `store-id`"),
+            .effect("nothing is captured")
+            .action("set `store-address` (`--store-address`) to the address that is registered in PD, or set `store-id`"),
     )
 }
 

@@ -289,7 +289,7 @@ impl ObjectHistory {
                     .fail(StorageErrorKind::InvalidConfig, why)
             })?;
             if next.as_ref() == Some(&call) {
-                let why = "the server answers with the same page again and again";
+                let why = "the server keeps returning the same page";
                 return Err(self
                     .context(prefix)
                     .fail(StorageErrorKind::InvalidConfig, why));

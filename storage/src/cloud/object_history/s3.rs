@@ -182,7 +182,9 @@ impl Service for S3Bucket {
             return Ok(None);
         }
         let Some(key) = page.next_key_marker.filter(|key| !key.is_empty()) else {
-            return Err("the server cuts its listing, and does not say how to continue".to_owned());
+            return Err(
+                "the server truncates its listing without a continuation marker".to_owned(),
+            );
         };
         let mut next = format!("&key-marker={}", encode(&key));
         if let Some(version) = page.next_version_id_marker.filter(|id| !id.is_empty()) {

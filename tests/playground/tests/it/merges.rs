@@ -179,7 +179,7 @@ async fn what_the_admin_page_cannot_do_is_refused_with_its_reason() {
         (
             format!("/regions/{id}/merge/{}", last.id),
             409,
-            "no neighbours",
+            "not adjacent",
         ),
         (format!("/regions/{id}/merge/999"), 409, "does not exist"),
         (

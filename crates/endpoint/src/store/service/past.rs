@@ -49,7 +49,7 @@ pub(super) trait Command: Timed {
 pub(super) async fn admit<Q: Command>(past: &dyn Past, request: &Q) -> Result<Held, Q::Answer> {
     match Q::NEED {
         Need::Locks => Ok(Box::new(())),
-        Need::RawData => Err(Q::refused("the past has no RawKV data".to_owned())),
+        Need::RawData => Err(Q::refused("a view has no RawKV data".to_owned())),
         Need::Writing => Err(Q::refused(past.refusal())),
         Need::Data => {
             let moment = past.moment();
