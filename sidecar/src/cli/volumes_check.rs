@@ -8,6 +8,7 @@ use pitr_juicefs::diff::Differences;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::juicefs;
+use pitr_operations::plural::counted;
 use pitr_operations::time;
 use pitr_operations::timeline::KeySelection;
 use pitr_storage::cloud::Retention;
@@ -264,7 +265,9 @@ impl fmt::Display for Line {
 impl fmt::Display for Total {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kept = match (self.keeps_deleted, self.kept_days) {
-            (Some(true), Some(days)) => &*format!("retains deleted objects for {days} days"),
+            (Some(true), Some(days)) => {
+                &*format!("retains deleted objects for {}", counted(days, "day"))
+            }
             (Some(true), None) => "retains deleted objects",
             (Some(false), _) => "does not retain deleted objects",
             (None, _) => "may not retain deleted objects",

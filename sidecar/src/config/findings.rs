@@ -5,7 +5,7 @@ use std::path::Path;
 use pitr_cluster::tls::{Security, Standing};
 use pitr_operations::Source;
 use pitr_operations::preflight::report::{Report, Verdict};
-use pitr_operations::time;
+use pitr_operations::time::{self, Schedule};
 use rustix::fs::statvfs;
 
 use super::effective::{self, Source as Origin};
@@ -83,7 +83,11 @@ fn warnings_of_keys(config: &Config, security: &Security) -> Vec<(String, &'stat
     }
     let remove = |warning| (warning, "remove the setting");
     found.extend(without_effect(config).into_iter().map(remove));
-    //SCHEDULE
+    let frequent = config
+        .snapshot_schedule
+        .as_ref()
+        .and_then(Schedule::warning);
+    found.extend(frequent.map(|warning| (warning, "correct `snapshot-schedule`")));
     found
 }
 

@@ -443,7 +443,10 @@ mod tests {
             );
             let row = format!("\n| {number} |");
             let page = include_str!("../../../../docs/conventions.md");
-            assert!(page.contains(&row), "{number} is not in docs/conventions.md");
+            assert!(
+                page.contains(&row),
+                "{number} is not in docs/conventions.md"
+            );
         }
     }
 }

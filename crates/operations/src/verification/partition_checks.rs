@@ -64,7 +64,7 @@ impl PartitionChecks {
             "the cluster differs from the archive: {} of the keys in {} differ, the first is {}{more}",
             first.keys,
             shown(&first.range),
-            hex::encode_upper(&first.first_key),
+            format_args!("hex:{}", hex::encode_upper(&first.first_key)),
         );
         Err(Failure::new(Code::ClusterDiffers, what).at(uri))
     }

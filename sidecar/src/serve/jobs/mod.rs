@@ -3,9 +3,10 @@
 //!
 //! | Job | Runs in |
 //! |---|---|
-//! | [`snapshots`], [`derived_snapshots`], [`retention`], [`verifications`], [`index`] | the process that coordinates the task |
+//! | [`snapshots`], [`derived_snapshots`], [`retention`], [`verifications`], [`completeness`], [`index`] | the process that coordinates the task |
 //! | [`log_sorting`] | the sidecar of each store, and the coordinator for what they left |
 
+mod completeness;
 mod derived_snapshots;
 mod index;
 mod log_sorting;
@@ -26,6 +27,7 @@ use super::OpenStorage;
 use super::reporting::Reports;
 use crate::config::Config;
 use crate::storage;
+use completeness::Completeness;
 use derived_snapshots::DerivedSnapshots;
 use index::Index;
 use log_sorting::{Flushes, LogSorting};
@@ -74,6 +76,7 @@ impl JobRunner {
             self.repeat(&task, DerivedSnapshots::new(config)),
             self.repeat(&task, RetentionJob::new(config, &task)),
             self.repeat(&task, Verifications::new(config)),
+            self.repeat(&task, Completeness::new(config, &task)),
             self.repeat(&task, Some(Index::default())),
             self.repeat(&task, sorting),
         );

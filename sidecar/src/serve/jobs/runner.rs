@@ -17,7 +17,7 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(6 * 3600);
 
 /// Work that is repeated for a task. It may be cancelled at any await point, and another process may continue it.
 pub(super) trait Job: Send {
-    /// Its label in `tikv_pitr_upkeep_failures`; `None` if it has a metric of its own.
+    /// Its label in `tikv_pitr_upkeep_failures`; `None` if its failures show in another metric.
     const WORK: Option<Upkeep>;
     /// The warning that is logged if it fails.
     const FAILURE: &'static str;
