@@ -62,8 +62,9 @@ mod modelled;
 mod moving_regions;
 #[path = "it/new_credentials.rs"]
 mod new_credentials;
-#[path = "it/other_tools.rs"]
+#[path = "it/one_command.rs"]
 mod one_command;
+#[path = "it/other_tools.rs"]
 mod other_tools;
 #[path = "it/outputs.rs"]
 mod outputs;
