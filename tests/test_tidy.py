@@ -20,7 +20,7 @@ HABITS = {
     "a constant that does not name its subject": (r"\bconst (?:LOOK|PATIENCE|AT_A_TIME|LONG|GONE|SOON|SILENCE|CALL|EVERY|BEAT|LEAVE):", 33),
     "a name from the list of words to avoid": (
         r"\b(?:fn|struct|enum|let|type) (?:mut )?(?:how_far|goes_on|told|tells|stands|beside|patience|Told|Taking|What|Looked|Standing|Heard)\b",
-        57,
+        56,
     ),
 }
 

@@ -82,10 +82,10 @@ impl Differences {
                 time::line(from),
                 time::line(to)
             );
-            let later = "search from an earlier point in time. After a recent deletion, wait for one flush interval of the log";
+            let later = "after a recent deletion, wait for the next flush of the log; otherwise search from an earlier point in time";
             return Err(Failure::new(Code::KeyNotInLog, what)
                 .at(&self.data().plan().slices.uri)
-                .effect("the missing files were deleted at another time, or never existed")
+                .effect("the deletion has not reached the archive yet, or it happened earlier")
                 .action(advice.as_deref().unwrap_or(later)));
         }
         let largest = found.remove(0);

@@ -548,7 +548,7 @@ items:
             imported
                 .notes
                 .iter()
-                .any(|note| note.contains("\"s24\": it is left out"))
+                .any(|note| note.contains("\"s24\": skipped"))
         );
     }
 }

@@ -239,7 +239,15 @@ pub async fn run(args: Args) -> Outcome {
         .await?;
     source.keys = KeySelection::of(args.ranges.sorted_with_escapes()?);
     let (differences, starts_later) =
-        Differences::open_from_earliest(source, &from, args.past.options()).await?;
+        Differences::open_from_earliest(source, &from, args.past.options())
+            .await
+            .map_err(|failure| {
+                if args.ranges.volumes.is_empty() {
+                    pitr_juicefs::model::volumes::advise_on_gap(failure)
+                } else {
+                    failure
+                }
+            })?;
     if starts_later {
         output::say(&format!(
             "note: `--from` is before the earliest restorable point in time; comparing from {}",

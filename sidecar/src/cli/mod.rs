@@ -40,7 +40,7 @@ pub(crate) mod output;
 mod past_args;
 mod progress;
 #[cfg(test)]
-mod quoted_commands;
+mod quoted_command_tests;
 mod reading;
 mod repeated_warnings;
 mod restore_abort;
@@ -141,9 +141,9 @@ enum Verb {
     Gaps(gaps::Args),
     /// Estimate the monthly cost and the restore time.
     Estimate(estimate::Args),
-    /// Protect a point in time from deletion, or list such holds.
+    /// Protect a point in time from deletion, or list such pins.
     Keep(keep::Args),
-    /// Remove a hold that `keep` created.
+    /// Remove a pin that `keep` created.
     Release(keep::ReleaseArgs),
     /// Inspect the objects and records of an archive.
     #[command(subcommand)]

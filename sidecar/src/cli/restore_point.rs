@@ -435,6 +435,11 @@ async fn show_plan(args: &Args) -> Outcome {
         report.estimate = Some(estimate);
         args.output.show(&Printed::Plan(report), || text)?;
         output::say("dry run: nothing was written");
+        if target.is_some() {
+            output::say(
+                "note: only the free space of the target was checked; the restore also requires that it is empty",
+            );
+        }
         if changes_only {
             output::say("WARNING: changes only: data from before the log's start would be missing");
         }

@@ -130,7 +130,7 @@ pub const KEYS: &[KeyDoc] = &[
         key: "snapshot-interval",
         unit: "duration",
         default: Some("0s"),
-        doc: "Maximum age of the newest snapshot of each task; the coordinator then takes a new one. Recent snapshots make restores faster. 0s: only to replace a snapshot that can no longer be used. With `storage.url` and no `snapshot-schedule`, the default is a seventh of `retention`, at most 7 days.",
+        doc: "Maximum age of the newest snapshot of each task; the coordinator then takes a new one. Recent snapshots make restores faster. 0s: only to replace a snapshot that can no longer be used. For the task in `storage.url`, the default without `snapshot-schedule` is a seventh of `retention`, at most 7 days.",
     },
     KeyDoc {
         key: "snapshot-schedule",
@@ -148,7 +148,7 @@ pub const KEYS: &[KeyDoc] = &[
         key: "verify-restore-interval",
         unit: "duration",
         default: Some("0s"),
-        doc: "How often the coordinator test-restores a random point in time of each task, like `verify restore`; 0s: never. With `storage.url`, the default is 1 day, and that archive is also checked for gaps twice a day. It reads one snapshot and the log after it, and uses one processor and a few hundred MiB in `temp-path`.",
+        doc: "How often the coordinator test-restores a random point in time of each task, like `verify restore`; 0s: never. For the task in `storage.url`, the default is 1 day, and its archive is also checked for gaps twice a day. It reads one snapshot and the log after it, and uses one processor and a few hundred MiB in `temp-path`.",
     },
     KeyDoc {
         key: "restore-time-limit",

@@ -13,6 +13,7 @@ mod units;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use axum::http::uri::Authority;
 use pitr_cluster::net::pd_address;
@@ -138,6 +139,15 @@ pub struct Config {
     /// How storages of tasks are reached.
     #[serde(default)]
     pub storage: StorageConfig,
+    #[serde(skip)]
+    derived: DerivedIntervals,
+}
+
+/// Which intervals follow from `storage.url`. They apply only to its task: no retention cleans up after them elsewhere.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct DerivedIntervals {
+    snapshots: bool,
+    verifications: bool,
 }
 
 /// `[storage]`.
@@ -325,6 +335,28 @@ impl Config {
             .is_some_and(|url| url.is_storage_of(task))
     }
 
+    /// `snapshot-interval` for a task.
+    pub fn snapshot_interval_of(&self, task: &Task) -> Duration {
+        self.interval_of(task, self.snapshot_interval, self.derived.snapshots)
+    }
+
+    /// `verify-restore-interval` for a task.
+    pub fn verify_restore_interval_of(&self, task: &Task) -> Duration {
+        self.interval_of(
+            task,
+            self.verify_restore_interval,
+            self.derived.verifications,
+        )
+    }
+
+    fn interval_of(&self, task: &Task, interval: Span, is_derived: bool) -> Duration {
+        if is_derived && !self.protects(task) {
+            Duration::ZERO
+        } else {
+            interval.get()
+        }
+    }
+
     fn default_status_addr() -> SocketAddr {
         SocketAddr::from(([127, 0, 0, 1], 20190))
     }
@@ -418,7 +450,11 @@ impl Config {
         if !self.coordinator {
             return;
         }
-        if !is_given("snapshot-interval") && !is_given("snapshot-schedule") {
+        self.derived = DerivedIntervals {
+            snapshots: !is_given("snapshot-interval") && !is_given("snapshot-schedule"),
+            verifications: !is_given("verify-restore-interval"),
+        };
+        if self.derived.snapshots {
             let period = self
                 .retention
                 .map_or(u64::MAX, |period| period.get().as_secs());
@@ -426,7 +462,7 @@ impl Config {
             self.snapshot_interval =
                 Span::from_secs(interval.min(MAX_DEFAULT_SNAPSHOT_INTERVAL_SECS));
         }
-        if !is_given("verify-restore-interval") {
+        if self.derived.verifications {
             self.verify_restore_interval = Span::from_secs(DAY_SECS);
         }
     }
@@ -594,6 +630,33 @@ mod tests {
         assert_eq!(
             (released.snapshot_interval, released.verify_restore_interval),
             (days(0), days(0))
+        );
+    }
+
+    #[test]
+    fn derived_intervals_do_not_apply_to_other_tasks() {
+        let intervals = |lines: &str, url: &str| {
+            let task = Task {
+                name: "t".to_owned(),
+                info: pitr_proto::backup::StreamBackupTaskInfo {
+                    storage: pitr_storage::backend_of_url(url).ok(),
+                    ..Default::default()
+                },
+                ranges: Vec::new(),
+                paused: false,
+            };
+            let config = protecting(lines).unwrap();
+            [
+                config.snapshot_interval_of(&task),
+                config.verify_restore_interval_of(&task),
+            ]
+            .map(|interval| interval.as_secs() / DAY_SECS)
+        };
+        assert_eq!(intervals("", "s3://bucket/prod"), [7, 1]);
+        assert_eq!(intervals("", "s3://bucket/prod2"), [0, 0]);
+        assert_eq!(
+            intervals("snapshot-interval = \"2d\"", "s3://bucket/prod2"),
+            [2, 0]
         );
     }
 

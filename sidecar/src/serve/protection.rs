@@ -2,12 +2,16 @@
 //! verification are [jobs](super::jobs).
 
 use pitr_cluster::tls::Security;
+use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::notes::Note;
 use pitr_operations::log::start::{self, Request, Started};
-use pitr_operations::{juicefs, ranges, time};
+use pitr_operations::ranges::{self, RawRange};
+use pitr_operations::timeline::archive::{self, Found};
+use pitr_operations::{juicefs, time};
+use pitr_storage::Location;
 
 use super::reporting::Reports;
 use super::startup::startup_retry::retry_startup;
@@ -47,11 +51,35 @@ async fn register(config: &Config, url: &StorageUrl, security: &Security) -> Res
     let (tasks, _) = cluster.tasks.list().await?;
     let mut request = new_log(config, url);
     let Some(running) = tasks.into_iter().find(|task| config.protects(task)) else {
+        let archive = request
+            .clouds
+            .open(&Location::parse(&request.storage_url)?)?;
+        if let Found::Archive(info) = archive::look(&archive).await?
+            && let Some(ranges) = archive::ranges_of(&info)
+        {
+            request.ranges = ranges;
+        }
         let name = request.task.clone();
         let started = start::start(cluster, request).await.map_err(advise)?;
+        warn_of_ranges(&name, &started.ranges);
         report(&name, &started);
         return Ok(());
     };
+    let end = Ts::new(running.info.end_ts);
+    if !end.is_zero() && end <= cluster.now().await? {
+        let what = format!(
+            "task {:?} writes to this storage, and ended at {}",
+            running.name,
+            time::line(end)
+        );
+        return Err(Failure::new(Code::TaskExists, what)
+            .effect("new writes are not protected")
+            .action(format!(
+                "run `tikv-pitr log stop -u PD:2379 --task-name {}`, then start `serve` again",
+                running.name
+            )));
+    }
+    warn_of_ranges(&running.name, &running.ranges);
     if config.task_name.is_some() && request.task != running.name {
         tracing::warn!(
             task = running.name,
@@ -60,17 +88,30 @@ async fn register(config: &Config, url: &StorageUrl, security: &Security) -> Res
     }
     request.task.clone_from(&running.name);
     request.ranges = running.ranges;
-    // This renews the credentials where that is possible. A running log needs this process whatever it finds.
-    match start::start(cluster, request).await {
-        Ok(started) => report(&running.name, &started),
+    // The registration is not changed: a URL that omits its credentials or its encryption options must not remove them.
+    match start::compare(cluster, &request).await {
+        Ok(started) => started
+            .iter()
+            .for_each(|started| report(&running.name, started)),
         Err(failure) => tracing::warn!(
             task = running.name,
             reason = failure.one_line(),
-            action = failure.action,
-            "the task continues with the settings that it was started with"
+            "the task continues with the settings that it was started with; to change them, run `tikv-pitr log stop -u PD:2379 \
+             --task-name {}` and start `serve` again",
+            running.name
         ),
     }
     Ok(())
+}
+
+fn warn_of_ranges(task: &str, logged: &[RawRange]) {
+    if logged != [ranges::everything()] {
+        tracing::warn!(
+            task,
+            "only these keys are protected, because the archive was started for them: {}. To protect all keys, use an empty storage",
+            ranges::show_all_as_text(logged)
+        );
+    }
 }
 
 fn new_log(config: &Config, url: &StorageUrl) -> Request {

@@ -482,7 +482,9 @@ fn an_archive_that_is_continued_waits_for_flushes_of_its_own_task() {
 #[test]
 fn a_log_that_was_started_for_sidecars_can_be_left_to_a_tikv_that_backs_up_by_itself() {
     let world = World::start_by("", |cluster, archive| {
-        let started = cluster.log_start(&archive.url()).json();
+        let started = cluster
+            .log_start_with(&archive.url(), &["--source", "cdc"])
+            .json();
         let note = started["notes"][0].as_str().unwrap();
         for part in [
             "store 1 at",

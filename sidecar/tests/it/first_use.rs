@@ -52,3 +52,11 @@ fn an_export_into_the_archive_is_refused() {
         .fails_with(11, &["inside the archive"]);
     assert!(!archive.storage.dir().join("copy").exists());
 }
+
+#[test]
+fn verify_data_of_a_directory_without_an_archive_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("other file"), "").unwrap();
+    tikv_pitr(&["verify", "data", "-s", dir.path().to_str().unwrap()])
+        .fails_with(10, &["holds no archive"]);
+}

@@ -221,7 +221,9 @@ fn a_prefix_that_covers_another_volume_is_told_with_the_range_of_the_one() {
         .run(&[&start[..], &["--prefix", "vol"]].concat())
         .json();
     let found = notes(&report);
-    let note = found.iter().find(|note| note.contains("\"vol2\" too"));
+    let note = found
+        .iter()
+        .find(|note| note.contains("also covers the keys of \"vol2\""));
     let range = "--volume vol";
     assert!(note.is_some_and(|note| note.contains(range)), "{found:?}");
 

@@ -28,14 +28,19 @@ fn help(words: &[String]) -> String {
 
 /// Every verb that does something: its words and its help page.
 fn verbs() -> Vec<(Vec<String>, String)> {
-    let (mut found, mut open) = (Vec::new(), vec![Vec::new()]);
+    let (mut found, mut open) = (Vec::new(), vec![Vec::new(), vec!["base".to_owned()]]);
     while let Some(words) = open.pop() {
         let page = help(&words);
-        let Some((_, listed)) = page.split_once("Commands:\n") else {
+        let (heading, end) = if words.is_empty() {
+            ("Protect:\n", "Options:")
+        } else {
+            ("Commands:\n", "\n\n")
+        };
+        let Some((_, listed)) = page.split_once(heading) else {
             found.push((words, page));
             continue;
         };
-        let listed = listed.split("\n\n").next().unwrap();
+        let listed = listed.split(end).next().unwrap();
         let names = listed
             .lines()
             .filter(|line| line.starts_with("  ") && !line.starts_with("   "));
@@ -182,7 +187,7 @@ fn needed_flags_are_named_when_they_are_missing() {
         ("archive find", &["--storage", "<KEY>"]),
         ("config check", &["--config"]),
         ("config show", &["--config"]),
-        ("serve", &["--config"]),
+        ("serve", &["--pd"]),
     ] {
         let words: Vec<String> = verb.split(' ').map(str::to_owned).collect();
         let ran = misused(&words, &["--json"]);

@@ -67,7 +67,10 @@ fn a_truncation_leaves_what_each_kept_moment_needs_and_says_first_what_goes() {
         (&Value::Null, &0.into())
     );
     assert!(
-        plan["note"].as_str().unwrap().contains("no snapshot"),
+        plan["note"]
+            .as_str()
+            .unwrap()
+            .contains("no earlier snapshot"),
         "{plan}"
     );
 
@@ -142,7 +145,8 @@ fn a_truncation_needs_to_be_told_what_stays_and_runs_alone() {
     sidecar.stop();
     truncate(&archive, &[]).fails_with(2, &["--keep-daily"]);
     truncate(&archive, &["--keep-daily", "0"]).fails_with(2, &["keep-daily"]);
-    truncate(&archive, &["--until", "2099-01-01 00:00:00Z"]).fails_with(2, &["later"]);
+    truncate(&archive, &["--until", "2099-01-01 00:00:00Z"])
+        .fails_with(2, &["after the end of the log"]);
     let lock = archive.dir().join("truncating.lock");
     std::fs::write(&lock, LOCK_OF_BR).unwrap();
     let at = at.to_string();

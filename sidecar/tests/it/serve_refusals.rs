@@ -72,7 +72,7 @@ fn files_with_a_mistake() -> Vec<(String, &'static str)> {
             "pd-endpoints = \"127.0.0.1:1\"\nstore-id = 1\n".to_owned(),
             "pd-endpoints",
         ),
-        (pd.to_owned(), "store-id"),
+        (format!("{pd}source = \"cdc\"\n"), "store-id"),
         (format!("{pd}store-id = 0\n"), "store-id"),
         (format!("{pd}store-id = -1\n"), "store-id"),
         (format!("{pd}store-id = \"1\"\n"), "store-id"),

@@ -125,7 +125,7 @@ fn completions_and_manual_know_every_verb() {
 fn the_first_page_of_help_lists_the_verbs() {
     let help = tikv_pitr(&["--help"]).stdout;
     let listed = help
-        .split("Commands:")
+        .split("Protect:")
         .nth(1)
         .unwrap()
         .split("Options:")

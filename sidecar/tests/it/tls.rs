@@ -250,7 +250,12 @@ fn a_configuration_is_checked_with_the_files_that_it_names() {
         ..Subject::local("sidecar")
     };
     site.issue("sidecar", &authority, &soon);
-    assert!(check().json().to_string().contains("the certificate ends"));
+    assert!(
+        check()
+            .json()
+            .to_string()
+            .contains("the certificate expires")
+    );
     std::fs::write(&config.key_path, "").unwrap();
     check().fails_with(3, &["PITR1010", "no private key"]);
 }

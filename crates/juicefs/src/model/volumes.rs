@@ -1,6 +1,7 @@
 //! Finds the JuiceFS volumes of an archive.
 
 use pitr_format::{EncodedRange, Ts};
+use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::past::PastData;
 use pitr_volume::ranges::{range_of, volume_of};
@@ -31,4 +32,16 @@ pub async fn find(
     found.sort();
     found.dedup();
     Ok(found)
+}
+
+/// Adds the way around a gap that a read of all volumes has met: it may concern another volume, such as a restored copy.
+pub fn advise_on_gap(failure: Failure) -> Failure {
+    if failure.code != Code::ArchiveIncomplete {
+        return failure;
+    }
+    let action = format!(
+        "add `--volume NAME`, so that gaps in other keys do not matter. Otherwise: {}",
+        failure.action
+    );
+    failure.action(action)
 }

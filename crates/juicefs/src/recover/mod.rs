@@ -180,6 +180,12 @@ pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Recove
     };
     let tally = log.data().while_read(recovery.run()).await?;
     let at = log.moments()[0];
+    let files = tally.copied + tally.unchanged + tally.lost + tally.conflicts + tally.failed;
+    if files == 0 && request.at.is_some() {
+        events(Event::Warning(
+            "the folder had no files at that point in time; without `--at`, the time before their deletion is used",
+        ));
+    }
     Ok(Recovered { volume, at, tally })
 }
 

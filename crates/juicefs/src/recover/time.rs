@@ -75,7 +75,9 @@ pub(super) async fn find(
 async fn only_volume(request: &Request) -> Result<String, Failure> {
     let mut source = request.sources[0].clone();
     source.when.point.clone_from(&request.at);
-    let data = PastData::open(source, Versions::Newest, request.options.clone()).await?;
+    let data = PastData::open(source, Versions::Newest, request.options.clone())
+        .await
+        .map_err(volumes::advise_on_gap)?;
     let finding = volumes::find(&data, vec![EncodedRange::ALL], data.plan().restored);
     let mut found = data.while_read(finding).await?;
     let failure = match found.len() {
@@ -137,7 +139,7 @@ async fn search(
                 }
                 let (found, others) = result.map_err(|failure| {
                     let action = format!(
-                        "{}. With `--at`, the path is recovered as it was at any point in time",
+                        "specify the point in time with `--at`, or: {}",
                         failure.action
                     );
                     failure.action(action)

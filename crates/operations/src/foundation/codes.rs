@@ -505,7 +505,7 @@ codes! {
         title: "The target is not empty",
         cause: "The key ranges to restore contain other data, a snapshot that was restored separately, or remains of deleted data: tombstones and locks that reads do not show, but that would hide restored keys.",
         effect: "Nothing was written.",
-        action: "Restore into a new, empty cluster. Do not restore a snapshot separately before its log: `restore point` with `--base URL` restores both."
+        action: "Restore into a new, empty cluster. To restore a volume next to the live one, add `--as NEW_NAME`. Do not restore a snapshot separately before its log: `restore point` with `--base URL` restores both."
     }
     RestoredInPart = 1506 {
         title: "The restore was interrupted",
@@ -541,7 +541,7 @@ codes! {
         title: "A log is running on the target",
         cause: "A log backup task covers keys that would be restored. TiKV's change stream omits data that a restore ingests, so that data would be silently missing from the log.",
         effect: "Nothing was written.",
-        action: "Restore into a new cluster, or stop the log with `tikv-pitr log stop -u PD:2379 --task-name NAME`. After the restore, start a new log in an empty storage: `tikv-pitr serve -u PD:2379 -s URL`."
+        action: "Check `-u`: a cluster with a log is usually in use. Restore into a new, empty cluster. Only if this cluster is empty, stop its log with `tikv-pitr log stop -u PD:2379 --task-name NAME`. After the restore, start a new log in an empty storage: `tikv-pitr serve -u PD:2379 -s URL`."
     }
     RestoredAroundGaps = 1512 {
         title: "Restored, but changes are missing from the archive",

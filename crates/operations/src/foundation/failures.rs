@@ -32,7 +32,7 @@ pub fn plan_failure(error: PlanError) -> Failure {
                 time::line(min),
                 time::line(max)
             ))
-            .action("choose a time inside the window"),
+            .action("choose a time inside the window, or `latest`; `tikv-pitr log metadata -s URL` shows the times that can be restored"),
         PlanError::NoCheckpoint { uri } => {
             let what = "waiting for the first flush: the archive has no checkpoint yet";
             Failure::new(code, what).at(uri).effect("nothing can be checked or restored yet").action(

@@ -148,6 +148,17 @@ pub(super) struct Inspection {
     end_ts: u64,
 }
 
+/// Compares a request with the task of its name, and changes nothing. Fails if they differ; `None` if there is no such task.
+pub async fn compare(cluster: &Cluster, request: &Request) -> Result<Option<Started>, Failure> {
+    let destination = Destination::open(request).await?;
+    already_running::find(
+        cluster,
+        request,
+        (&destination.backend, &destination.storage),
+    )
+    .await
+}
+
 /// Registers the task.
 pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failure> {
     keys::check_name(&request.task)?;

@@ -185,6 +185,15 @@ fn trouble(task: &TaskReport, lag_limit: Duration) -> Option<Trouble> {
             action: "wait for that restore to finish: the log resumes automatically".to_owned(),
         });
     }
+    if let Some(problem) = &task.snapshot_problem
+        && task.archive.snapshots.is_empty()
+        && task.needs_full_copy == Some(true)
+    {
+        return Some(Trouble {
+            what: format!("its first snapshot fails, so nothing can be restored: {problem}"),
+            action: "fix the cause; `serve` retries the snapshot".to_owned(),
+        });
+    }
     let is_down = |store: &TaskOnStore| store.tikv_problem.is_some();
     if !task.stores.is_empty() && task.stores.iter().all(is_down) {
         let stores: Vec<_> = task.stores.iter().collect();

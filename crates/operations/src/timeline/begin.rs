@@ -169,7 +169,8 @@ fn before_first_snapshot(info: &ArchiveInfo, restored: Ts, first: Ts) -> Failure
         .effect("nothing was written")
         .action(format!(
             "the earliest restorable point in time is {}: specify `{first}` or later",
-            time::show(first).local
+            // Printed times have no logical part, so this is the first one that can be pasted.
+            time::show(Ts::compose(first.prev().physical_ms() + 1, 0)).local
         ))
 }
 

@@ -77,6 +77,15 @@ pub async fn check(
         opened => opened?,
     };
     checked.found = verify(&archive, &VerifyOptions::default()).await?;
+    let is_empty = checked.found.metas == 0 && checked.found.is_sound();
+    if is_empty && archive.info.backup_meta.is_none() && base::list(&storage).await?.is_empty() {
+        return Err(
+            Failure::new(Code::NoBackupMeta, "the storage holds no archive")
+                .at(&checked.storage)
+                .effect("nothing was verified")
+                .action("check the URL, and that the storage is mounted"),
+        );
+    }
     let timeline = match Timeline::of(archive).await {
         Err(failure) if failure.code == Code::ArchiveDamaged => {
             checked

@@ -9,7 +9,7 @@ use pitr_budget::MemoryBudget;
 use pitr_operations::failure::Failure;
 use pitr_operations::timeline::Timeline;
 use pitr_storage::SharedStorage;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::serve::own_thread::on_own_thread;
 
@@ -59,12 +59,7 @@ impl JobMemory {
     {
         let turn = self.data_turn.clone().lock_owned().await;
         let bytes = DATA_MEMORY.min(self.process.limit() / 2);
-        self.run(bytes, async move |workspace| {
-            // The thread of a cancelled job ends later than this future.
-            let _turn = turn;
-            work(workspace).await
-        })
-        .await
+        self.run(bytes, Some(turn), work).await
     }
 
     /// Runs short work that reads only metadata. It does not wait for other jobs, which may take hours.
@@ -77,12 +72,13 @@ impl JobMemory {
         W: Future<Output = Result<T, Failure>>,
     {
         let bytes = METADATA_MEMORY.min(self.process.limit() / 8);
-        self.run(bytes, work).await
+        self.run(bytes, None, work).await
     }
 
     async fn run<T, W>(
         &self,
         bytes: u64,
+        turn: Option<OwnedMutexGuard<()>>,
         work: impl FnOnce(Workspace) -> W + Send + 'static,
     ) -> Result<T, Failure>
     where
@@ -95,7 +91,8 @@ impl JobMemory {
             temp_dir: self.temp_dir.clone(),
         };
         on_own_thread(async move || {
-            let _reservation = reservation;
+            // The thread of a cancelled job ends later than this future. The next job gets its turn when the memory is free.
+            let _held = (reservation, turn);
             work(workspace).await
         })
         .await

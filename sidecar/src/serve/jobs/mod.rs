@@ -75,7 +75,7 @@ impl JobRunner {
             self.repeat(&task, Some(Snapshots::new(config, &task, &self.reports))),
             self.repeat(&task, DerivedSnapshots::new(config)),
             self.repeat(&task, RetentionJob::new(config, &task)),
-            self.repeat(&task, Verifications::new(config)),
+            self.repeat(&task, Verifications::new(config, &task)),
             self.repeat(&task, Completeness::new(config, &task)),
             self.repeat(&task, Some(Index::default())),
             self.repeat(&task, sorting),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pitr_authority::{AuthorityError, archive_identity};
 use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
 use pitr_operations::failure::Failure;
@@ -22,6 +23,7 @@ const RUNS_PER_PERIOD: u32 = 14;
 
 pub(super) struct RetentionJob {
     period: Duration,
+    pause: Duration,
     /// Everything before this snapshot is deleted, so there is nothing to plan until the next one is old enough.
     deleted_before: Option<Ts>,
 }
@@ -31,6 +33,8 @@ impl RetentionJob {
         let period = config.retention.filter(|_| config.protects(task))?.get();
         Some(RetentionJob {
             period,
+            // Soon, so that a process which is restarted often deletes at all; not at once, so that a mistyped period can be corrected.
+            pause: config.log_backup.max_flush_interval.get(),
             deleted_before: None,
         })
     }
@@ -41,11 +45,20 @@ impl Job for RetentionJob {
     const FAILURE: &'static str = "data outside the retention period was not deleted";
 
     fn pause(&self) -> Duration {
-        MAX_INTERVAL.min(self.period / RUNS_PER_PERIOD)
+        self.pause
     }
 
     async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
         let storage = (runner.open_storage)(&task.info)?;
+        // Unlike the claim, this is there from the start of the log.
+        let (found, own) = (
+            archive_identity::cluster_of(&storage).await?,
+            runner.cluster.pd.cluster_id(),
+        );
+        if found != own {
+            let uri = storage.uri();
+            return Err(AuthorityError::OtherCluster { uri, found, own }.into());
+        }
         let (name, period, deleted_before) = (task.name.clone(), self.period, self.deleted_before);
         self.deleted_before = runner
             .memory
@@ -53,6 +66,7 @@ impl Job for RetentionJob {
                 delete_expired(&name, storage, period, deleted_before, &workspace).await
             })
             .await?;
+        self.pause = MAX_INTERVAL.min(period / RUNS_PER_PERIOD);
         Ok(())
     }
 }
@@ -95,7 +109,7 @@ async fn delete_expired(
             "data outside the retention period is retained"
         );
     }
-    // A hold may be released, or a damaged snapshot repaired.
+    // A pin may be released, or a damaged snapshot repaired.
     let oldest = report.snapshots_kept.first().map(|at| at.ts());
     Ok(needed.filter(|_| oldest == needed && report.note.is_none()))
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pitr_authority::claim::terms;
 use pitr_cluster::tasks::Task;
 use pitr_operations::failure::Failure;
 use pitr_operations::time;
@@ -21,6 +22,8 @@ pub(super) trait Job: Send {
     const WORK: Option<Upkeep>;
     /// The warning that is logged if it fails.
     const FAILURE: &'static str;
+    /// Whether it makes sure by itself that the archive belongs to this cluster.
+    const CHECKS_OWNER: bool = false;
 
     /// The pause before the next run. There is one before the first, so that a new log has its archive.
     fn pause(&self) -> Duration;
@@ -47,7 +50,7 @@ impl JobRunner {
         let (mut pause, mut failures) = (job.pause(), 0_u32);
         loop {
             self.wait(pause).await;
-            let result = Box::pin(job.run(self, task)).await;
+            let result = Box::pin(self.run_once(&mut job, task)).await;
             if let Some(metric) = &metric {
                 metric.count(&result);
             }
@@ -66,6 +69,15 @@ impl JobRunner {
                 J::FAILURE
             );
         }
+    }
+
+    async fn run_once<J: Job>(&self, job: &mut J, task: &Task) -> Result<(), Failure> {
+        if !J::CHECKS_OWNER {
+            // A clone of the cluster has the same tasks and settings, and would delete from the archive of the original.
+            let (cluster, archive) = (&self.cluster, (self.open_storage)(&task.info)?);
+            terms::refuse_others(&*cluster.pd, &cluster.etcd, &archive).await?;
+        }
+        job.run(self, task).await
     }
 
     /// Waits until `pause` has passed on this machine or on PD. The ages of snapshots are measured by PD, and the timers of a machine
@@ -91,7 +103,7 @@ impl JobRunner {
     }
 }
 
-fn backoff(pause: Duration, failures: u32) -> Duration {
+pub(super) fn backoff(pause: Duration, failures: u32) -> Duration {
     let doubled = pause.saturating_mul(2_u32.saturating_pow(failures));
     doubled.min(MAX_RETRY_PAUSE.max(pause))
 }

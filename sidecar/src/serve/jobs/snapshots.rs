@@ -24,7 +24,7 @@ use pitr_operations::timeline::past_log;
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_storage::Location;
 
-use super::runner::Job;
+use super::runner::{Job, backoff};
 use super::{CHECK_INTERVAL, JobRunner};
 use crate::admin::metrics::Upkeep;
 use crate::config::Config;
@@ -70,7 +70,7 @@ pub(super) struct Snapshots {
     age_check_interval: Duration,
     /// The last of them by the clock of PD, or the first run.
     age_checked: Option<Ts>,
-    /// The next run checks the age in any case.
+    /// A protected archive is not yet known to have a snapshot, so every run checks.
     is_urgent: bool,
     /// The last run by the clock of this machine, which the schedule follows.
     last_run: Timestamp,
@@ -81,7 +81,7 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     pub fn new(config: &Config, task: &Task, reports: &Reports) -> Self {
-        let interval = config.snapshot_interval.get();
+        let interval = config.snapshot_interval_of(task);
         reports.show_snapshots(&task.name, 0, None);
         Snapshots {
             times: SnapshotTimes {
@@ -105,7 +105,7 @@ impl Snapshots {
     /// Whether this run checks the age of the newest snapshot.
     fn is_age_check_due(&mut self, pd_now: Ts, now: Timestamp) -> bool {
         let checked = *self.age_checked.get_or_insert(pd_now);
-        let is_due = std::mem::take(&mut self.is_urgent)
+        let is_due = self.is_urgent
             || time::lag(pd_now, checked) >= self.age_check_interval
             || self.times.has_come(self.last_run, now);
         self.last_run = now;
@@ -119,6 +119,7 @@ impl Snapshots {
 impl Job for Snapshots {
     const WORK: Option<Upkeep> = None;
     const FAILURE: &'static str = "no snapshot was taken";
+    const CHECKS_OWNER: bool = true;
 
     fn pause(&self) -> Duration {
         if self.is_urgent {
@@ -128,8 +129,12 @@ impl Job for Snapshots {
         }
     }
 
-    fn pause_after_failures(&self, _: u32) -> Duration {
-        self.pause()
+    fn pause_after_failures(&self, failures: u32) -> Duration {
+        if self.is_urgent {
+            backoff(FIRST_CHECK_DELAY, failures).min(CHECK_INTERVAL)
+        } else {
+            self.pause()
+        }
     }
 
     async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
@@ -155,6 +160,7 @@ impl Job for Snapshots {
         self.failures = if taken.is_ok() { 0 } else { self.failures + 1 };
         self.reports
             .show_snapshots(&task.name, self.failures, taken.as_ref().err());
+        self.is_urgent &= taken.is_err();
         if let Some(taken) = taken? {
             let (at, bytes) = (taken.at.to_string(), taken.stored_bytes);
             tracing::info!(task = task.name, at, bytes, "a snapshot was taken");

@@ -23,8 +23,8 @@ pub(super) struct Verifications {
 }
 
 impl Verifications {
-    pub fn new(config: &Config) -> Option<Self> {
-        let interval = config.verify_restore_interval.get();
+    pub fn new(config: &Config, task: &Task) -> Option<Self> {
+        let interval = config.verify_restore_interval_of(task);
         (!interval.is_zero()).then_some(Verifications { interval })
     }
 }

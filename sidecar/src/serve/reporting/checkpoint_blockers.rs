@@ -387,7 +387,7 @@ mod tests {
         regions.ended(1, "not leader".to_owned());
         let ended = held(&regions, None).unwrap();
         assert_eq!(ended.region_id, Some(44));
-        assert_eq!(ended.reason, "it is not tailed: not leader");
+        assert_eq!(ended.reason, "it is not captured: not leader");
 
         regions.started(2, 7, 45, range("a", ""));
         let tried_again = held(&regions, None).unwrap().reason;

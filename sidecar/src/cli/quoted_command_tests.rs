@@ -71,7 +71,7 @@ fn problem(program: &Command, line: &str, is_complete: bool) -> Option<String> {
     };
     let end = words
         .iter()
-        .position(|word| ["|", ">", "&", "&&", "2>", "2>&1"].contains(&word.as_str()));
+        .position(|word| word.starts_with(['|', '>', '&']) || word.starts_with("2>"));
     words.truncate(end.unwrap_or(words.len()));
     let error = program.clone().try_get_matches_from(&words).err()?;
     let is_filled_in = || {
@@ -106,7 +106,7 @@ fn every_command_in_a_message_or_in_the_manual_parses() {
             &mut found,
         );
     }
-    found.retain(|file| !file.ends_with("quoted_commands.rs"));
+    found.retain(|file| !file.ends_with("quoted_command_tests.rs"));
     let (program, prefix) = (Cli::command(), format!("{NAME} "));
     let (mut checked, mut problems) = (0, Vec::new());
     for file in found {
