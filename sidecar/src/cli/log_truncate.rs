@@ -68,7 +68,7 @@ pub async fn run(args: Args) -> Outcome {
     };
     args.output
         .show(&report, || text(&report, args.output.verbose))?;
-    if !report.done {
+    if !report.done && (report.log_begins.is_some() || !report.snapshots_removed.is_empty()) {
         output::say("nothing was deleted yet: run the command again with `--yes`");
     }
     Ok(Exit::Ok)

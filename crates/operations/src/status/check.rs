@@ -533,7 +533,7 @@ fn of_missing_directory(report: &mut Report, location: &Location) {
         .unwrap_or(Path::new("/"));
     let found = "there is no such directory: is its disk mounted?";
     if access(existing, Access::WRITE_OK | Access::EXEC_OK).is_ok() {
-        let action = "mount it; for a new archive `log start` creates the directory";
+        let action = "mount it; for a new archive, `serve` or `log start` creates the directory";
         return report.mend(location.uri(), Verdict::Warn, found, action);
     }
     let what = format!(

@@ -284,7 +284,7 @@ fn of_this_daemon(page: SidecarStatus, member: &Member) -> Result<SidecarStatus,
 fn explain_local(mut failure: Failure, address: &str) -> Failure {
     if is_loopback(address) {
         failure.what.push_str(
-            ": its pages are local to its machine, unless `status-addr` is an address that other machines can reach",
+            ": `serve` has stopped, or it runs on another machine and its `status-addr` is a loopback address",
         );
     }
     failure

@@ -48,7 +48,7 @@ impl DataCheck {
         Err(Failure::new(Code::ArchiveDamaged, what)
             .at(format!("{} in {}", first.object, self.storage))
             .effect("a restore that needs the object will fail")
-            .action("restore the object from a copy, or restore to a time before it was written"))
+            .action("restore the object from a copy. Without one, run `tikv-pitr snapshot create -u PD:2379`: later times do not need the object"))
     }
 }
 
