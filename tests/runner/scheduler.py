@@ -14,7 +14,10 @@ from runner.jobs import Job, Result
 from runner.process import Process
 
 SAMPLE_SECONDS = 0.25
-MIN_SLOTS_PER_PROCESSOR, MAX_SLOTS_PER_PROCESSOR = 3, 10
+# The least and the most slots per processor.
+PROGRAM_SLOTS = 3, 10
+# Real servers use processor time even while their test waits, and lose their leader when they get none.
+SERVER_SLOTS = 2, 3
 # With more idle time than this share, another job fits.
 IDLE_SHARE = 0.05
 # Columns of /proc/stat.
@@ -24,10 +27,10 @@ IDLE, IO_WAIT = 3, 4
 class Slots:
     """How many jobs may run now."""
 
-    def __init__(self, fixed: int | None) -> None:
+    def __init__(self, fixed: int | None, per_processor: tuple[int, int]) -> None:
         self.processors = os.sched_getaffinity(0)
-        self.least = self.count = fixed or MIN_SLOTS_PER_PROCESSOR * len(self.processors)
-        self.most = fixed or MAX_SLOTS_PER_PROCESSOR * len(self.processors)
+        self.least = self.count = fixed or per_processor[0] * len(self.processors)
+        self.most = fixed or per_processor[1] * len(self.processors)
         self.idle, self.total = self.ticks()
 
     def ticks(self) -> tuple[int, int]:
@@ -45,9 +48,11 @@ class Slots:
         self.count = max(self.least, min(self.most, wanted))
 
 
-def run(jobs: Iterable[Job], report: Callable[[Result], None], fixed_slots: int | None = None) -> None:
+def run(
+    jobs: Iterable[Job], report: Callable[[Result], None], fixed_slots: int | None = None, per_processor: tuple[int, int] = PROGRAM_SLOTS
+) -> None:
     """Starts the jobs in their order. If this is interrupted, all processes are killed."""
-    waiting, slots = collections.deque(jobs), Slots(fixed_slots)
+    waiting, slots = collections.deque(jobs), Slots(fixed_slots, per_processor)
     running: list[Process] = []
     next_sample = time.monotonic() + SAMPLE_SECONDS
     try:
