@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, advancer};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::preflight::storage_rights;
-use crate::ranges::RawRange;
+use crate::ranges;
 use crate::source::Source;
 use crate::timeline::archive::{self, Found};
 
@@ -27,7 +27,7 @@ pub async fn check(
         clouds: clouds.clone(),
         start: None,
         end: None,
-        ranges: vec![RawRange::default()],
+        ranges: vec![ranges::everything()],
         source: Source::Builtin,
         exceptions: Vec::new(),
         take_over: false,
