@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use pitr_format::Ts;
+use pitr_format::object_name::{LAST_PROOF, LAST_VERIFY_RESTORE};
 use serde_json::Value;
 
 use crate::command::tikv_pitr;
@@ -93,6 +94,13 @@ fn in_thirty_days_the_archive_stops_growing_and_the_last_seven_can_always_be_res
         });
     }
     calendar.cluster.wait_checkpoint(calendar.client.now());
+    // Before the restores below, which record a result too.
+    for (object, result) in [(LAST_PROOF, "proven"), (LAST_VERIFY_RESTORE, "passed")] {
+        wait_until(&format!("a job has recorded {object}"), || {
+            std::fs::read_to_string(archive.dir().join(object))
+                .is_ok_and(|text| text.contains(result))
+        });
+    }
     for day in 24..30 {
         let at = calendar.days[day];
         let target = Cluster::start();
