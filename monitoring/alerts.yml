@@ -114,6 +114,24 @@ groups:
             Data outside the retention period of task {{ $labels.task }} cannot be deleted, so its archive keeps growing. See the
             log of `serve` for the cause.
           runbook_url: docs/alerts.md#tikvpitrretentionfails
+      - alert: TikvPitrCopyLag
+        expr: max by (job, copy) (tikv_pitr_copy_lag_seconds) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The second copy in {{ $labels.copy }} is {{ $value | humanizeDuration }} behind. Run `tikv-pitr status -u PD:2379` for the
+            cause.
+          runbook_url: docs/alerts.md#tikvpitrcopylag
+      - alert: TikvPitrCopyFails
+        expr: max by (job, copy) (tikv_pitr_copy_failures) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The second copy in {{ $labels.copy }} lacks a part of the archive, or its retention fails. See the log of the process that
+            copies for the cause.
+          runbook_url: docs/alerts.md#tikvpitrcopyfails
       - alert: TikvPitrProofOld
         # For an archive that was never checked, the age is counted from its start.
         expr: >-

@@ -115,7 +115,9 @@ def first_screen():
 
 def of_metric(metric: Metric):
     """The panel of one metric: counters per second, histograms by their 99th percentile, moments as the time since then."""
-    chosen = f'{metric.name}{{job=~"$job",instance=~"$instance"}}'
+    # The variables list only sidecars, and other processes serve these.
+    is_of_sidecar = not metric.name.startswith(("tikv_pitr_copy_", "tikv_pitr_standby_"))
+    chosen = f'{metric.name}{{job=~"$job",instance=~"$instance"}}' if is_of_sidecar else metric.name
     legend = " ".join(f"{{{{{label}}}}}" for label in ("instance", *metric.labels))
     unit, rate = UNITS.get(metric.unit, ("short", "cps"))
     title = metric.name.removeprefix("tikv_").removeprefix("log_backup_").removeprefix("pitr_").replace("_", " ")

@@ -32,6 +32,12 @@ SECTIONS = {
             "`base-make-after`), `sorting` (`log-sorting.enable`), `retention` (deleting data outside the retention period), `verification` (test "
             "restores)",
         ),
+        Metric(
+            "tikv_pitr_copy_lag_seconds", "gauge", "seconds", ("copy",),
+            "age of the newest point in time that the second copy can restore; until there is one, the time since copying began. Also served by "
+            "`archive copy --follow --status-addr`",
+        ),
+        Metric("tikv_pitr_copy_failures", "gauge", "attempts", ("copy",), "consecutive passes of the second copy that failed or were incomplete"),
         Metric("tikv_pitr_recoverable_from_ts", "gauge", "TSO", ("task",), "earliest point in time to which the archive can be restored"),
         Metric(
             "tikv_pitr_last_proof_ts", "gauge", "TSO", ("task", "outcome"),

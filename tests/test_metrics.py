@@ -29,6 +29,8 @@ def served():
     # A list of labels follows the help text of those that have any.
     for name, labels in re.findall(r'"(tikv_\w+)",\s*"[^"]*",?\s*\)?,?\s*(?:&\[([^\]]*)\])?', code(SIDECAR)):
         found[name] = set(re.findall(r'"(\w+)"', labels))
+    for name in re.findall(r'"(tikv_\w+)"', code(SIDECAR.with_name("copy_metrics.rs"))):
+        found[name] = {"copy"}
     return found
 
 

@@ -1,7 +1,8 @@
 //! Reads and changes the [catalog](pitr_format::catalog) of an archive.
 //!
 //! Each generation is stored twice, and readers take the newer of both. So the loss of either object, an older version in its place, or a
-//! listing that lags loses no change. A change is committed by the conditional write of its generation.
+//! listing that lags loses no change. A change is committed by the conditional write of its generation. In a copy, where nothing may be
+//! overwritten, the second object is the [twin](catalog::twin_path) of the generation.
 
 use pitr_env::{Clock, back_off};
 use pitr_format::catalog::{
@@ -32,8 +33,9 @@ pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<StoredCata
     for _ in 0..CONTENDED_ATTEMPTS {
         // In this order, because writers use the other one.
         let current = read_copy(storage, clock, CURRENT).await?;
-        let listed = generations(storage).await?;
-        let newest = listed.last().copied();
+        let listed = list(storage).await?;
+        let newest = newest(&listed);
+        let has_twin = newest.is_some_and(|newest| listed.contains(&catalog::twin_path(newest)));
         let failed = match (current, newest) {
             (None, None) => return Ok(StoredCatalog::default()),
             (Some(Ok(catalog)), _) if Some(catalog.generation) >= newest => {
@@ -45,10 +47,18 @@ pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<StoredCata
             (Some(Err(damage)), None) => damage,
             (_, newest) => {
                 let path = catalog::path(newest.unwrap_or_default());
-                match read_copy(storage, clock, &path).await? {
+                let twin = catalog::twin_path(newest.unwrap_or_default());
+                let (found, bad) = match read_copy(storage, clock, &path).await? {
+                    Some(Ok(catalog)) if has_twin => (Some(Ok(catalog)), None),
+                    Some(Ok(catalog)) if catalog.copy.is_some() => (Some(Ok(catalog)), Some(twin)),
+                    _ if has_twin => (read_copy(storage, clock, &twin).await?, Some(path)),
+                    found => (found, Some(CURRENT.to_owned())),
+                };
+                match found {
                     Some(Ok(catalog)) => {
-                        let what = "the object is missing, damaged or outdated";
-                        let bad_copy = Some(Damage::new(CURRENT, what));
+                        let bad_copy = bad.map(|path| {
+                            Damage::new(path, "the object is missing, damaged or outdated")
+                        });
                         return Ok(StoredCatalog { catalog, bad_copy });
                     }
                     Some(Err(damage)) => damage,
@@ -58,7 +68,7 @@ pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<StoredCata
             }
         };
         let what = format!(
-            "{}, and so is its copy. Recover one of them from a copy of the archive, or delete `{CATALOG_DIR}`, which is \
+            "{}, and so is its copy. Recover one of them from an older version of the bucket, or delete `{CATALOG_DIR}`, which is \
              then rebuilt from the other objects",
             failed.what
         );
@@ -91,14 +101,22 @@ pub async fn update(
             }
             written => written?,
         }
-        let listed = generations(storage).await?;
-        if listed.last() > Some(&next.generation) {
+        let listed = list(storage).await?;
+        if newest(&listed) > Some(next.generation) {
             continue;
         }
-        storage.put(CURRENT, bytes.into()).await?;
-        let is_old = |generation: &u64| generation + RETAINED_GENERATIONS <= next.generation;
-        for old in listed.into_iter().filter(is_old) {
-            if let Err(error) = storage.delete(&catalog::path(old)).await {
+        if next.copy.is_some() {
+            storage
+                .put_new(&catalog::twin_path(next.generation), bytes.into())
+                .await?;
+        } else {
+            storage.put(CURRENT, bytes.into()).await?;
+        }
+        let is_old = |path: &&String| {
+            generation_of(path).is_some_and(|old| old + RETAINED_GENERATIONS <= next.generation)
+        };
+        for old in listed.iter().filter(is_old) {
+            if let Err(error) = storage.delete(old).await {
                 tracing::debug!(%error, "cannot delete an old generation of the catalog");
                 break;
             }
@@ -125,14 +143,16 @@ async fn read_copy(
     }
 }
 
-/// The generations that are listed, ascending.
-async fn generations(storage: &dyn Storage) -> Result<Vec<u64>, StorageError> {
-    let listed = match storage.list(GENERATIONS_DIR).await {
-        Err(error) if error.is_not_found() => Vec::new(),
-        listed => listed?,
-    };
-    let paths = listed.iter().map(|object| object.path.as_str());
-    Ok(paths.filter_map(generation_of).collect())
+/// The paths of the generations and their twins, ascending.
+async fn list(storage: &dyn Storage) -> Result<Vec<String>, StorageError> {
+    match storage.list(GENERATIONS_DIR).await {
+        Err(error) if error.is_not_found() => Ok(Vec::new()),
+        listed => Ok(listed?.into_iter().map(|object| object.path).collect()),
+    }
+}
+
+fn newest(paths: &[String]) -> Option<u64> {
+    paths.iter().filter_map(|path| generation_of(path)).max()
 }
 
 pub(crate) fn contended(storage: &dyn Storage, action: &'static str) -> StorageError {

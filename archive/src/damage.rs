@@ -33,7 +33,7 @@ impl Damage {
         if self.is_foreign() {
             return "delete this object";
         }
-        "restore this object from a copy of the archive, or restore to a time before it was written"
+        "recover this object from a copy with `tikv-pitr archive repair -s URL --from COPY`, or restore to a time before it was written"
     }
 
     /// Whether the object does not belong into the archive, so that a copy of it would not help.

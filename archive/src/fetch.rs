@@ -6,9 +6,11 @@ use bytes::Bytes;
 use pitr_env::{Clock, back_off};
 use pitr_format::Class;
 use pitr_format::slice::verify_slice;
+use pitr_proto::backup::DataFileInfo;
 use pitr_storage::{Storage, StorageError};
 
 use crate::damage::Damage;
+use crate::encryption::decrypt_slices;
 use crate::plan::{Read, Slice};
 
 /// Attempts of a read for which the caller has no limit of its own.
@@ -45,7 +47,7 @@ pub async fn get(
     retry(clock, path, attempts, || storage.get(path)).await
 }
 
-/// Reads the bytes of one request, up to `attempts` times.
+/// Reads the bytes of one request, up to `attempts` times, and decrypts its encrypted slices.
 pub async fn fetch(
     storage: &dyn Storage,
     clock: &dyn Clock,
@@ -57,7 +59,7 @@ pub async fn fetch(
         None => storage.get(&read.object),
     };
     match retry(clock, &read.object, attempts, request).await {
-        Ok(bytes) => Ok(complete(read, bytes)?),
+        Ok(bytes) => decrypt_slices(storage, read, complete(read, bytes)?).await,
         Err(e) => Err(Damage::from_read(&read.object, e)?.into()),
     }
 }
@@ -92,14 +94,22 @@ fn complete(read: &Read, bytes: Bytes) -> Result<Bytes, Damage> {
     }
 }
 
-/// The plaintext of a slice out of the bytes of its request, after all checks.
+/// The plaintext of a slice out of the bytes that [`fetch`] returned for its request, after all checks.
 pub fn open_slice(
     read: &Read,
     slice: &Slice,
     bytes: &[u8],
     max_plain: u64,
 ) -> Result<Vec<u8>, Damage> {
-    let info = &slice.info;
+    let decrypted = slice
+        .info
+        .file_encryption_info
+        .as_ref()
+        .map(|_| DataFileInfo {
+            file_encryption_info: None,
+            ..slice.info.clone()
+        });
+    let info = decrypted.as_ref().unwrap_or(&slice.info);
     let at = format!("slice at offset {} ({} CF)", info.range_offset, slice.cf);
     let damage = |what: &dyn std::fmt::Display| Damage::new(&slice.object, format!("{at}: {what}"));
     let Some(range) = &read.range else {

@@ -8,6 +8,8 @@
 //! | [`meta_index`] | copies of many metas in one object, so that all of them take few requests |
 //! | [`merge`], [`scratch`] | external sort within a memory bound, and the directory that it uses |
 //! | [`fetch`] | bytes of a request, proved slice by slice |
+//! | [`encryption`] | the key ring, and the keys for what is read and written |
+//! | [`stored`] | whole objects, checked against their digests without a key |
 //! | [`records`] | the records of some slices, whatever kind of object has them |
 //! | [`sorted`] | the log once more, ordered by key: made in the background, used by plans |
 //! | [`compacted`] | parts of the log that another tool sorted into tables, and then removed |
@@ -31,6 +33,7 @@ pub mod catalog;
 pub mod compacted;
 pub mod coverage;
 pub mod damage;
+pub mod encryption;
 pub mod env;
 pub mod fetch;
 pub mod inspect;
@@ -43,6 +46,7 @@ pub mod records;
 pub mod scratch;
 pub mod seals;
 pub mod sorted;
+pub mod stored;
 pub mod strays;
 pub mod table_file;
 pub mod truncation;

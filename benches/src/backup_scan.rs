@@ -134,6 +134,7 @@ async fn take(source: &Source) -> Result<Duration> {
         archive: None,
         rate_limit: Arc::default(),
         written_by: "bench".to_owned(),
+        keys: Default::default(),
     };
     let progress = Progress::default();
     let (time, report) = timed_async(backup::take(&source.cluster, request, &progress)).await;

@@ -115,7 +115,8 @@ fn sum(cf: Cf, pairs: &[Pair], file: &mut File) -> Result<()> {
     Ok(())
 }
 
-async fn restore_once(base: &Base, records: u64) -> Result<Duration> {
+/// Restores the snapshot into a new engine; fails unless `records` arrive.
+pub async fn restore_once(base: &Base, records: u64) -> Result<Duration> {
     let dir = tempfile::tempdir()?;
     let engine = Arc::new(RocksEngine::open(&dir.path().join("db"))?);
     let env = Env::default();

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use pitr_encryption::Keys;
 use pitr_format::{EncodedRange, RecordBatch, Ts};
 use pitr_observer::{
     Env, Flusher, FlusherConfig, Observer, ObserverConfig, ObserverHandle, SendError, SourceEvent,
@@ -34,7 +35,7 @@ pub struct Capture {
 }
 
 impl Capture {
-    /// Starts an observer of all keys with two shards, and a subscription for each of `regions`.
+    /// Starts an observer of all keys with two shards, and a subscription for each of `regions`. It encrypts if the storage has keys.
     pub async fn start(
         storage: SharedStorage,
         regions: impl IntoIterator<Item = u64>,
@@ -45,7 +46,12 @@ impl Capture {
             slice_limit,
             ..ObserverConfig::default()
         };
-        let observer = Observer::start(config, env.clone(), [EncodedRange::ALL])?;
+        let cipher = match storage.keys() {
+            Some(keys) => Some(keys.for_writing().await?.slices),
+            None => None,
+        };
+        let observer =
+            Observer::start_with_cipher(config, env.clone(), [EncodedRange::ALL], cipher)?;
         let config = FlusherConfig::new(1);
         let flusher = Flusher::open(storage.clone(), config, &env).await?;
         for id in regions {
@@ -199,15 +205,16 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
     let mut bench = Bench::new(format!("capture-{shape}"), corpus.bytes);
     slice_limits(&mut bench, &corpus)?;
     stages::build_slices(&mut bench, &corpus)?;
-    bench.whole(&[], path(corpus)?);
+    bench.whole(&[], path(corpus, &Keys::default())?);
     Ok(bench)
 }
 
-fn path(corpus: Arc<Corpus>) -> Result<impl FnMut() -> Result<Duration>> {
+/// The whole path, encrypted with `keys` if there are any.
+pub fn path(corpus: Arc<Corpus>, keys: &Keys) -> Result<impl FnMut() -> Result<Duration> + use<>> {
     let runtime = runtime()?;
     let limit = ObserverConfig::default().slice_limit;
     let sink = nowhere()?;
-    let start = Capture::start(sink.clone(), 1..=REGIONS, limit);
+    let start = Capture::start(keys.open(sink.clone()), 1..=REGIONS, limit);
     let mut capture = runtime.block_on(start)?;
     Ok(move || {
         let events = events_of(&corpus);

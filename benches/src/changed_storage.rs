@@ -20,6 +20,9 @@ pub trait Change: Send + Sync {
 
     /// Waits as long as the transfer of so many bytes takes.
     async fn transfer(&self, _path: &str, _bytes: usize) {}
+
+    /// The same for a write.
+    async fn upload(&self, _bytes: u64) {}
 }
 
 /// `change` in front of `storage`.
@@ -31,10 +34,12 @@ pub struct ChangedStorage<C> {
 #[async_trait]
 impl<C: Change> Storage for ChangedStorage<C> {
     async fn put(&self, path: &str, data: Payload) -> Result<()> {
+        self.change.upload(data.len()).await;
         self.storage.put(path, self.change.write(path, data)).await
     }
 
     async fn put_new(&self, path: &str, data: Payload) -> Result<()> {
+        self.change.upload(data.len()).await;
         let data = self.change.write(path, data);
         self.storage.put_new(path, data).await
     }
@@ -85,6 +90,10 @@ impl<C: Change> Storage for ChangedStorage<C> {
 
     async fn delete(&self, path: &str) -> Result<()> {
         self.storage.delete(path).await
+    }
+
+    fn keys(&self) -> Option<pitr_storage::SharedKeys> {
+        self.storage.keys()
     }
 
     fn uri(&self) -> String {

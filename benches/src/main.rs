@@ -15,7 +15,9 @@ mod capture;
 mod changed_storage;
 mod check;
 mod clock;
+mod copy;
 mod core;
+mod encryption;
 mod feed;
 mod first_read;
 mod gaps;
@@ -62,6 +64,7 @@ type Result<T> = std::result::Result<T, Error>;
 /// for each request), `history flushes=N log S, reads; sorted S, reads; sorting S` (CPU seconds, and
 /// what a restore reads from the storage), `month NAME: N objects, MB` (what an archive needs, with its sorted log and indexes),
 /// `opening days=N N reads, N listings, N names` (what a restore asks of the storage until it has a proven plan),
+/// `copy slow=SIDE N MB: MB/s RATIO, MiB` (`archive copy` by the clock; ratio to the slow storage alone),
 /// `latency put|get ms=MS MB/s RATIO` (large objects on a gigabit line of so long a way, by the clock; ratio to none).
 ///
 /// MB are 10^6 bytes of log records (length fields, keys, values). MB/s means per CPU second: the CPU
@@ -157,6 +160,9 @@ fn benchmarks() -> Vec<Benchmark> {
         ("restore-base", base::bench),
         ("backup-scan", backup_scan::bench),
         ("sorting", sorting::bench),
+        ("encrypted-capture", encryption::of_capture),
+        ("encrypted-restore", encryption::of_log),
+        ("encrypted-snapshot", encryption::of_snapshot),
     ];
     let others: &[(&str, Run)] = &[
         ("growth", |args| growth::run(args.regions, args.megabytes)),
@@ -169,6 +175,7 @@ fn benchmarks() -> Vec<Benchmark> {
         ("parallel", |args| parallel::run(4 * args.megabytes)),
         ("sorting-limited", |args| sorting::limited(args.megabytes)),
         ("history", |args| sorting::history(args.megabytes)),
+        ("copy", |args| copy::run(8 * args.megabytes)),
         ("latency", |args| {
             latency::run(4 * args.megabytes * 1_000_000)
         }),

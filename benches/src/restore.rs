@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_encryption::Keys;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::target::EngineTarget;
 use pitr_restore_worker::{Env, RestoreOptions, restore};
@@ -34,20 +35,21 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
     stages::verify_slices(&mut bench, &corpus)?;
     stages::sort(&mut bench, &corpus)?;
     stages::write_ssts(&mut bench, &corpus)?;
-    let runtime = runtime()?;
-    let storage = open_url("memory://")?;
-    let events = events_of(&corpus);
+    bench.whole(&[], path(&corpus, &Keys::default())?);
+    Ok(bench)
+}
+
+/// The whole path, from a log that is encrypted with `keys` if there are any.
+pub fn path(corpus: &Corpus, keys: &Keys) -> Result<impl FnMut() -> Result<Duration> + use<>> {
+    let (runtime, storage) = (runtime()?, keys.open(open_url("memory://")?));
     runtime.block_on(archive::write(
         storage.clone(),
         REGIONS,
         SLICE_LIMIT,
-        events,
+        events_of(corpus),
     ))?;
     let written = corpus.records().count() as u64;
-    bench.whole(&[], move || {
-        runtime.block_on(restore_once(storage.clone(), written))
-    });
-    Ok(bench)
+    Ok(move || runtime.block_on(restore_once(storage.clone(), written)))
 }
 
 /// Restores everything into a new engine; fails unless `records` arrive.

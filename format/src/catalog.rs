@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::ingested::Ingested;
+use crate::key_ring::KeyRing;
 use crate::seal::Seals;
 use crate::start_probe::StartProbe;
 use crate::{Ts, sealed};
@@ -31,6 +32,7 @@ pub const MAX_DAMAGED_OBJECTS: usize = 1_000;
 /// Unlogged changes that are recorded at most.
 const MAX_UNLOGGED_CHANGES: usize = 256;
 
+const TWIN_SUFFIX: &str = ".twin";
 const HEADER: &[u8] = b"tikv-pitr catalog 1\n";
 
 /// Why a catalog cannot be read.
@@ -75,6 +77,23 @@ pub struct Catalog {
     /// Changes of unknown keys that no log contains, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unlogged: Vec<UnloggedChange>,
+    /// The newest key ring, if the archive is encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_ring: Option<KeyRing>,
+    /// Set if `archive copy` writes the archive. Then no object is ever overwritten.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<CopyState>,
+}
+
+/// What a copy knows about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyState {
+    /// The URL of the archive that it was first copied from, without credentials.
+    pub source: String,
+    /// Times whose log could not be copied, after the first TSO and up to the second. A snapshot follows each.
+    pub missed: Vec<(u64, u64)>,
+    /// The folders of the source's snapshots that were copied. One that the retention of the copy has deleted is not copied again.
+    pub snapshots: BTreeSet<String>,
 }
 
 /// A change that the coordinator has noticed, without knowing its keys.
@@ -199,6 +218,17 @@ impl Catalog {
         self.closed_at.get_or_insert(at.get());
     }
 
+    /// Adopts a key ring, unless a newer one is known.
+    pub fn put_key_ring(&mut self, ring: &KeyRing) {
+        if self
+            .key_ring
+            .as_ref()
+            .is_none_or(|known| known.generation < ring.generation)
+        {
+            self.key_ring = Some(ring.clone());
+        }
+    }
+
     /// Whether a list of files in this folder is that of another cluster.
     pub fn is_foreign(&self, folder: &str) -> bool {
         self.moved_out.snapshots.contains(folder)
@@ -269,9 +299,15 @@ pub fn path(generation: u64) -> String {
     format!("{GENERATIONS_DIR}{generation:016}")
 }
 
+/// The path of the second object of a generation in a [copy](CopyState), which has no [`CURRENT`].
+pub fn twin_path(generation: u64) -> String {
+    format!("{}{TWIN_SUFFIX}", path(generation))
+}
+
 /// The generation at a path.
 pub fn generation_of(path: &str) -> Option<u64> {
-    path.strip_prefix(GENERATIONS_DIR)?.parse().ok()
+    let name = path.strip_prefix(GENERATIONS_DIR)?;
+    name.strip_suffix(TWIN_SUFFIX).unwrap_or(name).parse().ok()
 }
 
 /// Stores a [`Ts`] as a number.

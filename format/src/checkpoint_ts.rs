@@ -32,6 +32,15 @@ pub fn decode(bytes: &[u8]) -> Result<Ts, CheckpointTsError> {
         .map_err(|_| CheckpointTsError { len: bytes.len() })
 }
 
+/// Reads [`crate::object_name::REPLICATION_STATE`].
+pub fn decode_replicated(bytes: &[u8]) -> Result<Ts, serde_json::Error> {
+    #[derive(serde::Deserialize)]
+    struct State {
+        last_checkpoint: u64,
+    }
+    serde_json::from_slice(bytes).map(|state: State| Ts::new(state.last_checkpoint))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -261,6 +261,58 @@ impl Seals {
         self.losses.retain(|loss| loss.from < at);
     }
 
+    /// The seals for a copy that has the seals `own` and the log until `copied`. These are those of its source, which was truncated to
+    /// `truncated_to` and has dropped what only the copy still needs.
+    #[must_use]
+    pub fn for_copy(&self, truncated_to: Ts, own: &Seals, copied: Ts) -> Seals {
+        if self.is_empty() {
+            return own.clone();
+        }
+        let has_restarted = !own.is_empty() && own.from < self.from;
+        let dropped = truncated_to.earlier(RETAINED_MS);
+        let oldest = if has_restarted {
+            dropped.max(self.from)
+        } else {
+            dropped
+        };
+        let mut merged = Seals {
+            uncounted: Vec::new(),
+            ..self.clone()
+        };
+        let parts = own
+            .parts
+            .iter()
+            .filter(|part| part.listed <= oldest && !self.parts.contains(part));
+        merged.parts.splice(..0, parts.cloned());
+        let recent = own
+            .recent
+            .iter()
+            .filter(|meta| meta.listed <= oldest && !self.recent.contains(meta));
+        merged.recent.splice(..0, recent.cloned());
+        let losses = own
+            .losses
+            .iter()
+            .filter(|loss| loss.to <= oldest && !self.losses.contains(loss));
+        merged.losses.splice(..0, losses.cloned());
+        let mut uncounted = [&own.uncounted[..], &self.uncounted].concat();
+        let mut add_unknown = |from: Ts, to: Ts| {
+            let reason = "the source had no seals for this interval when it was copied".to_owned();
+            uncounted.extend((from < to).then_some(Uncounted { from, to, reason }));
+        };
+        if has_restarted {
+            merged.from = own.from;
+            add_unknown(own.until, self.from);
+        }
+        if copied < dropped {
+            add_unknown(copied, truncated_to);
+        }
+        uncounted.sort_by_key(|it| it.from);
+        for Uncounted { from, to, reason } in uncounted {
+            merged.add_uncounted(from, to, reason);
+        }
+        merged
+    }
+
     /// Drops what concerns only the log before `until`.
     pub fn truncate(&mut self, until: Ts) {
         let oldest = until.earlier(RETAINED_MS);

@@ -8,6 +8,7 @@
 
 use bytes::Bytes;
 
+use crate::cipher::DataKey;
 use crate::sealed::{self, SealError};
 use crate::snapshot_meta::{self, SnapshotMeta, SnapshotMetaError};
 
@@ -16,6 +17,19 @@ const HEAD: &[u8] = b"tikv-pitr snapshot 1\n";
 /// The bytes of the object.
 pub fn encode(meta: &SnapshotMeta, written_by: &str) -> Bytes {
     sealed::seal(HEAD, &snapshot_meta::encode(meta, written_by))
+}
+
+/// The same for a snapshot whose files are encrypted.
+pub fn encode_encrypted(meta: &SnapshotMeta, written_by: &str, key: &DataKey) -> Bytes {
+    sealed::seal(
+        HEAD,
+        &snapshot_meta::encode_with_plain_copy(meta, written_by, key),
+    )
+}
+
+/// See [`snapshot_meta::key_id`].
+pub fn key_id(bytes: &[u8]) -> Option<String> {
+    snapshot_meta::key_id(sealed::open(HEAD, bytes).ok()?)
 }
 
 /// Reads the object.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use pitr_format::catalog::Catalog;
 use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::ingested_ssts::Run;
+use pitr_format::key_ring::KeyRing;
 use pitr_format::meta_index::{Entries, PartReader, PartWriter};
 use pitr_format::object_name::MetaName;
 use pitr_format::record::{RecordIter, append_record};
@@ -181,6 +182,10 @@ pub fn small_objects(data: &[u8]) {
     let text = [b"tikv-pitr catalog 1\n", data].concat();
     if let Ok(catalog) = Catalog::decode(&[&text[..], &Sha256::digest(&text)].concat()) {
         assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
+    }
+    let text = [b"tikv-pitr keys 1\n", data].concat();
+    if let Ok(ring) = KeyRing::decode(&[&text[..], &Sha256::digest(&text)].concat()) {
+        assert_eq!(KeyRing::decode(&ring.encode()), Ok(ring));
     }
     match kind % 5 {
         0 => {

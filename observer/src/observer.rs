@@ -14,6 +14,7 @@ use crossbeam_channel::TrySendError;
 use parking_lot::Mutex as SyncMutex;
 use pitr_budget::Reservation;
 use pitr_env::unblock;
+use pitr_format::cipher::SliceCipher;
 use pitr_format::{Class, EncodedRange, Ts};
 use tokio::sync::{Mutex, oneshot};
 
@@ -104,6 +105,17 @@ impl Observer {
         env: Env,
         ranges: impl IntoIterator<Item = EncodedRange>,
     ) -> Result<ObserverHandle, StartError> {
+        Observer::start_with_cipher(config, env, ranges, None)
+    }
+
+    /// [`Observer::start`] for a log that may be encrypted. Slices are encrypted as soon as they are compressed, so temporary files
+    /// contain no plaintext either.
+    pub fn start_with_cipher(
+        config: ObserverConfig,
+        env: Env,
+        ranges: impl IntoIterator<Item = EncodedRange>,
+        cipher: Option<SliceCipher>,
+    ) -> Result<ObserverHandle, StartError> {
         let ranges = Arc::new(TaskRanges::new(ranges));
         let metrics = &env.metrics;
         metrics.memory_budget.set(env.budget.limit() as i64);
@@ -116,6 +128,7 @@ impl Observer {
             config.encoders,
             env.spawner.as_ref(),
             Arc::new(Pressure::new(budget, spill, temp_bytes)),
+            cipher.map(|cipher| (cipher, env.random.clone())),
         )?;
         let gauges = Arc::new(Gauges::default());
         let mut queues = Vec::new();

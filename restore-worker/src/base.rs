@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use pitr_format::cipher::IV_LEN;
 use pitr_format::object_name::snapshot_file;
 use pitr_format::{EncodedRange, Ts};
 use pitr_proto::backup::File;
@@ -43,6 +44,13 @@ impl Base {
     /// is not theirs.
     pub fn path_of(&self, file: &File) -> String {
         snapshot_file(&self.folder, &file.name)
+    }
+
+    /// Whether the files are encrypted, and it was opened without their key: then only its list can be used.
+    pub fn is_locked(&self) -> bool {
+        self.decrypt
+            .as_ref()
+            .is_some_and(|decrypt| decrypt(&[0; IV_LEN], 0, &mut []).is_err())
     }
 
     /// Bytes of all files.

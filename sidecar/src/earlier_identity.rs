@@ -144,6 +144,10 @@ impl Storage for EarlierIdentity {
         call!(self, Access::Write, storage => storage.delete(path))
     }
 
+    fn keys(&self) -> Option<pitr_storage::SharedKeys> {
+        self.profile.keys()
+    }
+
     fn uri(&self) -> String {
         self.profile.uri()
     }

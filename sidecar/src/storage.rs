@@ -4,16 +4,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use pitr_archive::Env;
+use pitr_encryption::Keys;
 use pitr_operations::failure::Failure;
+use pitr_operations::storage::keys_of_task;
 use pitr_operations::timeline::Timeline;
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
 use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{Location, SharedStorage, StorageError};
 use sha2::{Digest, Sha256};
 
-use crate::config::StorageConfig;
+use crate::config::{Config, StorageConfig};
 use crate::earlier_identity::EarlierIdentity;
 use crate::serve::OpenStorage;
+
+/// Begins the variables with the credentials of the second copy, as in `TIKV_PITR_COPY_AWS_ACCESS_KEY_ID`.
+const COPY_PREFIX: &str = "TIKV_PITR_COPY_";
 
 /// Opens an archive that exists, for reading.
 pub fn open_existing(url: &str) -> Result<SharedStorage, Failure> {
@@ -36,33 +41,75 @@ pub async fn for_stores(url: &str) -> Result<(StorageBackend, CloudAccess), Fail
     Ok((place.to_backend()?, clouds))
 }
 
-/// Opens the storage that a task names.
+/// Opens the storage that a task names, with the keys that it names.
 pub fn open_task(info: &StreamBackupTaskInfo) -> Result<SharedStorage, StorageError> {
-    pitr_operations::storage::open_task(info, &environment())
+    let keys = Keys {
+        clouds: environment(),
+        ..Keys::default()
+    };
+    Ok(with_keys(
+        pitr_operations::storage::open_task(info, &keys.clouds)?,
+        info,
+        &keys,
+    ))
 }
 
 /// [`open_task`] with the settings of `serve`. The environment is read each time: files that it names may be there by
 /// now.
-pub fn opener(config: &StorageConfig) -> OpenStorage {
+pub fn opener(config: &Config) -> OpenStorage {
     let config = config.clone();
     Arc::new(move |info| {
-        let mut clouds = environment_of(&config);
-        // A task without a region was written for that of the environment, or for the usual one.
-        clouds.profile_region = None;
-        let storage = pitr_operations::storage::open_task(info, &clouds);
-        let Some(before) = clouds.before_default_profile(info.storage.as_ref()) else {
-            return storage;
-        };
-        let earlier = pitr_operations::storage::open_task(info, &before)?;
-        match storage {
-            Ok(storage) => Ok(EarlierIdentity::over(storage, earlier)),
-            // The profile has no keys, for example.
-            Err(error) => {
-                tracing::warn!("the identity of this machine is used for storages: {error}");
-                Ok(earlier)
-            }
-        }
+        Ok(with_keys(
+            open_for_serve(info, &config.storage)?,
+            info,
+            &keys_of(&config),
+        ))
     })
+}
+
+/// The keys in the settings of `serve`. They were checked at its start; one that is unreadable now is missed where it is needed.
+pub fn keys_of(config: &Config) -> Keys {
+    let clouds = environment_of(&config.storage);
+    config
+        .encryption
+        .load(clouds.clone())
+        .unwrap_or_else(|error| {
+            tracing::warn!("the keys in `[encryption]` are not used: {error}");
+            Keys {
+                clouds,
+                ..Keys::default()
+            }
+        })
+}
+
+/// A task with an unsupported method gets no keys: its metas can still be read, and every writer refuses it.
+fn with_keys(archive: SharedStorage, info: &StreamBackupTaskInfo, own: &Keys) -> SharedStorage {
+    match keys_of_task(info, own) {
+        Ok(keys) => keys.open(archive),
+        Err(_) => archive,
+    }
+}
+
+fn open_for_serve(
+    info: &StreamBackupTaskInfo,
+    config: &StorageConfig,
+) -> Result<SharedStorage, StorageError> {
+    let mut clouds = environment_of(config);
+    // A task without a region was written for that of the environment, or for the usual one.
+    clouds.profile_region = None;
+    let storage = pitr_operations::storage::open_task(info, &clouds);
+    let Some(before) = clouds.before_default_profile(info.storage.as_ref()) else {
+        return storage;
+    };
+    let earlier = pitr_operations::storage::open_task(info, &before)?;
+    match storage {
+        Ok(storage) => Ok(EarlierIdentity::over(storage, earlier)),
+        // The profile has no keys, for example.
+        Err(error) => {
+            tracing::warn!("the identity of this machine is used for storages: {error}");
+            Ok(earlier)
+        }
+    }
 }
 
 /// [`environment`] with the settings of `serve`.
@@ -98,6 +145,39 @@ fn cache_path(kind: &str, uri: &str) -> Option<PathBuf> {
 pub fn environment() -> CloudAccess {
     let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
     CloudAccess::from_variables(&variable)
+}
+
+/// How this process reaches the second copy. If any variable begins with [`COPY_PREFIX`], those variables replace all that the clouds'
+/// tools read, so that two identities are never mixed.
+pub fn copy_environment() -> CloudAccess {
+    let is_separate =
+        std::env::vars_os().any(|(name, _)| name.to_string_lossy().starts_with(COPY_PREFIX));
+    let variable = |name: &str| {
+        let is_of_cloud = ["AWS_", "AZURE_", "GOOGLE_"]
+            .iter()
+            .any(|cloud| name.starts_with(cloud));
+        let prefix = if is_separate && is_of_cloud {
+            COPY_PREFIX
+        } else {
+            ""
+        };
+        Some(
+            std::env::var_os(format!("{prefix}{name}"))?
+                .to_string_lossy()
+                .into_owned(),
+        )
+    };
+    CloudAccess::from_variables(&variable)
+}
+
+/// Opens the second copy for writing.
+pub fn open_copy(url: &str) -> Result<SharedStorage, Failure> {
+    Ok(copy_environment().open(&Location::parse(url)?)?)
+}
+
+/// Opens a second copy that exists, for reading.
+pub fn open_existing_copy(url: &str) -> Result<SharedStorage, Failure> {
+    Ok(copy_environment().open_existing(&Location::parse(url)?)?)
 }
 
 /// Opens the timeline of an archive, with the cache of this machine for its proofs.

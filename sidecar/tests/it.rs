@@ -28,6 +28,8 @@ mod command;
 mod coordination;
 #[path = "it/derived_snapshots.rs"]
 mod derived_snapshots;
+#[path = "it/encryption.rs"]
+mod encryption;
 #[path = "it/faults/mod.rs"]
 mod faults;
 #[path = "it/fence.rs"]
@@ -50,6 +52,8 @@ mod histories;
 mod interrupted_upkeep;
 #[path = "it/juicefs.rs"]
 mod juicefs;
+#[path = "it/kms.rs"]
+mod kms;
 #[path = "it/locks.rs"]
 mod locks;
 #[path = "it/memory/mod.rs"]
@@ -114,6 +118,8 @@ mod retention;
 mod rounds;
 #[path = "it/seats.rs"]
 mod seats;
+#[path = "it/second_copies.rs"]
+mod second_copies;
 #[path = "it/serve_refusals.rs"]
 mod serve_refusals;
 #[path = "it/servers.rs"]

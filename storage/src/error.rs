@@ -42,7 +42,7 @@ pub enum StorageErrorKind {
 /// A failed storage call. The message begins with the reason, because names of objects are long. `Clone`, so that one failure can
 /// be told to several waiters.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{kind}: {detail}: cannot {action} {} in {uri}", shown(path))]
+#[error("{}{detail}: cannot {action} {} in {uri}", reason(*kind, action), shown(path))]
 pub struct StorageError {
     /// What a caller may want to tell apart.
     pub kind: StorageErrorKind,
@@ -54,6 +54,19 @@ pub struct StorageError {
     pub uri: String,
     /// The backend's own words.
     pub detail: String,
+}
+
+/// The action of errors that are about a key.
+const DECRYPT: &str = "decrypt";
+const NO_KEY: &str = "the archive is encrypted, and no key was specified";
+
+/// A key is not a property of the storage, so its errors do not blame that.
+fn reason(kind: StorageErrorKind, action: &str) -> String {
+    if action == DECRYPT {
+        String::new()
+    } else {
+        format!("{kind}: ")
+    }
 }
 
 fn shown(path: &str) -> &str {
@@ -71,6 +84,37 @@ impl StorageError {
             uri,
             detail: "this storage cannot replace an object on a condition".to_owned(),
         }
+    }
+
+    /// An encrypted object was met, and the storage has no [keys](crate::Storage::keys).
+    pub fn no_key(path: &str, uri: String) -> Self {
+        StorageError::of_key(Class::Permanent, path, uri, NO_KEY.to_owned())
+    }
+
+    /// A key is wrong or cannot be obtained. `class` says whether that may pass.
+    pub fn of_key(class: Class, path: &str, uri: String, detail: String) -> Self {
+        let kind = if class == Class::Retry {
+            StorageErrorKind::Transient
+        } else {
+            StorageErrorKind::InvalidConfig
+        };
+        StorageError {
+            kind,
+            action: DECRYPT,
+            path: path.to_owned(),
+            uri,
+            detail,
+        }
+    }
+
+    /// Whether [`StorageError::no_key`] or [`StorageError::of_key`] made it.
+    pub fn is_of_key(&self) -> bool {
+        self.action == DECRYPT
+    }
+
+    /// Whether [`StorageError::no_key`] made it.
+    pub fn is_no_key(&self) -> bool {
+        self.is_of_key() && self.detail == NO_KEY
     }
 
     /// What the caller can do about it.

@@ -373,6 +373,10 @@ impl Storage for FaultyStorage {
         self.leave(&strike, "delete", path, self.inner.delete(path).await)
     }
 
+    fn keys(&self) -> Option<crate::SharedKeys> {
+        self.inner.keys()
+    }
+
     fn uri(&self) -> String {
         self.inner.uri()
     }

@@ -19,6 +19,7 @@ pub mod cloud;
 mod durable_file;
 pub mod error;
 pub mod fault;
+mod keys;
 mod local;
 pub mod location;
 mod memory;
@@ -38,6 +39,7 @@ use bytes::Bytes;
 
 pub use cloud::CloudOptions;
 pub use error::{StorageError, StorageErrorKind};
+pub use keys::{ArchiveKeys, SharedKeys, WriteKeys};
 pub use location::{Location, backend_of_url, open_backend, open_existing_url, open_url};
 pub use payload::{MAX_BUFFERED, MAX_PIECE, Payload, Pieces, Segment};
 pub use shared_folder::create_directory;
@@ -150,5 +152,10 @@ pub trait Storage: Send + Sync {
     async fn remove_leftovers(&self, older_than: Duration) -> Result<u64> {
         let _ = older_than;
         Ok(0)
+    }
+
+    /// The keys that were given for the archive. The other methods always read and write the stored bytes.
+    fn keys(&self) -> Option<SharedKeys> {
+        None
     }
 }

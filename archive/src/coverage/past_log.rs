@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use pitr_env::Clock;
+use pitr_format::catalog::{CATALOG_DIR, Catalog};
 use pitr_format::ingested::Ingested;
 use pitr_format::migration::{Compaction, Moved};
 use pitr_format::{EncodedRange, Ts};
@@ -19,7 +20,7 @@ use crate::open::{Archive, ArchiveError};
 pub struct PastLog {
     /// What restores put into the cluster past its log, ours and BR's, in the order of time.
     pub ingested: Vec<Ingested>,
-    /// Records that other tools took out of the log and that cannot be found, with the object that describes it.
+    /// Records that other tools took out of the log and that cannot be found, or that a copy missed, with the object that describes it.
     pub moved: Vec<(String, Moved)>,
     /// Parts of the log that only the tables of a compaction may have.
     pub compactions: Vec<Compaction>,
@@ -31,23 +32,23 @@ impl PastLog {
     /// Reads all notes of an archive.
     pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<PastLog, ArchiveError> {
         let recorded = catalog::read(storage, clock).await?.catalog;
-        PastLog::read_with(storage, clock, &recorded.gaps).await
+        PastLog::read_with(storage, clock, &recorded).await
     }
 
     /// [`PastLog::read`] for an archive whose catalog is read already.
     pub async fn of(archive: &Archive) -> Result<PastLog, ArchiveError> {
         let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
-        PastLog::read_with(storage, clock, &archive.catalog().gaps).await
+        PastLog::read_with(storage, clock, archive.catalog()).await
     }
 
     async fn read_with(
         storage: &dyn Storage,
         clock: &dyn Clock,
-        recorded: &[Ingested],
+        recorded: &Catalog,
     ) -> Result<PastLog, ArchiveError> {
         let (migrations, ours, lists) = tokio::join!(
             Migrations::read(storage, clock),
-            super::ingested_with(storage, clock, recorded),
+            super::ingested_with(storage, clock, &recorded.gaps),
             uncovered_tables(storage, clock),
         );
         let (migrations, mut ingested, lists) = (migrations?, ours?, lists?);
@@ -59,9 +60,22 @@ impl PastLog {
         }
         ingested.extend(by_br.into_iter().chain(lists.0));
         ingested.sort_by_key(|note| note.begin);
+        let missed = recorded
+            .copy
+            .iter()
+            .flat_map(|copy| &copy.missed)
+            .map(|(from, to)| {
+                (
+                    CATALOG_DIR.to_owned(),
+                    Moved {
+                        from: Ts::new(*from),
+                        to: Ts::new(*to),
+                    },
+                )
+            });
         Ok(PastLog {
             ingested,
-            moved: migrations.moved,
+            moved: migrations.moved.into_iter().chain(missed).collect(),
             compactions: migrations.compactions,
             damage: [migrations.unread, lists.1].concat(),
         })

@@ -36,7 +36,8 @@ pub(crate) async fn flushed_since(
     Ok(named.into_iter().map(|(_, path)| path).collect())
 }
 
-pub(crate) struct Names<'a> {
+/// See the module.
+pub struct Names<'a> {
     storage: &'a SharedStorage,
     /// Everything up to here was returned, or is in `page`.
     after: String,

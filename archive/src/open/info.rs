@@ -216,8 +216,13 @@ impl Root<'_> {
 
     async fn checkpoints(&self) -> Result<(Option<Ts>, Vec<String>), StorageError> {
         let (mut max, mut bad, mut archived) = (None, Vec::new(), None);
-        for object in self.storage.list(object_name::CHECKPOINT_DIR).await? {
-            if !object.path.ends_with(object_name::CHECKPOINT_SUFFIX) {
+        let mut listed = self.storage.list(object_name::CHECKPOINT_DIR).await?;
+        listed.retain(|object| object.path.ends_with(object_name::CHECKPOINT_SUFFIX));
+        let mut has_copy_checkpoint = false;
+        for object in listed.into_iter().rev() {
+            // A copy in a bucket that forbids deletions has thousands.
+            let is_of_copy = object.path.starts_with(object_name::COPY_CHECKPOINT_PREFIX);
+            if is_of_copy && has_copy_checkpoint {
                 continue;
             }
             // Its writer may replace or remove it meanwhile.
@@ -232,14 +237,39 @@ impl Root<'_> {
                 Err(error) => return Err(error),
             };
             match checkpoint_ts::decode(&bytes) {
-                Ok(ts) => max = max.max(Some(ts)),
-                Err(_) => bad.push(object.path),
+                Ok(ts) if !is_of_copy || object.path == object_name::copy_checkpoint_path(ts) => {
+                    max = max.max(Some(ts));
+                    has_copy_checkpoint |= is_of_copy;
+                }
+                _ => bad.insert(0, object.path),
             }
         }
         match (archived, max) {
             (Some(error), None) => Err(error),
             _ => Ok((max, bad)),
         }
+    }
+
+    /// The checkpoint that BR's replication service has confirmed, if the bucket is replicated.
+    pub(super) async fn replicated_checkpoint(&self) -> Result<Option<Ts>, ArchiveError> {
+        let path = object_name::REPLICATION_STATE;
+        let bytes = match self.optional(path).await {
+            // A policy may name only the folders that earlier versions read.
+            Err(error) if error.kind == pitr_storage::StorageErrorKind::PermissionDenied => None,
+            read => read?,
+        };
+        let decoded = bytes
+            .map(|bytes| checkpoint_ts::decode_replicated(&bytes))
+            .transpose();
+        let damaged = |error| {
+            Damage::new(
+                path,
+                format!(
+                    "{error}; without it, the time up to which the replica is complete is unknown"
+                ),
+            )
+        };
+        Ok(decoded.map_err(damaged)?)
     }
 
     /// The catalog of the log that has this head. One that an earlier log has left in the storage counts as none.

@@ -61,7 +61,7 @@ pub(crate) async fn read_bytes(
 
 impl MetaObject {
     /// Decodes an object that was read.
-    pub(crate) fn of(path: String, bytes: Result<Bytes, Damage>) -> Self {
+    pub fn of(path: String, bytes: Result<Bytes, Damage>) -> Self {
         let name = MetaName::parse(&path).ok();
         let content = bytes.and_then(|bytes| match decode_metadata(&bytes) {
             Ok(meta) => content(&path, name.as_ref(), meta),

@@ -21,6 +21,7 @@ use pitr_storage::{SharedStorage, Storage, StorageError};
 
 use crate::damage::Damage;
 use crate::env::Env;
+pub use crate::meta_index::names::Names as MetaNames;
 pub use claim::StandingClaim;
 pub use info::{ArchiveInfo, Recoverable};
 pub use metas::{MetaContent, MetaObject};
@@ -69,6 +70,7 @@ pub struct Archive {
     env: Env,
     catalog: Arc<Catalog>,
     claim: Option<Arc<Claim>>,
+    unconfirmed_checkpoint: Option<Ts>,
     /// What it says about itself.
     pub info: ArchiveInfo,
 }
@@ -76,9 +78,23 @@ pub struct Archive {
 impl Archive {
     /// Reads `backupmeta`, the catalog, the checkpoints and the safepoint, no `.meta`.
     pub async fn open(storage: SharedStorage, env: Env) -> Result<Archive, ArchiveError> {
-        let (info, catalog, claim) =
-            ArchiveInfo::read_all(storage.as_ref(), env.clock.as_ref()).await?;
+        let root = info::Root {
+            storage: storage.as_ref(),
+            clock: env.clock.as_ref(),
+        };
+        let (read, replicated) = tokio::join!(
+            ArchiveInfo::read_all(root.storage, root.clock),
+            root.replicated_checkpoint()
+        );
+        let (mut info, catalog, claim) = read?;
+        // In a replicated bucket, a checkpoint may arrive before the objects that it covers.
+        let replicated = replicated?.filter(|replicated| Some(*replicated) < info.log_max);
+        let unconfirmed_checkpoint = replicated.and(info.log_max);
+        if let Some(replicated) = replicated {
+            info.log_max = Some(replicated).filter(|end| *end >= info.log_min());
+        }
         Ok(Archive {
+            unconfirmed_checkpoint,
             storage,
             env,
             catalog: Arc::new(catalog),
@@ -90,6 +106,18 @@ impl Archive {
     /// Its catalog as it was when the archive was opened; empty if it has none yet.
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
+    }
+
+    /// The archive as it would be with another catalog and checkpoint, to prove them before they are written.
+    pub fn assuming(&self, catalog: Catalog, checkpoint: Ts) -> Archive {
+        let mut assumed = self.clone();
+        (assumed.catalog, assumed.info.log_max) = (Arc::new(catalog), Some(checkpoint));
+        assumed
+    }
+
+    /// The largest `.ts`, if the log ends earlier because BR's replication service has not confirmed it.
+    pub fn unconfirmed_checkpoint(&self) -> Option<Ts> {
+        self.unconfirmed_checkpoint
     }
 
     /// Its claim as it was when the archive was opened.

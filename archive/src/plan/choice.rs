@@ -127,12 +127,6 @@ impl Choice {
             FinishError::Damage(damage) => damage.into(),
             FinishError::Disk(error) => failed(&error),
         })?;
-        if let Some(object) = found.encrypted {
-            return Err(PlanError::Unsupported {
-                object,
-                what: "the log files are encrypted, and there is no key for them",
-            });
-        }
         let mut skipped = self.skipped;
         skipped.by_window.merge(found.older);
         Ok(Plan {

@@ -274,7 +274,7 @@ impl fmt::Display for Plan {
 
 /// Reads the metas and chooses the slices of `window`, or says why there can be no restore.
 pub async fn plan(archive: &Archive, window: &Window) -> Result<Plan, PlanError> {
-    Ok(plan_with_scope(archive, window, None).await?.0)
+    readable(archive, plan_with_scope(archive, window, None).await?.0).await
 }
 
 /// [`plan`] of a log that may be long: slices that have no room in memory wait in `temp_dir` while there is a plan.
@@ -283,11 +283,27 @@ pub async fn plan_in(
     window: &Window,
     temp_dir: &Path,
 ) -> Result<Plan, PlanError> {
-    Ok(plan_with_scope(archive, window, Some(temp_dir)).await?.0)
+    readable(
+        archive,
+        plan_with_scope(archive, window, Some(temp_dir)).await?.0,
+    )
+    .await
+}
+
+/// Returns the plan if the archive has the keys of all its slices.
+pub async fn readable(archive: &Archive, plan: Plan) -> Result<Plan, PlanError> {
+    let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
+    match crate::encryption::check_keys(storage, clock, &plan.reads).await {
+        Err(error) if error.is_no_key() => Err(PlanError::Unsupported {
+            object: error.path,
+            what: "the log files are encrypted, and there is no key for them",
+        }),
+        checked => Ok(checked.map(|()| plan)?),
+    }
 }
 
 /// [`plan`] or [`plan_in`], with what [`prove_scope`](crate::coverage::prove_scope) needs to find out whether this very plan lacks
-/// something.
+/// something. It needs no key, and may not be [`readable`].
 pub async fn plan_with_scope(
     archive: &Archive,
     window: &Window,

@@ -76,10 +76,11 @@ impl SliceList {
             is_unreadable: AtomicBool::new(false),
             requests: 0,
             objects: 0,
+            is_encrypted: false,
         }));
         let mut found = Found::default();
         let (mut requests, mut objects, mut object) = (0, 0, String::new());
-        let mut older = Amount::default();
+        let (mut older, mut is_encrypted) = (Amount::default(), false);
         let chosen = reads.0.slices().filter(|slice| {
             let is_read = reads.0.is_read(slice);
             if !is_read {
@@ -100,9 +101,7 @@ impl SliceList {
                     Cf::Default => &mut found.default,
                 };
                 amount.add(&slice.info);
-                if slice.info.file_encryption_info.is_some() {
-                    found.encrypted.get_or_insert_with(|| slice.object.clone());
-                }
+                is_encrypted |= slice.info.file_encryption_info.is_some();
             }
         }
         if reads.is_unreadable() {
@@ -110,7 +109,7 @@ impl SliceList {
         }
         found.older = older;
         if let Some(inner) = Arc::get_mut(&mut reads.0) {
-            (inner.requests, inner.objects) = (requests, objects);
+            (inner.requests, inner.objects, inner.is_encrypted) = (requests, objects, is_encrypted);
         }
         Ok((reads, found))
     }
@@ -131,8 +130,6 @@ pub(super) struct Found {
     pub default: Amount,
     /// Values that no write record of the window refers to.
     pub older: Amount,
-    /// The first object with an encrypted slice.
-    pub encrypted: Option<String>,
 }
 
 /// The range requests of a plan, in the order of object names and offsets. Clones share them, and
@@ -150,6 +147,7 @@ struct Inner {
     is_unreadable: AtomicBool,
     requests: usize,
     objects: u64,
+    is_encrypted: bool,
 }
 
 impl Inner {
@@ -214,6 +212,7 @@ impl Reads {
             is_unreadable: AtomicBool::new(false),
             requests: 0,
             objects: 0,
+            is_encrypted: false,
         }))
     }
 
@@ -230,6 +229,11 @@ impl Reads {
     /// Objects that are read.
     pub fn objects(&self) -> u64 {
         self.0.objects
+    }
+
+    /// Whether any slice is encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.0.is_encrypted
     }
 
     /// Bytes of memory that they hold.

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pitr_env::Random;
+use pitr_format::cipher::SliceCipher;
 use pitr_format::digest::RecordDigest;
 use pitr_format::frame::FrameEncoder;
 use pitr_format::record::RecordIter;
@@ -28,6 +30,9 @@ const SLICE_BYTES: usize = 1 << 20;
 const STEP_BYTES: u64 = 8 << 20;
 /// Both, in the order of a part.
 const FAMILIES: [Cf; 2] = [Cf::Write, Cf::Default];
+
+/// What encrypts the slices, and where their IVs come from.
+type Encryption = (SliceCipher, Arc<dyn Random>);
 
 /// Records of a column family on their way.
 struct Family {
@@ -82,7 +87,7 @@ impl Sorting {
         Ok(self)
     }
 
-    pub fn finish(self) -> Result<PartFile, SortError> {
+    pub fn finish(self, encryption: Option<Encryption>) -> Result<PartFile, SortError> {
         let [write, default] = self.families;
         let path = self.scratch.path().join("part");
         let opened = File::options()
@@ -106,6 +111,7 @@ impl Sorting {
                 path,
                 encoder: FrameEncoder::new().map_err(SliceBuildError::from)?,
                 frame: Vec::new(),
+                encryption,
                 infos: Vec::new(),
                 records: 0,
                 plain_bytes: 0,
@@ -245,6 +251,7 @@ struct SliceFile {
     encoder: FrameEncoder,
     /// Memory for compressing a slice.
     frame: Vec<u8>,
+    encryption: Option<Encryption>,
     infos: Vec<DataFileInfo>,
     records: u64,
     plain_bytes: u64,
@@ -262,7 +269,7 @@ impl SliceFile {
             is_meta: false,
         };
         let encoded = EncodedSlice::of_batch(id, records, &mut self.encoder, &mut self.frame)?;
-        let (stored, info) = (encoded.stored(), encoded.info);
+        let (mut stored, mut info) = (encoded.stored(), encoded.info);
         let not_proven = |error: &dyn std::fmt::Display| SortError::NotProven(error.to_string());
         let plain = verify_slice(&info, &stored, MAX_SLICE_BYTES).map_err(|e| not_proven(&e))?;
         let mut digest = RecordDigest::new();
@@ -273,6 +280,10 @@ impl SliceFile {
         }
         self.records += digest.count();
         self.plain_bytes += plain.len() as u64;
+        if let Some((cipher, random)) = &self.encryption {
+            info.file_encryption_info =
+                Some(cipher.encrypt(random.uuid(), std::slice::from_mut(&mut stored)));
+        }
         self.infos.push(info);
         self.write(&stored)?;
         Ok(digest)

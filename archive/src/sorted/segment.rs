@@ -203,9 +203,6 @@ impl Segment {
                 return Ok(false);
             };
             for slice in content.slices.into_iter().filter(is_read) {
-                if slice.info.file_encryption_info.is_some() {
-                    return Err(SortError::Encrypted(slice.object));
-                }
                 self.plain_bytes += slice.info.length;
                 self.slices.push(slice);
             }

@@ -25,6 +25,7 @@ use super::pace::{Limits, Pace, Step};
 use super::part_file::Sorting;
 use super::segment::Unsorted;
 use crate::damage::Damage;
+use crate::encryption::write_keys;
 use crate::fetch::{ATTEMPTS, FetchError, fetch};
 use crate::merge::SortError as MergeError;
 use crate::open::Archive;
@@ -96,10 +97,8 @@ pub enum SortError {
         /// The system's answer.
         source: std::io::Error,
     },
-    /// The log is encrypted, and a sorted part would not be.
-    #[error(
-        "{0}: the log is encrypted, and sorted parts would not be: encrypted logs are not sorted"
-    )]
+    /// No longer returned: sorted parts of an encrypted log are encrypted. It remains for callers that match it.
+    #[error("{0}: the log is encrypted")]
     Encrypted(String),
     /// A record has no place in a slice.
     #[error("a record cannot be written: {0}")]
@@ -157,6 +156,10 @@ pub async fn sort_next(
     let scratch = Arc::new(scratch);
     let mut sorting = Sorting::new(archive, &scratch, &segment.slices).await;
     let (storage, clock) = (archive.storage(), env.clock.as_ref());
+    let is_encrypted = segment
+        .slices
+        .iter()
+        .any(|slice| slice.info.file_encryption_info.is_some());
     let reads = coalesce(segment.slices, &ReadLimits::default())?;
     let at_once = if pace.is_free() {
         (env.budget.limit() / FETCH_MEMORY).clamp(1, FETCHES)
@@ -189,8 +192,11 @@ pub async fn sort_next(
         .await;
     }
     drop(reads);
+    // After reading, which has shown that the keys are those of the log.
+    let keys = write_keys(storage.as_ref(), clock, is_encrypted).await?;
+    let encryption = keys.map(|keys| (keys.slices, env.random.clone()));
     // It orders what is in memory, which takes as long as many requests.
-    let finishing = pace.step(env.unblock(move || sorting.finish()));
+    let finishing = pace.step(env.unblock(move || sorting.finish(encryption)));
     let mut file = finishing.await.map_err(lost)??;
     while !file.is_complete() {
         let adding = pace.step(env.unblock(move || file.add()));

@@ -164,6 +164,10 @@ impl Storage for GuardedArchive {
         self.inner.reader().delete(path).await
     }
 
+    fn keys(&self) -> Option<pitr_storage::SharedKeys> {
+        self.inner.reader().keys()
+    }
+
     fn uri(&self) -> String {
         self.inner.reader().uri()
     }

@@ -35,5 +35,5 @@ pub mod timeline;
 pub mod verification;
 
 pub use foundation::source::Source;
-pub use foundation::{codes, encrypted, failure, plural, ranges, source, storage, time};
+pub use foundation::{codes, failure, plural, ranges, source, storage, time};
 pub use pitr_authority::process;

@@ -102,7 +102,8 @@ pub fn check_host(secret: &Secret, host: &str) -> Result<(), String> {
     checked.map_err(|_| format!("its certificate is not valid for {host:?}"))
 }
 
-fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+/// Creates a file that only this user can read.
+pub(crate) fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let mut file = fs::OpenOptions::new()
         .write(true)
         .create_new(true)

@@ -1,13 +1,19 @@
 //! The StorageLocation that another object names, with its credentials.
 
+use std::fmt::Display;
+
 use k8s_openapi::api::core::v1::Secret;
+use pitr_encryption::{Keys, MasterKey};
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
 use pitr_storage::cloud::CloudAccess;
 use sha2::{Digest, Sha256};
+use tempfile::TempDir;
 
 use crate::api::{ApiError, KubernetesApi};
-use crate::credentials::cloud_access;
+use crate::credentials::{cloud_access, write_private};
 use crate::kinds::StorageLocation;
-use crate::objects::pod::StorageAccess;
+use crate::objects::pod::{KEY_FILE, MasterKeySource, StorageAccess};
 use crate::problem::Problem;
 
 /// A storage that can be given to a command.
@@ -64,11 +70,46 @@ impl Location {
             access: StorageAccess {
                 credentials: spec.credentials.clone(),
                 service_account: spec.service_account.clone(),
+                master_key: spec
+                    .master_key
+                    .clone()
+                    .map(MasterKeySource::Kms)
+                    .or(spec.master_key_secret.clone().map(MasterKeySource::Secret)),
             },
             secret_version: secret.as_ref().map(version).unwrap_or_default(),
             secret_revision: secret.as_ref().map(revision).unwrap_or_default(),
             clouds: cloud_access(secret.as_ref()),
         }))
+    }
+
+    /// The master key for this process. That of a Secret is in a file for as long as the directory exists.
+    pub async fn keys(&self, api: &KubernetesApi) -> Result<(Keys, Option<TempDir>), Failure> {
+        let (url, dir) = match &self.access.master_key {
+            None => return Ok((Keys::default(), None)),
+            Some(MasterKeySource::Kms(url)) => (url.clone(), None),
+            Some(MasterKeySource::Secret(name)) => {
+                let unusable = |what: &dyn Display| {
+                    Failure::new(Code::BadKeyFile, format!("Secret {name:?}: {what}"))
+                        .action(format!("store the master key in it as {KEY_FILE:?}"))
+                };
+                let secret = api.secret(name).await.map_err(|error| unusable(&error))?;
+                let key = secret
+                    .and_then(|secret| secret.data?.remove(KEY_FILE))
+                    .ok_or_else(|| unusable(&"it has no master key"))?;
+                let dir = tempfile::tempdir().map_err(|error| unusable(&error))?;
+                let file = dir.path().join(KEY_FILE);
+                write_private(&file, &key.0).map_err(|error| unusable(&error))?;
+                (format!("local://{}", file.display()), Some(dir))
+            }
+        };
+        Ok((
+            Keys {
+                masters: vec![MasterKey::parse(&url)?],
+                clouds: self.clouds.clone(),
+                ..Keys::default()
+            },
+            dir,
+        ))
     }
 }
 

@@ -171,6 +171,8 @@ mod tests {
             url: "s3://b/p".to_owned(),
             credentials: None,
             service_account: None,
+            master_key: None,
+            master_key_secret: None,
             find_archives: false,
         };
         let mut location = StorageLocation::new("backups", spec);

@@ -25,6 +25,10 @@ pub const CHECKPOINT_DIR: &str = "v1/global_checkpoint/";
 pub const MIGRATION_DIR: &str = "v1/migrations/";
 /// Suffix of the objects in [`CHECKPOINT_DIR`].
 pub const CHECKPOINT_SUFFIX: &str = ".ts";
+/// Prefix of the checkpoints of a copy. Each has a new name, and the names sort by value.
+pub const COPY_CHECKPOINT_PREFIX: &str = "v1/global_checkpoint/copy-";
+/// Up to where BR's replication service has confirmed that a replicated bucket is complete: JSON with `last_checkpoint`.
+pub const REPLICATION_STATE: &str = "crr-checkpoint/resume-state.json";
 /// Suffix of merged data objects.
 pub const LOG_SUFFIX: &str = ".log";
 /// Cluster and start ts of the log, see [`crate::backup_meta`].
@@ -93,6 +97,14 @@ pub fn snapshot_file(folder: &str, name: &str) -> String {
         Some(path) => path.to_owned(),
         None => format!("{folder}{name}"),
     }
+}
+
+/// Path of a checkpoint of a copy.
+pub fn copy_checkpoint_path(checkpoint: Ts) -> String {
+    format!(
+        "{COPY_CHECKPOINT_PREFIX}{:020}{CHECKPOINT_SUFFIX}",
+        checkpoint.get()
+    )
 }
 
 /// Path of the object in which the store's observer publishes the global checkpoint.

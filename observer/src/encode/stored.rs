@@ -14,6 +14,8 @@ use super::tools::Tools;
 /// What the metadata of one stored slice takes in memory, until its generation is durable: the
 /// description in the slice and again in the meta, keys, and the bookkeeping around it.
 const FACTS_BYTES: u64 = 1536;
+/// What the wrapped key of an encrypted slice adds to that.
+const ENCRYPTION_BYTES: u64 = 1536;
 
 /// A slice that gets no more records.
 pub(crate) struct Closed {
@@ -46,9 +48,14 @@ impl StoredSlice {
     /// Keeps `encoded` in memory; `held` shrinks to what that takes.
     fn new(encoded: EncodedSlice, mut held: Option<Reservation>) -> Self {
         let EncodedSlice { id, info, pieces } = encoded;
+        let facts_bytes = FACTS_BYTES
+            + info
+                .file_encryption_info
+                .as_ref()
+                .map_or(0, |_| ENCRYPTION_BYTES);
         let facts = held.as_mut().map(|held| {
-            held.shrink_to(info.range_length + FACTS_BYTES);
-            held.split(FACTS_BYTES)
+            held.shrink_to(info.range_length + facts_bytes);
+            held.split(facts_bytes)
         });
         StoredSlice {
             id,

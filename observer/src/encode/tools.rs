@@ -6,14 +6,20 @@
 use std::sync::Arc;
 
 use pitr_budget::{MemoryBudget, Reservation};
+use pitr_env::Random;
+use pitr_format::cipher::SliceCipher;
 use pitr_format::frame::{FrameEncoder, Scratch};
 use pitr_format::slice::{EncodedSlice, SliceBuildError, SliceBuilder};
+
+/// What encrypts slices, and where their IVs come from.
+pub(crate) type Encryption = (SliceCipher, Arc<dyn Random>);
 
 /// The tools of one thread.
 pub(crate) struct Tools {
     budget: Arc<MemoryBudget>,
     encoder: Option<(FrameEncoder, Option<Reservation>)>,
     scratch: Option<(Scratch, Reservation)>,
+    encryption: Option<Encryption>,
 }
 
 impl Tools {
@@ -23,7 +29,13 @@ impl Tools {
             budget,
             encoder: None,
             scratch: None,
+            encryption: None,
         }
+    }
+
+    /// The same tools, which also encrypt.
+    pub fn encrypting(self, encryption: Option<Encryption>) -> Self {
+        Tools { encryption, ..self }
     }
 
     /// For one thread that nobody counts.
@@ -50,7 +62,12 @@ impl Tools {
             none => none.insert((FrameEncoder::new()?, room)),
         };
         let scratch = self.scratch.as_mut().map(|(scratch, _)| scratch);
-        slice.encode(encoder, scratch)
+        let mut encoded = slice.encode(encoder, scratch)?;
+        if let Some((cipher, random)) = &self.encryption {
+            encoded.info.file_encryption_info =
+                Some(cipher.encrypt(random.uuid(), &mut encoded.pieces));
+        }
+        Ok(encoded)
     }
 
     /// Never more than there is, not even of an empty budget: tools are kept, and rows would wait

@@ -9,7 +9,7 @@ use pitr_format::slice::SliceBuildError;
 use tokio::sync::{Notify, oneshot};
 
 use super::stored::{Closed, StoredSlice};
-use super::tools::Tools;
+use super::tools::{Encryption, Tools};
 use crate::pressure::Pressure;
 
 /// Jobs that wait at most, per worker.
@@ -39,6 +39,7 @@ impl Encoders {
         count: usize,
         spawner: &dyn Spawn,
         pressure: Arc<Pressure>,
+        encryption: Option<Encryption>,
     ) -> std::io::Result<Self> {
         let count = count.max(1);
         let (queue, inbox) = bounded(count * QUEUE);
@@ -48,7 +49,7 @@ impl Encoders {
                 inbox: inbox.clone(),
                 room: Arc::clone(&room),
                 pressure: Arc::clone(&pressure),
-                tools: Tools::new(Arc::clone(pressure.budget())),
+                tools: Tools::new(Arc::clone(pressure.budget())).encrypting(encryption.clone()),
             };
             spawner.worker(format!("backup-encode-{index}"), Box::new(worker))?;
         }

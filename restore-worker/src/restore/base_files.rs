@@ -3,6 +3,7 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use bytes::BytesMut;
 use futures::StreamExt;
 use pitr_archive::scratch::Scratch;
 use pitr_format::digest::{Crc64Xor, RecordDigest, ScanDigest};
@@ -10,6 +11,7 @@ use pitr_format::key::{DATA_PREFIX, decode_prefix_into, split_versioned};
 use pitr_format::write_cf::WriteView;
 use pitr_format::{Cf, EncodedRange, Ts};
 use pitr_proto::backup::File;
+use pitr_storage::StorageError;
 use sha2::{Digest as _, Sha256};
 
 use super::load::Selection;
@@ -334,6 +336,10 @@ async fn download(
         path: PathBuf::from(path),
         source,
     };
+    if base.is_locked() {
+        // Not damage, which would be recorded in the archive.
+        return Err(StorageError::no_key(object, base.storage.uri()).into());
+    }
     let mut out = std::fs::File::create(path).map_err(disk)?;
     let (mut digest, mut at) = (Sha256::new(), 0);
     // The sorters hold their share of the budget meanwhile, so a larger request could wait forever.
@@ -351,9 +357,9 @@ async fn download(
         digest.update(&bytes);
         let bytes = match &base.decrypt {
             Some(decrypt) => {
-                let mut plain = bytes.to_vec();
+                let mut plain = BytesMut::from(bytes);
                 decrypt(&file.cipher_iv, at, &mut plain).map_err(|why| Damage::new(object, why))?;
-                plain.into()
+                plain.freeze()
             }
             None => bytes,
         };

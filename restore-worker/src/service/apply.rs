@@ -61,6 +61,7 @@ pub(super) async fn apply<H: ImportHost>(
         speed: &shared.speed,
         opened: &opened,
         cipher: request.cipher_info.as_ref(),
+        masters: shared.master_keys.get(request, &opened),
         max_slice_bytes: shared.limits.max_slice_bytes,
     };
     // For the changes of one write, all the time, so that no slice takes this room.

@@ -1,126 +1,114 @@
-//! Decryption of inputs: AES-CTR with the key of the request and the IV of each file.
-//!
-//! CTR keeps the length and starts again at every file, so a range of an object decrypts alone.
-//! There is no authentication: what comes out must be proven by digest or block checksums. Keys
-//! that a master key has to open, and SM4, are refused by name.
+//! Decryption of inputs, with the data key or the master keys of the request and the IV of each file.
 
-use aes::{Aes128, Aes192, Aes256};
-use ctr::Ctr128BE;
-use ctr::cipher::{KeyIvInit, StreamCipher, StreamCipherSeek};
+use parking_lot::Mutex;
+use pitr_encryption::{Keys, MasterKey};
+use pitr_format::cipher::DataKey;
 use pitr_proto::backup::CipherInfo;
+use pitr_proto::encryptionpb::FileEncryptionInfo;
 use pitr_proto::encryptionpb::file_encryption_info::Mode;
-use pitr_proto::encryptionpb::{EncryptionMethod, FileEncryptionInfo};
+use pitr_proto::import_sstpb::ApplyRequest;
+use pitr_storage::SharedKeys;
 use sha2::{Digest, Sha256};
 
 use super::error::ImportError;
+use super::storages::{Opened, StorageId};
 
 /// A data key. `Debug` does not show it.
-#[derive(Clone)]
-pub struct CipherKey {
-    method: EncryptionMethod,
-    key: Vec<u8>,
-}
-
-impl std::fmt::Debug for CipherKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("CipherKey")
-            .field("method", &self.method)
-            .finish_non_exhaustive()
-    }
-}
+#[derive(Clone, Debug)]
+pub struct CipherKey(DataKey);
 
 impl CipherKey {
     /// The key of a request; `None` when it has none or says "plaintext".
     pub fn of(info: Option<&CipherInfo>) -> Result<Option<CipherKey>, ImportError> {
-        let Some(info) = info else {
-            return Ok(None);
-        };
-        let refuse = |what: String| Err(ImportError::Encryption(what));
-        let Ok(method) = EncryptionMethod::try_from(info.cipher_type) else {
-            return refuse(format!("unknown method {}", info.cipher_type));
-        };
-        let wanted = match method {
-            EncryptionMethod::Unknown | EncryptionMethod::Plaintext => return Ok(None),
-            EncryptionMethod::Aes128Ctr => 16,
-            EncryptionMethod::Aes192Ctr => 24,
-            EncryptionMethod::Aes256Ctr => 32,
-            EncryptionMethod::Sm4Ctr => return refuse("SM4 is not supported".to_owned()),
-        };
-        if info.cipher_key.len() != wanted {
-            let got = info.cipher_key.len();
-            return refuse(format!("a key of {got} bytes for {}", method.as_str_name()));
-        }
-        Ok(Some(CipherKey {
-            method,
-            key: info.cipher_key.to_vec(),
-        }))
+        let key = info
+            .map(DataKey::of)
+            .transpose()
+            .map_err(|error| ImportError::Encryption(error.to_string()))?;
+        Ok(key.flatten().map(CipherKey))
     }
 
     /// The key as requests have it.
     pub fn info(&self) -> CipherInfo {
-        CipherInfo {
-            cipher_type: self.method as i32,
-            cipher_key: self.key.clone().into(),
-        }
+        self.0.info()
     }
 
     /// Decrypts bytes that begin at `offset` of their file.
     pub fn decrypt(&self, iv: &[u8], offset: u64, data: &mut [u8]) -> Result<(), ImportError> {
-        match self.method {
-            EncryptionMethod::Aes128Ctr => self.run::<Ctr128BE<Aes128>>(iv, offset, data),
-            EncryptionMethod::Aes192Ctr => self.run::<Ctr128BE<Aes192>>(iv, offset, data),
-            _ => self.run::<Ctr128BE<Aes256>>(iv, offset, data),
-        }
-    }
-
-    fn run<C: KeyIvInit + StreamCipher + StreamCipherSeek>(
-        &self,
-        iv: &[u8],
-        offset: u64,
-        data: &mut [u8],
-    ) -> Result<(), ImportError> {
-        let wrong = |what: &str| ImportError::Encryption(what.to_owned());
-        let mut cipher = C::new_from_slices(&self.key, iv)
-            .map_err(|_| wrong("the IV of the file is not 16 bytes long"))?;
-        let long = || wrong("the file is too long");
-        cipher.try_seek(offset).map_err(|_| long())?;
-        cipher.try_apply_keystream(data).map_err(|_| long())
+        self.0
+            .apply(iv, offset, data)
+            .map_err(|error| ImportError::Encryption(error.to_string()))
     }
 
     /// Names key and IV in a cache key without giving them away.
     pub(super) fn fingerprint(&self, iv: &[u8]) -> [u8; 32] {
         let mut hash = Sha256::new();
-        hash.update((self.method as i32).to_le_bytes());
-        hash.update(&self.key);
+        hash.update((self.0.method() as i32).to_le_bytes());
+        hash.update(self.0.reveal());
         hash.update(iv);
         hash.finalize().into()
     }
 }
 
-/// Key and IV of a log slice; `None` when it is not encrypted.
-pub(super) fn of_slice<'a>(
+/// The master keys of the last request, so that a restore asks its KMS once.
+#[derive(Default)]
+pub(super) struct MasterKeyCache(Mutex<Option<(StorageId, Vec<MasterKey>, SharedKeys)>>);
+
+impl MasterKeyCache {
+    /// `None` if the request names no master key.
+    pub fn get(&self, request: &ApplyRequest, opened: &Opened) -> Option<SharedKeys> {
+        let masters: Vec<_> = request.master_keys.iter().map(MasterKey::of).collect();
+        let mut last = self.0.lock();
+        if let Some((_, _, keys)) = last
+            .as_ref()
+            .filter(|(id, known, _)| *id == opened.id && *known == masters)
+        {
+            return Some(keys.clone());
+        }
+        let keys = Keys {
+            masters: masters.clone(),
+            ..Keys::default()
+        }
+        .open(opened.storage.clone())
+        .keys()?;
+        *last = Some((opened.id, masters, keys.clone()));
+        Some(keys)
+    }
+}
+
+/// Key and IV of a log slice in `object`; `None` when it is not encrypted.
+pub(super) async fn of_slice<'a>(
+    object: &str,
     info: Option<&'a FileEncryptionInfo>,
     cipher: Option<&CipherInfo>,
+    masters: Option<&SharedKeys>,
 ) -> Result<Option<(CipherKey, &'a [u8])>, ImportError> {
     let Some(info) = info else {
         return Ok(None);
     };
-    let refuse = |what: &str| Err(ImportError::Encryption(what.to_owned()));
-    match &info.mode {
-        Some(Mode::PlainTextDataKey(_)) => match CipherKey::of(cipher)? {
-            Some(key) => Ok(Some((key, &info.file_iv))),
-            None => refuse("the slice is encrypted, but the request has no key for it"),
-        },
-        Some(Mode::MasterKeyBased(_)) => refuse(
-            "the slice is encrypted with a key that a master key opens, which is not supported; \
-             restore it with BR into TiKV",
-        ),
-        None => refuse("the slice has encryption info without a mode"),
-    }
+    let refuse = |what: &str| ImportError::Encryption(what.to_owned());
+    let key = match &info.mode {
+        Some(Mode::PlainTextDataKey(_)) => CipherKey::of(cipher)?
+            .ok_or_else(|| refuse("the slice is encrypted, but the request has no key for it"))?,
+        Some(Mode::MasterKeyBased(_)) => {
+            let masters = masters.ok_or_else(|| {
+                refuse("the slice is encrypted, but the request has no master key")
+            })?;
+            CipherKey(
+                masters
+                    .of_slice(object, info)
+                    .await
+                    .map_err(|error| refuse(&error.to_string()))?,
+            )
+        }
+        None => return Err(refuse("the slice has encryption info without a mode")),
+    };
+    Ok(Some((key, &info.file_iv)))
 }
 
 #[cfg(test)]
 mod tests {
+    use pitr_proto::encryptionpb::EncryptionMethod;
+
     use super::*;
 
     /// NIST SP 800-38A, F.5.1, F.5.3 and F.5.5: the same plaintext and counter, three key lengths.
@@ -161,8 +149,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn what_cannot_be_decrypted_is_refused_by_name() {
+    #[tokio::test]
+    async fn what_cannot_be_decrypted_is_refused_by_name() {
         let info = |cipher_type, len| CipherInfo {
             cipher_type,
             cipher_key: vec![1; len].into(),
@@ -184,9 +172,12 @@ mod tests {
             (plain, "no key"),
             (slice(None), "mode"),
         ] {
-            let error = of_slice(Some(&info), None).unwrap_err().to_string();
+            let error = of_slice("log", Some(&info), None, None)
+                .await
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(words), "{error}");
         }
-        assert!(of_slice(None, None).unwrap().is_none());
+        assert!(of_slice("log", None, None, None).await.unwrap().is_none());
     }
 }

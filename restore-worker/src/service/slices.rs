@@ -10,7 +10,7 @@ use pitr_format::compress::decompress;
 use pitr_format::record::RecordIter;
 use pitr_proto::backup::{CipherInfo, CompressionType};
 use pitr_proto::import_sstpb::KvMeta;
-use pitr_storage::StorageError;
+use pitr_storage::{SharedKeys, StorageError};
 use sha2::{Digest, Sha256};
 
 use super::cache::{CachedSlice, SliceCache, SliceKey};
@@ -27,6 +27,7 @@ pub(super) struct SliceReader<'a> {
     pub(super) speed: &'a SpeedLimits,
     pub(super) opened: &'a Opened,
     pub(super) cipher: Option<&'a CipherInfo>,
+    pub(super) masters: Option<SharedKeys>,
     pub(super) max_slice_bytes: u64,
 }
 
@@ -44,7 +45,13 @@ impl SliceReader<'_> {
         held: &mut Reservation,
     ) -> Result<Arc<CachedSlice>, ImportError> {
         let compression = compression(meta)?;
-        let key = cipher::of_slice(meta.file_encryption_info.as_ref(), self.cipher)?;
+        let key = cipher::of_slice(
+            &meta.name,
+            meta.file_encryption_info.as_ref(),
+            self.cipher,
+            self.masters.as_ref(),
+        )
+        .await?;
         if meta.length > self.max_slice_bytes {
             let (got, most) = (meta.length, self.max_slice_bytes);
             let what = format!("slice of {got} bytes, at most {most}");

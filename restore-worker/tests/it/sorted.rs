@@ -210,7 +210,7 @@ async fn an_encrypted_log_is_not_copied_in_plain_text() {
         .await;
     let refused = sort_with(&archive.open().await, &request(1)).await;
     assert!(
-        matches!(refused, Err(SortError::Encrypted(_))),
+        matches!(&refused, Err(SortError::Storage(error)) if error.to_string().contains("no key was specified")),
         "{refused:?}"
     );
     assert_eq!(parts(&archive).await, 0);

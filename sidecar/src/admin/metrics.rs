@@ -21,6 +21,7 @@ use pitr_operations::log::status::GAP_CODE;
 use pitr_operations::timeline::last_runs::LastRun;
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
 
+use super::copy_metrics::CopyMetrics;
 use crate::stderr;
 
 /// Handles of all metrics.
@@ -28,6 +29,8 @@ pub struct Metrics {
     registry: Registry,
     /// Those that the observer keeps, and task states, lag and errors.
     pub observer: pitr_observer::Metrics,
+    /// Those of the second copy.
+    pub copy: CopyMetrics,
     flush_interval: IntGauge,
     dropped_log_lines: Mutex<IntCounter>,
     metadata_events: IntCounterVec,
@@ -250,6 +253,7 @@ impl Metrics {
                 false => None,
             },
             observer,
+            copy: CopyMetrics::new(&registry)?,
             flush_interval,
             metadata_events,
             registry,

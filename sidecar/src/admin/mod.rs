@@ -4,6 +4,7 @@
 //! its storage says so instead of being silent.
 
 pub mod board;
+pub mod copy_metrics;
 mod history;
 pub mod http;
 pub mod log_level;

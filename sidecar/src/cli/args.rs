@@ -8,7 +8,6 @@ use pitr_cluster::tls::{Security, TlsConfig};
 use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
-use pitr_operations::encrypted::{self, Keys};
 use pitr_operations::failure::Failure;
 use pitr_operations::juicefs::{self, MetadataUrls};
 use pitr_operations::ranges::{self, RawRange};
@@ -147,89 +146,6 @@ impl RangeArgs {
         Ok(match self.sorted()? {
             none if none.is_empty() => vec![ranges::everything()],
             given => given,
-        })
-    }
-}
-
-/// What opens an archive that is encrypted, in BR's words.
-#[derive(Clone, Debug, Default, Args)]
-pub struct KeyArgs {
-    /// Encryption method of the log: `aes128-ctr`, `aes192-ctr` or `aes256-ctr`.
-    #[arg(
-        long = "log.crypter.method",
-        value_name = "METHOD",
-        requires = "log_key_file",
-        hide_short_help = true
-    )]
-    log_method: Option<String>,
-    /// File that contains the encryption key of the log, in hex.
-    #[arg(
-        long = "log.crypter.key-file",
-        value_name = "FILE",
-        requires = "log_method",
-        hide_short_help = true
-    )]
-    log_key_file: Option<PathBuf>,
-    /// Master keys of the log, separated by commas. Each is a `local:///FILE` that contains 32 bytes in hex.
-    #[arg(
-        long = "master-key",
-        value_name = "URL",
-        value_delimiter = ',',
-        hide_short_help = true
-    )]
-    master_keys: Vec<String>,
-}
-
-impl KeyArgs {
-    /// Reads the keys.
-    pub fn read(&self) -> Result<Keys, Failure> {
-        let log = match (&self.log_method, &self.log_key_file) {
-            (Some(method), Some(file)) => encrypted::data_key(method, file)?,
-            _ => None,
-        };
-        let masters = self
-            .master_keys
-            .iter()
-            .map(|url| encrypted::master_key(url));
-        Ok(Keys {
-            log,
-            masters: masters.collect::<Result<_, _>>()?,
-            snapshot: None,
-        })
-    }
-}
-
-/// What opens a snapshot that is encrypted, in BR's words.
-#[derive(Clone, Debug, Default, Args)]
-pub struct SnapshotKeyArgs {
-    /// Encryption method of the snapshot: `aes128-ctr`, `aes192-ctr` or `aes256-ctr`.
-    #[arg(
-        long = "crypter.method",
-        value_name = "METHOD",
-        requires = "snapshot_key_file",
-        hide_short_help = true
-    )]
-    snapshot_method: Option<String>,
-    /// File that contains the encryption key of the snapshot, in hex.
-    #[arg(
-        long = "crypter.key-file",
-        value_name = "FILE",
-        requires = "snapshot_method",
-        hide_short_help = true
-    )]
-    snapshot_key_file: Option<PathBuf>,
-}
-
-impl SnapshotKeyArgs {
-    /// Reads the key.
-    pub fn read(&self) -> Result<Keys, Failure> {
-        let snapshot = match (&self.snapshot_method, &self.snapshot_key_file) {
-            (Some(method), Some(file)) => encrypted::data_key(method, file)?,
-            _ => None,
-        };
-        Ok(Keys {
-            snapshot,
-            ..Keys::default()
         })
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use indicatif::ProgressBar;
+use pitr_encryption::Keys;
 use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
@@ -14,6 +15,7 @@ use pitr_operations::time::{self, Point};
 use pitr_operations::timeline::snapshot_head::wanted;
 
 use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_point};
+use super::key_args::SnapshotKeyArgs;
 use super::verify_scan::resolve_in_cluster;
 use super::{Outcome, output, progress};
 use crate::storage;
@@ -48,6 +50,8 @@ pub struct Args {
     #[arg(long, value_name = "MIB", default_value_t = 0)]
     ratelimit: u64,
     #[command(flatten)]
+    key: SnapshotKeyArgs,
+    #[command(flatten)]
     output: OutputArgs,
 }
 
@@ -55,6 +59,10 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let point = optional_point(args.at.as_deref())?;
     let wanted = args.ranges.sorted()?;
+    let keys = Keys {
+        data: args.key.read()?,
+        ..Keys::default()
+    };
     let (backend, clouds) = storage::for_stores(&args.storage.storage).await?;
     let cluster = args.pd.connect().await?;
     let at = match point {
@@ -68,6 +76,7 @@ pub async fn run(args: Args) -> Outcome {
         ranges: wanted,
         at,
         archive: None,
+        keys,
         rate_limit: Arc::new(AtomicU64::new(args.ratelimit << 20)),
         written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
     };

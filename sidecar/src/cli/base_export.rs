@@ -5,11 +5,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use indicatif::ProgressBar;
 use pitr_archive::Archive;
 use pitr_operations::failure::Exit;
-use pitr_operations::snapshot::snapshot_export::{Copied, Export, ExportedSnapshot};
+use pitr_operations::snapshot::snapshot_export::{
+    Copied, Export, ExportEncryption, ExportedSnapshot,
+};
 use pitr_operations::time;
 use pitr_operations::timeline::checkpoint_or;
 
 use super::args::{OutputArgs, StorageArgs, optional_point};
+use super::key_args::{KeyArgs, SnapshotKeyArgs};
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
 use crate::storage;
@@ -36,6 +39,13 @@ pub struct Args {
     #[arg(long, value_name = "URL")]
     to: String,
     #[command(flatten)]
+    keys: KeyArgs,
+    #[command(flatten)]
+    export_key: SnapshotKeyArgs,
+    /// Export an encrypted snapshot in plaintext. Otherwise, `--crypter.method` and `--crypter.key-file` must specify a key for the copy.
+    #[arg(long, conflicts_with = "snapshot_method", hide_short_help = true)]
+    decrypt: bool,
+    #[command(flatten)]
     room: RoomArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -45,7 +55,7 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let point = optional_point(args.at.as_deref())?;
     let archive = Archive::open(
-        storage::open_existing(&args.storage.storage)?,
+        args.keys.open_existing(&args.storage.storage)?,
         args.room.env(),
     )
     .await?;
@@ -57,6 +67,11 @@ pub async fn run(args: Args) -> Outcome {
         archive: archive.clone(),
         at,
         to: storage::open(&args.to)?,
+        encryption: match args.export_key.read()? {
+            Some(key) => ExportEncryption::Key(key),
+            None if args.decrypt => ExportEncryption::Plaintext,
+            None => ExportEncryption::Unspecified,
+        },
         temp_dir: args.room.temp_dir(),
         env: archive.env().clone(),
     };

@@ -7,8 +7,10 @@ use pitr_operations::snapshot::derived_snapshot::{self, MadeSnapshot};
 use pitr_operations::timeline::LogSource;
 use pitr_operations::timeline::When;
 use pitr_restore_worker::Progress;
+use pitr_storage::SharedStorage;
 
 use super::args::{OutputArgs, StorageArgs, optional_point};
+use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
 use crate::storage;
@@ -29,6 +31,8 @@ pub struct Args {
     #[command(flatten)]
     storage: StorageArgs,
     #[command(flatten)]
+    keys: KeyArgs,
+    #[command(flatten)]
     room: RoomArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -37,7 +41,7 @@ pub struct Args {
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
     make(
-        &args.storage.storage,
+        args.keys.open_existing(&args.storage.storage)?,
         args.at.as_deref(),
         &args.room,
         args.output,
@@ -45,15 +49,14 @@ pub async fn run(args: Args) -> Outcome {
     .await
 }
 
-/// Creates a snapshot from the archive at `url`, and prints the result.
+/// Creates a snapshot from an archive, and prints the result.
 pub(super) async fn make(
-    url: &str,
+    storage: SharedStorage,
     at: Option<&str>,
     room: &RoomArgs,
     format: OutputArgs,
 ) -> Outcome {
     let point = optional_point(at)?;
-    let storage = storage::open_existing(url)?;
     let temp_dir = room.temp_dir();
     let timeline = storage::timeline(storage, room.env(), temp_dir.clone()).await?;
     let source = LogSource::at(timeline, When::given(point));

@@ -72,6 +72,7 @@ pub async fn run(args: Args) -> Outcome {
 fn read(file: &Path) -> Result<(Config, Security), Failure> {
     let config = Config::load(file).map_err(|error| super::config::bad(file, &error))?;
     let security = config.security.load()?;
+    config.encryption.load(crate::storage::environment())?;
     Ok((config, security))
 }
 

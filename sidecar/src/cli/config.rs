@@ -59,6 +59,7 @@ pub(super) struct Shown {
 pub fn check(args: FileArgs) -> Outcome {
     let config = Config::load(&args.config).map_err(|error| bad(&args.config, &error))?;
     let security = config.security.load()?;
+    config.encryption.load(crate::storage::environment())?;
     let report = Checked {
         file: args.config.display().to_string(),
         warnings: findings::warnings(&config, &security),

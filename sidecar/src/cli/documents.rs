@@ -45,6 +45,11 @@ enum CreatedSnapshot {
 pub fn schemas() -> Vec<(&'static str, Schema)> {
     vec![
         ("archive-cat", schema::<archive::cat::Line>()),
+        ("archive-copy", schema::<pitr_copy::CopyReport>()),
+        (
+            "archive-repair",
+            schema::<pitr_copy::repair::RepairReport>(),
+        ),
         ("archive-find", schema::<archive::record::Record>()),
         ("archive-ls", schema::<archive::ls::Report>()),
         ("archive-stat", schema::<archive::stat::Report>()),
@@ -67,6 +72,9 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         ("get", schema::<get::Report>()),
         ("history", schema::<history::Version>()),
         ("keep", schema::<keep::Report>()),
+        ("key-add", schema::<super::key::Report>()),
+        ("key-list", schema::<super::key::Report>()),
+        ("key-remove", schema::<super::key::Report>()),
         ("release", schema::<keep::Report>()),
         ("log-compact", schema::<CompactReport>()),
         ("log-list", schema::<log_list::Report>()),

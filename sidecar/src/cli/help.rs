@@ -19,6 +19,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &[
             "log",
             "backup",
+            "key",
             "config",
             "operator",
             "diagnose",

@@ -6,10 +6,10 @@ use pitr_operations::failure::Exit;
 use pitr_operations::log::compact::{self, CompactReport};
 
 use super::args::{OutputArgs, StorageArgs};
+use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
 use crate::config::{ByteSize, Percent};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -34,6 +34,8 @@ pub struct Args {
     #[arg(long, value_name = "N", hide_short_help = true)]
     max_requests: Option<u32>,
     #[command(flatten)]
+    keys: KeyArgs,
+    #[command(flatten)]
     room: RoomArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -41,7 +43,7 @@ pub struct Args {
 
 /// Runs the verb. Given again after it was ended, it sorts the rest.
 pub async fn run(args: Args) -> Outcome {
-    let storage = storage::open_existing(&args.storage.storage)?;
+    let storage = args.keys.open_existing(&args.storage.storage)?;
     let archive = Archive::open(storage, args.room.env()).await?;
     let limits = Limits {
         cpu_percent: args.cpu_limit.map_or(0, Percent::get),

@@ -8,19 +8,21 @@ use pitr_operations::cluster::Cluster;
 use pitr_operations::cluster::raw_keys::RawKeys;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::log::already_running;
 use pitr_operations::log::notes::Note;
 use pitr_operations::log::start::{self, Request, Started};
+use pitr_operations::log::{self, already_running};
 use pitr_operations::preflight::{Exception, own_log_backup, prefix_overlap};
 use pitr_operations::ranges;
 use pitr_operations::snapshot::backup::{self, Progress, SnapshotReport};
 use pitr_operations::snapshot::due;
 use pitr_operations::status::check;
+use pitr_operations::storage::keys_of_task;
 use pitr_operations::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_end, optional_point};
+use super::key_args::KeyArgs;
 use super::{Outcome, backup_txn, output};
 
 const EXAMPLES: &str = "\
@@ -99,6 +101,8 @@ pub struct Args {
     )]
     ratelimit: u64,
     #[command(flatten)]
+    keys: KeyArgs,
+    #[command(flatten)]
     output: OutputArgs,
 }
 
@@ -146,6 +150,7 @@ pub async fn run(args: Args) -> Outcome {
     let wanted = args.ranges.sorted_or_everything()?;
     let start = optional_point(args.start_ts.as_deref())?;
     let end = optional_end(args.end_ts.as_deref())?;
+    let keys = args.keys.read()?;
     let cluster = args.pd.connect().await?;
     let source = match args.source {
         Some(source) => source,
@@ -164,6 +169,7 @@ pub async fn run(args: Args) -> Outcome {
         same_history: args.same_history,
         sends_credentials: args.send_credentials_to_tikv,
         metadata_urls: args.pd.metadata_urls(),
+        keys,
     };
     let mut started = match start::start(&cluster, request.clone()).await {
         Err(exists) if exists.code == Code::TaskExists && args.with_base => {
@@ -207,7 +213,9 @@ async fn snapshot(
     if request.sends_credentials {
         start::send_credentials(&clouds, &mut storage)?;
     }
+    let task = log::find_task(cluster, &request.task).await?;
     let request = backup::Request {
+        keys: keys_of_task(&task.info, &request.keys)?,
         storage,
         clouds,
         ranges: request.ranges,

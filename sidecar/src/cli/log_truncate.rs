@@ -7,6 +7,7 @@ use pitr_operations::time::local_now;
 use pitr_operations::timeline::checkpoint_or;
 
 use super::args::{OutputArgs, StorageArgs, point};
+use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
 use crate::storage;
@@ -39,6 +40,8 @@ pub struct Args {
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
+    keys: KeyArgs,
+    #[command(flatten)]
     room: RoomArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -47,7 +50,7 @@ pub struct Args {
 /// Runs the verb. Given again after it was ended, it goes on.
 pub async fn run(args: Args) -> Outcome {
     let until = args.until.as_deref().map(point).transpose()?;
-    let archive = storage::open_existing(&args.storage.storage)?;
+    let archive = args.keys.open_existing(&args.storage.storage)?;
     let timeline = storage::timeline(archive, args.room.env(), args.room.temp_dir()).await?;
     // Not from now: a log that was stopped would lose one more day each night.
     let end = timeline.info().log_max.unwrap_or_else(local_now);

@@ -23,6 +23,8 @@ mod help;
 mod history;
 mod interrupt;
 mod keep;
+mod key;
+mod key_args;
 mod log_compact;
 mod log_list;
 mod log_metadata;
@@ -104,7 +106,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Verb {
     /// Protect a cluster: log changes, take snapshots, apply retention.
-    Serve(serve::Args),
+    Serve(Box<serve::Args>),
     /// Show whether the cluster is protected, and what can be restored.
     Status(status::Args),
     /// Check the cluster, the storage and the configuration.
@@ -145,7 +147,10 @@ enum Verb {
     Keep(keep::Args),
     /// Remove a pin that `keep` created.
     Release(keep::ReleaseArgs),
-    /// Inspect the objects and records of an archive.
+    /// List and rotate the master keys of an encrypted archive.
+    #[command(subcommand)]
+    Key(key::Command),
+    /// Inspect, copy or repair an archive.
     #[command(subcommand)]
     Archive(archive::Verb),
     /// List JuiceFS volumes, and recover deleted files.
@@ -176,6 +181,7 @@ impl Verb {
         match self {
             Verb::Serve(args) => args.json,
             Verb::Operator(operator::Verb::Run(args)) => args.json,
+            Verb::Archive(archive::Verb::Copy(args)) => args.logs_json(),
             _ => false,
         }
     }
@@ -184,7 +190,7 @@ impl Verb {
 #[derive(Debug, Subcommand)]
 enum LogVerb {
     /// Start or continue a log.
-    Start(log_start::Args),
+    Start(Box<log_start::Args>),
     /// Pause a log. GC stays blocked at its checkpoint.
     Pause(log_pause::Args),
     /// Resume a paused log from its checkpoint.
@@ -216,7 +222,7 @@ enum ConfigVerb {
 #[derive(Debug, Subcommand)]
 enum BackupVerb {
     /// Take a snapshot of a running cluster, in the format of `br backup txn`.
-    Txn(backup_txn::Args),
+    Txn(Box<backup_txn::Args>),
     /// Change the rate limit of snapshots in progress.
     Ratelimit(backup_ratelimit::Args),
 }
@@ -224,11 +230,11 @@ enum BackupVerb {
 #[derive(Debug, Subcommand)]
 enum SnapshotVerb {
     /// Add a snapshot to an archive now.
-    Create(snapshot_create::Args),
+    Create(Box<snapshot_create::Args>),
     /// List the snapshots of an archive.
     List(snapshot_list::Args),
     /// Copy a snapshot out of an archive, for `br restore txn`.
-    Export(base_export::Args),
+    Export(Box<base_export::Args>),
 }
 
 #[derive(Debug, Subcommand)]
@@ -236,7 +242,7 @@ enum BaseVerb {
     /// Create a snapshot from the previous one and the log.
     Make(base_make::Args),
     /// Copy a snapshot out of an archive, for `br restore txn`.
-    Export(base_export::Args),
+    Export(Box<base_export::Args>),
 }
 
 #[derive(Debug, Subcommand)]
@@ -327,26 +333,26 @@ fn misused(error: &clap::Error) -> Failure {
 
 async fn dispatch(verb: Verb) -> Outcome {
     match verb {
-        Verb::Serve(args) => boxed(|| serve::run(args)).await,
-        Verb::Log(LogVerb::Start(args)) => interruptible(|| log_start::run(args)).await,
+        Verb::Serve(args) => boxed(|| serve::run(*args)).await,
+        Verb::Log(LogVerb::Start(args)) => interruptible(|| log_start::run(*args)).await,
         Verb::Log(LogVerb::Status(args)) => interruptible(|| log_status::run(args)).await,
         Verb::Log(LogVerb::Stop(args)) => interruptible(|| log_stop::run(args)).await,
         Verb::Log(LogVerb::Metadata(args)) => interruptible(|| log_metadata::run(args)).await,
         Verb::Log(LogVerb::Compact(args)) => interruptible(|| log_compact::run(args)).await,
         Verb::Log(LogVerb::Truncate(args)) => interruptible(|| log_truncate::run(args)).await,
-        Verb::Backup(BackupVerb::Txn(args)) => interruptible(|| backup_txn::run(args)).await,
+        Verb::Backup(BackupVerb::Txn(args)) => interruptible(|| backup_txn::run(*args)).await,
         Verb::Backup(BackupVerb::Ratelimit(args)) => {
             interruptible(|| backup_ratelimit::run(args)).await
         }
         Verb::Snapshot(SnapshotVerb::Create(args)) => {
-            interruptible(|| snapshot_create::run(args)).await
+            interruptible(|| snapshot_create::run(*args)).await
         }
         Verb::Base(BaseVerb::Make(args)) => interruptible(|| base_make::run(args)).await,
         Verb::Snapshot(SnapshotVerb::List(args)) => {
             interruptible(|| snapshot_list::run(args)).await
         }
         Verb::Snapshot(SnapshotVerb::Export(args)) | Verb::Base(BaseVerb::Export(args)) => {
-            interruptible(|| base_export::run(args)).await
+            interruptible(|| base_export::run(*args)).await
         }
         Verb::Restore(RestoreVerb::Txn(args)) => boxed(|| restore_txn::run(args)).await,
         Verb::Restore(RestoreVerb::Point(args)) => boxed(|| restore_point::run(*args)).await,
@@ -374,7 +380,8 @@ async fn dispatch(verb: Verb) -> Outcome {
         Verb::Gaps(args) => {
             interruptible(|| reading(args.storage.storage.clone(), gaps::run(args))).await
         }
-        Verb::Archive(verb) => interruptible(|| archive::run(verb)).await,
+        Verb::Archive(verb) => boxed(|| archive::run(verb)).await,
+        Verb::Key(command) => interruptible(|| key::run(command)).await,
         Verb::Volumes(args) => boxed(|| volumes::run(*args)).await,
         Verb::SpeedTest(args) => boxed(|| speed_test::run(args)).await,
         Verb::Status(args) => interruptible(|| status::run(args)).await,

@@ -14,7 +14,8 @@ use pitr_operations::timeline::{Begin, Policy, When};
 use pitr_restore_worker::Env;
 use pitr_volume::path::VolumePath;
 
-use super::args::{KeyArgs, SnapshotKeyArgs, StorageArgs};
+use super::args::StorageArgs;
+use super::key_args::{KeyArgs, SnapshotKeyArgs};
 use crate::config::ByteSize;
 use crate::storage;
 
@@ -69,15 +70,12 @@ impl PastArgs {
     /// The log up to a moment; up to its end if `None`.
     pub async fn source(&self, at: Option<Point>) -> Result<LogSource, Failure> {
         let env = Env::system(MemoryBudget::new(self.memory.get()));
-        let storage = self
-            .keys
-            .read()?
-            .open(storage::open_existing(&self.storage.storage)?);
+        let storage = self.keys.open_existing(&self.storage.storage)?;
         let timeline = storage::timeline(storage, env, self.options().temp_dir).await?;
         let base = match &self.base {
             Some(url) => {
                 let storage = storage::open_existing(url)?;
-                Some(base::open_with(&storage, "", &self.snapshot_keys.read()?).await?)
+                Some(base::open_alone(&storage, self.snapshot_keys.read()?.as_ref()).await?)
             }
             None => None,
         };

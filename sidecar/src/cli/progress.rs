@@ -14,6 +14,7 @@ const TURN: Duration = Duration::from_millis(200);
 const BYTES: &str = "{msg:10} [{bar:40}] {bytes}/{total_bytes} {bytes_per_sec} {elapsed}";
 const STEPS: &str = "{msg:10} [{bar:40}] {human_pos}/{human_len} {elapsed}, {eta} left";
 const COUNTER: &str = "{spinner} {human_pos} {msg} {per_sec} {elapsed}";
+const BYTE_COUNTER: &str = "{spinner} {bytes} {msg} {bytes_per_sec} {elapsed}";
 const SPINNER: &str = "{spinner} {msg} {elapsed}";
 
 /// Bytes done of bytes to do, with a message.
@@ -73,6 +74,11 @@ pub fn counter(what: &'static str) -> ProgressBar {
     turning(styled(ProgressBar::no_length(), COUNTER), what)
 }
 
+/// Bytes counted without knowing how many there are.
+pub fn byte_counter() -> ProgressBar {
+    turning(styled(ProgressBar::no_length(), BYTE_COUNTER), "")
+}
+
 /// Something that only takes its time.
 pub fn spinner(what: &'static str) -> ProgressBar {
     turning(styled(ProgressBar::no_length(), SPINNER), what)
@@ -103,7 +109,7 @@ mod tests {
 
     #[test]
     fn every_template_can_be_read() {
-        for template in [BYTES, STEPS, COUNTER, SPINNER] {
+        for template in [BYTES, STEPS, COUNTER, BYTE_COUNTER, SPINNER] {
             assert!(ProgressStyle::with_template(template).is_ok(), "{template}");
         }
     }

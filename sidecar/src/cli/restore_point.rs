@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pitr_budget::MemoryBudget;
+use pitr_format::cipher::DataKey;
 use pitr_operations::cluster::now_or_local;
 use pitr_operations::cluster::raw_keys::RawKeys;
 use pitr_operations::codes::Code;
-use pitr_operations::encrypted::Keys;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::foundation::failures::interrupted;
 use pitr_operations::restore::directory::{self, RestoredDirectory};
@@ -32,8 +32,9 @@ use pitr_storage::backend_of_url;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{KeyArgs, OutputArgs, PdArgs, SnapshotKeyArgs, StorageArgs, optional_point};
+use super::args::{OutputArgs, PdArgs, StorageArgs, optional_point};
 use super::interrupt::Interrupt;
+use super::key_args::{KeyArgs, SnapshotKeyArgs};
 use super::reading::reading_until;
 use super::restore_abort::{self, Aborted};
 use super::restore_display::{self, Lines};
@@ -187,13 +188,17 @@ impl WriteArgs {
     }
 
     /// How the stores reach the snapshot at this URL; `None` if its files have to be sent to them.
-    pub(super) async fn snapshot_access(&self, url: &str, keys: &Keys) -> Option<StoreAccess> {
+    pub(super) async fn snapshot_access(
+        &self,
+        url: &str,
+        key: Option<&DataKey>,
+    ) -> Option<StoreAccess> {
         if self.send_snapshot {
             return None;
         }
         let access = async {
             let (backend, clouds) = storage::for_stores(url).await?;
-            StoreAccess::new(backend, &clouds, keys.snapshot.as_ref())
+            StoreAccess::new(backend, &clouds, key)
         };
         let access: Result<_, Failure> = access.await;
         access
@@ -324,26 +329,35 @@ impl Args {
             ..self.write.options(self.temp_dir.as_ref())
         };
         let env = Env::system(MemoryBudget::new(self.memory.get()));
-        let archive = storage::open_existing(&self.storage.storage)?;
-        let keys = self.keys.read()?;
-        let timeline = storage::timeline(keys.open(archive), env, options.temp_dir.clone()).await?;
+        let archive = self.keys.open_existing(&self.storage.storage)?;
+        let timeline = storage::timeline(archive, env, options.temp_dir.clone()).await?;
         let now = match point {
             Some(Point::Ago(_)) => now_or_local(&self.pd.endpoints(), &self.pd.security()?).await,
             _ => time::local_now(),
         };
-        let (snapshot_url, keys) = match &self.base {
-            Some(url) => (url, self.snapshot_keys.read()?),
-            None => (&self.storage.storage, Keys::default()),
-        };
+        let key = self
+            .base
+            .as_ref()
+            .map(|_| self.snapshot_keys.read())
+            .transpose()?
+            .flatten();
         let base = match &self.base {
-            Some(url) => {
-                let storage = storage::open_existing(url)?;
-                Some(base::open_with(&storage, "", &keys).await?)
-            }
+            Some(url) => Some(base::open_alone(&storage::open_existing(url)?, key.as_ref()).await?),
             None => None,
         };
         if self.volume.is_none() && !self.dry_run && self.to.is_none() {
-            options.snapshot_access = self.write.snapshot_access(snapshot_url, &keys).await;
+            options.snapshot_access = match &self.base {
+                Some(url) => self.write.snapshot_access(url, key.as_ref()).await,
+                // Without the key, the restore either needs none or reports why there is none.
+                None => match base::data_key(timeline.archive()).await {
+                    Ok(key) => {
+                        self.write
+                            .snapshot_access(&self.storage.storage, key.as_ref())
+                            .await
+                    }
+                    Err(_) => None,
+                },
+            };
         }
         let source = LogSource {
             timeline,

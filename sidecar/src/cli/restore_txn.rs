@@ -15,8 +15,9 @@ use pitr_restore_worker::Env;
 use pitr_restore_worker::base::Base;
 
 use super::Outcome;
-use super::args::{OutputArgs, PdArgs, SnapshotKeyArgs, StorageArgs};
+use super::args::{OutputArgs, PdArgs, StorageArgs};
 use super::interrupt::Interrupt;
+use super::key_args::SnapshotKeyArgs;
 use super::restore_display::{self, Lines};
 use super::restore_point::{WriteArgs, result_text, target_of};
 use crate::config::ByteSize;
@@ -84,9 +85,9 @@ pub async fn run(args: Args) -> Outcome {
 impl Args {
     async fn open(&self) -> Result<(Base, Option<StoreAccess>), Failure> {
         let url = &self.storage.storage;
-        let (storage, keys) = (storage::open_existing(url)?, self.keys.read()?);
-        let base = base::open_with(&storage, "", &keys).await?;
-        Ok((base, self.write.snapshot_access(url, &keys).await))
+        let (storage, key) = (storage::open_existing(url)?, self.keys.read()?);
+        let base = base::open_alone(&storage, key.as_ref()).await?;
+        Ok((base, self.write.snapshot_access(url, key.as_ref()).await))
     }
 }
 

@@ -9,13 +9,15 @@ use tokio::sync::watch;
 
 use super::Outcome;
 use super::interrupt::Interrupt;
-use crate::config::{self, Config, Overrides};
+use super::key_args::{KeyArgs, or_environment};
+use crate::config::{self, Config, EncryptionConfig, Overrides};
 use crate::serve;
 
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --retention 7d
   tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --store-address STORE:20160
+  tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --master-key local:///etc/pitr.key --copy-to s3://OTHER/prod
   tikv-pitr serve --config /etc/tikv-pitr/tikv-pitr.toml
 
 Keep it running. With `-s` it starts or continues the log, takes snapshots, and tests a restore every day. Nothing is deleted without
@@ -40,6 +42,14 @@ pub struct Args {
     /// How far back the archive must be restorable, for example `7d`. Older data is deleted.
     #[arg(long, value_name = "DURATION")]
     retention: Option<String>,
+    /// Maintain a second copy of the archive in this storage.
+    #[arg(long, value_name = "URL")]
+    copy_to: Option<String>,
+    /// How far back the second copy must be restorable. Default: nothing is deleted from it.
+    #[arg(long, value_name = "DURATION", hide_short_help = true)]
+    copy_retention: Option<String>,
+    #[command(flatten)]
+    keys: KeyArgs,
     /// Give the TiKVs the storage credentials of this process, as BR does. They are stored in PD.
     #[arg(long)]
     send_credentials_to_tikv: bool,
@@ -102,6 +112,8 @@ impl Args {
         for (key, value) in [
             ("storage.url", self.storage),
             ("retention", self.retention),
+            ("copy.url", self.copy_to),
+            ("copy.retention", self.copy_retention),
             ("task-name", self.task_name),
             ("source", self.source),
             ("store-address", self.store_address),
@@ -129,7 +141,20 @@ impl Args {
 
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
-    let config = args.into_config()?;
+    let keys = args.keys.clone().into_config();
+    let mut config = args.into_config()?;
+    // The keys of the flags replace those of the file as a whole: a master key and a data key exclude each other.
+    let method = keys.method.clone().or(config.encryption.method.clone());
+    let keys = if keys.has_keys() {
+        keys
+    } else {
+        config.encryption
+    };
+    config.encryption = EncryptionConfig { method, ..keys };
+    // Otherwise the tasks name their keys.
+    if config.storage.url.is_some() {
+        config.encryption = or_environment(config.encryption);
+    }
     let (stop, stopped) = watch::channel(false);
     let mut interrupt = Interrupt::listen()?;
     let serving = serve::serve(config, stopped);

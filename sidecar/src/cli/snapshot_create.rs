@@ -12,9 +12,11 @@ use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::log;
 use pitr_operations::snapshot::backup::{Progress, Request};
 use pitr_operations::snapshot::due;
+use pitr_operations::storage::keys_of_task;
 use pitr_storage::Location;
 
 use super::args::{OutputArgs, PdArgs};
+use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
 use super::{Outcome, backup_txn, base_make};
 use crate::storage;
@@ -53,6 +55,8 @@ pub struct Args {
     #[arg(long, value_name = "MIB")]
     ratelimit: Option<u64>,
     #[command(flatten)]
+    keys: KeyArgs,
+    #[command(flatten)]
     room: RoomArgs,
     #[command(flatten)]
     output: OutputArgs,
@@ -62,7 +66,7 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     if let Some(url) = args.storage.as_deref().filter(|_| args.from_archive) {
         return Box::pin(base_make::make(
-            url,
+            args.keys.open_existing(url)?,
             args.at.as_deref(),
             &args.room,
             args.output,
@@ -73,6 +77,7 @@ pub async fn run(args: Args) -> Outcome {
     let task = choose_task(&cluster, &args).await?;
     let rate_limit = args.ratelimit.unwrap_or_default().saturating_mul(1 << 20);
     let request = Request {
+        keys: keys_of_task(&task.info, &args.keys.read()?)?,
         storage: task.info.storage.unwrap_or_default(),
         clouds: storage::environment(),
         ranges: task.ranges,

@@ -7,8 +7,8 @@ use pitr_operations::cluster::members::StoreStatus;
 use pitr_operations::cluster::task_state::{self, StateOnStore};
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::log::status::{self as log_status, TaskReport};
-use pitr_operations::status;
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
+use pitr_operations::status::{self, copies};
 use pitr_operations::status::{Report, Request, SidecarReport, WithoutPd};
 use pitr_operations::storage::quoted;
 use pitr_operations::timeline::archive_cost::StoredBytes;
@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use super::args::{OutputArgs, PdArgs};
 use super::{Outcome, estimate, output};
-use crate::storage::environment;
+use crate::storage::{copy_environment, environment};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -46,6 +46,12 @@ pub struct Args {
     /// Exit with code 21 if a task lags by more than this duration.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     max_lag: Option<Duration>,
+    /// Also read the second copy at this URL. A copy that `serve` maintains is always shown. May be repeated.
+    #[arg(long = "copy", value_name = "URL", hide_short_help = true)]
+    copies: Vec<String>,
+    /// Exit with code 21 if a second copy lags by more than this duration, or if there is none.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, hide_short_help = true)]
+    max_copy_lag: Option<Duration>,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -107,7 +113,14 @@ async fn look(args: &Args) -> Result<(Report, Option<Failure>), Failure> {
         max_lag: args.max_lag,
         clouds: environment(),
     };
-    status::look(&args.pd.connect().await?, &request).await
+    let (mut report, silent) = status::look(&args.pd.connect().await?, &request).await?;
+    for url in &args.copies {
+        let read =
+            copies::read(&copy_environment(), url, report.cluster_id, report.now.ts()).await?;
+        report.copies.retain(|recorded| recorded.copy != read.copy);
+        report.copies.push(read);
+    }
+    Ok((report, silent))
 }
 
 /// The page of the sidecar that was named, if PD is what does not answer.
@@ -138,6 +151,9 @@ async fn show_without_pd(args: &Args, failure: &Failure) -> Result<(), Failure> 
 
 fn judge(args: &Args, report: &Report, silent: Option<Failure>) -> Outcome {
     log_status::judge(&report.tasks, args.max_lag)?;
+    if let Some(limit) = args.max_copy_lag {
+        copies::judge(&report.copies, limit)?;
+    }
     match silent {
         Some(failure) if args.sidecar.is_some() => Err(failure),
         _ => report.protection.judge().map(|()| Exit::Ok),
@@ -170,6 +186,12 @@ fn text(report: &Report) -> String {
         }
     }
     lines.push(String::new());
+    lines.extend(
+        report
+            .copies
+            .iter()
+            .map(|copy| format!("copy:         {copy}")),
+    );
     lines.extend(report.stores.iter().map(|store| store_line(store, report)));
     lines.extend(report.sidecars.iter().map(sidecar_line));
     lines.push(format!("cluster:      {}", report.cluster_id));

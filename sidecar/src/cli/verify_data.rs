@@ -9,9 +9,9 @@ use pitr_restore_worker::Env;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{KeyArgs, OutputArgs, StorageArgs};
+use super::args::{OutputArgs, StorageArgs};
+use super::key_args::{KeyArgs, SnapshotKeyArgs};
 use super::{Outcome, output, progress};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -27,6 +27,8 @@ pub struct Args {
     storage: StorageArgs,
     #[command(flatten)]
     keys: KeyArgs,
+    #[command(flatten)]
+    snapshot_keys: SnapshotKeyArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -69,13 +71,19 @@ pub(super) struct Problem<'a> {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let storage = storage::open_existing(&args.storage.storage)?;
-    let storage = args.keys.read()?.open(storage);
+    let (storage, snapshot_key) = (
+        args.keys.open_existing(&args.storage.storage)?,
+        args.snapshot_keys.read()?,
+    );
     let bar = progress::spinner("reading and checking every object");
     let temp_dir = std::env::temp_dir();
-    let checking = data::check(storage, Env::default(), &temp_dir, |stage| {
-        bar.set_message(stage)
-    });
+    let checking = data::check_with_key(
+        storage,
+        snapshot_key.as_ref(),
+        Env::default(),
+        &temp_dir,
+        |stage| bar.set_message(stage),
+    );
     let checked = checking.await?;
     bar.finish_and_clear();
     let report = report(&checked);

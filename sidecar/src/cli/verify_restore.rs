@@ -13,7 +13,8 @@ use pitr_operations::timeline::{KeySelection, Timeline, When};
 use pitr_operations::verification::{self, Verified};
 use pitr_restore_worker::{Env, Progress};
 
-use super::args::{KeyArgs, OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_point};
+use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_point};
+use super::key_args::KeyArgs;
 use super::{Outcome, output, progress};
 use crate::config::ByteSize;
 use crate::storage;
@@ -101,10 +102,7 @@ impl RoomArgs {
 
 impl ArchiveArgs {
     async fn open(&self) -> Result<Timeline, Failure> {
-        let storage = self
-            .keys
-            .read()?
-            .open(storage::open_existing(&self.storage.storage)?);
+        let storage = self.keys.open_existing(&self.storage.storage)?;
         storage::timeline(storage, self.room.env(), self.room.temp_dir()).await
     }
 

@@ -13,6 +13,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, PdArgs};
+use super::key_args::KeyArgs;
 use super::reading::reading;
 use super::{
     Outcome, interruptible, output, progress, volumes_check, volumes_hide, volumes_recover,
@@ -52,6 +53,8 @@ pub struct Args {
     /// Count the keys of each volume. This reads all of its metadata.
     #[arg(long)]
     count: bool,
+    #[command(flatten)]
+    keys: KeyArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -115,7 +118,7 @@ async fn list(args: Args) -> Outcome {
 
 async fn of_archive(url: &str, args: &Args) -> Result<Vec<Volume>, Failure> {
     let timeline = storage::timeline(
-        storage::open_existing(url)?,
+        args.keys.open_existing(url)?,
         Env::default(),
         std::env::temp_dir(),
     )

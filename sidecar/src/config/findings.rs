@@ -25,6 +25,7 @@ const SIDECAR_KEYS: &[&str] = &[
 /// Keys that only a process uses which may be elected as coordinator.
 const COORDINATOR_KEYS: &[&str] = &[
     "retention",
+    "copy.url",
     "snapshot-interval",
     "snapshot-schedule",
     "base-make-after",
@@ -114,6 +115,10 @@ fn without_effect(config: &Config) -> Vec<String> {
                 "`storage.url` is not set",
             ),
             (
+                config.copy.url.is_none() && key.starts_with("copy."),
+                "`copy.url` is not set",
+            ),
+            (
                 !config.log_sorting.enable && key.starts_with("log-sorting."),
                 "`log-sorting.enable` is false",
             ),
@@ -137,6 +142,9 @@ fn without_effect(config: &Config) -> Vec<String> {
             ))
         })
         .collect();
+    if config.storage.url.is_none() && config.encryption.has_keys() {
+        found.push("`[encryption]` encrypts nothing, because `storage.url` is not set: `log start` decides whether its task is encrypted".to_owned());
+    }
     let makes_snapshots = !config.snapshot_interval.get().is_zero()
         || config.snapshot_schedule.is_some()
         || config.base_make_after.is_some();

@@ -49,6 +49,48 @@ pub const KEYS: &[KeyDoc] = &[
         doc: "Give the TiKVs the credentials that this process has for `storage.url`, as BR does. They are stored in PD. Without it, the TiKVs use their own credentials or those in the URL.",
     },
     KeyDoc {
+        key: "encryption.master-keys",
+        unit: "list of URLs",
+        default: None,
+        doc: "Encrypt the archive in `storage.url` with these master keys (`--master-key`): `local:///FILE`, `aws-kms:///KEY_ID?REGION=REGION` or `gcp-kms:///projects/PROJECT/locations/LOCATION/keyRings/RING/cryptoKeys/KEY`. Each of them opens the archive. If TiKV writes the log, every TiKV needs them too, a file at the same path. Default: the variable `TIKV_PITR_MASTER_KEY`.",
+    },
+    KeyDoc {
+        key: "encryption.data-key-file",
+        unit: "path",
+        default: None,
+        doc: "Encrypt with the plain data key in this file instead (`--log.crypter.key-file`). It cannot be rotated, and if TiKV writes the log it is stored in PD.",
+    },
+    KeyDoc {
+        key: "encryption.method",
+        unit: "aes128-ctr, aes192-ctr or aes256-ctr",
+        default: None,
+        doc: "Method of the data keys. Default: `aes256-ctr`.",
+    },
+    KeyDoc {
+        key: "copy.url",
+        unit: "URL",
+        default: None,
+        doc: "Maintain a second copy of the archive in this storage (`--copy-to`). The coordinator does it with up to an eighth of `memory-budget`. Variables such as `TIKV_PITR_COPY_AWS_ACCESS_KEY_ID` give it separate credentials. Use the same value on every sidecar.",
+    },
+    KeyDoc {
+        key: "copy.retention",
+        unit: "duration",
+        default: None,
+        doc: "How far back the copy must be restorable (`--copy-retention`); at least 1h. Without it, nothing is deleted from the copy.",
+    },
+    KeyDoc {
+        key: "copy.interval",
+        unit: "duration",
+        default: Some("1m"),
+        doc: "Pause between two passes of the copy; at least 1s.",
+    },
+    KeyDoc {
+        key: "copy.rate-limit",
+        unit: "size",
+        default: None,
+        doc: "Average bytes per second that are copied. Default: no limit.",
+    },
+    KeyDoc {
         key: "source",
         unit: "cdc or builtin",
         default: None,

@@ -1,7 +1,9 @@
 //! The configuration of `tikv-pitr serve`: one struct, defaults in one place, each key documented
 //! in [`KEYS`]. Read once at start by `cli::serve`; nothing else reads files or the environment.
 
+mod copy;
 pub mod effective;
+mod encryption;
 pub mod findings;
 mod keys;
 mod overrides;
@@ -20,10 +22,13 @@ use pitr_cluster::net::pd_address;
 use pitr_cluster::tasks::Task;
 use pitr_operations::Source;
 use pitr_operations::preflight::Exception;
+use pitr_operations::retention::period::MIN_PERIOD;
 use pitr_operations::time::Schedule;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use copy::CopyConfig;
+pub use encryption::EncryptionConfig;
 pub use keys::{KEYS, KeyDoc, help};
 pub use overrides::Overrides;
 pub use schema::schema;
@@ -36,6 +41,10 @@ const SNAPSHOTS_PER_RETENTION: u64 = 7;
 const DAY_SECS: u64 = 24 * 3600;
 /// The longest `snapshot-interval` that a protected archive gets by default.
 const MAX_DEFAULT_SNAPSHOT_INTERVAL_SECS: u64 = 7 * DAY_SECS;
+
+/// What a retention period must be.
+pub const RETENTION_RULE: &str =
+    "at least 1h (`m` is minutes; a week is `7d`). Omit it to delete nothing";
 
 /// What `serve` needs to know. Keys, units and defaults: [`KEYS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -139,6 +148,12 @@ pub struct Config {
     /// How storages of tasks are reached.
     #[serde(default)]
     pub storage: StorageConfig,
+    /// What encrypts the archive in `storage.url`.
+    #[serde(default)]
+    pub encryption: EncryptionConfig,
+    /// The second copy of that archive.
+    #[serde(default)]
+    pub copy: CopyConfig,
     #[serde(skip)]
     derived: DerivedIntervals,
 }
@@ -294,9 +309,9 @@ pub enum ConfigError {
     /// Not TOML, a wrong type, or a key that is needed is missing.
     #[error("{0}")]
     Syntax(String),
-    /// `storage.url` is not a storage. The text has no credentials.
-    #[error("`storage.url`: {0}")]
-    Storage(String),
+    /// The value of a key is not a storage. The text has no credentials.
+    #[error("`{0}`: {1}")]
+    Storage(&'static str, String),
     /// A value outside of what the key allows.
     #[error("`{key}` = {value}: {rule}")]
     Value {
@@ -469,16 +484,16 @@ impl Config {
 
     fn check_protection(&self) -> Result<(), ConfigError> {
         if let Some(url) = &self.storage.url {
-            url.check()?;
+            url.check("storage.url")?;
         }
+        self.copy.check(self.storage.url.as_ref())?;
         let Some(period) = self.retention else {
             return Ok(());
         };
         let rule = if self.storage.url.is_none() {
             "needs `storage.url` (`-s`), which names the archive to delete from"
-        } else if period < Span::from_secs(3600) {
-            // `7m` is more likely a mistake for months or days than a wish.
-            "at least 1h (`m` is minutes; a week is `7d`). Omit it to delete nothing"
+        } else if period.get() < MIN_PERIOD {
+            RETENTION_RULE
         } else {
             return Ok(());
         };
@@ -776,6 +791,14 @@ mod tests {
         config.storage.url = Some("local:///backup".to_owned().into());
         config.task_name = Some("daily".to_owned());
         config.retention = Some(Span::from_secs(DAY_SECS));
+        config.copy.url = Some("local:///copy".to_owned().into());
+        config.copy.retention = config.retention;
+        config.copy.rate_limit = Some("1MiB".parse().unwrap());
+        config.encryption = EncryptionConfig {
+            master_keys: vec!["local:///key".to_owned().into()],
+            data_key_file: Some("/key".into()),
+            method: Some("aes256-ctr".to_owned()),
+        };
         let written = toml::Table::try_from(&config).unwrap();
         let mut found = Vec::new();
         keys::walk(&written, "", &mut |key, _| found.push(key.to_owned()));

@@ -1,4 +1,4 @@
-//! `storage.url`, which may contain credentials and is therefore never shown as it was given.
+//! The URL of a storage, which may contain credentials and is therefore never shown as it was given.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -21,11 +21,11 @@ impl StorageUrl {
         &self.0
     }
 
-    pub(super) fn check(&self) -> Result<(), ConfigError> {
+    pub(super) fn check(&self, key: &'static str) -> Result<(), ConfigError> {
         let parsed = Location::parse(&self.0).and_then(|location| location.to_backend());
         parsed
             .map(drop)
-            .map_err(|error| ConfigError::Storage(error.to_string()))
+            .map_err(|error| ConfigError::Storage(key, error.to_string()))
     }
 
     pub(super) fn is_storage_of(&self, task: &Task) -> bool {

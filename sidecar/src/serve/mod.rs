@@ -8,7 +8,7 @@
 //! ├─ supervisor      follows the task registry, with one runner per task
 //! │  └─ capture      the change stream of the store → observer → archive
 //! ├─ coordination    the coordinator, if this process is elected
-//! ├─ jobs            snapshots, retention, verification, sorting, index
+//! ├─ jobs            snapshots, retention, verification, sorting, index, the second copy
 //! └─ reporting       status page and metrics
 //! ```
 //!
@@ -57,7 +57,7 @@ pub type OpenStorage =
 
 /// Runs the sidecar until `stop` turns true (or its sender is gone).
 pub async fn serve(config: Config, stop: watch::Receiver<bool>) -> Result<(), Failure> {
-    let open_storage = storage::opener(&config.storage);
+    let open_storage = storage::opener(&config);
     serve_with(config, stop, open_storage).await
 }
 
@@ -68,6 +68,7 @@ pub async fn serve_with(
     open_storage: OpenStorage,
 ) -> Result<(), Failure> {
     let security = config.security.load()?;
+    config.encryption.load(storage::environment())?;
     let reports = Reports::new(&config, &security)?;
     let (end, ending) = watch::channel(*stop.borrow());
     let mut service = Box::pin(run_service(

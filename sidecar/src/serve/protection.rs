@@ -1,7 +1,9 @@
 //! Starts or continues the log in `storage.url`, once per process: a log that is stopped later stays stopped. Its snapshots, retention and
 //! verification are [jobs](super::jobs).
 
+use pitr_cluster::tasks::Task;
 use pitr_cluster::tls::Security;
+use pitr_encryption::{Keys, rotation};
 use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
@@ -49,7 +51,7 @@ pub(super) async fn start_log(
 async fn register(config: &Config, url: &StorageUrl, security: &Security) -> Result<(), Failure> {
     let cluster = &Cluster::connect(&config.pd_endpoints, security).await?;
     let (tasks, _) = cluster.tasks.list().await?;
-    let mut request = new_log(config, url);
+    let mut request = new_log(config, url)?;
     let Some(running) = tasks.into_iter().find(|task| config.protects(task)) else {
         let archive = request
             .clouds
@@ -79,6 +81,9 @@ async fn register(config: &Config, url: &StorageUrl, security: &Security) -> Res
                 running.name
             )));
     }
+    if !request.keys.is_empty() {
+        check_keys(config, &running, &request.keys).await?;
+    }
     warn_of_ranges(&running.name, &running.ranges);
     if config.task_name.is_some() && request.task != running.name {
         tracing::warn!(
@@ -104,6 +109,19 @@ async fn register(config: &Config, url: &StorageUrl, security: &Security) -> Res
     Ok(())
 }
 
+/// Fails unless the configured keys protect what a running task writes: the user would rely on a key that opens nothing.
+async fn check_keys(config: &Config, task: &Task, keys: &Keys) -> Result<(), Failure> {
+    if !task.is_encrypted() {
+        return Err(Failure::new(Code::TaskExists, format!("task {:?} writes to this storage without encryption", task.name))
+            .effect("`serve` does not run, because it was configured to encrypt")
+            .action(format!(
+                "run `tikv-pitr log stop -u PD:2379 --task-name {}`, then start `serve` again, which continues the archive with encryption",
+                task.name
+            )));
+    }
+    Ok(rotation::check(&storage::opener(config)(&task.info)?, keys).await?)
+}
+
 fn warn_of_ranges(task: &str, logged: &[RawRange]) {
     if logged != [ranges::everything()] {
         tracing::warn!(
@@ -114,21 +132,23 @@ fn warn_of_ranges(task: &str, logged: &[RawRange]) {
     }
 }
 
-fn new_log(config: &Config, url: &StorageUrl) -> Request {
+fn new_log(config: &Config, url: &StorageUrl) -> Result<Request, Failure> {
     let security = &config.security;
     let certificates = [&security.ca_path, &security.cert_path, &security.key_path];
     let parameters = ["ca", "cert", "key"]
         .into_iter()
         .zip(certificates)
         .filter_map(|(name, file)| Some((name, file.as_ref()?.display().to_string())));
-    Request {
+    let clouds = storage::environment_of(&config.storage);
+    Ok(Request {
         task: config
             .task_name
             .as_deref()
             .unwrap_or(DEFAULT_TASK)
             .to_owned(),
         storage_url: url.with_credentials().to_owned(),
-        clouds: storage::environment_of(&config.storage),
+        keys: config.encryption.load(clouds.clone())?,
+        clouds,
         start: None,
         end: None,
         ranges: vec![ranges::everything()],
@@ -138,7 +158,7 @@ fn new_log(config: &Config, url: &StorageUrl) -> Request {
         same_history: false,
         sends_credentials: config.storage.send_credentials_to_tikv,
         metadata_urls: juicefs::MetadataUrls::new(&config.pd_endpoints, parameters.collect()),
-    }
+    })
 }
 
 /// The advice of a refused start may name flags that only `log start` has.

@@ -357,7 +357,14 @@ fn a_log_that_begins_in_the_past_is_refused_while_a_stranger_raises_checkpoints(
     let checked = Client::of(&cluster).ask(async |_| {
         let connected =
             pitr_operations::cluster::Cluster::connect(&cluster.pds(), &cluster.security()).await?;
-        pitr_operations::log::restart::check(&connected, "t", &url, &Default::default()).await
+        pitr_operations::log::restart::check(
+            &connected,
+            "t",
+            &url,
+            &Default::default(),
+            Default::default(),
+        )
+        .await
     });
     assert_eq!(checked.unwrap_err().code.to_string(), "PITR1114");
     cluster

@@ -114,7 +114,7 @@ fn an_encrypted_log_is_not_written_again_in_plaintext() {
         backup_schema_version: backup_meta::SCHEMA_VERSION,
     });
     fs::write(archive.dir().join(object_name::BACKUP_META), head).unwrap();
-    compact(&url).fails_with(11, &["PITR1313", "the log is encrypted"]);
+    compact(&url).fails_with(11, &["PITR1408", "the archive is encrypted"]);
     assert!(parts(archive.dir()).is_empty());
 
     let probe = start_probe::encode(&StartProbe {

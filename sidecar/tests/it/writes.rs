@@ -39,7 +39,8 @@ const READS: [&str; 19] = [
 ];
 
 /// Lines of the source that belong to another condition than those that are made here.
-const ELSEWHERE: [(&str, &str); 7] = [
+const ELSEWHERE: [(&str, &str); 8] = [
+    ("/tikv-pitr/v1/copy/", "a second copy (`second_copies`)"),
     (
         "/tikv-pitr/v1/store-counters/",
         "a coordinator that has claimed the archive (`unlogged_changes`)",

@@ -210,19 +210,14 @@ pub(super) fn history(
     access: &CloudAccess,
 ) -> object_store::Result<Connected> {
     let network = network_of(place, access);
-    let plain = Connector {
-        inner: Arc::new(ReqwestConnector::default()),
-        network: network.clone(),
-        protocol: Protocol::Other,
-    };
-    let client = |endpoint: &str| client_for(&plain, endpoint, &access.options);
+    let client = |endpoint: &str| plain_client(endpoint, &network, &access.options);
     match &place.backend {
         Backend::S3(s3) => {
             let connector = s3_connector(s3, access, network.clone());
             Ok(Connected {
                 client: client_for(&connector, &s3.endpoint, &access.options)?,
                 service: Box::new(S3Bucket {
-                    store: aws(s3, access, network)?,
+                    store: aws(s3, access, network.clone())?,
                     region: region_of(s3, access).to_owned(),
                 }),
             })
@@ -235,7 +230,7 @@ pub(super) fn history(
             Ok(Connected {
                 client: client(endpoint)?,
                 service: Box::new(GoogleBucket {
-                    credentials: google(gcs, access, network)?.credentials().clone(),
+                    credentials: google(gcs, access, network.clone())?.credentials().clone(),
                     endpoint: endpoint.to_owned(),
                     bucket: gcs.bucket.clone(),
                 }),
@@ -250,7 +245,7 @@ pub(super) fn history(
             Ok(Connected {
                 client: client(&endpoint)?,
                 service: Box::new(AzureContainer {
-                    credentials: microsoft(azure, access, network)?
+                    credentials: microsoft(azure, access, network.clone())?
                         .build()?
                         .credentials()
                         .clone(),
@@ -264,7 +259,25 @@ pub(super) fn history(
     }
 }
 
-fn aws(s3: &S3, access: &CloudAccess, network: Network) -> object_store::Result<AmazonS3> {
+/// A client that neither signs requests nor interprets answers.
+pub(super) fn plain_client(
+    endpoint: &str,
+    network: &Network,
+    options: &CloudOptions,
+) -> object_store::Result<HttpClient> {
+    let plain = Connector {
+        inner: Arc::new(ReqwestConnector::default()),
+        network: network.clone(),
+        protocol: Protocol::Other,
+    };
+    client_for(&plain, endpoint, options)
+}
+
+pub(super) fn aws(
+    s3: &S3,
+    access: &CloudAccess,
+    network: Network,
+) -> object_store::Result<AmazonS3> {
     let connector = s3_connector(s3, access, network);
     let store = aws_builder(s3, access, &connector)?.build()?;
     if let Protocol::S3(signs) = &connector.protocol {
@@ -448,7 +461,7 @@ fn s3_host(s3: &S3, region: &str) -> String {
     endpoint.replacen("://", &format!("://{}.", s3.bucket), 1)
 }
 
-fn google(
+pub(super) fn google(
     gcs: &Gcs,
     access: &CloudAccess,
     network: Network,

@@ -27,6 +27,8 @@ mod guessed_region;
 #[cfg(feature = "cloud")]
 mod http_client;
 #[cfg(feature = "cloud")]
+mod kms;
+#[cfg(feature = "cloud")]
 mod lender;
 #[cfg(feature = "cloud")]
 mod listing;
@@ -59,6 +61,8 @@ use pitr_proto::backup::storage_backend::Backend;
 
 pub use crate::redact::Secret;
 pub use access::{AwsIdentity, AzureIdentity, CloudAccess, GoogleIdentity, Token};
+#[cfg(feature = "cloud")]
+pub use kms::{Kms, KmsError};
 pub use network::{Network, Proxies};
 #[cfg(feature = "cloud")]
 pub use object_history::{ListedObject, ObjectHistory, Retention, Visibility};

@@ -10,23 +10,35 @@ use std::path::{Path, PathBuf};
 /// The defaults that a storage inherits on purpose.
 const INHERITED_DEFAULTS: &[(&str, &[&str])] = &[
     // Backends. Only a directory has leftovers, and only a cloud can list folders or pages without visiting every object.
-    ("CloudStorage", &["remove_leftovers"]),
+    ("CloudStorage", &["keys", "remove_leftovers"]),
     (
         "GeneratedStorage",
-        &["folders", "list_after", "remove_leftovers"],
+        &["folders", "keys", "list_after", "remove_leftovers"],
     ),
-    ("LocalStorage", &["folders"]),
+    ("LocalStorage", &["folders", "keys"]),
     (
         "MemoryStorage",
-        &["folders", "list_after", "remove_leftovers"],
+        &["folders", "keys", "list_after", "remove_leftovers"],
     ),
     (
         "ModelStorage",
-        &["folders", "list_after", "remove_leftovers", "replace"],
+        &[
+            "folders",
+            "keys",
+            "list_after",
+            "remove_leftovers",
+            "replace",
+        ],
     ),
     (
         "SimStorage",
-        &["folders", "list_after", "list_versions", "remove_leftovers"],
+        &[
+            "folders",
+            "keys",
+            "list_after",
+            "list_versions",
+            "remove_leftovers",
+        ],
     ),
     // Wrappers. The default of `folders` is slower but correct, and only the operator calls it, on a backend.
     ("EarlierIdentity", &["folders"]),
@@ -34,9 +46,9 @@ const INHERITED_DEFAULTS: &[(&str, &[&str])] = &[
     ("SlowCallReporter", &["folders"]),
     // Only `speed-test` calls `remove_leftovers`, and never through these.
     ("ChangedStorage", &["folders", "remove_leftovers"]),
-    ("Decrypted", &["folders", "remove_leftovers"]),
-    ("SimArchive", &["folders", "remove_leftovers"]),
-    ("TestLog", &["folders", "remove_leftovers"]),
+    // No test encrypts through these.
+    ("SimArchive", &["folders", "keys", "remove_leftovers"]),
+    ("TestLog", &["folders", "keys", "remove_leftovers"]),
 ];
 
 fn workspace_root() -> &'static Path {

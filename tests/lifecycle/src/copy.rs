@@ -51,6 +51,7 @@ impl World {
             .unwrap();
         self.tikv.stop_task();
         (self.writer, self.claim) = (None, short_name(&claim.number));
+        self.copy_history.has_forked = true;
         self.original = Some(Original {
             model: self.model.clone(),
             unflushed: self.unflushed.clone(),
@@ -151,7 +152,7 @@ impl World {
     fn return_to(&mut self, original: Original, log_state: LogState) {
         // Holds are those of the archive.
         let holds = std::mem::take(&mut self.model.holds);
-        self.model = original.model;
+        self.copy_history.of_clone = Some(std::mem::replace(&mut self.model, original.model));
         self.model.holds = holds;
         self.unflushed = original.unflushed;
         self.elsewhere.truncate(original.snapshots_elsewhere);

@@ -4,7 +4,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::steps::{
-    Change, Command, Harm, Reader, Request, RequestedTime, Sealing, Sequence, Setup, Step, Time,
+    Change, Command, CopyPass, Harm, Reader, Request, RequestedTime, Sealing, Sequence, Setup,
+    Step, Time,
 };
 
 /// One of so many seeds restores into a cluster, which costs as much as many other sequences.
@@ -14,12 +15,14 @@ impl Sequence {
     /// The same seed gives the same sequence.
     pub fn of_seed(seed: u64) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let setup = Setup {
+        let mut setup = Setup {
             has_older_data: rng.random_bool(0.6),
             is_begun_by_released: rng.random_bool(0.25),
             is_written_by_tikv: seed % 8 >= 6,
             has_target_cluster: seed % SEEDS_PER_CLUSTER == 1,
+            is_encrypted: seed.is_multiple_of(5),
         };
+        setup.is_begun_by_released &= !setup.is_encrypted;
         let mut steps = Vec::new();
         if setup.has_older_data && rng.random_bool(0.8) {
             steps.push(Step::Snapshot);
@@ -36,7 +39,39 @@ impl Sequence {
             steps.extend(copy_episode(rng));
         }
         steps.extend(trouble(rng, last));
+        if setup.is_encrypted && rng.random() {
+            steps.insert(rng.random_range(0..steps.len()), Step::RotateKey);
+        }
+        if seed.is_multiple_of(3) {
+            add_second_copy(rng, &mut steps);
+        }
         Sequence { setup, steps }
+    }
+}
+
+/// Passes of a second copy at any places, and a last one at the end.
+fn add_second_copy(rng: &mut StdRng, steps: &mut Vec<Step>) {
+    for _ in 0..rng.random_range(1..4) {
+        let step = match rng.random_range(0..16) {
+            0 => Step::CopyArchive(CopyPass::CutEverywhere),
+            1..4 => Step::CopyArchive(CopyPass::Killed(rng.random_range(0..24))),
+            4..8 => Step::CopyArchive(CopyPass::Overtaken(
+                rng.random_range(0..24),
+                truncation(rng),
+            )),
+            8 => Step::CopyArchive(CopyPass::Overtaken(rng.random_range(0..24), command(rng))),
+            9 => Step::CopyArchive(CopyPass::WithLag),
+            10 => Step::RetainCopy(time(rng)),
+            _ => Step::CopyArchive(CopyPass::Whole),
+        };
+        steps.insert(rng.random_range(0..=steps.len()), step);
+    }
+    if rng.random() {
+        steps.push(Step::RepairFromCopy);
+    }
+    steps.push(Step::CopyArchive(CopyPass::Whole));
+    if rng.random_bool(0.2) {
+        steps.push(Step::RetainCopy(time(rng)));
     }
 }
 

@@ -9,11 +9,13 @@
 mod cluster;
 mod commands;
 mod copy;
+mod encryption;
 mod faults;
 mod generate;
 pub mod model;
 mod process;
 mod readers;
+mod second_copy;
 mod snapshot;
 mod source;
 pub mod steps;
@@ -40,6 +42,10 @@ pub enum Invariant {
     AdviceWorks,
     /// Nothing hangs.
     NothingHangs,
+    /// No object of an encrypted archive contains a value.
+    NothingIsInPlaintext,
+    /// The second copy only reads its source, overwrites nothing, and catches up with a source that is intact.
+    CopyOnlyAdds,
 }
 
 /// An invariant that does not hold.

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use pitr_env::Random;
+use pitr_format::cipher::DataKey;
 use pitr_format::digest::Crc64Xor;
 use pitr_format::object_name::SNAPSHOT_HEAD;
 use pitr_format::snapshot_meta::SnapshotMeta;
@@ -27,14 +28,15 @@ pub type Version = (Vec<u8>, Ts, Vec<u8>);
 /// Writes everything but the list of the files, and returns that.
 pub fn write_files(
     factory: &dyn SstFactory,
-    storage: &ModelStorage,
-    folder: &str,
+    (storage, folder, key): (&ModelStorage, &str, Option<&DataKey>),
     at: Ts,
     versions: &[Version],
     random: &dyn Random,
     temp_dir: &Path,
 ) -> SnapshotMeta {
-    let head = serde_json::to_vec(&Head::new(CLUSTER_ID, at, &[ranges::everything()])).unwrap();
+    let mut head = Head::new(CLUSTER_ID, at, &[ranges::everything()]);
+    head.key_id = key.map(DataKey::id);
+    let head = serde_json::to_vec(&head).unwrap();
     storage
         .contents()
         .set(&format!("{folder}{SNAPSHOT_HEAD}"), head.into());
@@ -62,7 +64,11 @@ pub fn write_files(
             for entry in entries {
                 writer.put(&entry.key, &entry.value).unwrap();
             }
-            let bytes = std::fs::read(writer.finish().unwrap().path).unwrap();
+            let mut bytes = std::fs::read(writer.finish().unwrap().path).unwrap();
+            if let Some(key) = key {
+                file.cipher_iv = random.uuid().as_bytes().to_vec().into();
+                key.apply(&file.cipher_iv, 0, &mut bytes).unwrap();
+            }
             let name = format!("1/{region}_{cf}.sst");
             files.push(File {
                 sha256: Sha256::digest(&bytes).to_vec().into(),

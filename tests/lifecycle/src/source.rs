@@ -56,7 +56,7 @@ impl World {
         {
             return;
         }
-        let short = self.now_ms.to_string().into_bytes();
+        let short = self.planted(self.now_ms.to_string().as_bytes());
         let value = match number / 32 {
             0 => None,
             1 => Some(short.repeat(30)),
@@ -86,6 +86,9 @@ impl World {
         if self.writer.is_none() && !reached.is_ok_and(|reached| reached <= self.checkpoint) {
             return;
         }
+        let Ok(keys) = self.write_keys().await else {
+            return;
+        };
         let now = self.tick();
         let resolved = self
             .unflushed
@@ -100,7 +103,15 @@ impl World {
             let mut writer = match self.writer.take() {
                 Some(writer) => writer,
                 None => {
-                    Writer::start(&process, self.shared(), all, self.checkpoint, self.claim).await?
+                    Writer::start(
+                        &process,
+                        self.shared(),
+                        all,
+                        self.checkpoint,
+                        self.claim,
+                        keys.map(|keys| keys.slices),
+                    )
+                    .await?
                 }
             };
             writer
@@ -145,19 +156,31 @@ impl World {
         let Ok(timeline) = self.timeline(self.shared()).await else {
             return;
         };
-        let folder = snapshot_folders::of_whole(at);
+        let Ok(keys) = self.write_keys().await else {
+            return;
+        };
+        let (folder, key) = (
+            snapshot_folders::of_whole(at),
+            keys.map(|keys| keys.snapshots),
+        );
         let meta = write_files(
             self.tables.writer.as_ref(),
-            &self.storage,
-            &folder,
+            (&self.storage, &folder, key.as_ref()),
             at,
             &versions,
             &*self.process,
             &self.temp_dir(),
         );
         let read_until = self.tick();
-        let _ = catalog::publish_snapshot(timeline.archive(), &folder, &meta, read_until, "model")
-            .await;
+        let _ = catalog::publish_snapshot(
+            timeline.archive(),
+            &folder,
+            &meta,
+            read_until,
+            "model",
+            key.as_ref(),
+        )
+        .await;
     }
 
     pub(crate) async fn snapshot_elsewhere(&mut self) {
@@ -165,15 +188,14 @@ impl World {
         let versions: Vec<_> = self.model.versions_at(at).collect();
         let meta = write_files(
             self.tables.writer.as_ref(),
-            &storage,
-            "",
+            (&storage, "", None),
             at,
             &versions,
             &*self.process,
             &self.temp_dir(),
         );
         let shared: SharedStorage = storage.clone();
-        snapshot_folders::publish(&shared, "", &meta, "model")
+        snapshot_folders::publish(&shared, "", &meta, "model", None)
             .await
             .unwrap();
         self.elsewhere.push((at, storage));

@@ -11,6 +11,8 @@ pub struct Setup {
     pub is_written_by_tikv: bool,
     /// The target of restores is a cluster instead of a directory.
     pub has_target_cluster: bool,
+    /// The log is started with a master key.
+    pub is_encrypted: bool,
 }
 
 /// One of the times at which something has happened.
@@ -113,6 +115,21 @@ pub enum Sealing {
     AfterLoss,
 }
 
+/// How a pass of `archive copy` goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyPass {
+    /// It runs to its end.
+    Whole,
+    /// The same, and the copy is checked as it was after each of its objects.
+    CutEverywhere,
+    /// It is killed at one of its changes of the copy.
+    Killed(u8),
+    /// It waits at one of them, while a command runs in the source.
+    Overtaken(u8, Command),
+    /// Listings of the source lack its newest objects.
+    WithLag,
+}
+
 /// See the module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -172,6 +189,14 @@ pub enum Step {
     DamageCache(u16),
     /// Every harmed object comes back from a copy.
     Repair,
+    /// `archive copy`.
+    CopyArchive(CopyPass),
+    /// The retention of that second copy, for a period that begins at this time.
+    RetainCopy(Time),
+    /// `archive repair` from it.
+    RepairFromCopy,
+    /// `key add` and `key remove`, unless the archive is not encrypted. The old key is then no longer used for the archive.
+    RotateKey,
 }
 
 /// A setup and its steps.

@@ -57,6 +57,8 @@ pub struct Contents {
     pub drops_catalog: bool,
     /// The read of a lost object is never answered.
     pub hangs_on_lost: bool,
+    /// If set, the objects after each change.
+    pub states: Option<Vec<BTreeMap<String, Object>>>,
 }
 
 impl Contents {
@@ -72,6 +74,12 @@ impl Contents {
                 older,
             },
         );
+    }
+
+    fn record_state(&mut self) {
+        if let Some(states) = &mut self.states {
+            states.push(self.objects.clone());
+        }
     }
 
     /// Replaces an object by wrong content, or removes it.
@@ -98,6 +106,7 @@ pub struct ModelStorage {
     name: u64,
     contents: Mutex<Contents>,
     killed: Notify,
+    revived: Notify,
 }
 
 impl ModelStorage {
@@ -111,6 +120,7 @@ impl ModelStorage {
             name,
             contents: Mutex::new(contents),
             killed: Notify::new(),
+            revived: Notify::new(),
         })
     }
 
@@ -129,6 +139,12 @@ impl ModelStorage {
         self.killed.notified().await;
     }
 
+    /// Lets a process continue that has reached [`Contents::kill`], as if it had only been slow.
+    pub fn revive(&self) {
+        self.contents().kill = None;
+        self.revived.notify_waiters();
+    }
+
     async fn receive(&self) {
         self.contents().requests += 1;
         if self.contents().yields {
@@ -136,7 +152,7 @@ impl ModelStorage {
         }
     }
 
-    /// Never returns if the process is killed at this request.
+    /// Does not return if the process is killed at this request, unless it is revived.
     async fn survive(&self, is_change: bool) {
         let is_killed = match (&mut self.contents().kill, is_change) {
             (Some(Kill::AfterChanges(left)), true) | (Some(Kill::AfterRangeReads(left)), false) => {
@@ -148,7 +164,7 @@ impl ModelStorage {
         };
         if is_killed {
             self.killed.notify_waiters();
-            pending::<()>().await;
+            self.revived.notified().await;
         }
     }
 
@@ -165,6 +181,7 @@ impl ModelStorage {
                 contents.objects.get_mut(path).unwrap().older = Some(right);
             }
         }
+        contents.record_state();
         Ok(())
     }
 
@@ -253,6 +270,7 @@ impl Storage for ModelStorage {
         let mut contents = self.contents();
         contents.objects.remove(path);
         contents.harmed.remove(path);
+        contents.record_state();
         Ok(())
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use pitr_encryption::{Keys, rotation};
 use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::start_probe::StartProbe;
 use pitr_format::{Ts, claim};
@@ -23,6 +24,7 @@ use crate::cluster::ClusterTarget;
 use crate::copy::{LogState, Original, claim_of};
 use crate::model::Model;
 use crate::process::Process;
+use crate::second_copy::CopyHistory;
 use crate::source::{KEYS, Unflushed};
 use crate::steps::{Sealing, Setup, Step, Time};
 use crate::storage::ModelStorage;
@@ -50,6 +52,13 @@ pub struct World {
     pub checkpoint: Ts,
     /// The storages of snapshots outside of the archive, by time.
     pub elsewhere: Vec<(Ts, Arc<ModelStorage>)>,
+    /// What `archive copy` writes.
+    pub second_copy: Arc<ModelStorage>,
+    pub(crate) copy_history: CopyHistory,
+    /// What commands are given; nothing unless the archive is encrypted.
+    pub(crate) keys: Keys,
+    /// How many master keys there have been.
+    pub(crate) key_count: u8,
     pub(crate) bug: Option<Bug>,
     pub(crate) process: Arc<Process>,
     /// The times at which something has happened, ascending.
@@ -105,6 +114,10 @@ impl World {
             start,
             checkpoint: start,
             elsewhere: Vec::new(),
+            second_copy: ModelStorage::new(),
+            copy_history: CopyHistory::default(),
+            keys: Keys::default(),
+            key_count: 0,
             bug,
             process: Arc::default(),
             times: vec![start],
@@ -131,11 +144,15 @@ impl World {
                 .unwrap(),
             runtime: Rc::new(runtime.unwrap()),
         };
+        if setup.is_encrypted {
+            world.keys = world.new_master_key();
+        }
+        let old = world.planted(b"old");
         for key in KEYS.iter().step_by(2).filter(|_| setup.has_older_data) {
             world.model.set(
                 key.as_bytes(),
                 Ts::compose(start_ms - 1000, 0),
-                Some(b"old".to_vec()),
+                Some(old.clone()),
             );
         }
         let probe = StartProbe {
@@ -147,6 +164,9 @@ impl World {
         world.block_on(async {
             archive::claim(&world.shared(), false).await.unwrap();
             archive::create(&world.shared(), CLUSTER_ID, "8.5.7", &probe)
+                .await
+                .unwrap();
+            rotation::enroll(&world.shared(), &world.keys)
                 .await
                 .unwrap();
         });
@@ -183,7 +203,8 @@ impl World {
                 format!("{step:?}"),
                 limit,
                 Box::pin(self.step(*step)),
-            ))
+            ))?;
+            self.check_ciphertext()
         })
     }
 
@@ -236,7 +257,7 @@ impl World {
 
     /// The archive as the product sees it.
     pub fn shared(&self) -> SharedStorage {
-        self.storage.clone()
+        self.keys.open(self.storage.clone())
     }
 
     /// Writes the objects of a storage into a directory.
@@ -250,10 +271,11 @@ impl World {
 
     /// Opens an archive as the command line does.
     pub(crate) async fn timeline(&self, storage: SharedStorage) -> Result<Timeline, Failure> {
-        let mut timeline = Timeline::open(storage, self.process.env()).await?;
+        let cache = storage.uri().replace("://", "-");
+        let mut timeline = Timeline::open(self.keys.open(storage), self.process.env()).await?;
         timeline.tables = self.tables.clone();
         timeline.temp_dir = Some(self.temp_dir());
-        timeline.completeness_cache = Some(self.folder("cache").join("outlines"));
+        timeline.completeness_cache = Some(self.folder("cache").join(cache));
         Ok(timeline)
     }
 
@@ -320,6 +342,10 @@ impl World {
             Step::Damage(harm, kind, object, place) => self.damage(harm, kind, object, place).await,
             Step::DamageCache(place) => self.damage_cache(place),
             Step::Repair => self.repair(),
+            Step::CopyArchive(pass) => return Box::pin(self.copy_archive(pass)).await,
+            Step::RetainCopy(time) => return Box::pin(self.retain_copy(time)).await,
+            Step::RepairFromCopy => return Box::pin(self.repair_from_copy()).await,
+            Step::RotateKey => return Box::pin(self.rotate_key()).await,
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::error::Error;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use pitr_format::cipher::SliceCipher;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{Cf, EncodedKey, EncodedRange, KvRecord, OpKind, RecordBatch, Ts};
 use pitr_observer::{
@@ -68,6 +69,7 @@ impl Writer {
         ranges: Vec<EncodedRange>,
         checkpoint: Ts,
         claim: u64,
+        cipher: Option<SliceCipher>,
     ) -> Result<Self, Box<dyn Error>> {
         let mut env = Env::with_registry(&prometheus::Registry::new(), 64 << 20)?;
         (env.spawner, env.random) = (process.clone(), process.clone());
@@ -88,7 +90,7 @@ impl Writer {
             queue_events: 16,
             ..ObserverConfig::default()
         };
-        let observer = Observer::start(one_of_each, env, ranges)?;
+        let observer = Observer::start_with_cipher(one_of_each, env, ranges, cipher)?;
         let region = RegionMeta {
             id: 1,
             conf_ver: 1,

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pitr_env::{Random, SystemRandom};
+use pitr_format::cipher::DataKey;
 use pitr_format::digest::Crc64Xor;
 use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
 use pitr_proto::backup::backup_server::{Backup, BackupServer};
@@ -157,6 +158,13 @@ impl BackupService {
             hex::encode(Sha256::digest(start)),
             (self.clock)()
         );
+        let key = request
+            .cipher_info
+            .as_ref()
+            .map(DataKey::of)
+            .transpose()
+            .map_err(|error| error.to_string())?
+            .flatten();
         let mut files = Vec::new();
         for part in &slice.parts {
             let name = format!("{stem}_{}.sst", part.cf);
@@ -165,11 +173,16 @@ impl BackupService {
                 let seconds = size as f64 / request.rate_limit as f64;
                 tokio::time::sleep(Duration::from_secs_f64(seconds)).await;
             }
-            let written = storage.put(&name, part.bytes.clone().into()).await;
+            let (iv, mut stored) = (SystemRandom.uuid().into_bytes(), part.bytes.to_vec());
+            if let Some(key) = &key {
+                key.encrypt(&iv, 0, &mut stored);
+            }
+            let sha256 = Sha256::digest(&stored).to_vec().into();
+            let written = storage.put(&name, stored.into()).await;
             written.map_err(|error| error.to_string())?;
             files.push(File {
                 name,
-                sha256: Sha256::digest(&part.bytes).to_vec().into(),
+                sha256,
                 start_key: start.clone(),
                 end_key: end.clone(),
                 end_version: request.end_version,
@@ -178,7 +191,7 @@ impl BackupService {
                 total_bytes: part.value_bytes,
                 cf: part.cf.as_str().to_owned(),
                 size,
-                cipher_iv: SystemRandom.uuid().as_bytes().to_vec().into(),
+                cipher_iv: iv.to_vec().into(),
                 ..File::default()
             });
         }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use pitr_format::place::is_same_place;
 use pitr_format::{Class, EncodedRange, Ts};
 use pitr_proto::backup::StreamBackupTaskInfo;
+use pitr_proto::backup::stream_backup_task_security_config::Encryption;
 
 pub use follow::TaskEvent;
 pub use registry::TaskRegistry;
@@ -50,11 +51,22 @@ impl Task {
         self.logs_any_of(&other.encoded_ranges())
     }
 
-    /// Whether it is the same log as an earlier registration, reached with other credentials at most: it goes on from the
+    /// Whether it names a key. As in TiKV, an empty key or an empty list of master keys is none.
+    pub fn is_encrypted(&self) -> bool {
+        let config = self.info.security_config.as_ref();
+        match config.and_then(|config| config.encryption.as_ref()) {
+            Some(Encryption::PlaintextDataKey(cipher)) => !cipher.cipher_key.is_empty(),
+            Some(Encryption::MasterKeyConfig(master)) => !master.master_keys.is_empty(),
+            None => false,
+        }
+    }
+
+    /// Whether it is the same log as an earlier registration, with other credentials or keys at most: it goes on from the
     /// same checkpoint.
     pub fn continues(&self, earlier: &Task) -> bool {
         let without_storage = |task: &Task| StreamBackupTaskInfo {
             storage: None,
+            security_config: None,
             ..task.info.clone()
         };
         let storages = self
@@ -63,6 +75,7 @@ impl Task {
             .as_ref()
             .zip(earlier.info.storage.as_ref());
         storages.is_some_and(|(now, before)| is_same_place(now, before))
+            && self.is_encrypted() == earlier.is_encrypted()
             && without_storage(self) == without_storage(earlier)
             && self.encoded_ranges() == earlier.encoded_ranges()
     }

@@ -106,10 +106,10 @@ codes! {
         action: "Specify the CA, the certificate and its key together, all in PEM format. The key must be unencrypted and readable by this user."
     }
     BadKeyFile = 1011 {
-        title: "Invalid key for an encrypted archive",
-        cause: "The key file cannot be read, contains characters other than hex digits, or has the wrong length for the encryption method.",
-        effect: "Nothing was read or written.",
-        action: "Specify the method and the key file that were used to write the backup. For a log, use `--log.crypter.method` with `--log.crypter.key-file`, or `--master-key local:///FILE`. For a snapshot, use `--crypter.method` with `--crypter.key-file`."
+        title: "Wrong or unusable encryption key",
+        cause: "The key is not one of those of the archive; or its file cannot be read, is not in hex or has the wrong length; or the KMS refuses the request.",
+        effect: "Nothing was decrypted, and nothing was written without encryption.",
+        action: "Specify the key that the archive was written with: `--master-key URL`, or `--log.crypter.method` with `--log.crypter.key-file`. `tikv-pitr key list -s URL` names the keys of an archive. For a standalone snapshot, use `--crypter.method` with `--crypter.key-file`."
     }
     OutputLost = 1012 {
         title: "Cannot write the output",
@@ -340,10 +340,10 @@ codes! {
         action: "Stop the task and start it again."
     }
     EncryptionUnsupported = 1313 {
-        title: "The task requires an encrypted log",
-        cause: "This version cannot write encrypted logs.",
+        title: "The encryption of the task is not supported",
+        cause: "The task asks for SM4, or its key does not fit its method.",
         effect: "Nothing is written, because it would be unencrypted. The checkpoint does not advance.",
-        action: "Start the task without encryption."
+        action: "Start the task with `aes128-ctr`, `aes192-ctr` or `aes256-ctr`."
     }
     TaskReplaced = 1314 {
         title: "The task was stopped or registered again",
@@ -421,13 +421,13 @@ codes! {
         title: "The archive is damaged",
         cause: "An object is missing, or its contents do not match its metadata.",
         effect: "A restore that needs the object fails. Its target may already contain undamaged partitions, and must not be used until a restore completes.",
-        action: "Recover the object from a copy and run the command again; an interrupted restore resumes. Or choose a point in time before the object was written, and restore into an empty target. `tikv-pitr verify data -s URL` lists all damage."
+        action: "Recover the object from a copy with `tikv-pitr archive repair -s URL --from COPY`, and run the command again; an interrupted restore resumes. Or choose a point in time before the object was written, and restore into an empty target. `tikv-pitr verify data -s URL` lists all damage."
     }
     UnsupportedArchive = 1408 {
-        title: "This version cannot read the archive",
+        title: "The archive needs a key, or another version",
         cause: "The archive is encrypted and no key was specified. Or another tool removed required records from the log without recording their new location, or changed the archive in a way that this version does not support.",
         effect: "Nothing was written.",
-        action: "For an encrypted log, specify the key as for `br`: `--log.crypter.method` with `--log.crypter.key-file`, or `--master-key local:///FILE`. If records were removed, choose a point in time that does not need them, or restore with `br`. Do not delete the migration that the message names: this does not bring the records back, and `br` could no longer restore them either."
+        action: "For an encrypted archive, specify `--master-key URL`, or `--log.crypter.method` with `--log.crypter.key-file`; `tikv-pitr key list -s URL` names its keys. If records were removed, choose a point in time that does not need them, or restore with `br`. Do not delete the migration that the message names: this does not bring the records back, and `br` could no longer restore them either."
     }
     KeyNotInLog = 1409 {
         title: "The log has no record of the key",
@@ -463,7 +463,7 @@ codes! {
         title: "Changes are missing from the archive",
         cause: "Objects were deleted (manually or by a lifecycle rule of the bucket), a copy or replica is incomplete, or a flush was lost.",
         effect: "A restore would produce incorrect data.",
-        action: "Recover the objects from a copy or an older version of the bucket, or choose a point in time before the first gap, which `tikv-pitr gaps -s URL` shows. With `--accept-gaps`, `restore point` restores the remaining data. The log continues, and every point in time from the next snapshot on can be restored: take one with `tikv-pitr snapshot create -u PD:2379`."
+        action: "Recover the objects with `tikv-pitr archive repair -s URL --from COPY` or from an older version of the bucket, or choose a point in time before the first gap, which `tikv-pitr gaps -s URL` shows. With `--accept-gaps`, `restore point` restores the remaining data. The log continues, and every point in time from the next snapshot on can be restored: take one with `tikv-pitr snapshot create -u PD:2379`."
     }
     TruncationRunning = 1415 {
         title: "The archive is being truncated",
@@ -476,6 +476,18 @@ codes! {
         cause: "At that point in time the key was deleted or not yet written, or it was specified in the wrong format.",
         effect: "None: a restore to that point in time would give the same result.",
         action: "Run `tikv-pitr history KEY -s URL` to list all values of the key. Check the format of the key (raw text, `hex:`, `encoded:`)."
+    }
+    NotACopy = 1417 {
+        title: "The storage is not a copy of this archive",
+        cause: "The storage contains other data, the archive itself, or a copy of another log; or the history of the archive has changed since it was copied; or a log was to be started in a copy.",
+        effect: "Nothing was overwritten or deleted.",
+        action: "Specify an empty storage, or one that `archive copy` wrote for this archive."
+    }
+    CopyIncomplete = 1418 {
+        title: "The copy lacks a part of the archive",
+        cause: "Objects of the source are missing or damaged, or were deleted before they were copied.",
+        effect: "Everything else was copied. The copy does not claim the times that it cannot restore, and continues after the next snapshot.",
+        action: "`tikv-pitr verify data -s URL` lists the damage in the source. If it cannot be repaired, run `tikv-pitr snapshot create -u PD:2379`, and copy again."
     }
     OutsideWindow = 1501 {
         title: "The time is outside the recovery window",
@@ -865,7 +877,7 @@ mod tests {
     #[test]
     fn every_code_of_the_table_is_used_by_some_failure() {
         let mut text = String::new();
-        for dir in ["src", "../juicefs/src", "../../sidecar/src"] {
+        for dir in ["src", "../copy/src", "../juicefs/src", "../../sidecar/src"] {
             sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), &mut text);
         }
         let used = |code: &Code| {

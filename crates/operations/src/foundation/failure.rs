@@ -99,6 +99,7 @@ impl Code {
             | TaskWithoutRanges
             | EncryptionUnsupported
             | NotALog
+            | NotACopy
             | NotASnapshot
             | SnapshotInTheWay
             | UnknownLog
@@ -122,9 +123,8 @@ impl Code {
             | AdminAddressTaken
             | CannotListen => Exit::Conflict,
             StorageDenied | OverwriteForbidden | AdminAddressDenied => Exit::Auth,
-            RegistryDamaged | ArchiveDamaged | TargetDiffers | ClusterDiffers | ContentsMissing => {
-                Exit::Damage
-            }
+            RegistryDamaged | ArchiveDamaged | CopyIncomplete | TargetDiffers | ClusterDiffers
+            | ContentsMissing => Exit::Damage,
             LagOverLimit | NotProtected => Exit::Lag,
             HistoryGone | ArchiveIncomplete => Exit::Gap,
             ProofNotMade | RestoredAroundGaps | TidbNotVerified => Exit::Unverified,

@@ -49,7 +49,7 @@ pub fn plan_failure(error: PlanError) -> Failure {
                 .action("set `--temp-dir` to a writable directory with enough free space")
         }
         PlanError::Damage(_) => {
-            failure.action("`tikv-pitr verify data -s URL` lists all damaged objects")
+            failure.action("`tikv-pitr verify data -s URL` lists all damaged objects, and `tikv-pitr archive repair -s URL --from COPY` replaces them")
         }
         _ => failure,
     }

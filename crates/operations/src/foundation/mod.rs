@@ -2,7 +2,6 @@
 
 mod authority;
 pub mod codes;
-pub mod encrypted;
 pub mod failure;
 pub mod failures;
 pub mod json;

@@ -3,6 +3,8 @@
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
+use pitr_archive::fetch::FetchError;
+use pitr_encryption::{KeyError, Keys};
 use pitr_format::Class;
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo, storage_backend::Backend};
 use pitr_storage::cloud::CloudAccess;
@@ -12,13 +14,20 @@ use crate::codes::Code;
 use crate::failure::{Failure, code_of};
 
 /// Opens the archive that a task names; `clouds` is how this process reaches one in a cloud. Nothing is written into a
-/// directory that is not the archive, because its disk is not mounted.
+/// directory that is not the archive, because its disk is not mounted. It has no keys: see [`keys_of_task`].
 pub fn open_task(
     info: &StreamBackupTaskInfo,
     clouds: &CloudAccess,
 ) -> Result<SharedStorage, StorageError> {
     let backend = info.storage.clone().unwrap_or_default();
     clouds.open_archive(&Location::from_backend(&backend)?)
+}
+
+/// The keys that a task names, followed by the `own` ones of this process.
+pub fn keys_of_task(info: &StreamBackupTaskInfo, own: &Keys) -> Result<Keys, Failure> {
+    let named = Keys::of_task(info, &own.clouds)
+        .map_err(|error| Failure::from_error(Code::EncryptionUnsupported, &error))?;
+    Ok(named.or(own))
 }
 
 /// Refuses a storage for a new log that would put each object into an archive tier. A task that runs goes on.
@@ -76,7 +85,7 @@ pub fn quoted(url: &str) -> String {
 }
 
 /// Whether the storage `inner` is a folder below `outer`. Both are given by their URLs without credentials.
-pub(crate) fn is_inside(inner: &str, outer: &str) -> bool {
+pub fn is_inside(inner: &str, outer: &str) -> bool {
     let resolve = |url: &str| {
         if let Ok(Location::Local(directory)) = Location::parse(url) {
             return (without_links(&directory), String::new());
@@ -114,6 +123,8 @@ pub fn code_of_storage(error: &StorageError) -> Code {
         return Code::OverwriteForbidden;
     }
     match error.kind {
+        _ if error.is_no_key() => Code::UnsupportedArchive,
+        StorageErrorKind::InvalidConfig if error.is_of_key() => Code::BadKeyFile,
         StorageErrorKind::NotFound => Code::ObjectNotFound,
         StorageErrorKind::PermissionDenied => Code::StorageDenied,
         StorageErrorKind::AlreadyExists => Code::ObjectExists,
@@ -136,6 +147,31 @@ pub fn code_of_cause(error: &(dyn Error + 'static), class: Class) -> Code {
         next = error.source();
     }
     code_of(class)
+}
+
+impl From<KeyError> for Failure {
+    fn from(error: KeyError) -> Self {
+        match error {
+            KeyError::Storage(error) => error.into(),
+            KeyError::Damage(damage) => FetchError::Damage(damage).into(),
+            _ if error.class() == Class::Retry => {
+                Failure::from_error(Code::StorageUnreachable, &error)
+                    .action("check that the KMS is reachable, and try again")
+            }
+            _ => Failure::from_error(Code::BadKeyFile, &error),
+        }
+    }
+}
+
+impl From<FetchError> for Failure {
+    fn from(error: FetchError) -> Self {
+        match error {
+            FetchError::Storage(error) => error.into(),
+            FetchError::Damage(damage) => {
+                Failure::new(Code::ArchiveDamaged, damage.what).at(damage.object)
+            }
+        }
+    }
 }
 
 impl From<StorageError> for Failure {

@@ -39,6 +39,20 @@ pub(super) async fn find(
         }
         return Err(refused);
     }
+    if request
+        .security_config()?
+        .is_some_and(|asked| Some(asked) != task.info.security_config)
+    {
+        let difference = if task.is_encrypted() {
+            "it is encrypted with other keys"
+        } else {
+            "it is not encrypted"
+        };
+        return Err(refuse(&task, difference.to_owned()).action(format!(
+            "run `tikv-pitr log stop -u PD:2379 --task-name {}`, then run this command again, which continues the archive",
+            task.name
+        )));
+    }
     let now = cluster.now().await?;
     if let Some(difference) = compare_end(&task, request, now)? {
         return Err(refuse(&task, difference));
@@ -92,7 +106,10 @@ pub async fn find_with_same_keys(
     let is_same = |task: &Task| {
         let place = task.info.storage.as_ref().map(Location::from_backend);
         let is_there = matches!(place, Some(Ok(place)) if place.uri() == uri);
-        task.name == request.task && task.ranges == request.ranges && is_there
+        task.name == request.task
+            && task.ranges == request.ranges
+            && is_there
+            && (request.keys.is_empty() || task.is_encrypted())
     };
     let found = tasks.into_iter().find(is_same);
     Ok(found.map(|task| Started {

@@ -115,15 +115,8 @@ fn failure(error: SortError) -> Failure {
         SortError::Damage(_) => Code::ArchiveDamaged,
         SortError::Storage(error) => code_of_storage(error),
         SortError::Merge(_) | SortError::TempDir { .. } => Code::BadTempDir,
-        SortError::Encrypted(_) => Code::EncryptionUnsupported,
         other => code_of(other.class()),
     };
-    let failure = Failure::from_error(code, &error)
-        .effect("the log is unchanged, and previously sorted parts are retained");
-    match error {
-        SortError::Encrypted(_) => {
-            failure.action("no action is needed: restores read the unsorted log")
-        }
-        _ => failure,
-    }
+    Failure::from_error(code, &error)
+        .effect("the log is unchanged, and previously sorted parts are retained")
 }

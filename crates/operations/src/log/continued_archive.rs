@@ -55,7 +55,14 @@ pub(super) async fn inspect(
     info: &ArchiveInfo,
     started: &mut Started,
 ) -> Result<(), Failure> {
-    if let Some(reached) = catalog::open(storage).await?.closed_at() {
+    let archive = catalog::open(storage).await?;
+    if archive.catalog().copy.is_some() {
+        return Err(Failure::new(Code::NotACopy, "the storage contains a copy of an archive, in which no log can continue")
+            .at(&info.uri)
+            .effect("nothing was changed")
+            .action("start a new log with a snapshot in an empty storage: `tikv-pitr serve -u PD:2379 -s URL`"));
+    }
+    if let Some(reached) = archive.closed_at() {
         let uri = info.uri.clone();
         return Err(AuthorityError::Closed { uri, reached }.into());
     }

@@ -1,4 +1,4 @@
-//! `log start` for a task that runs, with other credentials for the same storage: temporary keys end, and a log runs for
+//! `log start` for a task that runs, with other credentials for the same storage, or other master keys: temporary keys end, and a log runs for
 //! months. The registration is changed in place, so the task keeps its checkpoint, and every process that works for it
 //! goes on from there. Called by [`super::start`].
 //!
@@ -6,6 +6,7 @@
 
 use pitr_authority::{AuthorityError, archive_identity};
 use pitr_cluster::tasks::Task;
+use pitr_encryption::{Keys, rotation};
 use pitr_format::Ts;
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
 use pitr_storage::SharedStorage;
@@ -30,9 +31,16 @@ pub(super) async fn asked_for(
     let Some((task, registered)) = cluster.tasks.find(&request.task).await? else {
         return Ok(None);
     };
+    // A log becomes encrypted only by a restart: sidecars that have not noticed the change would go on in plaintext.
+    let is_encrypted = task.is_encrypted();
+    let security_config = request.security_config()?;
+    if security_config.is_some() && !is_encrypted {
+        return Ok(None);
+    }
     let renewed = Task {
         info: StreamBackupTaskInfo {
             storage: Some(storage.clone()),
+            security_config: security_config.or(task.info.security_config.clone()),
             ..task.info.clone()
         },
         ranges: request.ranges.clone(),
@@ -47,6 +55,7 @@ pub(super) async fn exchange(
     cluster: &Cluster,
     (task, registered): (Task, i64),
     storage: &SharedStorage,
+    keys: &Keys,
     mut notes: Vec<Note>,
 ) -> Result<Started, Failure> {
     let (found, own) = (
@@ -59,6 +68,9 @@ pub(super) async fn exchange(
     }
     // It writes, and whether it keeps writers apart was said when the log began.
     storage_rights::rights(storage).await?.check_overwrites()?;
+    if !keys.is_empty() {
+        rotation::enroll(storage, keys).await?;
+    }
     let start_ts = Ts::new(task.info.start_ts);
     let reached = cluster.tasks.global_checkpoint(&task.name).await?;
     // Sidecars of older versions take it for another task, and let go of GC for a moment.

@@ -24,6 +24,8 @@ pub enum Note {
     AlreadyRunning,
     /// The task runs already, and has new credentials now.
     NewCredentials,
+    /// An archive without a key ring is continued with a key.
+    EncryptedFromNow,
     /// The task runs already, and is paused.
     Paused {
         /// Its name.
@@ -99,8 +101,11 @@ impl fmt::Display for Note {
                 f.write_str("the log is already running, and nothing was changed")
             }
             Note::NewCredentials => {
-                f.write_str("the task was running: it continues with the new credentials")
+                f.write_str("the task was running: it continues with the new credentials or keys")
             }
+            Note::EncryptedFromNow => f.write_str(
+                "new objects are encrypted; those that were written without a key stay in plaintext until retention deletes them",
+            ),
             Note::Paused { task } => write!(
                 f,
                 "it is paused: `tikv-pitr log resume -u PD:2379 --task-name {task}` resumes it"

@@ -1,6 +1,7 @@
 //! Checks that a log of TiKV's own can be started again before it is stopped. TiKV reads credentials only when it loads a task, so a
 //! change of the storage needs a restart, and nothing holds back GC for a log that stays stopped.
 
+use pitr_encryption::{Keys, rotation};
 use pitr_format::place::is_same_place;
 use pitr_storage::cloud::CloudAccess;
 
@@ -20,6 +21,7 @@ pub async fn check(
     task: &str,
     url: &str,
     clouds: &CloudAccess,
+    keys: Keys,
 ) -> Result<(), Failure> {
     let request = Request {
         task: task.to_owned(),
@@ -34,10 +36,13 @@ pub async fn check(
         same_history: false,
         sends_credentials: false,
         metadata_urls: Default::default(),
+        keys,
     };
+    request.security_config()?;
     let destination = Destination::open(&request).await?;
     let (mut inspection, mut started) = start::inspect(cluster, &request, &destination).await?;
     let storage = &destination.storage;
+    rotation::check(storage, &request.keys).await?;
     if let Found::Archive(info) = archive::look(storage).await? {
         let running = cluster
             .tasks

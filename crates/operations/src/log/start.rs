@@ -13,9 +13,12 @@ use std::time::Duration;
 
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::{MAX_RANGES, Task, TaskError, keys};
+use pitr_encryption::{Keys, rotation};
 use pitr_format::Ts;
 use pitr_format::start_probe::StartProbe;
-use pitr_proto::backup::{CompressionType, StorageBackend, StreamBackupTaskInfo};
+use pitr_proto::backup::{
+    CompressionType, StorageBackend, StreamBackupTaskInfo, StreamBackupTaskSecurityConfig,
+};
 use pitr_proto::metapb;
 use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{Location, SharedStorage};
@@ -42,6 +45,7 @@ use crate::source::Source;
 use crate::storage::refuse_archive_tiers;
 use crate::time::{self, Point};
 use crate::timeline::archive::{self, Found};
+use crate::timeline::catalog;
 
 /// BR's "no end".
 pub(super) const NO_END: u64 = 999_999_999_999_999_999;
@@ -76,6 +80,17 @@ pub struct Request {
     pub sends_credentials: bool,
     /// How clients of JuiceFS reach it.
     pub metadata_urls: MetadataUrls,
+    /// What encrypts the archive; nothing if there is no key.
+    pub keys: Keys,
+}
+
+impl Request {
+    /// The keys as they are registered.
+    pub(super) fn security_config(
+        &self,
+    ) -> Result<Option<StreamBackupTaskSecurityConfig>, Failure> {
+        Ok(self.keys.security_config(self.source == Source::Builtin)?)
+    }
 }
 
 /// What was registered.
@@ -168,8 +183,14 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
         backend, storage, ..
     } = &destination;
     if let Some(renewed) = new_credentials::asked_for(cluster, &request, backend).await? {
-        return new_credentials::exchange(cluster, renewed, storage, destination.notes.clone())
-            .await;
+        return new_credentials::exchange(
+            cluster,
+            renewed,
+            storage,
+            &request.keys,
+            destination.notes.clone(),
+        )
+        .await;
     }
     if let Some(running) = already_running::find(cluster, &request, (backend, storage)).await? {
         return Ok(running);
@@ -177,6 +198,9 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
     refuse_running(cluster, &request, backend).await?;
     let (mut inspection, mut started) = inspect(cluster, &request, &destination).await?;
     let found = archive::look(storage).await?;
+    // Before the archive is changed.
+    let security_config = request.security_config()?;
+    rotation::check(storage, &request.keys).await?;
     let from_the_past = matches!(found, Found::Archive(_)) || started.start_ts < inspection.now;
     if request.source == Source::Builtin && from_the_past {
         advancer::refuse_for_log_from_the_past(cluster).await?;
@@ -187,6 +211,11 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
             let inspection = &mut inspection;
             continued_archive::resume(cluster, &request, storage, inspection, *info, &mut started)
                 .await?;
+            if !request.keys.is_empty()
+                && catalog::open(storage).await?.catalog().key_ring.is_none()
+            {
+                started.notes.push(Note::EncryptedFromNow);
+            }
         }
         Found::Nothing { locked } => {
             let inspection = &mut inspection;
@@ -195,10 +224,20 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
             probe = Some(begun.await?);
         }
     }
+    if !request.keys.is_empty() {
+        rotation::enroll(storage, &request.keys).await?;
+    }
     if let Some(raw_keys) = &started.raw_keys {
         raw_keys::keep(storage, raw_keys).await?;
     }
-    let registered = register(cluster, &request, backend, &inspection, started.start_ts).await;
+    let registered = register(
+        cluster,
+        &request,
+        (backend, security_config),
+        &inspection,
+        started.start_ts,
+    )
+    .await;
     if let (Err(TaskError::Imported), Some(probe)) = (&registered, probe) {
         // The ranges were empty only before that: an archive that is continued must not say so.
         let probe = StartProbe {
@@ -325,7 +364,7 @@ async fn inspect_source(
 async fn register(
     cluster: &Cluster,
     request: &Request,
-    backend: &StorageBackend,
+    (backend, security_config): (&StorageBackend, Option<StreamBackupTaskSecurityConfig>),
     inspection: &Inspection,
     start_ts: Ts,
 ) -> Result<(), TaskError> {
@@ -336,7 +375,7 @@ async fn register(
         name: request.task.clone(),
         table_filter: vec!["*.*".to_owned()],
         compression_type: CompressionType::Zstd as i32,
-        security_config: None,
+        security_config,
     };
     let task = Task {
         name: request.task.clone(),

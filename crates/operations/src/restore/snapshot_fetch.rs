@@ -19,7 +19,7 @@ const FILES_AT_A_TIME: usize = 4;
 /// A snapshot that the stores can be asked to fetch.
 pub struct SnapshotFetch<'a> {
     /// How they reach it.
-    pub access: &'a StoreAccess,
+    pub access: StoreAccess,
     /// The target.
     pub cluster: &'a Cluster,
     /// Its stores.

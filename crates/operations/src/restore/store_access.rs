@@ -6,11 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use pitr_cluster::import::{ImportClient, ImportError};
+use pitr_format::cipher::DataKey;
 use pitr_format::{Cf, EncodedRange, Ts};
 use pitr_proto::backup::{CipherInfo, StorageBackend};
 use pitr_proto::import_sstpb::{DownloadRequest, RewriteRule, SstMeta};
 use pitr_proto::metapb::Region;
-use pitr_restore_worker::service::cipher::CipherKey;
+use pitr_restore_worker::base::Base;
 use pitr_restore_worker::target::TargetError;
 use pitr_storage::Location;
 use pitr_storage::cloud::CloudAccess;
@@ -49,7 +50,7 @@ impl StoreAccess {
     pub fn new(
         mut backend: StorageBackend,
         clouds: &CloudAccess,
-        cipher: Option<&CipherKey>,
+        cipher: Option<&DataKey>,
     ) -> Result<Self, Failure> {
         let location = Location::from_backend(&backend)?;
         clouds.lend_keys(&mut backend).map_err(|error| {
@@ -59,8 +60,14 @@ impl StoreAccess {
         Ok(StoreAccess {
             location: Location::from_backend(&backend)?,
             backend,
-            cipher: cipher.map(CipherKey::info),
+            cipher: cipher.map(DataKey::info),
         })
+    }
+
+    /// The same for the files of one snapshot. An archive may have some from before it was encrypted.
+    pub(super) fn for_snapshot(mut self, snapshot: &Base) -> Self {
+        self.cipher = self.cipher.filter(|_| snapshot.decrypt.is_some());
+        self
     }
 
     /// Where it is.

@@ -188,9 +188,10 @@ impl Work<'_> {
         let snapshot = options
             .snapshot_access
             .as_ref()
+            .zip(plan.base.as_ref())
             .filter(|_| !by_transactions)
-            .map(|access| SnapshotFetch {
-                access,
+            .map(|(access, base)| SnapshotFetch {
+                access: access.clone().for_snapshot(base),
                 cluster: self.cluster,
                 import: import.clone(),
             });

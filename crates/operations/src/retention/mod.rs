@@ -5,6 +5,7 @@
 //! ([`references`]). `choice` proves this by the metadata, and `rehearsal` by the bytes, before anything is removed.
 
 mod choice;
+pub mod period;
 mod rehearsal;
 
 use std::collections::BTreeSet;
@@ -588,7 +589,7 @@ mod tests {
         };
         let meta = snapshot_meta(moment, vec![file]);
         let folder = snapshot_folders::of_referring(moment);
-        let published = snapshot_folders::publish(storage, &folder, &meta, "test").await;
+        let published = snapshot_folders::publish(storage, &folder, &meta, "test", None).await;
         assert_eq!(published, Ok(true));
         references::guard(storage, moment).await.unwrap();
         path

@@ -25,6 +25,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use pitr_archive::encryption::write_keys;
+use pitr_format::cipher::DataKey;
 use pitr_format::digest::ScanDigest;
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_proto::backup::File;
@@ -138,7 +140,20 @@ async fn make_of(
         let (files, shown) = (&existing.files, shown_by(&existing.files, &digests)?);
         return Ok(describe(plan, &existing.folder, files, files, &shown));
     }
-    let unchanged = Unchanged::take(timeline, plan, &options).await?;
+    let is_base_encrypted = plan
+        .base
+        .as_ref()
+        .is_some_and(|base| base.decrypt.is_some());
+    let is_encrypted = is_base_encrypted || plan.slices.reads.is_encrypted();
+    let key = write_keys(storage.as_ref(), plan.env.clock.as_ref(), is_encrypted)
+        .await?
+        .map(|keys| keys.snapshots);
+    // All files of a snapshot have the same key, or none.
+    let unchanged = if key.is_some() == is_base_encrypted {
+        Unchanged::take(timeline, plan, &options).await?
+    } else {
+        Unchanged::default()
+    };
     let referenced = unchanged.files.files.clone();
     let mut held = shown_by(&referenced, &unchanged.digests)?;
     let folder = if referenced.is_empty() {
@@ -151,6 +166,7 @@ async fn make_of(
         folder: folder.clone(),
         run: plan.env.random.uuid(),
         at,
+        key: key.clone(),
         env: plan.env.clone(),
         unchanged: unchanged.files,
         written: Mutex::default(),
@@ -197,6 +213,7 @@ async fn make_of(
     target.known.retain(&files);
     let mut head = Head::new(logged.cluster_id, at, ranges);
     head.made_from = Some(plan.base.as_ref().map_or(0, |base| base.ts.get()));
+    head.key_id = key.as_ref().map(DataKey::id);
     let is_of_same_time = |warning: &Warning| match warning {
         Warning::AvoidedSnapshot(damaged) => damaged.at.tso == at.get(),
         _ => false,
@@ -213,6 +230,7 @@ async fn make_of(
             files,
         },
         digests,
+        key,
     };
     snapshot.publish().await.map_err(unfinished)?;
     // The first restore need not read the files.

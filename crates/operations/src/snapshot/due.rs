@@ -18,6 +18,7 @@ use crate::failure::Failure;
 use crate::time;
 use crate::timeline::base::Snapshot;
 use crate::timeline::recovery_window::ArchiveFacts;
+use crate::timeline::snapshot_head::Head;
 use crate::timeline::{Timeline, snapshot_folders};
 
 /// A snapshot that could not be finished for so long is given up: it would hold GC for ever.
@@ -52,6 +53,7 @@ pub async fn find_due(
     let archive = request
         .clouds
         .open_archive(&Location::from_backend(&request.storage)?)?;
+    let archive = request.keys.open(archive);
     archive_identity::check_presence(&archive).await?;
     terms::refuse_others(&*cluster.pd, &cluster.etcd, &archive).await?;
     let timeline = Timeline::open(archive.clone(), Env::default()).await?;
@@ -65,6 +67,13 @@ pub async fn find_due(
         && !backup::can_hold_gc(cluster, ts).await?
     {
         begun = None;
+    }
+    // One that was begun before the log was encrypted has plaintext files.
+    if let Some(ts) = begun {
+        let head = Head::read(&archive, &snapshot_folders::of_whole(ts)).await?;
+        let is_encrypted =
+            request.keys.is_required || timeline.archive().catalog().key_ring.is_some();
+        begun = begun.filter(|_| !is_encrypted || head.is_some_and(|head| head.key_id.is_some()));
     }
     let is_young = |ts: Ts| age.is_none_or(|age| time::lag(now, ts) < age);
     let facts = ArchiveFacts::read(&timeline).await?;

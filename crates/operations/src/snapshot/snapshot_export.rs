@@ -11,12 +11,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt};
 use pitr_archive::Archive;
 use pitr_archive::fetch::fetch;
 use pitr_archive::plan::Read;
 use pitr_archive::scratch::Scratch;
+use pitr_format::cipher::DataKey;
 use pitr_format::object_name::{BACKUP_LOCK, snapshot_file};
 use pitr_format::{Ts, lock};
 use pitr_proto::backup::File;
@@ -46,6 +47,20 @@ const PREPARED_AT_ONCE: usize = 1000;
 /// Attempts of one read.
 const ATTEMPTS: u32 = 30;
 
+/// How an exported snapshot is encrypted. BR cannot use a master key for snapshots.
+pub enum ExportEncryption {
+    /// Not at all; an encrypted snapshot is refused.
+    Unspecified,
+    /// Not at all; an encrypted snapshot is decrypted.
+    Plaintext,
+    /// With this key.
+    Key(DataKey),
+}
+
+/// The keys of the snapshot and of its copy. Applying both converts either form into the other.
+#[derive(Clone)]
+struct Conversion(Vec<DataKey>);
+
 /// What to export.
 pub struct Export {
     /// The archive with the snapshot.
@@ -54,6 +69,8 @@ pub struct Export {
     pub at: Option<Ts>,
     /// The copy.
     pub to: SharedStorage,
+    /// How the copy is encrypted.
+    pub encryption: ExportEncryption,
     /// For files on their way.
     pub temp_dir: PathBuf,
     /// Clock, threads, randomness and memory.
@@ -100,12 +117,27 @@ impl Export {
         let began = Instant::now();
         let folder = self.choose().await?;
         // A list that was cut short would give a copy that looks complete.
-        base::open_in(&self.archive, &folder).await?;
+        let (_, key_id) = base::open_list(&self.archive, &folder).await?;
+        let key = match (&self.encryption, &key_id) {
+            (ExportEncryption::Key(key), _) => Some(key),
+            (ExportEncryption::Unspecified, Some(_)) => {
+                return Err(Failure::new(Code::BadArguments, "the snapshot is encrypted, and no key was specified for its copy")
+                    .effect("nothing was written")
+                    .action("specify `--crypter.method` with `--crypter.key-file`, or `--decrypt` for a copy in plaintext"));
+            }
+            _ => None,
+        };
+        let mut conversion = Conversion(key.into_iter().cloned().collect());
+        if let Some(key_id) = &key_id {
+            conversion
+                .0
+                .push(base::key_in(self.archive.storage(), &folder, key_id).await?);
+        }
         let mut meta = read_list(self.archive.storage(), &folder).await?;
         let known = Head::read(self.archive.storage(), &folder).await?;
         let mut head = known.unwrap_or_else(|| Head::new(meta.cluster_id, meta.ts, &[]));
         // The copy stands alone.
-        head.made_from = None;
+        (head.made_from, head.key_id) = (None, key.map(DataKey::id));
         self.begin(&head).await?;
         copied
             .total
@@ -118,7 +150,7 @@ impl Export {
         for files in meta.files.chunks_mut(PREPARED_AT_ONCE) {
             let copies: Vec<_> = files
                 .iter_mut()
-                .map(|file| self.copy(&folder, file, &there, scratch.path(), copied))
+                .map(|file| self.copy(&folder, file, &there, (scratch.path(), &conversion), copied))
                 .collect();
             let copies = futures::stream::iter(copies).buffer_unordered(COPIED_AT_ONCE);
             let was_there: Vec<bool> = copies.try_collect().await?;
@@ -134,9 +166,9 @@ impl Export {
             )));
         }
         let written_by = format!("tikv-pitr {}", env!("CARGO_PKG_VERSION"));
-        snapshot_folders::publish(&self.to, "", &meta, &written_by).await?;
+        snapshot_folders::publish(&self.to, "", &meta, &written_by, key).await?;
         // As every reader will.
-        base::open(&self.to, "").await?;
+        base::open_alone(&self.to, key).await?;
         Ok(ExportedSnapshot {
             archive: self.archive.storage().uri(),
             copy: self.to.uri(),
@@ -209,14 +241,17 @@ impl Export {
         folder: &str,
         file: &mut File,
         there: &BTreeMap<&str, u64>,
-        dir: &Path,
+        (dir, conversion): (&Path, &Conversion),
         copied: &Copied,
     ) -> Result<bool, Failure> {
         let from = snapshot_file(folder, &file.name);
         file.name = name_in_copy(folder, &from);
         if there.get(file.name.as_str()) == Some(&file.size) {
-            let read = self.read(&self.to, &file.name, file.size, None).await?;
-            if read[..] == file.sha256[..] {
+            let (stored, original) = self
+                .read(&self.to, &file.name, file, conversion, None)
+                .await?;
+            if original == file.sha256 {
+                file.sha256 = stored;
                 copied.bytes.fetch_add(file.size, Relaxed);
                 return Ok(true);
             }
@@ -228,13 +263,20 @@ impl Export {
             .create_new(true)
             .open(&path);
         let temp = Arc::new(created.map_err(|error| self.disk(&error))?);
-        let read = self.read(self.archive.storage(), &from, file.size, Some(temp.clone()));
-        if read.await?[..] != file.sha256[..] {
+        let read = self.read(
+            self.archive.storage(),
+            &from,
+            file,
+            conversion,
+            Some(temp.clone()),
+        );
+        let (original, stored) = read.await?;
+        if original != std::mem::replace(&mut file.sha256, stored) {
             let what = format!("{from}: its SHA-256 does not match the file list of the snapshot");
             return Err(Failure::new(Code::ArchiveDamaged, what)
                 .at(self.archive.storage().uri())
                 .effect("the copy is not finished")
-                .action("restore the object from a copy, or export another snapshot"));
+                .action("recover the object with `tikv-pitr archive repair -s URL --from COPY`, or export another snapshot"));
         }
         let content = Payload::new(vec![Segment::File {
             file: temp,
@@ -247,15 +289,16 @@ impl Export {
         Ok(false)
     }
 
-    /// Reads an object of this size, into a file if there is one, and returns its SHA-256.
+    /// Reads and converts an object, into a file if there is one. Returns its SHA-256 before and after the conversion.
     async fn read(
         &self,
         storage: &SharedStorage,
         object: &str,
-        size: u64,
+        file: &File,
+        conversion: &Conversion,
         into: Option<Arc<TempFile>>,
-    ) -> Result<Bytes, Failure> {
-        let (mut digest, mut at) = (Sha256::new(), 0);
+    ) -> Result<(Bytes, Bytes), Failure> {
+        let (mut digests, mut at, size) = ([Sha256::new(), Sha256::new()], 0, file.size);
         while at < size {
             let end = size.min(at + PIECE);
             let _memory = self.env.budget.reserve(end - at).await;
@@ -267,17 +310,34 @@ impl Export {
             let clock = self.env.clock.as_ref();
             let fetched = fetch(storage.as_ref(), clock, &read, ATTEMPTS).await;
             let bytes = fetched.map_err(|error| restore_failure(&error.into(), false, 0))?;
-            let into = into.clone();
+            let (into, Conversion(keys), iv) =
+                (into.clone(), conversion.clone(), file.cipher_iv.clone());
             let work = move || {
-                digest.update(&bytes);
+                let mut bytes = BytesMut::from(bytes);
+                digests[0].update(&bytes);
+                for key in &keys {
+                    key.apply(&iv, at, &mut bytes)
+                        .map_err(std::io::Error::other)?;
+                }
+                if !keys.is_empty() {
+                    digests[1].update(&bytes);
+                }
                 let written = into.map(|file| file.as_ref().write_all(&bytes));
-                written.transpose().map(|_| digest)
+                written.transpose().map(|_| digests)
             };
             let ended = self.env.unblock(work).await.and_then(|ended| ended);
-            digest = ended.map_err(|error| self.disk(&error))?;
+            digests = ended.map_err(|error| self.disk(&error))?;
             at = end;
         }
-        Ok(digest.finalize().to_vec().into())
+        let [before, after] = digests.map(|digest| Bytes::from(digest.finalize().to_vec()));
+        Ok((
+            before.clone(),
+            if conversion.0.is_empty() {
+                before
+            } else {
+                after
+            },
+        ))
     }
 
     fn disk(&self, error: &std::io::Error) -> Failure {

@@ -451,7 +451,7 @@ fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
             format!("snapshots of {}", task.name),
             Verdict::Warn,
             format!("the snapshot of {at} cannot be used: {what}"),
-            "restore the object from a copy; if there is no other snapshot, take one: \
+            "recover the object with `tikv-pitr archive repair -s URL --from COPY`; if there is no other snapshot, take one: \
              `tikv-pitr snapshot create -u PD:2379`",
         );
     }

@@ -1,6 +1,7 @@
 //! Everything about a cluster on one page, from PD and from the running sidecars.
 
 pub mod check;
+pub mod copies;
 pub mod diagnose;
 pub mod protection;
 pub mod sidecar_status;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use futures::stream::{StreamExt, iter};
 use pitr_cluster::net::is_loopback;
+use pitr_cluster::tasks::Task;
 use pitr_cluster::tls::Security;
 use pitr_storage::cloud::CloudAccess;
 use schemars::JsonSchema;
@@ -77,6 +79,9 @@ pub struct Report {
     pub coordinators: Vec<Member>,
     /// Tasks as they stand in PD.
     pub tasks: Vec<TaskReport>,
+    /// The second copies of their archives.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub copies: Vec<copies::CopyStatus>,
     /// A restore into the cluster that runs, or that ended early and left a part of the data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<String>,
@@ -154,7 +159,11 @@ pub async fn look(
         format!("JuiceFS volume {:?}: {sentence}", volume.path)
     });
     let temp_disks = members::temp_disk_notes(&stores);
+    let is_shown = |task: &&Task| tasks.iter().any(|shown| shown.name == task.name);
+    let copies =
+        copies::of_tasks(cluster, registered.iter().filter(is_shown).collect(), now).await?;
     let report = Report {
+        copies,
         protection: Protection::of(&tasks, request.max_lag).without_volumes(&unlogged),
         cluster_id,
         now: time::show(now),

@@ -4,13 +4,18 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use pitr_archive::Archive;
+use pitr_archive::encryption::{key_rings, require_keys};
+use pitr_archive::fetch::FetchError;
+use pitr_format::cipher::DataKey;
+use pitr_format::key_ring::KEYS_DIR;
 use pitr_format::object_name::SNAPSHOT_HEAD;
-use pitr_format::{Ts, catalog};
-use pitr_restore_worker::base::Base;
+use pitr_format::{Ts, catalog, snapshot_meta};
+use pitr_restore_worker::base::{Base, Decrypt};
 use pitr_restore_worker::sst::Tables;
 use pitr_storage::{ObjectVersion, SharedStorage};
 use schemars::JsonSchema;
@@ -21,7 +26,6 @@ use super::derivation::Derivation;
 use super::snapshot_folders::{self, is_referring, list_path};
 use super::snapshot_head::Head;
 use crate::codes::Code;
-use crate::encrypted::Keys;
 use crate::failure::Failure;
 use crate::ranges::RawRange;
 use crate::storage::if_exists;
@@ -190,7 +194,8 @@ fn digest_of(
     listed: &[ObjectVersion],
 ) -> Option<u64> {
     let mut digest = DefaultHasher::new();
-    (criteria, list_digest(archive, folder)).hash(&mut digest);
+    let key_id = archive.catalog().key_ring.as_ref().map(|ring| &ring.key_id);
+    (criteria, list_digest(archive, folder), key_id).hash(&mut digest);
     // Files of one that refers to others may lie in any of the folders.
     let places = if is_referring(folder) { "" } else { folder };
     for listed in objects_of(places, listed) {
@@ -230,7 +235,7 @@ async fn examine_one(
     log: &Criteria<'_>,
     sizes: &HashMap<&str, u64>,
 ) -> Result<Snapshot, Failure> {
-    let (state, bytes, derivation) = match open_in(archive, &folder).await {
+    let (state, bytes, derivation) = match open_list(archive, &folder).await {
         Err(failure) if failure.code == Code::NoBackupMeta => {
             // A removal on purpose takes the head too.
             let has_head = sizes.contains_key(format!("{folder}{SNAPSHOT_HEAD}").as_str());
@@ -246,8 +251,12 @@ async fn examine_one(
             let what = format!("{}: {}", list_path(&folder), failure.what);
             (SnapshotState::Damaged(what), 0, None)
         }
+        Ok((base, Some(key_id))) if !has_key(archive, &key_id).await? => {
+            let what = format!("its key is lost: `{KEYS_DIR}` is missing, damaged or replaced");
+            (SnapshotState::Damaged(what), base.bytes(), None)
+        }
         opened => {
-            let base = opened?;
+            let (base, _) = opened?;
             let head = Head::read(archive.storage(), &folder).await;
             let derivation = head
                 .iter()
@@ -318,32 +327,99 @@ pub async fn refuse_fewer_keys(base: &Base, ranges: &[RawRange]) -> Result<(), F
         .action("specify a snapshot of all keys, or of the ranges of the log"))
 }
 
-/// Opens a snapshot of an archive. Fails if the list of its files is not the one that the catalog knows.
+/// Whether a key ring of the archive has this data key.
+async fn has_key(archive: &Archive, key_id: &str) -> Result<bool, Failure> {
+    if archive
+        .catalog()
+        .key_ring
+        .as_ref()
+        .is_some_and(|ring| ring.key_id == key_id)
+    {
+        return Ok(true);
+    }
+    match key_rings(archive.storage().as_ref(), archive.env().clock.as_ref()).await {
+        Err(FetchError::Damage(_)) => Ok(false),
+        rings => Ok(rings?.iter().any(|ring| ring.key_id == key_id)),
+    }
+}
+
+/// Opens a snapshot of an archive for reading its files. Fails if the list of its files is not the one that the catalog knows.
 pub async fn open_in(archive: &Archive, folder: &str) -> Result<Base, Failure> {
-    let digest = list_digest(archive, folder);
-    open_checked(archive.storage(), folder, &Keys::default(), digest).await
+    let (mut base, key_id) = open_list(archive, folder).await?;
+    if let Some(key_id) = key_id {
+        base.decrypt = Some(decrypt_with(
+            key_in(archive.storage(), folder, &key_id).await?,
+        ));
+    }
+    Ok(base)
 }
 
-/// Opens a finished snapshot that is not encrypted, as ours never are.
-pub async fn open(storage: &SharedStorage, folder: &str) -> Result<Base, Failure> {
-    open_with(storage, folder, &Keys::default()).await
+/// [`open_in`] without a key. An encrypted snapshot is [locked](Base::is_locked), and comes with the ID of its key.
+pub async fn open_list(archive: &Archive, folder: &str) -> Result<(Base, Option<String>), Failure> {
+    open_checked(
+        archive.storage(),
+        folder,
+        None,
+        list_digest(archive, folder),
+    )
+    .await
 }
 
-/// Opens a finished snapshot.
-pub async fn open_with(
-    storage: &SharedStorage,
+/// The key of an encrypted snapshot in an archive.
+pub async fn key_in(
+    archive: &SharedStorage,
     folder: &str,
-    keys: &Keys,
-) -> Result<Base, Failure> {
-    open_checked(storage, folder, keys, None).await
+    key_id: &str,
+) -> Result<DataKey, Failure> {
+    let path = list_path(folder);
+    Ok(require_keys(archive.as_ref(), &path)?
+        .of_snapshot(&path, key_id)
+        .await?)
+}
+
+/// The key of the encrypted snapshots of an archive; `None` if it has no key ring.
+pub async fn data_key(archive: &Archive) -> Result<Option<DataKey>, Failure> {
+    let rings = key_rings(archive.storage().as_ref(), archive.env().clock.as_ref()).await?;
+    match rings.first() {
+        Some(ring) => Ok(Some(key_in(archive.storage(), "", &ring.key_id).await?)),
+        None => Ok(None),
+    }
+}
+
+/// Opens a finished snapshot without a key.
+pub async fn open(storage: &SharedStorage, folder: &str) -> Result<Base, Failure> {
+    Ok(open_checked(storage, folder, None, None).await?.0)
+}
+
+/// Opens a snapshot in a storage of its own for reading its files.
+pub async fn open_alone(storage: &SharedStorage, key: Option<&DataKey>) -> Result<Base, Failure> {
+    let (base, key_id) = open_checked(storage, "", key, None).await?;
+    if !base.is_locked() {
+        return Ok(base);
+    }
+    let what = format!(
+        "the snapshot is encrypted with the data key with the ID {}",
+        key_id.unwrap_or_default().escape_debug()
+    );
+    Err(Failure::new(Code::BadKeyFile, what).at(storage.uri()).action(
+        "specify that key with `--crypter.method` and `--crypter.key-file`. If the snapshot is part of an archive with a master key, \
+         restore the archive with `tikv-pitr restore point`, or copy the snapshot out with `tikv-pitr snapshot export`",
+    ))
+}
+
+fn decrypt_with(key: DataKey) -> Decrypt {
+    Arc::new(move |iv, offset, data| {
+        key.apply(iv, offset, data)
+            .map_err(|error| error.to_string())
+    })
 }
 
 async fn open_checked(
     storage: &SharedStorage,
     folder: &str,
-    keys: &Keys,
+    key: Option<&DataKey>,
     digest: Option<&str>,
-) -> Result<Base, Failure> {
+) -> Result<(Base, Option<String>), Failure> {
     let path = list_path(folder);
     let place = format!("{path} in {}", storage.uri());
     let Some(bytes) = if_exists(storage.get(&path).await)? else {
@@ -355,16 +431,20 @@ async fn open_checked(
         let what = "the file list has changed: its SHA-256 does not match the catalog";
         return Err(Failure::new(Code::NotASnapshot, what).at(place));
     }
-    let opened = if is_referring(folder) {
-        Ok((bytes, None))
-    } else {
-        keys.of_snapshot(bytes)
+    let key_id = snapshot_folders::key_id(folder, &bytes);
+    let meta = match key.filter(|_| key_id.is_none()) {
+        Some(key) => snapshot_meta::decode_encrypted(&bytes, key),
+        None => snapshot_folders::decode(folder, &bytes),
     };
-    let (bytes, decrypt) =
-        opened.map_err(|why| Failure::new(Code::NotASnapshot, why).at(&place))?;
-    let meta = snapshot_folders::decode(folder, &bytes)
-        .map_err(|error| Failure::from_error(Code::NotASnapshot, &error).at(place))?;
-    Ok(Base {
+    let meta = meta.map_err(|error| Failure::from_error(Code::NotASnapshot, &error).at(place))?;
+    let decrypt: Option<Decrypt> = match (key, &key_id) {
+        (Some(key), id) if id.as_ref().is_none_or(|id| *id == key.id()) => {
+            Some(decrypt_with(key.clone()))
+        }
+        (_, Some(_)) => Some(Arc::new(|_, _, _| Err("there is no key".to_owned()))),
+        _ => None,
+    };
+    let base = Base {
         storage: storage.clone(),
         folder: folder.to_owned(),
         cluster_id: meta.cluster_id,
@@ -373,7 +453,8 @@ async fn open_checked(
         ranges: Vec::new(),
         tables: Tables::rocks(),
         decrypt,
-    })
+    };
+    Ok((base, key_id))
 }
 
 /// Whether every key of `wanted` is in one of `held`; none means all keys.

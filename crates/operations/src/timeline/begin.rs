@@ -183,7 +183,7 @@ fn no_usable_snapshot(info: &ArchiveInfo, damaged: &DamagedSnapshot) -> Failure 
         .at(format!("{}, the snapshot of {at}", info.uri))
         .effect("nothing was written")
         .action(
-            "restore the object from a copy or an older version of the bucket, or specify an external snapshot with \
+            "recover the object with `tikv-pitr archive repair -s URL --from COPY` or from an older version of the bucket, or specify an external snapshot with \
              `--base URL`. If the cluster is still running, `tikv-pitr snapshot create -u PD:2379` takes a new one. \
              With `--log-only` only the changes are restored, and older data is missing",
         )

@@ -7,10 +7,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pitr_archive::encryption::stored_key_rings;
 use pitr_archive::truncation::{Truncation, delete};
 use pitr_archive::{Archive, Env, coverage};
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, LogStart, SnapshotEntry, digest};
+use pitr_format::cipher::DataKey;
 use pitr_format::object_name::snapshot_file;
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::start_probe::StartProbe;
@@ -96,6 +98,7 @@ pub(crate) async fn reconcile_with(
     }
     let held = holds::stored(storage).await?;
     let notes = coverage::ingested(storage.as_ref(), archive.env().clock.as_ref()).await?;
+    let (rings, _) = stored_key_rings(storage.as_ref(), archive.env().clock.as_ref()).await?;
     let mut snapshots = Vec::new();
     for (at, folder) in finished {
         let is_known = known
@@ -117,6 +120,7 @@ pub(crate) async fn reconcile_with(
             }
         }
         notes.iter().for_each(|note| catalog.put_gap(note));
+        rings.iter().for_each(|ring| catalog.put_key_ring(ring));
         if let Some(end) = archive.closed_at() {
             catalog.close(end);
         }
@@ -193,6 +197,9 @@ pub(crate) fn truncate(catalog: &mut Catalog, until: Ts) {
     catalog.snapshots.retain(|entry| entry.at >= until);
     catalog.unlogged.retain(|change| change.to > until);
     catalog.seals.truncate(until);
+    if let Some(copy) = &mut catalog.copy {
+        copy.missed.retain(|(_, to)| *to > until.get());
+    }
     let is_retained = |folder: &String| folder_of(folder).is_some_and(|(at, _)| at >= until);
     catalog.moved_out.snapshots.retain(is_retained);
     let snapshots = &catalog.snapshots;
@@ -214,6 +221,7 @@ pub async fn publish_snapshot(
     meta: &SnapshotMeta,
     read_until: Ts,
     written_by: &str,
+    key: Option<&DataKey>,
 ) -> Result<bool, Failure> {
     let (storage, opened) = (archive.storage(), archive.catalog());
     if opened.is_foreign(folder) {
@@ -240,7 +248,7 @@ pub async fn publish_snapshot(
             .effect("the snapshot was not published")
             .action("run the command again"));
     }
-    let is_own = snapshot_folders::publish(storage, folder, meta, written_by).await?;
+    let is_own = snapshot_folders::publish(storage, folder, meta, written_by, key).await?;
     if let Some(entry) = describe_snapshot(storage, folder).await? {
         record(archive, |catalog| adopt_snapshot(catalog, &entry, is_own)).await?;
     }
@@ -268,7 +276,7 @@ fn adopt_snapshot(catalog: &mut Catalog, found: &SnapshotEntry, is_new: bool) {
 }
 
 /// `None` if its list is gone or cannot be decoded.
-async fn describe_snapshot(
+pub async fn describe_snapshot(
     storage: &SharedStorage,
     folder: &str,
 ) -> Result<Option<SnapshotEntry>, Failure> {

@@ -310,7 +310,7 @@ impl CheckedState {
             "run the command again"
         };
         failure.action(format!(
-            "restore the object from a copy, and run the command again. If an older snapshot or the log alone covers \
+            "recover the object with `tikv-pitr archive repair -s URL --from COPY`, and run the command again. If an older snapshot or the log alone covers \
              this time, {retry}: the damaged snapshot is skipped from now on, provided that this process can write to \
              the archive"
         ))

@@ -3,7 +3,7 @@
 use futures::future::OptionFuture;
 use pitr_archive::Archive;
 use pitr_archive::coverage::ProofScope;
-use pitr_archive::plan::plan_with_scope;
+use pitr_archive::plan::{plan_with_scope, readable};
 use pitr_format::EncodedRange;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::{Plan, Window};
@@ -197,7 +197,8 @@ impl ChosenLog {
             (plan, ProofScope::of_snapshot(restored))
         } else {
             let planning = plan_with_scope(archive, &self.window, timeline.temp_dir.as_deref());
-            planning.await.map_err(plan_failure)?
+            let (plan, scope) = planning.await.map_err(plan_failure)?;
+            (readable(archive, plan).await.map_err(plan_failure)?, scope)
         };
         let mut completeness = completeness::look_within(timeline, &scope).await?;
         if let Some(ts) = base_ts {

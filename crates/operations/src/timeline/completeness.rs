@@ -502,7 +502,7 @@ impl CompletenessReport {
             self.completeness != Verdict::Gaps && (is_damaged || self.gaps.iter().any(is_lost));
         is_wanted.then(|| {
             "parts of the archive are missing or damaged. Points in time that need them cannot be restored, unless the \
-             objects are restored from a copy or an older version of the bucket"
+             objects are recovered with `tikv-pitr archive repair -s URL --from COPY` or from an older version of the bucket"
                 .to_owned()
         })
     }
@@ -550,7 +550,7 @@ impl CompletenessReport {
                     .at(format!("{}, the snapshot of {}", self.archive, at.local))
                     .effect("nothing can be restored without an external snapshot")
                     .action(
-                        "restore the object from a copy and run `tikv-pitr verify data -s URL`, or take a new \
+                        "recover the object with `tikv-pitr archive repair -s URL --from COPY` and run `tikv-pitr verify data -s URL`, or take a new \
                          snapshot: `tikv-pitr snapshot create -u PD:2379`",
                     )
             }
@@ -558,7 +558,9 @@ impl CompletenessReport {
                 let what = "the start of the log is unknown: `backupmeta` is missing";
                 Failure::new(Code::ArchiveIncomplete, what)
                     .at(&self.archive)
-                    .action("restore `backupmeta` from a copy of the archive")
+                    .action(
+                        "recover `backupmeta` with `tikv-pitr archive repair -s URL --from COPY`",
+                    )
             }
         }
     }

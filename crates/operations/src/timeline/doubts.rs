@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use pitr_archive::{Archive, strays};
 use pitr_format::Ts;
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
+use pitr_format::object_name::REPLICATION_STATE;
 use pitr_restore_worker::base::Base;
 
 use crate::time;
@@ -67,11 +68,23 @@ pub(super) fn why_unproven(archive: &Archive, (from, to): (Ts, Ts)) -> String {
 
 /// A warning if the log goes on far beyond its checkpoint. A storage that fails ends the reader anyway.
 pub(super) async fn stale_checkpoint(archive: &Archive) -> Option<String> {
+    if let Some(unconfirmed) = archive.unconfirmed_checkpoint() {
+        return Some(format!(
+            "the log has a checkpoint at {}, but `{REPLICATION_STATE}` confirms this bucket only until {}, and nothing later can be \
+             restored. If this is the source of a replication that has ended, delete that object",
+            time::show(unconfirmed).local,
+            time::show(archive.info.log_max?).local
+        ));
+    }
     let newest = strays::flush_beyond_checkpoint(archive).await.ok()??;
+    let advice = if archive.catalog().copy.is_some() {
+        "The copy was interrupted, or its source lacks objects: run `tikv-pitr archive copy -s URL --to COPY` again"
+    } else {
+        "If this is a copy of an archive, copy `v1/global_checkpoint/` again; otherwise `tikv-pitr status -u PD:2379` shows what blocks \
+         the checkpoint"
+    };
     Some(format!(
-        "the log was flushed until {}, but its checkpoint is {}, and nothing later can be restored. If this is a copy \
-         of an archive, copy `v1/global_checkpoint/` again; otherwise `tikv-pitr status -u PD:2379` shows what blocks \
-         the checkpoint",
+        "the log was flushed until {}, but its checkpoint is {}, and nothing later can be restored. {advice}",
         time::show(newest).local,
         time::show(archive.info.log_max?).local
     ))

@@ -44,15 +44,15 @@ fn or_empty<T: Default>(decoded: Option<T>, path: &str) -> T {
     decoded.unwrap_or_default()
 }
 
-/// Leaves what a restore has learned for the next one. Not beside an encrypted snapshot: digests of its plaintext would tell
-/// whether a guess is right.
+/// Leaves what a restore has learned for the next one. Not beside an encrypted snapshot that stands alone: digests of its plaintext would
+/// confirm a guess. An archive has such digests in its metas anyway.
 pub(crate) async fn write(snapshot: &Base, files: &KnownFiles) {
-    if files.has_more() && snapshot.decrypt.is_none() {
+    if files.has_more() && (snapshot.decrypt.is_none() || !snapshot.folder.is_empty()) {
         write_into(&snapshot.storage, &snapshot.folder, files).await;
     }
 }
 
-/// The same for the folder of a snapshot that is not encrypted.
+/// The same for the folder of a snapshot in an archive.
 pub(crate) async fn write_into(storage: &SharedStorage, folder: &str, files: &KnownFiles) {
     let path = format!("{folder}{NOTE_NAME}");
     let writing = storage.put(&path, files.to_bytes().into());

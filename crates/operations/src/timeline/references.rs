@@ -60,7 +60,7 @@ impl References {
                 // What it refers to is not known, so nothing may go.
                 Err(failure) => {
                     let action = format!(
-                        "restore `{}` from a copy, or delete it, which loses the snapshot",
+                        "recover `{}` with `tikv-pitr archive repair -s URL --from COPY`, or delete it, which loses the snapshot",
                         list_path(&folder)
                     );
                     return Err(failure.effect("nothing was removed").action(action));

@@ -29,6 +29,11 @@ pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
             wrong.extend(start_probe::encode(probe).map(|bytes| (START_PROBE.to_owned(), bytes)));
         }
     }
+    if let Some(ring) = &catalog.key_ring
+        && read_optional(storage, &ring.path()).await? != Some(ring.encode())
+    {
+        wrong.push((ring.path(), ring.encode()));
+    }
     let mut warnings = Vec::new();
     let safepoint = truncated_to(storage.as_ref(), archive.env().clock.as_ref()).await?;
     let begin = archive.info.truncate_safepoint;
@@ -50,8 +55,12 @@ pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
         let text = truncate_safepoint::encode(catalog.truncated_to);
         wrong.push((TRUNCATE_SAFEPOINT.to_owned(), text.into()));
     }
-    // An open note may be ended at any time.
-    for note in catalog.gaps.iter().filter(|note| note.end.is_some()) {
+    // An open note may be ended at any time, and a copy has each note as it was first seen.
+    for note in catalog
+        .gaps
+        .iter()
+        .filter(|note| note.end.is_some() && catalog.copy.is_none())
+    {
         if read_optional(storage, &note.path()).await? != Some(note.encode()) {
             wrong.push((note.path(), note.encode()));
         }

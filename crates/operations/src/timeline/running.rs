@@ -134,7 +134,7 @@ impl Standing {
     }
 
     /// The failure of a command that cannot run beside this truncation.
-    pub(crate) fn refusal(&self) -> Failure {
+    pub fn refusal(&self) -> Failure {
         let what = format!("the archive is being truncated by {}", self.who());
         Failure::new(Code::TruncationRunning, what).action(self.action())
     }

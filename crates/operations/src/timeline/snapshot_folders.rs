@@ -7,6 +7,7 @@
 //!
 //! Released versions read only the first kind. There they would take the second for unfinished ones, and remove them.
 
+use pitr_format::cipher::DataKey;
 use pitr_format::object_name::{
     BACKUP_META, REFERRING_SNAPSHOTS_DIR, SNAPSHOT_FILES, SNAPSHOTS_DIR,
 };
@@ -72,7 +73,7 @@ pub fn list_path(folder: &str) -> String {
     format!("{folder}{name}")
 }
 
-/// Reads the list of the files of a finished snapshot that is not encrypted.
+/// Reads the list of the files of a finished snapshot in an archive.
 pub async fn read_list(storage: &SharedStorage, folder: &str) -> Result<SnapshotMeta, Failure> {
     let path = list_path(folder);
     let bytes = storage.get(&path).await?;
@@ -90,25 +91,43 @@ pub fn decode(folder: &str, bytes: &[u8]) -> Result<SnapshotMeta, SnapshotMetaEr
     }
 }
 
-/// Makes a folder a snapshot. Another process may have finished the same one: then that stays, and the answer is false.
+/// The ID of the key of the files, if the list says that they are encrypted.
+pub fn key_id(folder: &str, bytes: &[u8]) -> Option<String> {
+    if is_referring(folder) {
+        snapshot_files::key_id(bytes)
+    } else {
+        snapshot_meta::key_id(bytes)
+    }
+}
+
+/// Makes a folder a snapshot whose files are encrypted with `key`, if there is one. Another process may have finished the same one: then that stays, and the answer is false.
 pub async fn publish(
     storage: &SharedStorage,
     folder: &str,
     meta: &SnapshotMeta,
     written_by: &str,
+    key: Option<&DataKey>,
 ) -> Result<bool, Failure> {
     let path = list_path(folder);
-    let bytes = if is_referring(folder) {
-        snapshot_files::encode(meta, written_by)
-    } else {
-        snapshot_meta::encode(meta, written_by)
+    let bytes = match (is_referring(folder), key) {
+        (true, None) => snapshot_files::encode(meta, written_by),
+        (true, Some(key)) => snapshot_files::encode_encrypted(meta, written_by, key),
+        (false, None) => snapshot_meta::encode(meta, written_by),
+        (false, Some(key)) if folder.is_empty() => {
+            snapshot_meta::encode_encrypted(meta, written_by, key)
+        }
+        (false, Some(key)) => snapshot_meta::encode_with_plain_copy(meta, written_by, key),
     };
     match storage.put_new(&path, bytes.into()).await {
         Err(error) if error.kind == StorageErrorKind::AlreadyExists => {
             let there = storage.get(&path).await?;
             let same =
                 |there: SnapshotMeta| (there.cluster_id, there.ts) == (meta.cluster_id, meta.ts);
-            if decode(folder, &there).is_ok_and(same) {
+            let decoded = match key {
+                Some(key) if folder.is_empty() => snapshot_meta::decode_encrypted(&there, key),
+                _ => decode(folder, &there),
+            };
+            if decoded.is_ok_and(same) {
                 Ok(false)
             } else {
                 Err(error.into())

@@ -23,6 +23,9 @@ pub struct Head {
     /// If `base make` made it: the moment of the snapshot with which that began, or 0 if the log had everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made_from: Option<u64>,
+    /// The ID of the key of its files, so that it is not resumed with another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_id: Option<String>,
 }
 
 impl Head {
@@ -36,6 +39,7 @@ impl Head {
             ts: ts.get(),
             ranges: ranges.collect(),
             made_from: None,
+            key_id: None,
         }
     }
 

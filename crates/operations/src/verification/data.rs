@@ -5,14 +5,16 @@ use std::path::Path;
 use pitr_archive::verify::{VerifyOptions, VerifyReport};
 use pitr_archive::{Archive, ArchiveError, Damage, Env, verify};
 use pitr_format::Ts;
-use pitr_format::catalog::DamagedObject;
-use pitr_format::object_name::START_PROBE;
+use pitr_format::catalog::{CATALOG_DIR, DamagedObject};
+use pitr_format::cipher::DataKey;
+use pitr_format::object_name::{BACKUP_META, CHECKPOINT_DIR, START_PROBE};
 use pitr_restore_worker::RestoreOptions;
 use pitr_storage::SharedStorage;
 
 use super::snapshots::{self, SnapshotCheck};
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::storage::if_exists;
 use crate::timeline::completeness::{self, CompletenessReport, Content};
 use crate::timeline::last_proof::{self, ContentCheck, Look};
 use crate::timeline::meanwhile::Watch;
@@ -48,13 +50,39 @@ impl DataCheck {
         Err(Failure::new(Code::ArchiveDamaged, what)
             .at(format!("{} in {}", first.object, self.storage))
             .effect("a restore that needs the object will fail")
-            .action("restore the object from a copy. Without one, run `tikv-pitr snapshot create -u PD:2379`: later times do not need the object"))
+            .action("recover the object with `tikv-pitr archive repair -s URL --from COPY`. Without a copy, run `tikv-pitr snapshot create -u PD:2379`: later times do not need the object"))
     }
 }
 
 /// Checks the archive, or the single snapshot, in a storage, and records the result there. `stage` hears what is being done.
 pub async fn check(
     storage: SharedStorage,
+    env: Env,
+    temp_dir: &Path,
+    stage: impl Fn(&'static str),
+) -> Result<DataCheck, Failure> {
+    check_with_key(storage, None, env, temp_dir, stage).await
+}
+
+/// Whether a storage that cannot be opened as an archive holds a snapshot. The head of an encrypted one looks like damage.
+async fn is_snapshot(storage: &SharedStorage, error: &ArchiveError) -> bool {
+    match error {
+        ArchiveError::NotALog { .. } => true,
+        ArchiveError::Damage(damage) if damage.object == BACKUP_META => {
+            let (checkpoints, catalog) =
+                tokio::join!(storage.list(CHECKPOINT_DIR), storage.list(CATALOG_DIR));
+            [checkpoints, catalog].into_iter().all(|listed| {
+                if_exists(listed).is_ok_and(|found| found.unwrap_or_default().is_empty())
+            })
+        }
+        _ => false,
+    }
+}
+
+/// [`check`] with the key of a standalone snapshot. The keys of an archive come with its storage.
+pub async fn check_with_key(
+    storage: SharedStorage,
+    snapshot_key: Option<&DataKey>,
     env: Env,
     temp_dir: &Path,
     stage: impl Fn(&'static str),
@@ -67,10 +95,11 @@ pub async fn check(
         completeness: None,
     };
     let archive = match Archive::open(storage.clone(), env.clone()).await {
-        Err(ArchiveError::NotALog { .. }) => {
+        Err(error) if is_snapshot(&storage, &error).await => {
             let options = RestoreOptions::rocks(temp_dir, env);
             let (snapshot, damage) =
-                snapshots::check_alone(base::open(&storage, "").await?, &options).await?;
+                snapshots::check_alone(base::open_alone(&storage, snapshot_key).await?, &options)
+                    .await?;
             (checked.snapshots, checked.found.problems) = (vec![snapshot], damage);
             return Ok(checked);
         }
@@ -135,8 +164,8 @@ pub async fn check(
     Ok(checked)
 }
 
-/// Proves the log, and leaves the result for `status`.
-async fn assess(
+/// Proves a log whose objects have all just been read, and leaves the result for `status`.
+pub async fn assess(
     timeline: &Timeline,
     until: Ts,
     is_log_sound: bool,

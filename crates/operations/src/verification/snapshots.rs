@@ -5,6 +5,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use pitr_archive::Damage;
+use pitr_archive::fetch::FetchError;
+use pitr_archive::stored::{Discard, StoredObject};
 use pitr_format::Ts;
 use pitr_format::catalog::DamagedObject;
 use pitr_proto::backup::File;
@@ -106,16 +108,39 @@ pub(super) async fn check_alone(
     Ok((SnapshotCheck::of(at, &checked), checked.problems))
 }
 
-/// Checks one snapshot of an archive, and records the result. Returns the first damage.
+/// Checks one snapshot of an archive, and records the result. Returns the first damage. Without the key of an encrypted one, as in the
+/// retention of a copy, only the SHA-256 of each file is compared.
 pub(crate) async fn check_one(
     timeline: &Timeline,
     folder: &str,
     temp_dir: &Path,
 ) -> Result<Option<Damage>, Failure> {
-    let base = timeline.open_snapshot(folder).await?;
-    let paths: HashSet<_> = base.files.iter().map(|file| base.path_of(file)).collect();
-    let options = RestoreOptions::rocks(temp_dir, timeline.archive().env().clone());
-    let (_, damage) = check_alone(base, &options).await?;
+    let (archive, env) = (timeline.archive(), timeline.archive().env());
+    let (listed, _) = base::open_list(archive, folder).await?;
+    let paths: HashSet<_> = listed
+        .files
+        .iter()
+        .map(|file| listed.path_of(file))
+        .collect();
+    let mut damage = Vec::new();
+    if listed.is_locked() && archive.storage().keys().is_none() {
+        for file in &listed.files {
+            match StoredObject::of_snapshot_file(folder, file)
+                .read(archive.storage().as_ref(), env, &mut Discard)
+                .await
+            {
+                Err(FetchError::Damage(found)) => damage.push(found),
+                read => read?,
+            }
+        }
+    } else {
+        drop(listed);
+        (_, damage) = check_alone(
+            timeline.open_snapshot(folder).await?,
+            &RestoreOptions::rocks(temp_dir, env.clone()),
+        )
+        .await?;
+    }
     let found = damaged_objects(&damage).collect();
     timeline
         .record_damage(|object| paths.contains(object), found)

@@ -32,6 +32,12 @@ use super::{ClusterAddress, Recoverable};
     printcolumn(name = "To", type_ = "string", json_path = ".status.recoverable.to"),
     printcolumn(name = "Lag", type_ = "string", json_path = ".status.lag"),
     printcolumn(
+        name = "Copy lag",
+        type_ = "string",
+        json_path = ".status.copyLag",
+        priority = 1
+    ),
+    printcolumn(
         name = "Last snapshot",
         type_ = "string",
         json_path = ".status.lastSnapshot",
@@ -104,9 +110,30 @@ pub struct ProtectedClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[smh]$"))]
     pub flush_interval: Option<String>,
+    /// Maintains a second copy of the archive. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<SecondCopy>,
     /// Pauses the log. PD retains the history that the log needs for one day.
     #[serde(default)]
     pub paused: bool,
+}
+
+/// A second copy of an archive. To restore from it, name its StorageLocation in a Restore.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SecondCopy {
+    /// Name of the StorageLocation for the copy. Its status shows what the copy can restore. Without `credentials` of its own, it is
+    /// reached with those of the archive.
+    #[schemars(length(min = 1, max = 253))]
+    pub storage: String,
+    /// The retention period of the copy, such as `30d`. Default: nothing is deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[hdw]$"))]
+    pub retention: Option<String>,
+    /// Limit on the bytes that are copied per second, such as `50MiB`. Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[KMG]iB$"))]
+    pub rate_limit: Option<String>,
 }
 
 /// Age of the newest snapshot without a wish.
@@ -152,6 +179,9 @@ pub struct ProtectedClusterStatus {
     /// How far the archive is behind the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag: Option<String>,
+    /// How far the second copy is behind, according to its StorageLocation. Absent until it can restore a point in time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_lag: Option<String>,
     /// Time of the latest snapshot that a restore can start from (RFC 3339, UTC).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_snapshot: Option<String>,

@@ -34,6 +34,7 @@ use super::Recoverable;
     printcolumn(name = "Problem", type_ = "string", json_path = ".status.problem")
 )]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("!has(self.masterKey) || !has(self.masterKeySecret)").message("specify at most one of masterKey and masterKeySecret"))]
 pub struct StorageLocationSpec {
     /// Storage URL, as on the command line: `s3://BUCKET/FOLDER?region=REGION`. Put access keys in `credentials`, not in the URL.
     #[schemars(length(min = 1, max = 1024))]
@@ -57,6 +58,22 @@ pub struct StorageLocationSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub service_account: Option<String>,
+    /// Encrypts the archive with this key of a KMS: `aws-kms:///KEY_ID?REGION=REGION` or
+    /// `gcp-kms:///projects/PROJECT/locations/LOCATION/keyRings/RING/cryptoKeys/KEY`. The KMS is reached with the same identity as the
+    /// storage. If TiKV writes the log, each TiKV needs permission for the key too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(max = 1024),
+        regex(
+            pattern = r"^(aws-kms:///[^?,$]+\?REGION=[a-z0-9-]+(&ENDPOINT=[^&,$]+)?|gcp-kms:///[^?,$]+)$"
+        )
+    )]
+    pub master_key: Option<String>,
+    /// Encrypts the archive with the key `master.key` of this Secret: 64 hex digits and a line feed. If TiKV writes the log, mount the
+    /// Secret at `/etc/tikv-pitr-key` in each TiKV too. Keep a copy of the key outside of Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub master_key_secret: Option<String>,
     /// Also creates a StorageLocation for each archive in a folder directly under the URL. This lets a new Kubernetes cluster discover
     /// existing archives.
     #[serde(default)]

@@ -130,6 +130,7 @@ mod tests {
     use crate::objects::tests::{args_of, assert_known_fields, owner};
 
     const ACCESS: StorageAccess = StorageAccess {
+        master_key: None,
         credentials: None,
         service_account: None,
     };

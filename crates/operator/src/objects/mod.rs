@@ -1,5 +1,6 @@
 //! The objects that the operator creates, as manifests. Pure functions; the tests compare them with the types of the API.
 
+pub mod copy;
 pub mod job;
 pub mod pod;
 pub mod serve;

@@ -6,6 +6,10 @@ use crate::credentials::{CA, CERTIFICATE, KEY, TIDB_OPERATOR_KEYS};
 
 /// Where the certificates of a cluster are in a pod.
 const CERTIFICATES: &str = "/etc/tikv-pitr-tls";
+/// Where the Secret with a master key is in a pod, and the name of the key in it.
+const KEY_DIR: &str = "/etc/tikv-pitr-key";
+/// See [`KEY_DIR`].
+pub(crate) const KEY_FILE: &str = "master.key";
 /// User of the processes.
 const USER: u32 = 65532;
 
@@ -16,19 +20,39 @@ pub struct StorageAccess {
     pub credentials: Option<String>,
     /// Service account of the pod, to which the cloud gives rights.
     pub service_account: Option<String>,
+    /// What encrypts the archive.
+    pub master_key: Option<MasterKeySource>,
+}
+
+/// Where a master key is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MasterKeySource {
+    /// In a KMS, with this URL.
+    Kms(String),
+    /// In the Secret with this name.
+    Secret(String),
 }
 
 impl StorageAccess {
-    /// The variables that a Secret of TiDB Operator has under other names. One that is missing changes nothing.
-    fn variables(&self) -> Vec<Value> {
+    /// The variables that a Secret of TiDB Operator has under other names, after `prefix`. One that is missing changes nothing.
+    pub(super) fn renamed_variables(&self, prefix: &str) -> Vec<Value> {
         let Some(secret) = &self.credentials else {
             return Vec::new();
         };
         let variable = |(name, key): &(&str, &str)| {
             let key = json!({"name": secret, "key": key, "optional": true});
-            json!({"name": name, "valueFrom": {"secretKeyRef": key}})
+            json!({"name": format!("{prefix}{name}"), "valueFrom": {"secretKeyRef": key}})
         };
         TIDB_OPERATOR_KEYS.iter().map(variable).collect()
+    }
+
+    fn variables(&self) -> Vec<Value> {
+        let url = self.master_key.iter().map(|key| match key {
+            MasterKeySource::Kms(url) => url.clone(),
+            MasterKeySource::Secret(_) => format!("local://{KEY_DIR}/{KEY_FILE}"),
+        });
+        let key = url.map(|url| json!({"name": "TIKV_PITR_MASTER_KEY", "value": url}));
+        self.renamed_variables("").into_iter().chain(key).collect()
     }
 }
 
@@ -68,19 +92,26 @@ impl Pod<'_> {
                 "readOnlyRootFilesystem": true,
                 "capabilities": {"drop": ["ALL"]},
             },
-            "volumeMounts": [{"name": "temp", "mountPath": "/tmp"}],
         });
+        let mut mounts = vec![json!({"name": "temp", "mountPath": "/tmp"})];
         let mut volumes = vec![json!({"name": "temp", "emptyDir": {}})];
         if let Some(secret) = self.storage.and_then(|access| access.credentials.as_ref()) {
             container["envFrom"] = json!([{"secretRef": {"name": secret}}]);
         }
-        if let Some(secret) = self.tls_secret {
-            container["volumeMounts"] = json!([
-                {"name": "temp", "mountPath": "/tmp"},
-                {"name": "tls", "mountPath": CERTIFICATES, "readOnly": true},
-            ]);
-            volumes.push(json!({"name": "tls", "secret": {"secretName": secret}}));
+        let key_secret = match self.storage.and_then(|access| access.master_key.as_ref()) {
+            Some(MasterKeySource::Secret(secret)) => Some(secret.as_str()),
+            _ => None,
+        };
+        for (name, path, secret) in [
+            ("tls", CERTIFICATES, self.tls_secret),
+            ("master-key", KEY_DIR, key_secret),
+        ] {
+            if let Some(secret) = secret {
+                mounts.push(json!({"name": name, "mountPath": path, "readOnly": true}));
+                volumes.push(json!({"name": name, "secret": {"secretName": secret}}));
+            }
         }
+        container["volumeMounts"] = mounts.into();
         if let (Value::Object(all), Value::Object(own)) = (&mut container, &self.container) {
             all.extend(own.clone());
         }
@@ -133,6 +164,7 @@ mod tests {
         assert!(plain.pointer("/containers/0/envFrom").is_none());
         assert_eq!(plain["volumes"].as_array().unwrap().len(), 1);
         let access = StorageAccess {
+            master_key: None,
             credentials: Some("keys".to_owned()),
             service_account: Some("backup".to_owned()),
         };

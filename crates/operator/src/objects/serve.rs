@@ -209,6 +209,7 @@ mod tests {
     use crate::objects::tests::{assert_known_fields, owner};
 
     const ACCESS: StorageAccess = StorageAccess {
+        master_key: None,
         credentials: None,
         service_account: None,
     };

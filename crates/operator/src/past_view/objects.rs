@@ -176,6 +176,7 @@ mod tests {
     }
 
     const ACCESS: StorageAccess = StorageAccess {
+        master_key: None,
         credentials: None,
         service_account: None,
     };

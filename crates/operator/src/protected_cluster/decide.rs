@@ -6,20 +6,24 @@ use jiff::Timestamp;
 use pitr_operations::time::Schedule;
 use serde_json::Value;
 
-use super::facts::{ClusterFacts, Deployed, Facts, LogFacts, Storage};
+use super::facts::{ClusterFacts, CopyFacts, Deployed, Facts, LogFacts, Storage};
 use crate::conditions::{Finding, Truth, conditions};
 use crate::job_state::JobState;
 use crate::kinds::protected_cluster::LogWriter;
 use crate::kinds::{ProtectedCluster, ProtectedClusterSpec, ProtectedClusterStatus};
 use crate::objects::job::Command;
 use crate::objects::serve::{Serve, Work, service_for_names};
-use crate::objects::{Owner, with_digest};
+use crate::objects::{Owner, copy, with_digest};
 use crate::problem::Problem;
 
 /// What is written now is logged.
 pub const PROTECTED: &str = "Protected";
 /// There is a moment that can be restored.
 pub const RECOVERABLE: &str = "Recoverable";
+/// The second copy is at most [`MAX_COPY_LAG`] seconds behind.
+pub const COPIED: &str = "Copied";
+/// As in the alert.
+pub const MAX_COPY_LAG: f64 = 15.0 * 60.0;
 /// Seconds for which the Job stays that starts the log. One that failed is repeated afterwards.
 const START_JOB_STAYS: u32 = 600;
 /// The message of a pause that `spec.paused` asked for: nobody else's is ended.
@@ -262,6 +266,18 @@ impl Objects<'_> {
 impl Plan {
     fn deploy(&mut self, objects: &Objects<'_>, cluster: &ClusterFacts, facts: &Facts) {
         self.apply = objects.deployments(&cluster.stores);
+        // Without an archive, the process would fail and be restarted with ever longer delays.
+        let has_archive = cluster.log.is_some() || self.status.started_with.is_some();
+        if let (Some(spec), Some(Ok(to)), true) = (&objects.spec.copy, &facts.copy, has_archive) {
+            let source = (objects.storage.url.as_str(), &objects.storage.access);
+            self.apply.push(with_digest(copy::deployment(
+                objects.owner,
+                objects.image,
+                spec,
+                source,
+                (&to.url, &to.access),
+            )));
+        }
         let is_wanted = |name: &str| {
             self.apply
                 .iter()
@@ -362,7 +378,7 @@ impl Plan {
             || "Nothing can be restored yet.".to_owned(),
             |log| log.sentence.clone(),
         );
-        let findings = vec![
+        let mut findings = vec![
             Finding {
                 kind: PROTECTED,
                 truth,
@@ -380,6 +396,28 @@ impl Plan {
                 message: sentence,
             },
         ];
+        let copied = facts
+            .copy
+            .as_ref()
+            .map(|copy| copy_lag(copy, &Owner::of(object), now));
+        status.copy_lag = copied.as_ref().and_then(|(lag, _)| lag.map(rounded));
+        if let Some((_, trouble)) = copied {
+            findings.push(Finding {
+                kind: COPIED,
+                truth: trouble.is_none().into(),
+                reason: if trouble.is_none() {
+                    "UpToDate"
+                } else {
+                    "Behind"
+                },
+                message: trouble
+                    .as_ref()
+                    .map_or("The second copy is up to date.".to_owned(), |trouble| {
+                        trouble.what.clone()
+                    }),
+            });
+            problem = problem.or(trouble.filter(|_| recoverable.is_some() && !is_paused));
+        }
         self.is_settled =
             self.log.is_none() && (is_paused || (truth == Truth::True && recoverable.is_some()));
         status.conditions = conditions(
@@ -439,6 +477,32 @@ impl Plan {
         status.next_step = Some(problem.next_step.clone());
         self
     }
+}
+
+/// The lag of a second copy in seconds, and what is wrong with it.
+fn copy_lag(
+    copy: &Result<CopyFacts, Problem>,
+    owner: &Owner,
+    now: Timestamp,
+) -> (Option<f64>, Option<Problem>) {
+    let lag = match copy {
+        Ok(copy) => copy
+            .latest
+            .map(|latest| now.duration_since(latest).as_secs_f64()),
+        Err(problem) => return (None, Some(problem.clone())),
+    };
+    let what = match lag {
+        None => "the second copy cannot restore anything yet",
+        Some(lag) if lag > MAX_COPY_LAG => "the second copy is more than 15 minutes behind",
+        Some(_) => return (lag, None),
+    };
+    (
+        lag,
+        Some(Problem::new(
+            what,
+            format!("see `kubectl logs deployment/{}`", owner.name_of("copy")),
+        )),
+    )
 }
 
 /// A process that is not ready says why in its log, which helps more than general advice.

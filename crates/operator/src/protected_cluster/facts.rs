@@ -1,5 +1,6 @@
 //! What a ProtectedCluster depends on, as it was read. [`super::decide`] makes a plan of it.
 
+use jiff::Timestamp;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::cluster::members;
 use pitr_operations::codes::Code;
@@ -20,6 +21,8 @@ use crate::problem::Problem;
 pub struct Facts {
     /// The storage that gets the archive.
     pub storage: Result<Storage, Problem>,
+    /// The storage of its second copy, if it has one.
+    pub copy: Option<Result<CopyFacts, Problem>>,
     /// The cluster.
     pub cluster: Result<ClusterFacts, Problem>,
     /// Why the processes of a cluster with TLS cannot call each other. Only where sidecars write the log.
@@ -43,6 +46,17 @@ pub struct Storage {
     pub version: String,
     /// What earlier versions of the operator have stored for the same.
     pub former_version: String,
+}
+
+/// The storage of a second copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CopyFacts {
+    /// Its URL.
+    pub url: String,
+    /// How pods reach it.
+    pub access: StorageAccess,
+    /// The newest point in time that it can restore.
+    pub latest: Option<Timestamp>,
 }
 
 /// A Deployment that exists.

@@ -21,15 +21,18 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use self::decide::{LogChange, PAUSED_BY_SPEC, Plan};
-use self::facts::{ClusterFacts, Deployed, Facts, Storage};
+use self::facts::{ClusterFacts, CopyFacts, Deployed, Facts, Storage};
 use crate::api::{ApiError, KubernetesApi, has_finalizer};
 use crate::conditions::{Finding, Truth, conditions};
 use crate::context::Context;
 use crate::credentials::check_host;
 use crate::events;
 use crate::job_state::JobState;
-use crate::kinds::{ProtectedCluster, ProtectedClusterStatus};
+use crate::kinds::{
+    ProtectedCluster, ProtectedClusterSpec, ProtectedClusterStatus, StorageLocation,
+};
 use crate::location::{Location, read_secret};
+use crate::objects::pod::MasterKeySource;
 use crate::objects::serve::names_domain;
 use crate::objects::{OWNER_LABEL, Owner, is_applied};
 use crate::problem::Problem;
@@ -82,6 +85,7 @@ pub async fn reconcile(
     }
     let facts = Facts {
         storage,
+        copy: read_copy(api, &object.spec).await?,
         cluster: found,
         certificate_for_sidecars: check_names(&certificates, &owner, api.namespace()),
         start,
@@ -105,7 +109,7 @@ pub async fn reconcile(
     }
     if let (Some(change), Ok(cluster), Some(location)) = (plan.log, &cluster, &location) {
         let task = decide::task_name(api.namespace(), &name);
-        if let Err(failure) = change_log(cluster, &task, change, location).await {
+        if let Err(failure) = change_log(api, cluster, &task, change, location).await {
             let problem = Problem::from(failure);
             plan.status.problem = Some(problem.what);
             plan.status.next_step = Some(problem.next_step);
@@ -165,8 +169,12 @@ async fn read_storage(
         Ok(location) => location,
         Err(problem) => return Ok((None, Err(problem))),
     };
+    let key = match &location.access.master_key {
+        None => String::new(),
+        Some(MasterKeySource::Kms(name) | MasterKeySource::Secret(name)) => format!(" {name}"),
+    };
     let digest =
-        |secret: &str| hex::encode(&Sha256::digest(format!("{} {secret}", location.url))[..5]);
+        |secret: &str| hex::encode(&Sha256::digest(format!("{} {secret}{key}", location.url))[..5]);
     let storage = Storage {
         url: location.url.clone(),
         access: location.access.clone(),
@@ -174,6 +182,34 @@ async fn read_storage(
         former_version: digest(&location.secret_revision),
     };
     Ok((Some(location), Ok(storage)))
+}
+
+async fn read_copy(
+    api: &KubernetesApi,
+    spec: &ProtectedClusterSpec,
+) -> Result<Option<Result<CopyFacts, Problem>>, ApiError> {
+    let Some(copy) = &spec.copy else {
+        return Ok(None);
+    };
+    if copy.storage == spec.storage {
+        return Ok(Some(Err(Problem::new(
+            "`copy.storage` is the storage of the archive itself",
+            "name another StorageLocation",
+        ))));
+    }
+    let status = api
+        .get::<StorageLocation>(&copy.storage)
+        .await?
+        .and_then(|location| location.status);
+    let latest = status.and_then(|status| status.recoverable?.to.parse().ok());
+    let location = Location::read(api, &copy.storage).await?;
+    Ok(Some(location.map(|Location { url, access, .. }| {
+        CopyFacts {
+            url,
+            access,
+            latest,
+        }
+    })))
 }
 
 async fn connect(
@@ -240,6 +276,7 @@ async fn carry_out(plan: &Plan, api: &KubernetesApi, existing: &Existing) -> Res
 }
 
 async fn change_log(
+    api: &KubernetesApi,
     cluster: &Cluster,
     task: &str,
     change: LogChange,
@@ -253,7 +290,11 @@ async fn change_log(
             log::resume::resume(cluster, task, None).await?;
         }
         LogChange::Stop => {
-            log::restart::check(cluster, task, &location.url, &location.clouds).await.map_err(|failure| {
+            let checking = async {
+                let (keys, _file) = location.keys(api).await?;
+                log::restart::check(cluster, task, &location.url, &location.clouds, keys).await
+            };
+            checking.await.map_err(|failure| {
                 let what = format!("the log could not be restarted, and still uses its previous storage and credentials: {}", failure.what);
                 Failure { what, ..failure }
             })?;

@@ -83,6 +83,8 @@ mod tests {
             url: "s3://b/p".to_owned(),
             credentials: None,
             service_account: None,
+            master_key: None,
+            master_key_secret: None,
             find_archives: false,
         };
         StorageLocation {

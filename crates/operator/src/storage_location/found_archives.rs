@@ -85,6 +85,8 @@ fn manifest(location: &StorageLocation, owner: &Owner, folder: &str) -> Value {
     for (name, value) in [
         ("credentials", &location.spec.credentials),
         ("serviceAccount", &location.spec.service_account),
+        ("masterKey", &location.spec.master_key),
+        ("masterKeySecret", &location.spec.master_key_secret),
     ] {
         if let Some(value) = value {
             spec[name] = json!(value);
@@ -149,6 +151,8 @@ mod tests {
             url: "s3://bucket/all/?region=r".to_owned(),
             credentials: Some("keys".to_owned()),
             service_account: None,
+            master_key: None,
+            master_key_secret: None,
             find_archives: true,
         };
         let location = StorageLocation::new("old", spec);

@@ -10,12 +10,13 @@ use pitr_operations::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::super::args::{KeyArgs, OutputArgs, StorageArgs};
+use super::super::args::{OutputArgs, StorageArgs};
 use super::super::output::Lines;
 use super::super::{Outcome, progress};
 use super::lines::{BackupMeta, Meta, SliceLine, Start};
 use super::printer::Printer;
 use super::record::Record;
+use crate::cli::key_args::KeyArgs;
 use crate::storage;
 
 const EXAMPLES: &str = "\

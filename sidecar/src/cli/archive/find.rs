@@ -12,12 +12,13 @@ use pitr_operations::failure::Failure;
 use pitr_operations::time;
 use pitr_operations::timeline::archive;
 
-use super::super::args::{KeyArgs, OutputArgs, StorageArgs};
+use super::super::args::{OutputArgs, StorageArgs};
 use super::super::{Outcome, output, progress};
 use super::key::{self, KeyTextError};
 use super::printer::Printer;
 use super::record::Record;
 use super::window::WindowArgs;
+use crate::cli::key_args::KeyArgs;
 use crate::storage;
 
 const EXAMPLES: &str = "\

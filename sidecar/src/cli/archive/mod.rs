@@ -1,14 +1,18 @@
+//! The commands below `archive`. [`copy`] and [`repair`] write; the others only read.
+//!
 //! `archive ls`, `stat`, `cat`, `find`: what is in an archive, without a cluster. The work is that of
 //! [`pitr_archive::inspect`]; here it is asked for and printed. Damage never stops a verb: it is told
 //! on stderr, everything that is whole is printed, and the verb ends with code 20.
 
 pub(super) mod cat;
+pub(super) mod copy;
 mod find;
 pub(super) mod key;
 mod lines;
 pub(super) mod ls;
 mod printer;
 pub(super) mod record;
+mod repair;
 pub(super) mod stat;
 mod window;
 
@@ -21,7 +25,7 @@ use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
 
 use super::reading::reading;
-use super::{Outcome, output};
+use super::{Outcome, interruptible, output};
 
 /// The verbs.
 #[derive(Debug, Subcommand)]
@@ -34,15 +38,30 @@ pub(super) enum Verb {
     Cat(cat::Args),
     /// List all records of a key in the order in which they were archived.
     Find(find::Args),
+    /// Copy an archive to a second storage, once or continuously.
+    Copy(copy::Args),
+    /// Replace damaged or lost objects with checked ones from a copy.
+    Repair(repair::Args),
 }
 
 /// Runs one of them.
 pub(super) async fn run(verb: Verb) -> Outcome {
     match verb {
-        Verb::Ls(args) => reading(args.storage.storage.clone(), ls::run(args)).await,
-        Verb::Stat(args) => reading(args.storage.storage.clone(), stat::run(args)).await,
-        Verb::Cat(args) => reading(args.storage.storage.clone(), cat::run(args)).await,
-        Verb::Find(args) => reading(args.storage.storage.clone(), find::run(args)).await,
+        Verb::Ls(args) => {
+            interruptible(|| reading(args.storage.storage.clone(), ls::run(args))).await
+        }
+        Verb::Stat(args) => {
+            interruptible(|| reading(args.storage.storage.clone(), stat::run(args))).await
+        }
+        Verb::Cat(args) => {
+            interruptible(|| reading(args.storage.storage.clone(), cat::run(args))).await
+        }
+        Verb::Find(args) => {
+            interruptible(|| reading(args.storage.storage.clone(), find::run(args))).await
+        }
+        Verb::Copy(args) if args.follow => Box::pin(copy::follow(args)).await,
+        Verb::Copy(args) => interruptible(|| copy::run(args)).await,
+        Verb::Repair(args) => interruptible(|| repair::run(args)).await,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
+use pitr_encryption::Keys;
 use pitr_format::Ts;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
@@ -10,8 +11,8 @@ use pitr_operations::preflight::{
     Command, FREQUENT_FLUSHES, KEPT_HISTORY, ONE_WRITER_PER_STORE, Preflight, STABLE_TIKV,
     tikv_version,
 };
+use pitr_operations::storage::keys_of_task;
 use pitr_operations::timeline::archive;
-use pitr_proto::backup::stream_backup_task_security_config::Encryption;
 use pitr_proto::metapb;
 use pitr_storage::SharedStorage;
 
@@ -90,29 +91,15 @@ pub(super) fn check_task(task: &Task) -> Result<(), Failure> {
                 .action("stop the task and start it again"),
         );
     }
-    let security = task.info.security_config.as_ref();
-    let is_encrypted = match security.and_then(|config| config.encryption.as_ref()) {
-        Some(Encryption::PlaintextDataKey(cipher)) => !cipher.cipher_key.is_empty(),
-        Some(Encryption::MasterKeyConfig(master)) => !master.master_keys.is_empty(),
-        None => false,
-    };
-    if is_encrypted {
-        return Err(Failure::new(
-            Code::EncryptionUnsupported,
-            "the task requires an encrypted log",
-        )
-        .effect(
-            "nothing is written, because it would be unencrypted; the checkpoint does not advance",
-        )
-        .action("this version cannot encrypt; start the task without encryption"));
-    }
-    Ok(())
+    keys_of_task(&task.info, &Keys::default()).map(drop)
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use pitr_proto::backup::stream_backup_task_security_config::Encryption;
     use pitr_proto::backup::{CipherInfo, StreamBackupTaskInfo, StreamBackupTaskSecurityConfig};
+    use pitr_proto::encryptionpb::EncryptionMethod;
 
     use super::*;
 
@@ -138,18 +125,33 @@ mod tests {
     }
 
     #[test]
-    fn a_task_that_asks_for_encryption_is_refused_and_an_empty_key_asks_for_none() {
-        let with_key = |key: &'static [u8]| StreamBackupTaskInfo {
+    fn a_task_with_an_unsupported_method_is_refused() {
+        let with_key = |method: EncryptionMethod, key: &'static [u8]| StreamBackupTaskInfo {
             security_config: Some(StreamBackupTaskSecurityConfig {
                 encryption: Some(Encryption::PlaintextDataKey(CipherInfo {
+                    cipher_type: method as i32,
                     cipher_key: Bytes::from_static(key),
-                    ..CipherInfo::default()
                 })),
             }),
             ..StreamBackupTaskInfo::default()
         };
-        assert!(check_task(&task(everything(), with_key(b""))).is_ok());
-        let refused = check_task(&task(everything(), with_key(b"0123456789abcdef"))).unwrap_err();
-        assert!(refused.effect.contains("nothing is written"));
+        let check = |method, key| {
+            check_task(&task(everything(), with_key(method, key))).map_err(|failure| failure.code)
+        };
+        assert_eq!(check(EncryptionMethod::Unknown, b""), Ok(()));
+        assert_eq!(
+            check(EncryptionMethod::Aes128Ctr, b"0123456789abcdef"),
+            Ok(())
+        );
+        for method in [
+            EncryptionMethod::Sm4Ctr,
+            EncryptionMethod::Aes256Ctr,
+            EncryptionMethod::Unknown,
+        ] {
+            assert_eq!(
+                check(method, b"0123456789abcdef"),
+                Err(Code::EncryptionUnsupported)
+            );
+        }
     }
 }

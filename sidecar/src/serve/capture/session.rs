@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_archive::encryption::write_keys;
 use pitr_authority::history::FORK_CODE;
 use pitr_authority::{AuthorityError, LogAuthority};
 use pitr_cluster::pd::is_history_lost;
@@ -216,6 +217,10 @@ impl Session {
         let (task, registered) = (start.task, start.registered);
         let (ranges, env) = (task.encoded_ranges(), capture.env.clone());
         let archive = start.authority.archive();
+        let keys = write_keys(archive.as_ref(), env.clock.as_ref(), task.is_encrypted()).await;
+        let cipher = keys
+            .map_err(|error| End::not_loaded(error.into()))?
+            .map(|keys| keys.slices);
         let flusher = Flusher::open(archive, flusher_config(capture), &env)
             .await
             .map_err(|error| failed(storage::code_of_cause(&error, error.class()), &error))?;
@@ -223,8 +228,13 @@ impl Session {
         let tables = &capture.service.tables;
         tables.load(&task.name, registered, &ranges);
         let followed_global = capture.cluster.tasks.follow_global(&task.name, registered);
-        let observer = Observer::start(observer_config(capture), env.clone(), ranges.clone())
-            .map_err(|error| failed(Code::Internal, &error))?;
+        let observer = Observer::start_with_cipher(
+            observer_config(capture),
+            env.clone(),
+            ranges.clone(),
+            cipher,
+        )
+        .map_err(|error| failed(Code::Internal, &error))?;
         let frontier = publisher.frontier();
         let source = Source::start(
             capture,

@@ -70,7 +70,7 @@ impl Coordination {
             },
             recovery: Arc::new(SidecarRecovery {
                 cluster: cluster.clone(),
-                open_storage: storage::opener(&config.storage),
+                open_storage: storage::opener(config),
                 source: config.source,
             }),
             locks: builtin.then(|| locks(cluster, LockMode::LeaveAlive)),
@@ -82,7 +82,7 @@ impl Coordination {
                 with_unlogged_changes(cluster, config, claims.beside()),
             )),
             history_unwatched: builtin,
-            sealers: builtin.then(|| seals::sealers(cluster, storage::opener(&config.storage))),
+            sealers: builtin.then(|| seals::sealers(cluster, storage::opener(config))),
             gc_driver: config.gc_driver.enable.then(|| GcDriver {
                 life_time: config.gc_driver.life_time.get(),
                 run_interval: config.gc_driver.run_interval.get(),
@@ -131,7 +131,7 @@ impl Coordination {
 
 /// `others`, the background jobs, and the record of what other tools write past the log.
 fn with_jobs(cluster: &Cluster, config: &Config, jobs: JobRunner, others: Beside) -> Beside {
-    let (cluster, open_storage) = (cluster.clone(), storage::opener(&config.storage));
+    let (cluster, open_storage) = (cluster.clone(), storage::opener(config));
     Arc::new(move |coordinated| {
         let gaps = ImportGaps {
             cluster: cluster.clone(),

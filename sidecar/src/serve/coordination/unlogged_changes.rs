@@ -51,7 +51,7 @@ pub(super) fn with_unlogged_changes(cluster: &Cluster, config: &Config, others: 
     if interval.is_zero() {
         return others;
     }
-    let (cluster, open_storage) = (cluster.clone(), storage::opener(&config.storage));
+    let (cluster, open_storage) = (cluster.clone(), storage::opener(config));
     Arc::new(move |coordinated| {
         let watcher = Watcher {
             cluster: cluster.clone(),

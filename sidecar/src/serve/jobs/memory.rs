@@ -75,6 +75,18 @@ impl JobMemory {
         self.run(bytes, None, work).await
     }
 
+    /// Runs work that never ends, next to the other jobs.
+    pub async fn run_continuously<W>(
+        &self,
+        work: impl FnOnce(Workspace) -> W + Send + 'static,
+    ) -> Result<(), Failure>
+    where
+        W: Future<Output = Result<(), Failure>>,
+    {
+        self.run(DATA_MEMORY.min(self.process.limit() / 8), None, work)
+            .await
+    }
+
     async fn run<T, W>(
         &self,
         bytes: u64,

@@ -3,10 +3,11 @@
 //!
 //! | Job | Runs in |
 //! |---|---|
-//! | [`snapshots`], [`derived_snapshots`], [`retention`], [`verifications`], [`completeness`], [`index`] | the process that coordinates the task |
+//! | [`snapshots`], [`derived_snapshots`], [`retention`], [`verifications`], [`completeness`], [`index`], [`copy`] | the process that coordinates the task |
 //! | [`log_sorting`] | the sidecar of each store, and the coordinator for what they left |
 
 mod completeness;
+mod copy;
 mod derived_snapshots;
 mod index;
 mod log_sorting;
@@ -28,6 +29,7 @@ use super::reporting::Reports;
 use crate::config::Config;
 use crate::storage;
 use completeness::Completeness;
+use copy::CopyJob;
 use derived_snapshots::DerivedSnapshots;
 use index::Index;
 use log_sorting::{Flushes, LogSorting};
@@ -61,7 +63,7 @@ impl JobRunner {
         JobRunner {
             cluster: cluster.clone(),
             config: Arc::new(config.clone()),
-            open_storage: storage::opener(&config.storage),
+            open_storage: storage::opener(config),
             reports: reports.clone(),
             memory: JobMemory::new(budget, temp_dir),
         }
@@ -79,6 +81,7 @@ impl JobRunner {
             self.repeat(&task, Completeness::new(config, &task)),
             self.repeat(&task, Some(Index::default())),
             self.repeat(&task, sorting),
+            self.repeat(&task, CopyJob::new(config, &task)),
         );
     }
 

@@ -6,13 +6,9 @@ use pitr_authority::{AuthorityError, archive_identity};
 use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
 use pitr_operations::failure::Failure;
-use pitr_operations::retention::{Keep, Retention};
-use pitr_operations::time;
-use pitr_operations::timeline::base;
-use pitr_storage::SharedStorage;
+use pitr_operations::retention::period::delete_expired;
 
 use super::JobRunner;
-use super::memory::Workspace;
 use super::runner::Job;
 use crate::admin::metrics::Upkeep;
 use crate::config::Config;
@@ -59,78 +55,14 @@ impl Job for RetentionJob {
             let uri = storage.uri();
             return Err(AuthorityError::OtherCluster { uri, found, own }.into());
         }
-        let (name, period, deleted_before) = (task.name.clone(), self.period, self.deleted_before);
+        let (period, deleted_before) = (self.period, self.deleted_before);
         self.deleted_before = runner
             .memory
             .run_on_data(async move |workspace| {
-                delete_expired(&name, storage, period, deleted_before, &workspace).await
+                delete_expired(workspace.timeline(storage).await?, period, deleted_before).await
             })
             .await?;
         self.pause = MAX_INTERVAL.min(period / RUNS_PER_PERIOD);
         Ok(())
-    }
-}
-
-/// Returns the snapshot before which nothing is left, if that is known.
-async fn delete_expired(
-    task: &str,
-    storage: SharedStorage,
-    period: Duration,
-    deleted_before: Option<Ts>,
-    workspace: &Workspace,
-) -> Result<Option<Ts>, Failure> {
-    let timeline = workspace.timeline(storage).await?;
-    let Some(checkpoint) = timeline.info().log_max else {
-        return Ok(None);
-    };
-    let start = start_of_period(checkpoint, time::local_now(), period);
-    let snapshots = base::list(timeline.storage()).await?;
-    let needed = snapshots.iter().map(|(at, _)| *at).rfind(|at| *at <= start);
-    if needed.is_none() || needed == deleted_before {
-        return Ok(needed);
-    }
-    let report = Retention::plan(timeline, Keep::Period(start))
-        .await?
-        .carry_out(|| ())
-        .await?;
-    if report.log_files > 0 || !report.snapshots_removed.is_empty() {
-        tracing::info!(
-            task,
-            snapshots = report.snapshots_removed.len(),
-            log_bytes = report.log_bytes,
-            restorable_from = report.restorable_from.as_ref().map(|from| &from.local),
-            "data outside the retention period was deleted"
-        );
-    }
-    if let Some(reason) = &report.note {
-        tracing::info!(
-            task,
-            reason,
-            "data outside the retention period is retained"
-        );
-    }
-    // A pin may be released, or a damaged snapshot repaired.
-    let oldest = report.snapshots_kept.first().map(|at| at.ts());
-    Ok(needed.filter(|_| oldest == needed && report.note.is_none()))
-}
-
-/// Counts back from the earlier of two clocks, so that neither a log that stands still nor one wrong clock deletes recent history.
-fn start_of_period(checkpoint: Ts, local_now: Ts, period: Duration) -> Ts {
-    let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
-    checkpoint.min(local_now).earlier(period_ms)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn neither_a_stalled_log_nor_a_clock_that_jumped_ahead_shortens_the_history() {
-        let day = |number: u64| Ts::compose(number * 86_400_000, 0);
-        let week = Duration::from_secs(7 * 86_400);
-        assert_eq!(start_of_period(day(20), day(400), week), day(13));
-        assert_eq!(start_of_period(day(400), day(20), week), day(13));
-        assert_eq!(start_of_period(day(3), day(3), week), Ts::ZERO);
-        assert_eq!(start_of_period(day(3), day(3), Duration::MAX), Ts::ZERO);
     }
 }

@@ -73,11 +73,15 @@ impl JobRunner {
 
     async fn run_once<J: Job>(&self, job: &mut J, task: &Task) -> Result<(), Failure> {
         if !J::CHECKS_OWNER {
-            // A clone of the cluster has the same tasks and settings, and would delete from the archive of the original.
-            let (cluster, archive) = (&self.cluster, (self.open_storage)(&task.info)?);
-            terms::refuse_others(&*cluster.pd, &cluster.etcd, &archive).await?;
+            self.check_owner(task).await?;
         }
         job.run(self, task).await
+    }
+
+    /// A clone of the cluster has the same tasks and settings, and would delete from the archive of the original.
+    pub(super) async fn check_owner(&self, task: &Task) -> Result<(), Failure> {
+        let (cluster, archive) = (&self.cluster, (self.open_storage)(&task.info)?);
+        Ok(terms::refuse_others(&*cluster.pd, &cluster.etcd, &archive).await?)
     }
 
     /// Waits until `pause` has passed on this machine or on PD. The ages of snapshots are measured by PD, and the timers of a machine

@@ -14,7 +14,7 @@ use pitr_operations::failure::Failure;
 use pitr_operations::log::lost_history;
 use pitr_operations::snapshot::backup::{Progress, Request};
 use pitr_operations::snapshot::due;
-use pitr_operations::storage::uri_of_task;
+use pitr_operations::storage::{keys_of_task, uri_of_task};
 use pitr_operations::time;
 use pitr_operations::time::Schedule;
 use pitr_operations::timeline::Timeline;
@@ -146,6 +146,7 @@ impl Job for Snapshots {
             ranges: task.ranges.clone(),
             at: None,
             archive: None,
+            keys: keys_of_task(&task.info, &storage::keys_of(&runner.config))?,
             rate_limit: Arc::new(AtomicU64::new(0)),
             written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
         };

@@ -113,6 +113,10 @@ impl Storage for SlowCallReporter {
         self.call(|| format!("delete {path}"), 0, deleted).await
     }
 
+    fn keys(&self) -> Option<pitr_storage::SharedKeys> {
+        self.inner.keys()
+    }
+
     fn uri(&self) -> String {
         self.inner.uri()
     }

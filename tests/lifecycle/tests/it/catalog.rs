@@ -162,7 +162,7 @@ fn an_archive_without_a_catalog_is_read_unchanged_and_gets_one_from_the_coordina
 }
 
 #[test]
-fn an_archive_is_opened_in_nine_requests_however_much_its_catalog_has() {
+fn an_archive_is_opened_in_ten_requests_however_much_its_catalog_has() {
     let mut world = released_archive();
     for _ in 0..2 {
         world
@@ -175,7 +175,7 @@ fn an_archive_is_opened_in_nine_requests_however_much_its_catalog_has() {
             .retain(|path, _| !path.starts_with("v1/migrations/"));
         world.storage.contents().requests = 0;
         open(&world);
-        assert_eq!(world.storage.contents().requests, 9);
+        assert_eq!(world.storage.contents().requests, 10);
     }
 }
 

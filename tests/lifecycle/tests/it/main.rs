@@ -4,5 +4,6 @@
 mod catalog;
 mod losses;
 mod seals;
+mod second_copies;
 mod sequences;
 mod take_overs;

@@ -85,7 +85,9 @@ fn a_snapshot_that_was_begun_before_a_take_over_is_not_published() {
         files: Vec::new(),
     };
     let folder = snapshot_folders::of_whole(at);
-    let published = world.block_on(catalog::publish_snapshot(&of_copy, &folder, &meta, at, ""));
+    let published = world.block_on(catalog::publish_snapshot(
+        &of_copy, &folder, &meta, at, "", None,
+    ));
     assert_eq!(published.unwrap_err().code, Code::SnapshotNotTaken);
     assert_eq!(open(&world).catalog().snapshots, []);
 }

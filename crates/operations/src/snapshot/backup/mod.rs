@@ -23,12 +23,16 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
+use pitr_archive::encryption::write_keys;
 use pitr_authority::claim::terms;
 use pitr_cluster::backoff::Backoff;
 use pitr_cluster::kv::{LockMode, resolve_locks};
 use pitr_cluster::net::describe;
 use pitr_cluster::pd::{Region, is_history_lost};
 use pitr_cluster::stores::StoreChannels;
+use pitr_encryption::Keys;
+use pitr_env::SystemClock;
+use pitr_format::cipher::DataKey;
 use pitr_format::object_name::snapshot_file;
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::{EncodedKey, EncodedRange, Ts, lock, object_name};
@@ -85,6 +89,8 @@ pub struct Request {
     pub at: Option<Ts>,
     /// The archive with the log to which it belongs, if it does.
     pub archive: Option<SharedStorage>,
+    /// The keys of that archive. Without an archive, their plain data key encrypts the snapshot.
+    pub keys: Keys,
     /// Bytes a second that each store may write; 0 = as fast as it can. Read before each request.
     pub rate_limit: Arc<AtomicU64>,
     /// Name and version of the program, for `backupmeta`.
@@ -151,7 +157,13 @@ pub async fn take(
     let storage = request
         .clouds
         .open(&Location::from_backend(&request.storage)?)?;
-    let (head, resumed) = begin(cluster, &storage, &request).await?;
+    let key = match &request.archive {
+        Some(archive) => write_keys(archive.as_ref(), &SystemClock::new(), false)
+            .await?
+            .map(|keys| keys.snapshots),
+        None => request.keys.data.clone(),
+    };
+    let (head, resumed) = begin(cluster, &storage, &request, key.as_ref()).await?;
     let hold = hold_gc(cluster, &head).await?;
     let taking = Taking {
         cluster,
@@ -160,6 +172,7 @@ pub async fn take(
         ts: Ts::new(head.ts),
         wanted: wanted(&head.ranges()),
         request: &request,
+        key: key.as_ref(),
         progress,
         trouble: Mutex::default(),
     };
@@ -210,10 +223,17 @@ pub async fn take(
             snapshot_folders::of_whole(meta.ts),
         );
         let read_until = cluster.now().await?;
-        catalog::publish_snapshot(&archive, &folder, &meta, read_until, &request.written_by)
-            .await?;
+        catalog::publish_snapshot(
+            &archive,
+            &folder,
+            &meta,
+            read_until,
+            &request.written_by,
+            key.as_ref(),
+        )
+        .await?;
     } else {
-        snapshot_folders::publish(&storage, "", &meta, &request.written_by).await?;
+        snapshot_folders::publish(&storage, "", &meta, &request.written_by, key.as_ref()).await?;
     }
     Keeper::remove(&storage).await;
     if let Err(error) = cluster.pd.release_gc(&hold).await {
@@ -240,7 +260,9 @@ async fn begin(
     cluster: &Cluster,
     storage: &SharedStorage,
     request: &Request,
+    key: Option<&DataKey>,
 ) -> Result<(Head, bool), Failure> {
+    let key_id = key.map(DataKey::id);
     let wanted = &request.ranges;
     let uri = request
         .archive
@@ -256,6 +278,11 @@ async fn begin(
         if head.cluster_id != own || head.ranges() != *wanted {
             return Err(exists(
                 "the storage holds an unfinished snapshot of other keys or of another cluster",
+            ));
+        }
+        if head.key_id != key_id {
+            return Err(exists(
+                "the storage holds an unfinished snapshot with other encryption settings",
             ));
         }
         if begun(cluster, &uri).await? != Some(Ts::new(head.ts)) {
@@ -284,7 +311,8 @@ async fn begin(
         }
         Err(error) => return Err(error.into()),
     }
-    let head = Head::new(own, at, wanted);
+    let mut head = Head::new(own, at, wanted);
+    head.key_id = key_id;
     let key = format!("{BEGUN}{uri}");
     cluster.etcd.put(key, at.to_string()).await?;
     head.write(storage).await?;
@@ -368,6 +396,7 @@ struct Taking<'a> {
     ts: Ts,
     wanted: Vec<EncodedRange>,
     request: &'a Request,
+    key: Option<&'a DataKey>,
     progress: &'a Progress,
     /// Why the last region that was not answered was not.
     trouble: Mutex<Trouble>,
@@ -556,6 +585,7 @@ impl Taking<'_> {
             concurrency: 1,
             storage_backend: Some(self.request.storage.clone()),
             compression_type: CompressionType::Zstd as i32,
+            cipher_info: self.key.map(DataKey::info),
             ..BackupRequest::default()
         };
         let late = || Ok(Err(format!("no response for {} s", SILENCE.as_secs())));

@@ -1,13 +1,14 @@
 //! Writes the records of a new snapshot to files in its folder, and reads each file first as a restore would.
 
 use std::fs::File as TempFile;
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use pitr_format::cipher::{DataKey, IV_LEN, derive_iv};
 use pitr_format::digest::{RecordDigest, ScanDigest};
 use pitr_format::file_digests::FileDigests;
 use pitr_format::key::{decode_prefix, split_versioned};
@@ -31,6 +32,8 @@ pub(super) struct SnapshotFolder {
     /// In the names of the files: two processes that make the same snapshot must not replace those of the other.
     pub run: Uuid,
     pub at: Ts,
+    /// Encrypts the files.
+    pub key: Option<DataKey>,
     pub env: Env,
     /// Files of older snapshots that stay as they are. No new one may have their keys.
     pub unchanged: UnchangedFiles,
@@ -71,7 +74,12 @@ impl Target for SnapshotFolder {
         let (mut records, mut visible) = (RecordDigest::default(), ScanDigest::default());
         for sst in ssts {
             let (path, cf) = (sst.path.clone(), sst.cf);
-            let ended = self.env.unblock(move || describe(&path, cf)).await;
+            let iv = derive_iv(self.env.random.uuid().as_bytes());
+            let encryption = self.key.clone().map(|key| (key, iv));
+            let ended = self
+                .env
+                .unblock(move || describe(&path, cf, encryption))
+                .await;
             let described = ended.map_err(|lost| lost.to_string()).and_then(|it| it);
             let Described {
                 sums,
@@ -99,7 +107,7 @@ impl Target for SnapshotFolder {
                 total_bytes: sums.bytes,
                 cf: cf.as_str().to_owned(),
                 size,
-                cipher_iv: Bytes::copy_from_slice(self.env.random.uuid().as_bytes()),
+                cipher_iv: Bytes::copy_from_slice(&iv),
                 ..File::default()
             });
         }
@@ -130,28 +138,45 @@ fn user_keys(ssts: &[SstFile]) -> Result<(Bytes, Bytes), String> {
     Ok((first.unwrap_or_default().into(), last.into()))
 }
 
-/// Reads a file as a restore does.
-fn describe(path: &Path, cf: Cf) -> Result<Described, String> {
+/// Reads a file as a restore does, and returns it as it is stored.
+fn describe(
+    path: &Path,
+    cf: Cf,
+    encryption: Option<(DataKey, [u8; IV_LEN])>,
+) -> Result<Described, String> {
     let table = Tables::rocks()
         .reader
         .open(path, &path.with_extension("open"))
         .map_err(|error| error.to_string())?;
     let sums = sum_up(table.as_ref(), cf)?;
     drop(table);
-    let read = |file: &mut TempFile| -> std::io::Result<(Bytes, u64)> {
+    let prepare = || -> std::io::Result<(TempFile, Bytes, u64)> {
+        let mut file = TempFile::open(path)?;
+        // Into another file: a failed upload is repeated with the same one.
+        let mut encrypted = encryption
+            .map(|it| tempfile::tempfile_in(path.parent().unwrap_or(path)).map(|file| (it, file)))
+            .transpose()?;
         let (mut digest, mut size) = (Sha256::new(), 0);
         let mut buffer = vec![0; HASHED];
         loop {
-            let read = file.read(&mut buffer)?;
-            if read == 0 {
-                return Ok((digest.finalize().to_vec().into(), size));
+            let length = file.read(&mut buffer)?;
+            if length == 0 {
+                return Ok((
+                    encrypted.map_or(file, |(_, file)| file),
+                    digest.finalize().to_vec().into(),
+                    size,
+                ));
             }
-            digest.update(&buffer[..read]);
-            size += read as u64;
+            let piece = &mut buffer[..length];
+            if let Some(((key, iv), file)) = &mut encrypted {
+                key.encrypt(iv, size, piece);
+                file.write_all(piece)?;
+            }
+            digest.update(&piece);
+            size += length as u64;
         }
     };
-    let mut file = TempFile::open(path).map_err(|error| error.to_string())?;
-    let (sha256, size) = read(&mut file).map_err(|error| error.to_string())?;
+    let (file, sha256, size) = prepare().map_err(|error| error.to_string())?;
     Ok(Described {
         sums,
         sha256,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pitr_archive::Archive;
 use pitr_format::Ts;
+use pitr_format::cipher::DataKey;
 use pitr_format::file_digests::FileDigests;
 use pitr_format::object_name::{FILE_DIGESTS, SNAPSHOT_HEAD};
 use pitr_format::snapshot_meta::SnapshotMeta;
@@ -39,6 +40,8 @@ pub(super) struct WrittenSnapshot {
     pub head: Head,
     pub meta: SnapshotMeta,
     pub digests: FileDigests,
+    /// The key of its files.
+    pub key: Option<DataKey>,
 }
 
 impl WrittenSnapshot {
@@ -67,9 +70,15 @@ impl WrittenSnapshot {
             references::guard(storage, at).await?;
         }
         let written_by = format!("tikv-pitr {}", env!("CARGO_PKG_VERSION"));
-        let is_own =
-            catalog::publish_snapshot(&self.archive, folder, &self.meta, Ts::ZERO, &written_by)
-                .await?;
+        let is_own = catalog::publish_snapshot(
+            &self.archive,
+            folder,
+            &self.meta,
+            Ts::ZERO,
+            &written_by,
+            self.key.as_ref(),
+        )
+        .await?;
         let confirmed = confirm(storage, folder, at).await;
         // Not after a failure of the storage: another process that made the same snapshot may count on it.
         let is_lost = |failure: &Failure| {

@@ -4,8 +4,9 @@ use serde_json::json;
 
 use super::*;
 use crate::conditions::holds;
+use crate::kinds::protected_cluster::SecondCopy;
 use crate::kinds::{ClusterAddress, Recoverable};
-use crate::objects::pod::StorageAccess;
+use crate::objects::pod::{MasterKeySource, StorageAccess};
 
 fn object(change: impl FnOnce(&mut ProtectedCluster)) -> ProtectedCluster {
     let spec = ProtectedClusterSpec {
@@ -22,6 +23,7 @@ fn object(change: impl FnOnce(&mut ProtectedCluster)) -> ProtectedCluster {
         time_zone: None,
         verification_interval: None,
         flush_interval: None,
+        copy: None,
         paused: false,
     };
     let mut object = ProtectedCluster::new("main", spec);
@@ -52,12 +54,14 @@ fn facts(writer: LogWriter, log: Option<LogFacts>, start: JobState) -> Facts {
         storage: Ok(Storage {
             url: "s3://b/p".to_owned(),
             access: StorageAccess {
+                master_key: None,
                 credentials: Some("keys".to_owned()),
                 service_account: None,
             },
             version: "v1".to_owned(),
             former_version: "f1".to_owned(),
         }),
+        copy: None,
         cluster: Ok(ClusterFacts {
             stores: vec![1, 4],
             writer: Ok(writer),
@@ -431,4 +435,88 @@ fn a_second_object_for_a_cluster_gets_a_status_and_no_pod() {
         (0, &["main-store-1".to_owned()][..])
     );
     assert!(plan.status.problem.unwrap().contains("ns_first"));
+}
+
+#[test]
+fn the_copy_gets_its_own_credentials_and_no_master_key_and_its_lag_is_a_condition() {
+    let object = object(|object| {
+        object.spec.copy = Some(SecondCopy {
+            storage: "vault".to_owned(),
+            retention: Some("30d".to_owned()),
+            rate_limit: None,
+        })
+    });
+    let with_copy = |seconds_ago: Option<i64>| {
+        let mut facts = facts(LogWriter::TiKV, Some(log()), JobState::Absent);
+        facts.storage.as_mut().unwrap().access.master_key =
+            Some(MasterKeySource::Secret("key".to_owned()));
+        facts.copy = Some(Ok(CopyFacts {
+            url: "gcs://v/p".to_owned(),
+            access: StorageAccess {
+                credentials: Some("vault-keys".to_owned()),
+                ..StorageAccess::default()
+            },
+            latest: seconds_ago.map(|seconds| Timestamp::from_second(-seconds).unwrap()),
+        }));
+        planned(&object, &facts)
+    };
+    let plan = with_copy(Some(120));
+    assert_eq!(
+        applied(&plan),
+        [
+            "Deployment main-coordinator",
+            "Deployment main-copy",
+            "Job main-start-v1"
+        ]
+    );
+    let has_key = |manifest: &Value| {
+        [
+            "local:///etc/tikv-pitr-key/master.key",
+            r#""secretName":"key""#,
+        ]
+        .map(|text| manifest.to_string().contains(text))
+    };
+    assert_eq!(
+        plan.apply.iter().map(has_key).collect::<Vec<_>>(),
+        [[true; 2], [false; 2], [true; 2]]
+    );
+    let container = &plan.apply[1]["spec"]["template"]["spec"]["containers"][0];
+    assert_eq!(
+        container["args"],
+        json!([
+            "archive",
+            "copy",
+            "-s",
+            "s3://b/p",
+            "--to",
+            "gcs://v/p",
+            "--follow",
+            "--status-addr",
+            "0.0.0.0:20190",
+            "--retention",
+            "30d"
+        ])
+    );
+    assert_eq!(
+        container["envFrom"][1],
+        json!({"prefix": "TIKV_PITR_COPY_", "secretRef": {"name": "vault-keys"}})
+    );
+    assert_eq!(
+        (
+            plan.status.copy_lag.as_deref(),
+            holds(&plan.status.conditions, COPIED),
+            plan.status.problem
+        ),
+        (Some("2m"), true, None)
+    );
+    for behind in [with_copy(None), with_copy(Some(3600))] {
+        assert!(
+            !holds(&behind.status.conditions, COPIED)
+                && holds(&behind.status.conditions, PROTECTED)
+        );
+        assert_eq!(
+            behind.status.next_step.as_deref(),
+            Some("see `kubectl logs deployment/main-copy`")
+        );
+    }
 }

@@ -1,0 +1,284 @@
+//! Decides how far the log of the copy reaches, and publishes that.
+//!
+//! The checkpoint stops before the first hole, so that the objects can still arrive: the listing may have lagged, or the source may be
+//! repaired. It passes a hole only if a snapshot of the copy follows, and then the catalog records the hole first.
+
+use pitr_archive::coverage::{self, Coverage, PastLog, ProofScope};
+use pitr_archive::open::truncated_to;
+use pitr_archive::plan::plan_with_scope;
+use pitr_archive::{Archive, Damage, PlanError, Window};
+use pitr_format::object_name::{COPY_CHECKPOINT_PREFIX, copy_checkpoint_path};
+use pitr_format::seal::SEALS_DIR;
+use pitr_format::{Ts, checkpoint_ts, ts};
+use pitr_operations::failure::Failure;
+use pitr_operations::timeline::Timeline;
+use pitr_operations::timeline::recovery_window::ArchiveFacts;
+
+use crate::destination::{Pair, open_copy, update_catalog};
+use crate::log::LogPass;
+use crate::transfer::{Transfer, Write, tolerate};
+
+/// After the first time, and up to the second.
+type Times = (Ts, Ts);
+
+/// Checkpoints that stay, for readers that have just listed them.
+const RETAINED_CHECKPOINTS: usize = 3;
+
+/// Copies the seals that the source names. Before the metas, because the source deletes merged ones after an hour.
+pub(crate) async fn copy_seals(transfer: &Transfer, pair: &Pair) -> Result<Vec<Damage>, Failure> {
+    let (mut damage, parts) = (Vec::new(), &pair.source.catalog().seals.parts);
+    if parts.is_empty() {
+        return Ok(damage);
+    }
+    let copied = transfer.to.list(SEALS_DIR).await?;
+    for part in parts {
+        let path = part.path();
+        if copied
+            .binary_search_by(|object| object.path.cmp(&path))
+            .is_ok()
+        {
+            continue;
+        }
+        match tolerate(transfer.get(&transfer.from, &path).await)? {
+            Ok(bytes) if part.decode(&bytes).is_some() => {
+                transfer.put(&path, bytes.into(), Write::New).await?
+            }
+            Ok(_) => damage.push(Damage::new(path, "its SHA-256 does not match the catalog")),
+            Err(found) => damage.push(found),
+        }
+    }
+    Ok(damage)
+}
+
+/// Advances the checkpoint towards that of the source. Returns the holes on the way. `is_full`: recorded holes are examined again.
+pub(crate) async fn advance(
+    transfer: &Transfer,
+    pair: &Pair,
+    pass: &LogPass,
+    of_source: &PastLog,
+    is_full: bool,
+) -> Result<Vec<Times>, Failure> {
+    let Some(target) = pair.source.info.log_max else {
+        return Ok(Vec::new());
+    };
+    let copy = open_copy(transfer).await?;
+    let (begin, copied) = (copy.info.log_min(), copy.info.log_max);
+    let reached = copied.unwrap_or(begin).max(begin);
+    let truncated = truncated_to(transfer.from.as_ref(), copy.env().clock.as_ref())
+        .await?
+        .max(pair.source.info.truncate_safepoint);
+    let recorded: Vec<_> = copy
+        .catalog()
+        .copy
+        .iter()
+        .flat_map(|state| &state.missed)
+        .map(|(from, to)| (Ts::new(*from), Ts::new(*to)))
+        .collect();
+    let rechecks = is_full && recorded.iter().any(|(_, to)| *to > truncated);
+    if target < reached || (Some(target) == copied && !rechecks) {
+        return Ok(Vec::new());
+    }
+    let mut seals = pair.source.catalog().seals.for_copy(
+        pair.source.info.truncate_safepoint,
+        &copy.catalog().seals,
+        reached,
+    );
+    seals.truncate(copy.catalog().truncated_to);
+    let mut catalog = copy.catalog().clone();
+    catalog.seals.clone_from(&seals);
+    catalog
+        .copy
+        .iter_mut()
+        .filter(|_| rechecks)
+        .for_each(|state| state.missed.clear());
+    let assumed = copy.assuming(catalog, target);
+    // Proving a log without chains and seals would read all of its metas, to no effect.
+    let (found, unproven) = if pass.is_unchained && seals.is_empty() {
+        (Vec::new(), vec![(Ts::ZERO, Ts::MAX)])
+    } else {
+        let coverage = prove(
+            transfer,
+            &assumed,
+            copied.filter(|_| !rechecks).map(|_| reached),
+            target,
+        )
+        .await?;
+        (
+            holes_of(&assumed, &coverage).await?,
+            coverage
+                .unproven
+                .iter()
+                .map(|it| (it.from, it.to))
+                .collect(),
+        )
+    };
+    let suspects = pass.lacking.iter().copied().chain([(reached, truncated)]);
+    let suspected = suspects.flat_map(|suspect| {
+        unproven
+            .iter()
+            .map(move |times| (suspect.0.max(times.0), suspect.1.min(times.1)))
+    });
+    let mut holes: Vec<_> = found
+        .iter()
+        .copied()
+        .chain(suspected)
+        .chain(removed_from(of_source, &assumed, reached).await?)
+        .collect();
+    holes = holes
+        .into_iter()
+        .map(|(from, to)| (from.max(begin), to.min(target)))
+        .filter(|(from, to)| from < to && reached < *to)
+        .collect();
+    let holes = joined(holes);
+
+    let checkpoint = first_open_hole(&copy, &holes, target)
+        .await?
+        .unwrap_or(target);
+    let advances = checkpoint > reached || (copied.is_none() && checkpoint == target);
+    if !advances && !rechecks {
+        return Ok(holes);
+    }
+    let is_filled = |times: &Times| {
+        rechecks
+            && !found
+                .iter()
+                .chain(&unproven)
+                .any(|other| other.0 < times.1 && times.0 < other.1)
+    };
+    let passed = holes
+        .iter()
+        .filter(|(from, _)| advances && *from < checkpoint);
+    update_catalog(transfer, |catalog| {
+        if advances && catalog.seals.until <= seals.until {
+            catalog.seals.clone_from(&seals);
+        }
+        for state in catalog.copy.iter_mut() {
+            let known = state
+                .missed
+                .iter()
+                .map(|(from, to)| (Ts::new(*from), Ts::new(*to)));
+            let missed = known
+                .filter(|times| !(recorded.contains(times) && is_filled(times)))
+                .chain(passed.clone().copied());
+            state.missed = joined(missed.collect())
+                .into_iter()
+                .map(|(from, to)| (from.get(), to.get()))
+                .collect();
+        }
+    })
+    .await?;
+    if advances {
+        publish(transfer, checkpoint).await?;
+    }
+    Ok(holes)
+}
+
+/// Proves the log `after` a time as a restore would, or all of it.
+async fn prove(
+    transfer: &Transfer,
+    assumed: &Archive,
+    after: Option<Ts>,
+    until: Ts,
+) -> Result<Coverage, Failure> {
+    let mut scope = ProofScope::up_to(until);
+    if after.is_some() {
+        let window = Window {
+            start: after,
+            restored: until,
+            ranges: Vec::new(),
+            log_only: true,
+        };
+        match plan_with_scope(assumed, &window, Some(&transfer.options.temp_dir)).await {
+            Ok((_, planned)) => scope = planned,
+            Err(PlanError::Storage(error)) => return Err(error.into()),
+            // The proof of the whole log says which times are concerned.
+            Err(_) => {}
+        }
+    }
+    Ok(coverage::prove_scope(assumed, &scope, None).await?)
+}
+
+/// The times for which objects are missing. Those that the catalog already reports as gaps lack none.
+async fn holes_of(assumed: &Archive, coverage: &Coverage) -> Result<Vec<Times>, Failure> {
+    let known = joined(
+        PastLog::of(assumed)
+            .await?
+            .stretches(Ts::ZERO)
+            .iter()
+            .map(|it| (it.from, it.to))
+            .collect(),
+    );
+    let holes = coverage
+        .holes
+        .iter()
+        .flat_map(|hole| ts::without((hole.from, hole.to), &known));
+    Ok(holes.chain(coverage.damage_times.iter().copied()).collect())
+}
+
+/// The times whose records were taken out of the source's log before they were copied.
+async fn removed_from(
+    source: &PastLog,
+    copy: &Archive,
+    reached: Ts,
+) -> Result<Vec<Times>, Failure> {
+    if source.compactions.is_empty() && source.moved.is_empty() {
+        return Ok(Vec::new());
+    }
+    let own = PastLog::of(copy).await?.compactions;
+    let compacted = source
+        .compactions
+        .iter()
+        .filter(|compaction| !own.contains(compaction))
+        .map(|compaction| &compaction.times);
+    Ok(compacted
+        .chain(source.moved.iter().map(|(_, times)| times))
+        .map(|times| (times.from.max(reached), times.to))
+        .collect())
+}
+
+/// Where the first hole begins that no snapshot up to `target` follows.
+async fn first_open_hole(
+    copy: &Archive,
+    holes: &[Times],
+    target: Ts,
+) -> Result<Option<Ts>, Failure> {
+    if holes.is_empty() {
+        return Ok(None);
+    }
+    let facts = ArchiveFacts::read(&Timeline::of(copy.clone()).await?).await?;
+    let newest = facts
+        .usable()
+        .map(|snapshot| snapshot.at)
+        .rfind(|at| *at <= target);
+    Ok(holes
+        .iter()
+        .find(|(_, to)| Some(*to) > newest)
+        .map(|(from, _)| *from))
+}
+
+/// Ascending, with overlapping times as one.
+fn joined(mut times: Vec<Times>) -> Vec<Times> {
+    times.sort();
+    times.dedup_by(|next, last| {
+        let overlaps = next.0 <= last.1;
+        last.1 = if overlaps { last.1.max(next.1) } else { last.1 };
+        overlaps
+    });
+    times
+}
+
+pub(crate) async fn publish(transfer: &Transfer, checkpoint: Ts) -> Result<(), Failure> {
+    let bytes = checkpoint_ts::encode(checkpoint).to_vec();
+    transfer
+        .put(&copy_checkpoint_path(checkpoint), bytes.into(), Write::New)
+        .await?;
+    let listed = transfer.to.list(COPY_CHECKPOINT_PREFIX).await?;
+    for old in &listed[..listed.len().saturating_sub(RETAINED_CHECKPOINTS)] {
+        // A bucket may forbid this for a while. Readers only read the newest one.
+        if let Err(error) = transfer.to.delete(&old.path).await {
+            tracing::debug!(%error, "cannot delete an old checkpoint of the copy");
+            break;
+        }
+    }
+    Ok(())
+}

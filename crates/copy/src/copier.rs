@@ -1,0 +1,236 @@
+//! Runs the steps of a copy: once, or continuously.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pitr_archive::Damage;
+use pitr_format::Ts;
+use pitr_format::seal::{SEALS_DIR, SealPart};
+use pitr_operations::failure::Failure;
+use pitr_operations::retention::period::delete_expired;
+use pitr_operations::time;
+use pitr_operations::timeline::Timeline;
+use pitr_operations::timeline::recovery_window::{ArchiveFacts, Stretch};
+use pitr_storage::SharedStorage;
+use tokio::time::{Instant, sleep};
+
+use crate::destination::{self, open_copy};
+use crate::report::{CopyReport, MAX_NAMED};
+use crate::transfer::{Options, Progress, Transfer};
+use crate::{checkpoint, log, other_tools, snapshots};
+
+/// How often a running copy compares the names of all metas, instead of the recent ones.
+const FULL_PASS_INTERVAL: Duration = Duration::from_secs(3600);
+/// How long a snapshot with a damaged file is left alone, and how often retention runs.
+const RETRY_INTERVAL: Duration = Duration::from_secs(600);
+
+/// How a copy follows its source.
+#[derive(Clone, Copy, Debug)]
+pub struct Schedule {
+    /// The pause between two passes.
+    pub interval: Duration,
+    /// How far back the copy stays restorable; nothing is deleted if `None`.
+    pub retention: Option<Duration>,
+}
+
+/// Copies one archive. All its state is in the copy, so any process can continue the work, and two at a time do no harm.
+pub struct Copier {
+    transfer: Transfer,
+    /// An empty storage is then a copy that has disappeared, for example with its mount.
+    has_begun: AtomicBool,
+    last_full_pass: Mutex<Option<Instant>>,
+    /// The snapshot before which retention has left nothing.
+    deleted_before: Mutex<Option<Ts>>,
+}
+
+/// The totals when a pass began.
+struct PassStart {
+    began: Instant,
+    objects: u64,
+    bytes: u64,
+}
+
+impl Copier {
+    /// Reads and writes nothing yet.
+    pub fn new(source: SharedStorage, copy: SharedStorage, mut options: Options) -> Self {
+        options.concurrency = options.concurrency.max(1);
+        Copier {
+            transfer: Transfer::new(source, copy, options, Arc::default()),
+            has_begun: AtomicBool::new(false),
+            last_full_pass: Mutex::default(),
+            deleted_before: Mutex::default(),
+        }
+    }
+
+    /// What it has done so far.
+    pub fn progress(&self) -> &Progress {
+        &self.transfer.progress
+    }
+
+    /// Checks both storages, and turns an empty one into a copy. The first pass does this too.
+    pub async fn begin(&self) -> Result<(), Failure> {
+        if !self.has_begun.load(Relaxed) {
+            destination::prepare(&self.transfer, true).await?;
+            self.has_begun.store(true, Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Copies what the source has now. The caller [judges](CopyReport::judge) the report.
+    pub async fn run(&self) -> Result<CopyReport, Failure> {
+        let start = self.start_pass();
+        let damage = Box::pin(self.copy_snapshots()).await?;
+        Box::pin(self.copy_log(start, damage)).await
+    }
+
+    /// Copies until the future is dropped, and passes the result of each pass to `report`. No failure ends it.
+    pub async fn follow<R: Future<Output = ()>>(
+        &self,
+        schedule: Schedule,
+        report: impl Fn(Result<CopyReport, Failure>) -> R,
+    ) -> Infallible {
+        let (mut damage, mut retry_at, mut retention_at) =
+            (Vec::new(), Instant::now(), Instant::now());
+        let mut retention_failure = None;
+        loop {
+            let (mut start, mut failure) = (self.start_pass(), None);
+            if damage.is_empty() || retry_at <= Instant::now() {
+                // A large snapshot takes hours, and the log must not fall behind meanwhile.
+                let log_meanwhile = async {
+                    loop {
+                        sleep(schedule.interval).await;
+                        report(Box::pin(self.copy_log(self.start_pass(), Vec::new())).await).await;
+                        start = self.start_pass();
+                    }
+                };
+                tokio::select! {
+                    copied = Box::pin(self.copy_snapshots()) => match copied {
+                        Ok(found) => (damage, retry_at) = (found, Instant::now() + RETRY_INTERVAL),
+                        Err(failed) => failure = Some(failed),
+                    },
+                    () = log_meanwhile => {}
+                }
+            }
+            let copied = Box::pin(self.copy_log(start, damage.clone())).await;
+            if let Some(period) = schedule
+                .retention
+                .filter(|_| copied.is_ok() && retention_at <= Instant::now())
+            {
+                retention_at = Instant::now() + RETRY_INTERVAL;
+                retention_failure = Box::pin(self.apply_retention(period)).await.err();
+            }
+            let is_reported = copied.is_err();
+            report(copied).await;
+            if let Some(failure) = failure
+                .or(retention_failure.clone())
+                .filter(|_| !is_reported)
+            {
+                report(Err(failure)).await;
+            }
+            sleep(schedule.interval).await;
+        }
+    }
+
+    /// Deletes from the copy what no point in time within `period` needs.
+    pub async fn apply_retention(&self, period: Duration) -> Result<(), Failure> {
+        let timeline = self.timeline().await?;
+        let (storage, seals) = (
+            timeline.storage().clone(),
+            timeline.archive().catalog().seals.clone(),
+        );
+        let (begin, known) = (
+            timeline.info().truncate_safepoint,
+            *self.deleted_before.lock(),
+        );
+        let deleted_before = delete_expired(timeline, period, known).await?;
+        *self.deleted_before.lock() = deleted_before;
+        if deleted_before == known {
+            return Ok(());
+        }
+        // Seals that the source had merged into larger ones.
+        for object in storage.list(SEALS_DIR).await? {
+            let is_old = SealPart::created_at(&object.path).is_some_and(|created| created < begin);
+            if is_old && seals.parts.iter().all(|part| part.path() != object.path) {
+                storage.delete(&object.path).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The points in time that the copy alone can restore, by its own objects.
+    pub async fn restorable(&self) -> Result<Vec<Stretch>, Failure> {
+        Ok(ArchiveFacts::read(&self.timeline().await?)
+            .await?
+            .window()
+            .restorable())
+    }
+
+    async fn timeline(&self) -> Result<Timeline, Failure> {
+        let mut timeline = Timeline::of(open_copy(&self.transfer).await?).await?;
+        timeline.temp_dir = Some(self.transfer.options.temp_dir.clone());
+        Ok(timeline)
+    }
+
+    fn start_pass(&self) -> PassStart {
+        let progress = self.progress();
+        PassStart {
+            began: Instant::now(),
+            objects: progress.objects.load(Relaxed),
+            bytes: progress.bytes.load(Relaxed),
+        }
+    }
+
+    async fn copy_snapshots(&self) -> Result<Vec<Damage>, Failure> {
+        self.begin().await?;
+        snapshots::copy_all(&self.transfer).await
+    }
+
+    async fn copy_log(
+        &self,
+        start: PassStart,
+        mut damage: Vec<Damage>,
+    ) -> Result<CopyReport, Failure> {
+        let transfer = &self.transfer;
+        let pair = destination::prepare(transfer, !self.has_begun.load(Relaxed)).await?;
+        let is_full = self
+            .last_full_pass
+            .lock()
+            .is_none_or(|at| at.elapsed() >= FULL_PASS_INTERVAL);
+        damage.extend(checkpoint::copy_seals(transfer, &pair).await?);
+        let pass = log::copy_metas(transfer, &pair, is_full).await?;
+        let of_source = other_tools::copy(transfer, &pair, &mut damage).await?;
+        let holes = checkpoint::advance(transfer, &pair, &pass, &of_source, is_full).await?;
+        if is_full {
+            *self.last_full_pass.lock() = Some(start.began);
+        }
+        damage.extend(pass.damage);
+        damage.truncate(MAX_NAMED);
+        let timeline = self.timeline().await?;
+        let restorable = ArchiveFacts::read(&timeline).await?.window().restorable();
+        let end = self.start_pass();
+        Ok(CopyReport {
+            archive: transfer.from.uri(),
+            copy: transfer.to.uri(),
+            objects: end.objects - start.objects,
+            bytes: end.bytes - start.bytes,
+            source_checkpoint: pair.source.info.log_max.map(time::show),
+            checkpoint: timeline.info().log_max.map(time::show),
+            lag_seconds: restorable
+                .last()
+                .map(|newest| time::lag(time::local_now(), newest.to.ts()).as_secs_f64()),
+            restorable,
+            missed: holes
+                .into_iter()
+                .map(|(from, to)| Stretch {
+                    from: time::show(from),
+                    to: time::show(to),
+                })
+                .collect(),
+            damaged: damage.into_iter().map(Into::into).collect(),
+            seconds: start.began.elapsed().as_secs_f64(),
+        })
+    }
+}

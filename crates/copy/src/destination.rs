@@ -1,0 +1,323 @@
+//! Makes sure that a storage is the copy of an archive, and copies what describes the archive as a whole.
+
+use pitr_archive::Archive;
+use pitr_archive::coverage::PastLog;
+use pitr_archive::encryption::key_rings;
+use pitr_archive::fetch::FetchError;
+use pitr_archive::open::StandingClaim;
+use pitr_format::catalog::{Catalog, CopyState, LogStart, UnloggedChange};
+use pitr_format::claim::{self, Claim};
+use pitr_format::ingested::Ingested;
+use pitr_format::key_ring::KeyRing;
+use pitr_format::object_name::{
+    BACKUP_LOCK, BACKUP_META, CHECKPOINT_DIR, COPY_CHECKPOINT_PREFIX, RAW_KEYS, START_PROBE,
+    TRUNCATE_SAFEPOINT,
+};
+use pitr_format::{Ts, backup_meta, start_probe, truncate_safepoint};
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
+use pitr_operations::storage::is_inside;
+use pitr_operations::time;
+use pitr_operations::timeline::archive::refuse_lost_ranges;
+
+use crate::transfer::{Transfer, Write};
+
+/// Both archives as they were at one time.
+pub(crate) struct Pair {
+    pub source: Archive,
+    pub copy: Archive,
+}
+
+/// Opens both, and updates everything of the copy that does not depend on its log. `may_begin`: an empty storage becomes a copy.
+pub(crate) async fn prepare(transfer: &Transfer, may_begin: bool) -> Result<Pair, Failure> {
+    let (from, to) = (transfer.from.uri(), transfer.to.uri());
+    if from == to || is_inside(&to, &from) || is_inside(&from, &to) {
+        return Err(refusal(
+            transfer,
+            "the copy and the archive must not contain each other",
+        ));
+    }
+    let source = Archive::open(transfer.from.clone(), transfer.options.env.clone()).await?;
+    let Some(head) = &source.info.backup_meta else {
+        return Err(Failure::new(Code::NoBackupMeta, "the storage holds no archive")
+            .at(from)
+            .effect("the copy is unchanged")
+            .action("check the URL, and that the storage is mounted. If the archive is lost, restore from the copy"));
+    };
+    refuse_lost_ranges(&source).await?;
+    let start = LogStart {
+        cluster_id: head.cluster_id,
+        start_ts: head.start_ts,
+        probe: source.info.start_probe.clone(),
+    };
+    if is_empty(transfer).await? {
+        if !may_begin {
+            return Err(Failure::new(Code::NoBackupMeta, "the copy has disappeared").at(to).action("check that its storage is mounted; to begin a new copy, start this process again"));
+        }
+        // First, so that an interrupted copy is recognized.
+        let begin = |catalog: &mut Catalog| {
+            if catalog.generation == 0 {
+                (catalog.start, catalog.truncated_to) =
+                    (Some(start.clone()), source.info.truncate_safepoint);
+                catalog.copy = Some(CopyState {
+                    source: from.clone(),
+                    ..CopyState::default()
+                });
+            }
+        };
+        update_catalog(transfer, begin).await?;
+    }
+    let copy = open_copy(transfer).await?;
+    refuse_other(transfer, &copy, &start).await?;
+    copy_head(transfer, &source, &copy).await?;
+    let notes = PastLog::of(&source).await?.ingested;
+    let ring = copy_key_rings(transfer, &copy).await?;
+    let fork = fork_of(&source, &copy);
+    update_catalog(transfer, |catalog| {
+        catalog.start = Some(start.clone());
+        catalog.copy.get_or_insert_with(|| CopyState {
+            source: from.clone(),
+            ..CopyState::default()
+        });
+        ring.iter().for_each(|ring| catalog.put_key_ring(ring));
+        fork.into_iter()
+            .chain(source.closed_at())
+            .for_each(|end| catalog.close(end));
+        catalog
+            .moved_out
+            .claims
+            .extend(&source.catalog().moved_out.claims);
+        catalog
+            .moved_out
+            .snapshots
+            .extend(source.catalog().moved_out.snapshots.iter().cloned());
+        adopt_gaps(catalog, source.catalog(), &notes);
+    })
+    .await?;
+    let copy = open_copy(transfer).await?;
+    refuse_other_history(transfer, &source, &copy)?;
+    copy_claim(transfer, &source).await?;
+    Ok(Pair { source, copy })
+}
+
+pub(crate) async fn open_copy(transfer: &Transfer) -> Result<Archive, Failure> {
+    Ok(Archive::open(transfer.to.clone(), transfer.options.env.clone()).await?)
+}
+
+pub(crate) async fn update_catalog(
+    transfer: &Transfer,
+    change: impl Fn(&mut Catalog),
+) -> Result<(), Failure> {
+    pitr_archive::catalog::update(
+        transfer.to.as_ref(),
+        transfer.options.env.clock.as_ref(),
+        change,
+    )
+    .await?;
+    Ok(())
+}
+
+/// Adds the changes that bypassed the log, according to another catalog and its `notes`.
+pub(crate) fn adopt_gaps(catalog: &mut Catalog, other: &Catalog, notes: &[Ingested]) {
+    for note in notes {
+        let is_same = |known: &Ingested| {
+            (&known.restore, &known.ranges) == (&note.restore, &note.ranges)
+                && known.begin <= note.begin
+                && known.end.is_none_or(|end| note.begin < end)
+        };
+        if let Some(known) = catalog
+            .gaps
+            .iter_mut()
+            .find(|known| is_same(known) || **known == *note)
+        {
+            known.end = known.end.or(note.end);
+            continue;
+        }
+        // A catalog identifies gaps by their beginning, and those of BR may share one.
+        let mut note = note.clone();
+        while catalog.gaps.iter().any(|known| known.begin == note.begin) && !note.begin.is_zero() {
+            note.begin = note.begin.prev();
+        }
+        catalog.gaps.push(note);
+    }
+    for change in &other.unlogged {
+        let covers = |known: &UnloggedChange| {
+            known.kind == change.kind && known.from <= change.from && change.to <= known.to
+        };
+        if change.to > catalog.truncated_to && !catalog.unlogged.iter().any(covers) {
+            catalog.put_unlogged(*change);
+        }
+    }
+}
+
+fn refusal(transfer: &Transfer, what: &str) -> Failure {
+    Failure::new(Code::NotACopy, what).at(transfer.to.uri())
+}
+
+async fn is_empty(transfer: &Transfer) -> Result<bool, Failure> {
+    let first = match transfer.to.head(BACKUP_META).await {
+        Ok(Some(_)) => return Ok(false),
+        Err(error) if !error.is_not_found() => return Err(error.into()),
+        _ => transfer.to.list_after("", "", 1).await,
+    };
+    match first {
+        Err(error) if error.is_not_found() => Ok(true),
+        listed => Ok(listed?.is_empty()),
+    }
+}
+
+async fn refuse_other(
+    transfer: &Transfer,
+    copy: &Archive,
+    start: &LogStart,
+) -> Result<(), Failure> {
+    if copy.catalog().copy.is_none() {
+        // Its catalog may have been lost. The archive itself, under another URL, has the checkpoints of its stores.
+        let checkpoints = transfer.to.list(CHECKPOINT_DIR).await?;
+        if checkpoints.is_empty()
+            || checkpoints
+                .iter()
+                .any(|object| !object.path.starts_with(COPY_CHECKPOINT_PREFIX))
+        {
+            return Err(refusal(
+                transfer,
+                "the storage is not empty, and `archive copy` has not written it",
+            ));
+        }
+    }
+    let head = copy.info.backup_meta.as_ref();
+    if head
+        .is_some_and(|head| (head.cluster_id, head.start_ts) == (start.cluster_id, start.start_ts))
+    {
+        return Ok(());
+    }
+    Err(refusal(
+        transfer,
+        "the storage contains the copy of another log",
+    ))
+}
+
+/// Where the copy ends that has followed another cluster, whose objects a take-over has removed from the source since.
+fn fork_of(source: &Archive, copy: &Archive) -> Option<Ts> {
+    let mut terms = copy.claim()?.terms.iter();
+    terms
+        .find(|term| source.catalog().moved_out.claims.contains(&term.name))
+        .map(|term| term.from)
+}
+
+fn refuse_other_history(
+    transfer: &Transfer,
+    source: &Archive,
+    copy: &Archive,
+) -> Result<(), Failure> {
+    if let Some(end) = copy.closed_at().filter(|_| source.closed_at().is_none()) {
+        let what = format!(
+            "the history of the archive after {} was replaced, and the copy ends there",
+            time::line(end)
+        );
+        return Err(refusal(transfer, &what).action("copy the archive to an empty storage"));
+    }
+    let Some(copied) = copy
+        .info
+        .log_max
+        .filter(|copied| Some(*copied) > source.info.log_max)
+    else {
+        return Ok(());
+    };
+    let what = format!(
+        "the copy reaches {}, which is further than the archive does",
+        time::line(copied)
+    );
+    Err(refusal(transfer, &what).action(
+        "if the archive has lost objects, recover them with `tikv-pitr archive repair -s URL --from COPY`; if it was set back, copy it to \
+         an empty storage",
+    ))
+}
+
+/// `backupmeta` comes last. Both it and the probe are written as readers understood them, in case the objects are damaged.
+async fn copy_head(transfer: &Transfer, source: &Archive, copy: &Archive) -> Result<(), Failure> {
+    if transfer.to.head(BACKUP_META).await?.is_some() {
+        return Ok(());
+    }
+    if let Some(probe) = &source.info.start_probe {
+        let bytes = start_probe::encode(probe).map_err(Failure::internal)?;
+        transfer.put(START_PROBE, bytes.into(), Write::New).await?;
+    }
+    if !copy.info.truncate_safepoint.is_zero() {
+        let text = truncate_safepoint::encode(copy.info.truncate_safepoint);
+        transfer
+            .put(TRUNCATE_SAFEPOINT, text.into_bytes().into(), Write::New)
+            .await?;
+    }
+    for path in [RAW_KEYS, BACKUP_LOCK] {
+        transfer.optional(path).await?;
+    }
+    match source
+        .info
+        .backup_meta
+        .as_ref()
+        .filter(|_| source.info.lacks_head())
+    {
+        Some(head) => {
+            transfer
+                .put(BACKUP_META, backup_meta::encode(head).into(), Write::New)
+                .await
+        }
+        None => transfer.optional(BACKUP_META).await,
+    }
+}
+
+/// Returns the newest key ring of the source.
+async fn copy_key_rings(transfer: &Transfer, copy: &Archive) -> Result<Option<KeyRing>, Failure> {
+    let known = copy.catalog().key_ring.as_ref();
+    let newest = match key_rings(transfer.from.as_ref(), transfer.options.env.clock.as_ref()).await
+    {
+        Err(FetchError::Damage(_)) if known.is_some() => None,
+        rings => rings?.into_iter().next(),
+    };
+    if let Some((known, newest)) = known.zip(newest.as_ref())
+        && known.key_id != newest.key_id
+    {
+        return Err(refusal(
+            transfer,
+            "the key ring of the archive was lost, and the new one has another data key",
+        )
+        .action(
+            "copy the archive to an empty storage, and keep this copy for the older snapshots",
+        ));
+    }
+    if let Some(ring) = newest.as_ref().filter(|ring| Some(*ring) != known) {
+        transfer
+            .put(&ring.path(), ring.encode().into(), Write::New)
+            .await?;
+    }
+    Ok(newest)
+}
+
+/// Readers need to know who wrote the log, and whether it was closed. Renewals are not copied.
+async fn copy_claim(transfer: &Transfer, source: &Archive) -> Result<(), Failure> {
+    let Some(claim) = source.claim() else {
+        return Ok(());
+    };
+    let copied = StandingClaim::read(transfer.to.as_ref()).await?;
+    let essence = |claim: &Claim| (claim.by_stores, claim.closed, claim.terms.clone());
+    if copied
+        .as_ref()
+        .is_some_and(|copied| essence(&copied.claim) == essence(claim))
+    {
+        return Ok(());
+    }
+    let released = Claim {
+        holder: String::new(),
+        released: true,
+        ..claim.clone()
+    };
+    let path = claim::path(copied.map_or(1, |copied| copied.version + 1));
+    transfer
+        .put(
+            &path,
+            claim::encode(&released).map_err(Failure::internal)?.into(),
+            Write::New,
+        )
+        .await
+}

@@ -1,0 +1,26 @@
+//! A second copy of an archive: `archive copy` maintains it, and `archive repair` recovers objects from it. Neither needs a key.
+//!
+//! ```text
+//! Copier::run
+//! ├─ destination   the copy belongs to this archive; head, key rings and claim
+//! ├─ snapshots     files, then their entry in the catalog, then their list
+//! ├─ log           log files, then their meta
+//! └─ checkpoint    proves the new part of the copy as a restore would, then writes a checkpoint under a new name
+//! ```
+//!
+//! Each object is written before anything that refers to it, so the copy can be restored after any step. Nothing is overwritten, and the
+//! source is only read.
+
+mod checkpoint;
+mod copier;
+mod destination;
+mod log;
+mod other_tools;
+pub mod repair;
+mod report;
+mod snapshots;
+mod transfer;
+
+pub use copier::{Copier, Schedule};
+pub use report::{CopyReport, DamageReport};
+pub use transfer::{Options, Progress};

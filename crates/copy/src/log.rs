@@ -1,0 +1,210 @@
+//! Copies the metas that the copy lacks, each after its log files.
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
+use pitr_archive::Damage;
+use pitr_archive::compacted::CompactedLog;
+use pitr_archive::open::{MetaNames, MetaObject, truncated_to};
+use pitr_archive::stored::StoredObject;
+use pitr_format::chain::{ChainLink, ChainNote};
+use pitr_format::meta_index::position;
+use pitr_format::object_name::{Generation, META_DIR, MetaName};
+use pitr_format::{Ts, meta, seal};
+use pitr_operations::failure::Failure;
+
+use crate::destination::Pair;
+use crate::report::MAX_NAMED;
+use crate::transfer::{Transfer, TransferError, Write, tolerate};
+
+/// A partial pass lists from this long before the checkpoint of the copy: a meta is named before it is uploaded.
+const OVERLAP_MS: u64 = 60 * 60 * 1000;
+
+/// What a pass over the metas has found.
+#[derive(Default)]
+pub(crate) struct LogPass {
+    /// Objects of the source that are missing or damaged.
+    pub damage: Vec<Damage>,
+    /// When the records of the metas that were not copied may have been committed.
+    pub lacking: Vec<(Ts, Ts)>,
+    /// Whether there were metas, and none of them had a chain.
+    pub is_unchained: bool,
+}
+
+/// A meta that is intact as far as it shows by itself.
+pub(crate) struct CheckedMeta {
+    pub path: String,
+    pub bytes: Bytes,
+    pub max_ts: Ts,
+    pub logs: Vec<StoredObject>,
+    /// The claim under which a sidecar wrote it.
+    pub claim: Option<u64>,
+}
+
+impl CheckedMeta {
+    pub fn decode(path: &str, bytes: Bytes) -> Result<Self, Damage> {
+        let content = MetaObject::of(path.to_owned(), Ok(bytes.clone())).content?;
+        let note = ChainNote::find(&bytes).map_err(|error| Damage::new(path, error))?;
+        if note.is_none() && ChainLink::of(path).is_some() {
+            return Err(Damage::new(path, "it is truncated: its note is missing"));
+        }
+        let mut logs = StoredObject::of_slices(&content.slices);
+        // BR may have removed the description of the last slices.
+        let (_, outlined) = meta::outline(&bytes).map_err(|error| Damage::new(path, error))?;
+        for log in &mut logs {
+            let declared = outlined
+                .iter()
+                .find(|it| it.path == log.path)
+                .map_or(0, |it| it.size);
+            log.size = if declared > log.size { 0 } else { log.size };
+        }
+        Ok(CheckedMeta {
+            path: path.to_owned(),
+            bytes,
+            max_ts: content.max_ts,
+            logs,
+            claim: note.map(|note| note.claim),
+        })
+    }
+}
+
+/// Copies the missing metas: all of them, or without `is_full` the recent ones.
+pub(crate) async fn copy_metas(
+    transfer: &Transfer,
+    pair: &Pair,
+    is_full: bool,
+) -> Result<LogPass, Failure> {
+    let copied = pair.copy.info.log_max;
+    let after = match copied.filter(|_| !is_full) {
+        Some(copied) => position(copied.earlier(OVERLAP_MS)),
+        None => META_DIR.to_owned(),
+    };
+    let clock = transfer.options.env.clock.as_ref();
+    let compacted = &CompactedLog::read(transfer.from.as_ref(), clock, |_| false).await?;
+    let chains = &Mutex::new(None);
+    let names = (
+        MetaNames::between(&transfer.from, after.clone(), None),
+        MetaNames::between(&transfer.to, after, None),
+    );
+    let missing = futures::stream::try_unfold(names, |(mut source, mut copy)| async move {
+        while let Some(listed) = source.next().await? {
+            let path = listed.object.path;
+            *chains.lock().get_or_insert(false) |= ChainLink::of(&path).is_some();
+            while copy.peek().await?.is_some_and(|own| own.object.path < path) {
+                copy.next().await?;
+            }
+            if copy.peek().await?.is_none_or(|own| own.object.path != path) {
+                return Ok(Some((path, (source, copy))));
+            }
+        }
+        Ok::<_, Failure>(None)
+    });
+    // A meta whose predecessor is missing looks like a loss. That only matters once the copy has a checkpoint.
+    let is_ordered = copied.is_some();
+    let prepared = missing.map_ok(|path| async move {
+        let mut meta = tolerate(copy_logs(transfer, pair, compacted, &path).await)?;
+        if !is_ordered && let Ok(Some(meta)) = meta.as_mut().map(Option::take) {
+            transfer
+                .put(&meta.path, meta.bytes.into(), Write::New)
+                .await?;
+        }
+        Ok((path, meta))
+    });
+    let mut prepared = prepared.try_buffered(transfer.options.concurrency).boxed();
+    let mut pass = LogPass::default();
+    while let Some((path, meta)) = prepared.try_next().await? {
+        match meta {
+            Ok(Some(meta)) => {
+                transfer
+                    .put(&meta.path, meta.bytes.into(), Write::New)
+                    .await?
+            }
+            Ok(None) => {}
+            Err(damage) => {
+                let times = times_of(&path);
+                // What a truncation has just deleted is not damage. The checkpoint accounts for it.
+                if times.1 > truncated_to(transfer.from.as_ref(), clock).await? {
+                    pass.add(damage, times);
+                }
+            }
+        }
+    }
+    pass.is_unchained = *chains.lock() == Some(false);
+    Ok(pass)
+}
+
+impl LogPass {
+    fn add(&mut self, damage: Damage, times: (Ts, Ts)) {
+        match self
+            .lacking
+            .last_mut()
+            .filter(|_| self.damage.len() >= MAX_NAMED)
+        {
+            Some(last) => *last = (last.0.min(times.0), last.1.max(times.1)),
+            None => {
+                self.damage.push(damage);
+                self.lacking.push(times);
+            }
+        }
+    }
+}
+
+/// Copies the log files of a meta. Returns the meta, unless it does not belong into the copy.
+async fn copy_logs(
+    transfer: &Transfer,
+    pair: &Pair,
+    compacted: &CompactedLog,
+    path: &str,
+) -> Result<Option<CheckedMeta>, TransferError> {
+    let (info, catalog) = (&pair.copy.info, pair.copy.catalog());
+    // The copy had everything that it needs from before its own retention began to delete.
+    let deleted_until = info.log_max.map_or(Ts::ZERO, |_| info.truncate_safepoint);
+    if times_of(path).1 <= deleted_until {
+        return Ok(None);
+    }
+    let meta = CheckedMeta::decode(path, transfer.get(&transfer.from, path).await?)?;
+    let is_old = !meta.logs.is_empty()
+        && meta.max_ts <= deleted_until
+        && MetaName::parse(path).is_ok_and(|name| name.flush_ts <= deleted_until);
+    if is_old
+        || meta
+            .claim
+            .is_some_and(|claim| catalog.moved_out.claims.contains(&claim))
+    {
+        return Ok(None);
+    }
+    let sealed = pair
+        .source
+        .catalog()
+        .seals
+        .recent
+        .iter()
+        .find(|sealed| path.strip_prefix(META_DIR) == Some(&sealed.name));
+    let may_be_rewritten =
+        |from: Ts, to| from < pair.source.info.truncate_safepoint || compacted.meets(from, to);
+    if sealed.is_some_and(|sealed| {
+        sealed.checksum != seal::checksum(&meta.bytes)
+            && !may_be_rewritten(sealed.min_ts.prev(), sealed.max_ts)
+    }) {
+        return Err(Damage::new(path, "it has changed since it was sealed").into());
+    }
+    for log in &meta.logs {
+        match transfer.object(log, Write::New).await {
+            Err(TransferError::Damage(_)) if compacted.has_log(&log.path) => {}
+            copied => copied?,
+        }
+    }
+    Ok(Some(meta))
+}
+
+/// When the records of a meta were committed, by its name: any time, if that does not say it.
+pub(crate) fn times_of(path: &str) -> (Ts, Ts) {
+    match MetaName::parse(path)
+        .ok()
+        .filter(|name| name.generation >= Generation::G2)
+    {
+        Some(name) if name.max_ts.is_zero() => (name.flush_ts.prev(), name.flush_ts),
+        Some(name) => (name.min_ts.prev(), name.max_ts.max(name.flush_ts)),
+        None => (Ts::ZERO, Ts::MAX),
+    }
+}

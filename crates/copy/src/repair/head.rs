@@ -1,0 +1,141 @@
+//! Makes sure that two storages have the same log, and repairs the objects without which the archive cannot be opened.
+
+use pitr_archive::coverage::PastLog;
+use pitr_archive::encryption::key_rings;
+use pitr_archive::fetch::FetchError;
+use pitr_archive::{ArchiveError, Damage, catalog};
+use pitr_format::backup_meta;
+use pitr_format::catalog::Catalog;
+use pitr_format::object_name::{BACKUP_META, START_PROBE};
+use pitr_format::start_probe;
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
+
+use super::Repair;
+use crate::destination::{adopt_gaps, update_catalog};
+use crate::transfer::{Write, tolerate};
+
+pub(super) async fn repair(repair: &Repair) -> Result<(), Failure> {
+    let (transfer, copy) = (&repair.transfer, &repair.copy);
+    let refusal = |what: &str| {
+        Failure::new(Code::NotACopy, what)
+            .at(&copy.info.uri)
+            .effect("nothing was changed")
+    };
+    let Some(head) = copy
+        .info
+        .backup_meta
+        .as_ref()
+        .filter(|_| copy.info.uri != transfer.to.uri())
+    else {
+        return Err(refusal("the storage contains no other archive")
+            .action("specify the storage that `archive copy` writes"));
+    };
+    let (storage, clock) = (&transfer.to, transfer.options.env.clock.as_ref());
+    let identity = (head.cluster_id, head.start_ts);
+    let stored_head = tolerate(transfer.get(storage, BACKUP_META).await)?.and_then(|bytes| {
+        backup_meta::decode(&bytes).map_err(|error| Damage::new(BACKUP_META, error))
+    });
+    let stored_probe = tolerate(transfer.get(storage, START_PROBE).await)?.and_then(|bytes| {
+        start_probe::decode(&bytes).map_err(|error| Damage::new(START_PROBE, error))
+    });
+    let catalog = match catalog::read(storage.as_ref(), clock).await {
+        Err(ArchiveError::Storage(error)) if error.is_not_found() => Catalog::default(),
+        read => read?.catalog,
+    };
+    // Only the catalog has a checksum, and only the catalog may be left from an earlier log.
+    let votes = [
+        stored_head
+            .as_ref()
+            .ok()
+            .map(|own| (own.cluster_id, own.start_ts) == identity),
+        stored_probe
+            .as_ref()
+            .ok()
+            .map(|own| own.start_ts == head.start_ts),
+        catalog
+            .start
+            .as_ref()
+            .map(|own| (own.cluster_id, own.start_ts) == identity),
+    ];
+    let count = |vote| votes.iter().filter(|cast| **cast == Some(vote)).count();
+    if count(true) + count(false) == 0 {
+        return Err(Failure::new(Code::NoBackupMeta, "nothing of an archive is left in the storage")
+            .at(storage.uri())
+            .effect("nothing was changed")
+            .action("check the URL. If the archive is lost, restore from the copy with `tikv-pitr restore point -u PD:2379 -s COPY`"));
+    }
+    if count(true) <= count(false) {
+        return Err(
+            refusal("the storage contains another log").action("specify a copy of this archive")
+        );
+    }
+    if votes[0] != Some(true) {
+        let damage = stored_head
+            .err()
+            .unwrap_or_else(|| Damage::new(BACKUP_META, "it names another cluster or start"));
+        repair
+            .replace(damage, |bytes| backup_meta::decode(bytes).is_ok())
+            .await?;
+    }
+    let recorded_probe = catalog.start.and_then(|start| start.probe);
+    if let Some(probe) = recorded_probe
+        .or(copy.info.start_probe.clone())
+        .filter(|_| votes[1] != Some(true))
+    {
+        transfer
+            .put(
+                START_PROBE,
+                start_probe::encode(&probe)
+                    .map_err(Failure::internal)?
+                    .into(),
+                repair.write,
+            )
+            .await?;
+        repair.note_repaired(
+            stored_probe
+                .err()
+                .unwrap_or_else(|| Damage::new(START_PROBE, "it names another start")),
+        );
+    }
+    repair_key_ring(repair).await?;
+    if repair.write != Write::Never {
+        // A catalog that was lost and rebuilt has forgotten them. A copy that has followed another cluster has gaps of that one.
+        let notes = PastLog::of(copy).await?.ingested;
+        let is_same_history =
+            |catalog: &Catalog| catalog.moved_out.claims.is_empty() && copy.closed_at().is_none();
+        update_catalog(transfer, |catalog| {
+            if is_same_history(catalog) && catalog.copy.is_none() {
+                adopt_gaps(catalog, copy.catalog(), &notes);
+            }
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+async fn repair_key_ring(repair: &Repair) -> Result<(), Failure> {
+    let (transfer, clock) = (&repair.transfer, repair.transfer.options.env.clock.as_ref());
+    let damage = match key_rings(transfer.to.as_ref(), clock).await {
+        Ok(rings) if !rings.is_empty() => return Ok(()),
+        Ok(_) => None,
+        Err(FetchError::Damage(damage)) => Some(damage),
+        Err(error) => return Err(error.into()),
+    };
+    match (
+        key_rings(transfer.from.as_ref(), clock).await?.first(),
+        damage,
+    ) {
+        (Some(ring), damage) => {
+            transfer
+                .put(&ring.path(), ring.encode().into(), repair.write)
+                .await?;
+            repair.note_repaired(
+                damage.unwrap_or_else(|| Damage::new(ring.path(), "the object is missing")),
+            );
+        }
+        (None, Some(damage)) => repair.note_unrepaired(damage),
+        (None, None) => {}
+    }
+    Ok(())
+}

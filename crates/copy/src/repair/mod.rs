@@ -1,0 +1,254 @@
+//! `archive repair`: reads every object of an archive, and replaces those that are missing or damaged with checked ones from a copy.
+//!
+//! The digests of the archive decide what is right, wherever it still has them. Nothing is deleted, and nothing comes back that
+//! retention or a take-over has removed.
+
+mod head;
+mod log;
+mod snapshots;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+use pitr_archive::stored::StoredObject;
+use pitr_archive::{Archive, Damage};
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
+use pitr_operations::timeline::completeness::{self, Content};
+use pitr_operations::timeline::meanwhile::Watch;
+use pitr_operations::timeline::{self, Timeline, running};
+use pitr_operations::verification::data;
+use pitr_storage::SharedStorage;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::report::{DamageReport, MAX_NAMED};
+use crate::transfer::{Options, Progress, Transfer, TransferError, Write, tolerate};
+
+/// What to repair.
+pub struct Request {
+    /// The damaged archive.
+    pub archive: SharedStorage,
+    /// Its copy; or its source, if the archive is the copy.
+    pub from: SharedStorage,
+    /// Limits.
+    pub options: Options,
+    /// Only report what would be replaced.
+    pub is_dry_run: bool,
+}
+
+/// What was repaired.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, JsonSchema)]
+pub struct RepairReport {
+    /// The archive, without credentials.
+    pub archive: String,
+    /// The copy, without credentials.
+    pub copy: String,
+    /// Whether objects were written; otherwise this is the plan.
+    pub done: bool,
+    /// Bytes that were read from both.
+    pub bytes_read: u64,
+    /// How many objects were replaced.
+    pub repaired_objects: u64,
+    /// The first 1,000 of them.
+    pub repaired: Vec<DamageReport>,
+    /// Objects that the copy has no intact version of, at most 1,000.
+    pub unrepaired: Vec<DamageReport>,
+    /// Why changes are still missing, if they are.
+    pub gap: Option<String>,
+}
+
+impl RepairReport {
+    /// Fails if the archive is still damaged.
+    pub fn judge(&self) -> Result<(), Failure> {
+        let advice = "try another copy, or run `tikv-pitr snapshot create -u PD:2379`: later times do not need these objects";
+        let failure = match (self.unrepaired.first(), self.repaired.first(), &self.gap) {
+            (Some(first), ..) => Failure::new(Code::ArchiveDamaged, &first.what)
+                .at(format!("{} in {}", first.object, self.archive))
+                .action(advice),
+            (None, Some(first), _) if !self.done => Failure::new(Code::ArchiveDamaged, &first.what)
+                .at(format!("{} in {}", first.object, self.archive))
+                .action("run the command again without `--dry-run`"),
+            (None, _, Some(gap)) => Failure::new(Code::ArchiveIncomplete, gap)
+                .at(&self.archive)
+                .action(advice),
+            (None, _, None) => return Ok(()),
+        };
+        Err(failure.effect("a restore that needs what is missing will fail"))
+    }
+}
+
+/// Repairs an archive. The caller [judges](RepairReport::judge) the report.
+pub async fn run(request: Request, progress: Arc<Progress>) -> Result<RepairReport, Failure> {
+    let Request {
+        archive,
+        from,
+        mut options,
+        is_dry_run,
+    } = request;
+    options.concurrency = options.concurrency.max(1);
+    let env = options.env.clone();
+    let report = RepairReport {
+        archive: archive.uri(),
+        copy: from.uri(),
+        done: !is_dry_run,
+        ..RepairReport::default()
+    };
+    let repair = Repair {
+        copy: Archive::open(from.clone(), env.clone()).await?,
+        transfer: Transfer::new(from, archive.clone(), options, progress),
+        write: if is_dry_run {
+            Write::Never
+        } else {
+            Write::Replace
+        },
+        report: Mutex::new(report),
+    };
+    if let Some(truncation) = running::running(&archive).await? {
+        return Err(truncation.refusal().at(archive.uri()));
+    }
+    head::repair(&repair).await?;
+    let opened = match Archive::open(archive.clone(), env).await {
+        // The rest cannot be checked until the head is really back.
+        Err(_) if is_dry_run && repair.report.lock().repaired_objects > 0 => {
+            return Ok(repair.into_report());
+        }
+        opened => opened?,
+    };
+    let watch = Watch::of(&opened).await?;
+    Box::pin(snapshots::repair(&repair, &opened)).await?;
+    Box::pin(log::repair(&repair, &opened)).await?;
+    if !is_dry_run {
+        Box::pin(repair.record_result()).await?;
+    }
+    let report = repair.into_report();
+    // What a truncation has deleted meanwhile is not damage.
+    match watch.explained(report.judge()).await {
+        Err(failure) if failure.code == Code::TruncationRunning => Err(failure),
+        _ => Ok(report),
+    }
+}
+
+/// A repair in progress.
+struct Repair {
+    copy: Archive,
+    transfer: Transfer,
+    write: Write,
+    report: Mutex<RepairReport>,
+}
+
+impl Repair {
+    /// Checks an object, and replaces it if it is damaged. The inner error is that of an object which stays damaged.
+    async fn object(&self, object: &StoredObject) -> Result<Result<(), Damage>, Failure> {
+        let Err(damage) = tolerate(self.transfer.check_destination(object).await)? else {
+            return Ok(Ok(()));
+        };
+        Ok(
+            match tolerate(self.transfer.object(object, self.write).await)? {
+                Ok(()) => {
+                    self.note_repaired(damage);
+                    Ok(())
+                }
+                Err(in_copy) => Err(with_state_in_copy(damage, &in_copy)),
+            },
+        )
+    }
+
+    /// Replaces a small object with that of the copy, if `check` accepts that. Returns whether it did.
+    async fn replace(
+        &self,
+        damage: Damage,
+        check: impl FnOnce(&[u8]) -> bool,
+    ) -> Result<bool, Failure> {
+        let path = damage.object.clone();
+        let found = self.transfer.get(&self.transfer.from, &path).await;
+        let checked = found.and_then(|bytes| {
+            if check(&bytes) {
+                Ok(bytes)
+            } else {
+                Err(TransferError::Damage(Damage::new(
+                    &path,
+                    "it is damaged, or another version",
+                )))
+            }
+        });
+        match tolerate(checked)? {
+            Ok(bytes) => {
+                self.transfer.put(&path, bytes.into(), self.write).await?;
+                self.note_repaired(damage);
+                Ok(true)
+            }
+            Err(in_copy) => {
+                self.note_unrepaired(with_state_in_copy(damage, &in_copy));
+                Ok(false)
+            }
+        }
+    }
+
+    fn note_repaired(&self, damage: Damage) {
+        let mut report = self.report.lock();
+        report.repaired_objects += 1;
+        if report.repaired.len() < MAX_NAMED {
+            report.repaired.push(damage.into());
+        }
+    }
+
+    fn note_unrepaired(&self, damage: Damage) {
+        let mut report = self.report.lock();
+        if report.unrepaired.len() < MAX_NAMED {
+            report.unrepaired.push(damage.into());
+        }
+    }
+
+    /// Lets restores and `status` use the repaired objects again, and finds the gaps that remain.
+    async fn record_result(&self) -> Result<(), Failure> {
+        let archive =
+            Archive::open(self.transfer.to.clone(), self.transfer.options.env.clone()).await?;
+        timeline::repair::repair(&archive).await?;
+        let (timeline, report) = (Timeline::of(archive).await?, self.report.lock().clone());
+        timeline
+            .record_damage(
+                |object| {
+                    report
+                        .repaired
+                        .iter()
+                        .any(|repaired| repaired.object == object)
+                },
+                Vec::new(),
+            )
+            .await;
+        let Some(until) = timeline.info().log_max else {
+            return Ok(());
+        };
+        // Damage that digests do not show stays on record until `verify data` has looked again.
+        let completeness = if report.repaired_objects > 0
+            && report.unrepaired.is_empty()
+            && timeline.known_damage().is_empty()
+        {
+            data::assess(&timeline, until, true, Vec::new()).await?
+        } else {
+            completeness::assess(&timeline, until, Content::AsLastRead)
+                .await?
+                .report
+        };
+        self.report.lock().gap = completeness.judge().err().map(|failure| failure.what);
+        Ok(())
+    }
+
+    fn into_report(self) -> RepairReport {
+        let mut report = self.report.into_inner();
+        report.bytes_read = self.transfer.progress.bytes_read.load(Relaxed);
+        for objects in [&mut report.repaired, &mut report.unrepaired] {
+            objects.sort_by(|a, b| a.object.cmp(&b.object));
+        }
+        report
+    }
+}
+
+fn with_state_in_copy(damage: Damage, in_copy: &Damage) -> Damage {
+    Damage::new(
+        damage.object,
+        format!("{}; in the copy: {}", damage.what, in_copy.what),
+    )
+}

@@ -1,0 +1,177 @@
+//! Copies the finished snapshots of an archive, newest first: that one lets the copy restore the present.
+
+use std::collections::{BTreeSet, HashMap};
+
+use futures::{StreamExt, TryStreamExt};
+use pitr_archive::Damage;
+use pitr_archive::stored::StoredObject;
+use pitr_format::Ts;
+use pitr_format::catalog::{self, Catalog, SnapshotEntry};
+use pitr_format::object_name::{BACKUP_LOCK, FILE_DIGESTS, SNAPSHOT_HEAD};
+use pitr_operations::failure::Failure;
+use pitr_operations::timeline::catalog::describe_snapshot;
+use pitr_operations::timeline::snapshot_folders::{self, is_referring, list_path};
+use pitr_operations::timeline::snapshot_head::Head;
+use pitr_operations::timeline::{base, references};
+
+use crate::destination::{self, Pair, update_catalog};
+use crate::transfer::{Transfer, TransferError, Write, tolerate};
+
+/// Copies those that the copy lacks. Returns the damage that has kept some from being copied.
+pub(crate) async fn copy_all(transfer: &Transfer) -> Result<Vec<Damage>, Failure> {
+    // Listed first: the catalog records when a snapshot was read before its list appears.
+    let mut finished = base::list(&transfer.from).await?;
+    let pair = destination::prepare(transfer, false).await?;
+    let (source, copy) = (pair.source.catalog(), pair.copy.catalog());
+    // A listing may lag, and a lost list has to be reported.
+    finished.extend(
+        source
+            .snapshots
+            .iter()
+            .filter(|entry| entry.list_digest.is_some())
+            .map(|entry| (entry.at, entry.folder.clone())),
+    );
+    let finished: BTreeSet<_> = finished.into_iter().collect();
+    let times = pair.copy.info.log_min()..=pair.copy.closed_at().unwrap_or(Ts::MAX);
+    let is_copied = |folder: &String| {
+        copy.copy
+            .as_ref()
+            .is_some_and(|state| state.snapshots.contains(folder))
+    };
+    let mut damage = Vec::new();
+    for (at, folder) in finished.iter().rev() {
+        if !times.contains(at) || is_copied(folder) || copy.is_foreign(folder) {
+            continue;
+        }
+        if let Err(found) = tolerate(copy_one(transfer, &pair, *at, folder).await)?
+            && !is_deleted(transfer, folder).await?
+        {
+            damage.push(found);
+        }
+    }
+    let is_forgotten = |folder: &String| {
+        copy.snapshot(folder).is_none() && finished.iter().all(|(_, listed)| listed != folder)
+    };
+    let forgotten: Vec<_> = copy
+        .copy
+        .iter()
+        .flat_map(|state| &state.snapshots)
+        .filter(|folder| is_forgotten(folder))
+        .collect();
+    if !forgotten.is_empty() {
+        update_catalog(transfer, |catalog| {
+            catalog.copy.iter_mut().for_each(|state| {
+                state
+                    .snapshots
+                    .retain(|folder| !forgotten.contains(&folder))
+            })
+        })
+        .await?;
+    }
+    Ok(damage)
+}
+
+/// Whether the retention of the source has deleted a snapshot, which begins with its head and its list.
+async fn is_deleted(transfer: &Transfer, folder: &str) -> Result<bool, Failure> {
+    for path in [format!("{folder}{SNAPSHOT_HEAD}"), list_path(folder)] {
+        if transfer.from.head(&path).await?.is_some() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+async fn copy_one(
+    transfer: &Transfer,
+    pair: &Pair,
+    at: Ts,
+    folder: &str,
+) -> Result<(), TransferError> {
+    let (path, entry) = (list_path(folder), pair.source.catalog().snapshot(folder));
+    let list = transfer.get(&transfer.from, &path).await?;
+    if entry
+        .and_then(|entry| entry.list_digest.as_ref())
+        .is_some_and(|digest| *digest != catalog::digest(&list))
+    {
+        return Err(Damage::new(path, "its SHA-256 does not match the catalog").into());
+    }
+    let meta =
+        snapshot_folders::decode(folder, &list).map_err(|error| Damage::new(&path, error))?;
+    let listed = snapshot_folders::objects(&transfer.to)
+        .await
+        .map_err(Failure::from)?;
+    let sizes: HashMap<_, _> = listed
+        .into_iter()
+        .map(|listed| (listed.object.path, listed.object.size))
+        .collect();
+    let files = meta
+        .files
+        .into_iter()
+        .map(|file| StoredObject::of_snapshot_file(folder, &file));
+    let missing = files.filter(|file| sizes.get(&file.path) != Some(&file.size));
+    futures::stream::iter(missing)
+        .map(|file| async move { transfer.object(&file, Write::New).await })
+        .buffer_unordered(transfer.options.concurrency)
+        .try_collect::<()>()
+        .await?;
+    copy_head(transfer, folder).await?;
+    for name in [FILE_DIGESTS, BACKUP_LOCK] {
+        transfer.optional(&format!("{folder}{name}")).await?;
+    }
+    if is_referring(folder) {
+        transfer.optional(&references::path_of_guard(at)).await?;
+    }
+    let read_until = entry.map_or(Ts::ZERO, |entry| entry.read_until);
+    let record = |catalog: &mut Catalog, entry: &SnapshotEntry| {
+        if at >= catalog.truncated_to {
+            catalog.put_snapshot(SnapshotEntry {
+                read_until,
+                ..entry.clone()
+            });
+        }
+    };
+    let announced = SnapshotEntry {
+        at,
+        folder: folder.to_owned(),
+        ..SnapshotEntry::default()
+    };
+    update_catalog(transfer, |catalog| {
+        if catalog.snapshot(folder).is_none() {
+            record(catalog, &announced);
+        }
+    })
+    .await?;
+    transfer.put(&path, list.into(), Write::New).await?;
+    let described = describe_snapshot(&transfer.to, folder)
+        .await?
+        .ok_or_else(|| Damage::new(&path, "the copy cannot read it back"))?;
+    Ok(update_catalog(transfer, |catalog| {
+        record(catalog, &described);
+        if let Some(state) = &mut catalog.copy {
+            state.snapshots.insert(folder.to_owned());
+        }
+    })
+    .await?)
+}
+
+/// Without its head, a snapshot of some keys would be taken for one of all keys.
+async fn copy_head(transfer: &Transfer, folder: &str) -> Result<(), TransferError> {
+    let path = format!("{folder}{SNAPSHOT_HEAD}");
+    let bytes = match tolerate(transfer.get(&transfer.from, &path).await)? {
+        Ok(bytes) => bytes,
+        // Those of other tools have none.
+        Err(_)
+            if transfer
+                .from
+                .head(&list_path(folder))
+                .await
+                .map_err(Failure::from)?
+                .is_some() =>
+        {
+            return Ok(());
+        }
+        Err(damage) => return Err(damage.into()),
+    };
+    serde_json::from_slice::<Head>(&bytes).map_err(|error| Damage::new(&path, error))?;
+    Ok(transfer.put(&path, bytes.into(), Write::New).await?)
+}

@@ -1,0 +1,25 @@
+//! The keys of encrypted archives, in the forms of TiKV and BR.
+//!
+//! ```text
+//! master key ──► wrapping key ──┬─► data key of the archive ──► snapshot files      (wrapped in the key ring)
+//! (file, KMS)                   └─► data key of a writer ─────► slices              (wrapped in each slice's metadata)
+//! ```
+//!
+//! A file is its own wrapping key; a KMS generates one for each writer. A plain data key replaces all of this and encrypts everything.
+//!
+//! [`Keys::open`] attaches keys to a storage. Nothing is read or requested until something encrypted is met.
+
+mod archive_keys;
+mod error;
+mod keyed_storage;
+mod keys;
+mod master_key;
+mod rings;
+pub mod rotation;
+#[cfg(test)]
+mod rotation_tests;
+mod wrapping_key;
+
+pub use error::KeyError;
+pub use keys::{Keys, read_data_key};
+pub use master_key::MasterKey;

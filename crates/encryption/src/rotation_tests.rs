@@ -1,0 +1,152 @@
+//! Which key opens what, before and after a rotation.
+
+use bytes::Bytes;
+use pitr_format::catalog::CATALOG_DIR;
+use pitr_format::key_ring::KEYS_DIR;
+use pitr_proto::encryptionpb::FileEncryptionInfo;
+use pitr_storage::{SharedStorage, StorageError, open_url};
+use tempfile::TempDir;
+
+use crate::{Keys, MasterKey, read_data_key, rotation};
+
+struct Archive {
+    dir: TempDir,
+    storage: SharedStorage,
+}
+
+/// What a writer has left.
+struct Written {
+    slice: FileEncryptionInfo,
+    snapshot_key_id: String,
+}
+
+impl Archive {
+    fn new() -> Self {
+        Archive {
+            dir: tempfile::tempdir().unwrap(),
+            storage: open_url("memory://").unwrap(),
+        }
+    }
+
+    fn master(&self, number: u8) -> MasterKey {
+        let file = self.dir.path().join(number.to_string());
+        std::fs::write(&file, hex::encode([number; 32]) + "\n").unwrap();
+        MasterKey::of_file(&file).unwrap()
+    }
+
+    fn keys(&self, numbers: &[u8]) -> Keys {
+        Keys {
+            masters: numbers.iter().map(|number| self.master(*number)).collect(),
+            ..Keys::default()
+        }
+    }
+
+    async fn write(&self, keys: &Keys) -> Written {
+        let keys = keys
+            .open(self.storage.clone())
+            .keys()
+            .unwrap()
+            .for_writing()
+            .await
+            .unwrap();
+        let slice = keys
+            .slices
+            .encrypt(Default::default(), &mut [Bytes::from_static(b"data")]);
+        Written {
+            slice,
+            snapshot_key_id: keys.snapshots.id(),
+        }
+    }
+
+    async fn read(&self, keys: &Keys, written: &Written) -> Result<(), StorageError> {
+        let keys = keys.open(self.storage.clone()).keys().unwrap();
+        keys.of_snapshot("list", &written.snapshot_key_id).await?;
+        keys.of_slice("log", &written.slice).await.map(drop)
+    }
+
+    async fn delete(&self, folder: &str) {
+        for object in self.storage.list(folder).await.unwrap() {
+            self.storage.delete(&object.path).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_new_key_opens_older_data_and_the_old_key_no_newer_log() {
+    let archive = Archive::new();
+    let (old, new) = (archive.keys(&[1]), archive.keys(&[2]));
+    let before = archive.write(&old).await;
+    let refused = archive.read(&new, &before).await.unwrap_err().to_string();
+    assert!(
+        refused.contains(&archive.master(1).to_string()),
+        "{refused}"
+    );
+
+    rotation::enroll(&archive.storage, &archive.keys(&[2, 1]))
+        .await
+        .unwrap();
+    let after = archive.write(&new).await;
+    archive.read(&new, &before).await.unwrap();
+    archive.read(&old, &before).await.unwrap();
+    archive.read(&old, &after).await.unwrap_err();
+
+    rotation::remove(&archive.storage, &old, &archive.master(1))
+        .await
+        .unwrap_err();
+    let ring = rotation::remove(&archive.storage, &new, &archive.master(1))
+        .await
+        .unwrap();
+    assert_eq!(ring.wrapped.len(), 1);
+    archive.read(&old, &before).await.unwrap_err();
+    archive.read(&new, &before).await.unwrap();
+    archive.read(&new, &after).await.unwrap();
+    rotation::remove(&archive.storage, &new, &archive.master(2))
+        .await
+        .unwrap_err();
+}
+
+#[tokio::test]
+async fn either_copy_of_the_key_ring_is_enough() {
+    for lost in [KEYS_DIR, CATALOG_DIR] {
+        let archive = Archive::new();
+        let written = archive.write(&archive.keys(&[1])).await;
+        archive.delete(lost).await;
+        archive.read(&archive.keys(&[1]), &written).await.unwrap();
+        assert!(
+            rotation::check(&archive.storage, &Keys::default())
+                .await
+                .is_err()
+        );
+        assert!(
+            rotation::check(&archive.storage, &archive.keys(&[2]))
+                .await
+                .is_err()
+        );
+    }
+}
+
+#[tokio::test]
+async fn sidecars_find_a_plain_data_key_that_is_not_in_the_task() {
+    let archive = Archive::new();
+    let file = archive.dir.path().join("data");
+    std::fs::write(&file, "5a".repeat(16)).unwrap();
+    let given = Keys {
+        data: read_data_key("AES128-CTR", &file).unwrap(),
+        data_file: Some(file),
+        ..Keys::default()
+    };
+    rotation::enroll(&archive.storage, &given).await.unwrap();
+    let task = pitr_proto::backup::StreamBackupTaskInfo {
+        security_config: given.security_config(false).unwrap(),
+        ..Default::default()
+    };
+    let of_task = Keys::of_task(&task, &Default::default()).unwrap();
+    assert!(of_task.data.is_none() && of_task.is_required);
+    let written = archive.write(&of_task).await;
+    archive.read(&given, &written).await.unwrap();
+
+    rotation::add(&archive.storage, &given, &archive.master(1))
+        .await
+        .unwrap();
+    archive.read(&archive.keys(&[1]), &written).await.unwrap();
+}

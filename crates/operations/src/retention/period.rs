@@ -1,0 +1,75 @@
+//! Unattended retention: for `serve`, and for the copy of an archive.
+
+use std::time::Duration;
+
+use pitr_format::Ts;
+
+use super::{Keep, Retention};
+use crate::failure::Failure;
+use crate::time;
+use crate::timeline::{Timeline, base};
+
+/// The shortest period. `7m` is more likely a mistake for months or days than a wish.
+pub const MIN_PERIOD: Duration = Duration::from_secs(3600);
+
+/// Deletes what no point in time within `period` needs. Returns the snapshot before which nothing is left, if that is known: with that as
+/// `deleted_before`, the next call plans nothing until a newer snapshot is old enough.
+pub async fn delete_expired(
+    timeline: Timeline,
+    period: Duration,
+    deleted_before: Option<Ts>,
+) -> Result<Option<Ts>, Failure> {
+    let Some(checkpoint) = timeline.info().log_max else {
+        return Ok(None);
+    };
+    let start = start_of_period(checkpoint, time::local_now(), period);
+    let snapshots = base::list(timeline.storage()).await?;
+    let needed = snapshots.iter().map(|(at, _)| *at).rfind(|at| *at <= start);
+    if needed.is_none() || needed == deleted_before {
+        return Ok(needed);
+    }
+    let report = Retention::plan(timeline, Keep::Period(start))
+        .await?
+        .carry_out(|| ())
+        .await?;
+    if report.log_files > 0 || !report.snapshots_removed.is_empty() {
+        tracing::info!(
+            archive = report.archive,
+            snapshots = report.snapshots_removed.len(),
+            log_bytes = report.log_bytes,
+            restorable_from = report.restorable_from.as_ref().map(|from| &from.local),
+            "data outside the retention period was deleted"
+        );
+    }
+    if let Some(reason) = &report.note {
+        tracing::info!(
+            archive = report.archive,
+            reason,
+            "data outside the retention period is retained"
+        );
+    }
+    // A pin may be released, or a damaged snapshot repaired.
+    let oldest = report.snapshots_kept.first().map(|at| at.ts());
+    Ok(needed.filter(|_| oldest == needed && report.note.is_none()))
+}
+
+/// Counts back from the earlier of two clocks, so that neither a log that stands still nor one wrong clock deletes recent history.
+fn start_of_period(checkpoint: Ts, local_now: Ts, period: Duration) -> Ts {
+    let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+    checkpoint.min(local_now).earlier(period_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_a_stalled_log_nor_a_clock_that_jumped_ahead_shortens_the_history() {
+        let day = |number: u64| Ts::compose(number * 86_400_000, 0);
+        let week = Duration::from_secs(7 * 86_400);
+        assert_eq!(start_of_period(day(20), day(400), week), day(13));
+        assert_eq!(start_of_period(day(400), day(20), week), day(13));
+        assert_eq!(start_of_period(day(3), day(3), week), Ts::ZERO);
+        assert_eq!(start_of_period(day(3), day(3), Duration::MAX), Ts::ZERO);
+    }
+}

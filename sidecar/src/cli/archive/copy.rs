@@ -1,0 +1,257 @@
+//! `archive copy`: a second copy of an archive, once or continuously.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::StatusCode;
+use axum::routing::get;
+use indicatif::ProgressBar;
+use pitr_copy::{Copier, CopyReport, Options, Progress, Schedule};
+use pitr_operations::codes::Code;
+use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::retention::period::MIN_PERIOD;
+use pitr_operations::status::copies::CopyRecord;
+use prometheus::{Registry, TextEncoder};
+use tokio::net::TcpListener;
+
+use crate::admin::copy_metrics::CopyMetrics;
+use crate::cli::args::{OutputArgs, StorageArgs};
+use crate::cli::interrupt::Interrupt;
+use crate::cli::verify_restore::RoomArgs;
+use crate::cli::{Outcome, output, progress};
+use crate::config::{ByteSize, RETENTION_RULE};
+use crate::storage;
+
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr archive copy -s s3://BUCKET/prod --to local:///backup/prod
+  tikv-pitr archive copy -s s3://BUCKET/prod --to s3://OTHER/prod --follow --retention 30d
+
+The source is only read, and no encryption key is needed. Restore the copy like any archive. After
+an interruption, run the same command again. Variables such as `TIKV_PITR_COPY_AWS_ACCESS_KEY_ID`
+specify separate credentials for the copy.";
+
+/// Arguments of `archive copy`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    storage: StorageArgs,
+    /// The copy: an empty storage, or an earlier copy of this archive.
+    #[arg(long, value_name = "URL")]
+    to: String,
+    /// Keep copying until interrupted.
+    #[arg(long)]
+    pub(super) follow: bool,
+    /// How far back the copy must be restorable, for example `30d`. Older data is deleted from it. Default: nothing is deleted.
+    #[arg(long, value_name = "DURATION", value_parser = retention)]
+    retention: Option<Duration>,
+    /// With `--follow`: the pause between two passes.
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = interval, requires = "follow", hide_short_help = true)]
+    interval: Duration,
+    /// With `--follow`: serve `/metrics` and `/healthz` at this address.
+    #[arg(
+        long,
+        value_name = "IP:PORT",
+        requires = "follow",
+        hide_short_help = true
+    )]
+    status_addr: Option<SocketAddr>,
+    #[command(flatten)]
+    limits: LimitArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// The limits of a copy or a repair.
+#[derive(Debug, clap::Args)]
+pub(super) struct LimitArgs {
+    /// Limit on the average bytes read per second, for example `50MiB`. Default: no limit.
+    #[arg(long, value_name = "SIZE")]
+    rate_limit: Option<ByteSize>,
+    /// Number of objects that are transferred at the same time.
+    #[arg(long, value_name = "N", default_value_t = Options::CONCURRENCY as u16, value_parser = clap::value_parser!(u16).range(1..=256), hide_short_help = true)]
+    concurrency: u16,
+    #[command(flatten)]
+    room: RoomArgs,
+}
+
+impl LimitArgs {
+    pub fn options(&self) -> Options {
+        Options {
+            env: self.room.env(),
+            temp_dir: self.room.temp_dir(),
+            concurrency: self.concurrency.into(),
+            bytes_per_second: self.rate_limit.map_or(0, ByteSize::get),
+        }
+    }
+}
+
+fn retention(text: &str) -> Result<Duration, String> {
+    at_least(text, MIN_PERIOD, RETENTION_RULE)
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    at_least(text, Duration::from_secs(1), "at least 1s")
+}
+
+fn at_least(text: &str, min: Duration, rule: &str) -> Result<Duration, String> {
+    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    Some(duration)
+        .filter(|duration| *duration >= min)
+        .ok_or_else(|| rule.to_owned())
+}
+
+impl Args {
+    /// Whether the log of the process is JSON.
+    pub fn logs_json(&self) -> bool {
+        self.follow && self.output.json
+    }
+
+    /// The copier, and the URL of its copy without credentials.
+    fn open(&self) -> Result<(Copier, String), Failure> {
+        let (source, copy) = (
+            storage::open_existing(&self.storage.storage)?,
+            storage::open_copy(&self.to)?,
+        );
+        let uri = copy.uri();
+        Ok((Copier::new(source, copy, self.limits.options()), uri))
+    }
+}
+
+/// Copies once.
+pub(super) async fn run(args: Args) -> Outcome {
+    let (copier, _) = args.open()?;
+    let mut report = with_progress(copier.run(), copier.progress()).await?;
+    if let Some(period) = args.retention {
+        copier.apply_retention(period).await?;
+        report.restorable = copier.restorable().await?;
+    }
+    args.output.show(&report, || text(&report))?;
+    report.judge().map(|()| Exit::Ok)
+}
+
+/// Copies until a signal arrives.
+pub(super) async fn follow(args: Args) -> Outcome {
+    let mut interrupt = Interrupt::listen()?;
+    let (copier, uri) = args.open()?;
+    let registry = Registry::new();
+    let series = CopyMetrics::new(&registry)
+        .map_err(Failure::internal)?
+        .show(CopyRecord::new(uri));
+    let report = |pass: Result<CopyReport, Failure>| {
+        series.update(&pass);
+        match pass {
+            Ok(report) if args.output.json => drop(output::json_line(&report)),
+            Ok(report) if report.objects > 0 => output::data(&line(&report)),
+            _ => {}
+        }
+        std::future::ready(())
+    };
+    let copying = async {
+        // A mistake in the arguments ends the command; an outage does not.
+        if let Err(failure) = copier.begin().await
+            && failure.exit() != Exit::TryAgain
+        {
+            return failure;
+        }
+        let schedule = Schedule {
+            interval: args.interval,
+            retention: args.retention,
+        };
+        match with_progress(copier.follow(schedule, report), copier.progress()).await {}
+    };
+    tokio::select! {
+        biased;
+        Err(failure) = serve_metrics(args.status_addr, registry.clone()) => Err(failure),
+        failure = copying => Err(failure),
+        () = interrupt.received() => Ok(Exit::Ok),
+    }
+}
+
+async fn serve_metrics(address: Option<SocketAddr>, registry: Registry) -> Result<(), Failure> {
+    let Some(address) = address else {
+        return Ok(());
+    };
+    let metrics = async move || {
+        TextEncoder::new()
+            .encode_to_string(&registry.gather())
+            .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
+    };
+    let pages = Router::new()
+        .route("/metrics", get(metrics))
+        .route("/healthz", get(async || "ok\n"));
+    let served = async {
+        let listener = TcpListener::bind(address).await?;
+        tracing::info!(address = %listener.local_addr()?, "serving metrics");
+        axum::serve(listener, pages).await
+    };
+    served.await.map_err(|error| {
+        Failure::from_error(Code::BadArguments, &error)
+            .at(address.to_string())
+            .action("specify a free address with `--status-addr`")
+    })
+}
+
+/// Shows the bytes that were read while `work` runs.
+pub(super) async fn with_progress<T>(work: impl Future<Output = T>, totals: &Progress) -> T {
+    let draw = |bar: &ProgressBar| {
+        bar.set_position(totals.bytes_read.load(Relaxed));
+        bar.set_message(format!(
+            "read, {} objects written",
+            totals.objects.load(Relaxed)
+        ));
+    };
+    progress::drawn(work, progress::byte_counter(), draw).await
+}
+
+fn line(report: &CopyReport) -> String {
+    let state = report
+        .restorable
+        .last()
+        .map_or("nothing can be restored yet".to_owned(), |newest| {
+            format!("restorable up to {}", newest.to)
+        });
+    format!(
+        "copied {} in {} objects; {state}",
+        output::bytes(report.bytes),
+        report.objects
+    )
+}
+
+fn text(report: &CopyReport) -> String {
+    let mut lines = vec![
+        format!("archive:    {}", report.archive),
+        format!("copy:       {}", report.copy),
+        format!(
+            "copied:     {} in {} objects, {:.1} s",
+            output::bytes(report.bytes),
+            report.objects,
+            report.seconds
+        ),
+    ];
+    lines.extend(
+        report
+            .restorable
+            .iter()
+            .map(|times| format!("restorable: {} to {}", times.from, times.to)),
+    );
+    if report.restorable.is_empty() {
+        lines.push("restorable: nothing yet".to_owned());
+    }
+    lines.extend(
+        report
+            .missed
+            .iter()
+            .map(|times| format!("missing:    {} to {}", times.from, times.to)),
+    );
+    lines.extend(
+        report
+            .damaged
+            .iter()
+            .map(|damage| format!("not copied: {}: {}", damage.object, damage.what)),
+    );
+    lines.join("\n")
+}

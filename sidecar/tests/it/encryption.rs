@@ -1,0 +1,492 @@
+//! Encrypted archives, from the first command to a restore.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pitr_format::Ts;
+use pitr_format::object_name::{LAST_PROOF, LAST_VERIFY_RESTORE};
+use pitr_format::sorted_part::SORTED_DIR;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tempfile::TempDir;
+
+use crate::command::{Ran, tikv_pitr};
+use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
+
+/// A key file of 32 bytes.
+pub struct KeyFile {
+    dir: TempDir,
+    hex: String,
+}
+
+impl KeyFile {
+    pub fn new(seed: u64) -> Self {
+        let key = KeyFile {
+            dir: tempfile::tempdir().unwrap(),
+            hex: hex::encode(noise(seed, 32)),
+        };
+        std::fs::write(key.path(), format!("{}\n", key.hex)).unwrap();
+        key
+    }
+
+    pub fn path(&self) -> String {
+        self.dir.path().join("key").display().to_string()
+    }
+
+    pub fn url(&self) -> String {
+        format!("local://{}", self.path())
+    }
+
+    fn is_in(&self, bytes: &[u8]) -> bool {
+        contains(bytes, self.hex.as_bytes()) || contains(bytes, &hex::decode(&self.hex).unwrap())
+    }
+}
+
+/// Bytes that compression leaves as they are.
+pub fn noise(seed: u64, length: usize) -> Vec<u8> {
+    let rng = &mut StdRng::seed_from_u64(seed);
+    (0..length).map(|_| rng.random()).collect()
+}
+
+fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
+}
+
+pub fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+    let mut files: Vec<_> = paths
+        .flat_map(|path| {
+            if path.is_dir() {
+                files_below(&path)
+            } else {
+                vec![path]
+            }
+        })
+        .collect();
+    files.sort();
+    files
+}
+
+fn files_with(dir: &Path, is_found: impl Fn(&[u8]) -> bool) -> Vec<PathBuf> {
+    files_below(dir)
+        .into_iter()
+        .filter(|file| is_found(&std::fs::read(file).unwrap_or_default()))
+        .collect()
+}
+
+pub fn snapshot_count(url: &str) -> usize {
+    let listed = tikv_pitr(&["snapshot", "list", "-s", url, "--json"]);
+    let report: serde_json::Value = serde_json::from_str(&listed.stdout).unwrap_or_default();
+    report["snapshots"].as_array().map_or(0, Vec::len)
+}
+
+/// Restores into a new cluster, and compares that with the source.
+#[track_caller]
+pub fn assert_restores(source: &Cluster, url: &str, at: Ts, flags: &[&str]) {
+    let target = Cluster::start();
+    target
+        .run(
+            &[
+                &[
+                    "restore",
+                    "point",
+                    "-s",
+                    url,
+                    "--at",
+                    &at.to_string(),
+                    "--json",
+                ],
+                flags,
+            ]
+            .concat(),
+        )
+        .json();
+    assert_eq!(target.scan_digest(at), source.scan_digest(at));
+}
+
+fn on(archive: &Storage, command: &[&str], flags: &[&str]) -> Ran {
+    tikv_pitr(&[command, &["-s", &archive.url()], flags].concat())
+}
+
+/// Runs every job and command that writes an archive. Returns the kinds of objects that then contain a planted value.
+fn kinds_with_planted_values(flags: &[&str], key: &KeyFile) -> Vec<String> {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    let (client, url) = (Client::of(&cluster), archive.url());
+    // One is stored in its write record, and one apart from it.
+    let plant = |round: u64| {
+        for (name, length) in [("short", 200), ("long", 3000)] {
+            client.put(format!("{name}{round}").as_bytes(), &noise(round, length));
+        }
+    };
+    plant(0);
+    let settings =
+        "base-make-after = \"1%\"\nverify-restore-interval = \"4s\"\nlog-sorting.enable = true";
+    let serve = Sidecar::start_with_args(&cluster, settings, &[&["-s", &url], flags].concat());
+    wait_until("the first snapshot", || snapshot_count(&url) >= 1);
+    plant(1);
+    // Less is not worth a snapshot.
+    (0..4).for_each(|n| client.put(format!("filler{n}").as_bytes(), &noise(10 + n, 300_000)));
+    wait_until("a snapshot is made from the archive", || {
+        serve
+            .said()
+            .contains("a snapshot was created from the archive")
+    });
+    plant(2);
+    cluster.run(&["snapshot", "create", "--json"]).json();
+    plant(3);
+    let at = client.now();
+    cluster.wait_checkpoint(at);
+    for (object, result) in [(LAST_PROOF, "proven"), (LAST_VERIFY_RESTORE, "passed")] {
+        wait_until(object, || {
+            std::fs::read_to_string(archive.dir().join(object))
+                .is_ok_and(|text| text.contains(result))
+        });
+    }
+    let bundle = key.dir.path().join("bundle.json").display().to_string();
+    cluster
+        .run(&["diagnose", "--output", &bundle, "--json"])
+        .json();
+    let status = cluster.run(&["status", "--json"]).stdout;
+    let in_pd = client.ask(async |pd| {
+        pitr_cluster::etcd::EtcdClient::of(&pd)
+            .unwrap()
+            .get_prefix(b"/")
+            .await
+            .unwrap()
+            .0
+    });
+    let shown = [
+        serve.said(),
+        serve.page("/config"),
+        serve.page("/status.json"),
+        status,
+        std::fs::read_to_string(bundle).unwrap(),
+    ];
+    assert!(
+        shown.iter().all(|text| !key.is_in(text.as_bytes()))
+            && in_pd.iter().all(|pair| !key.is_in(&pair.value))
+    );
+    serve.stop();
+
+    on(&archive, &["log", "compact", "--json"], flags).json();
+    assert!(!files_below(&archive.dir().join(SORTED_DIR)).is_empty());
+    on(&archive, &["verify", "data", "--json"], flags).json();
+    for command in [
+        &["gaps"][..],
+        &["archive", "stat"],
+        &["archive", "ls"],
+        &["estimate"],
+        &["log", "metadata"],
+        &["key", "list"],
+    ] {
+        on(&archive, command, &["--json"]).json();
+    }
+    on(&archive, &["get", "short3", "--json"], flags).json();
+    assert_restores(&cluster, &url, at, flags);
+    assert_restores(&cluster, &url, at, &[flags, &["--send-snapshot"]].concat());
+
+    let is_revealing = |bytes: &[u8]| {
+        key.is_in(bytes) || (0..4).any(|round| contains(bytes, &noise(round, 200)[100..120]))
+    };
+    let kind = |file: &PathBuf| {
+        file.extension()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned()
+    };
+    let mut kinds: Vec<_> = files_with(archive.dir(), is_revealing)
+        .iter()
+        .map(kind)
+        .collect();
+    kinds.sort();
+    kinds.dedup();
+    // Retention needs no key.
+    let truncated = on(
+        &archive,
+        &["log", "truncate", "--until", "latest", "--yes", "--json"],
+        &[],
+    )
+    .json();
+    assert!(truncated["log_files"].as_u64() > Some(0), "{truncated}");
+    assert_restores(&cluster, &url, at, flags);
+    kinds
+}
+
+#[test]
+fn a_planted_value_is_nowhere_in_an_archive_with_a_master_key() {
+    let key = KeyFile::new(100);
+    assert_eq!(
+        kinds_with_planted_values(&["--master-key", &key.url()], &key),
+        [""; 0]
+    );
+}
+
+#[test]
+fn a_planted_value_is_nowhere_in_an_archive_with_a_plain_data_key() {
+    let key = KeyFile::new(100);
+    assert_eq!(
+        kinds_with_planted_values(
+            &[
+                "--log.crypter.method",
+                "aes256-ctr",
+                "--log.crypter.key-file",
+                &key.path()
+            ],
+            &key
+        ),
+        [""; 0]
+    );
+}
+
+#[test]
+fn the_same_search_finds_the_values_in_every_kind_of_object_without_a_key() {
+    let kinds = kinds_with_planted_values(&[], &KeyFile::new(100));
+    assert!(
+        kinds.len() >= 2
+            && ["log", "sst"]
+                .iter()
+                .all(|kind| kinds.iter().any(|found| found == kind)),
+        "{kinds:?}"
+    );
+}
+
+/// A stopped log with a snapshot, and a time after it.
+fn encrypted_archive(key: &str) -> (Cluster, Storage, Ts) {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    Client::of(&cluster).put(b"older", b"1");
+    let at = log_for_a_while(&cluster, &archive, &["--master-key", key]);
+    (cluster, archive, at)
+}
+
+pub fn log_for_a_while(cluster: &Cluster, archive: &Storage, flags: &[&str]) -> Ts {
+    cluster
+        .log_start_with(&archive.url(), &[flags, &["--with-snapshot"]].concat())
+        .json();
+    let (sidecar, client) = (Sidecar::start(cluster), Client::of(cluster));
+    client.put(client.now().to_string().as_bytes(), b"newer");
+    let at = client.now();
+    cluster.wait_checkpoint(at);
+    cluster
+        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .json();
+    sidecar.stop();
+    at
+}
+
+#[test]
+fn a_wrong_or_missing_key_is_named_before_anything_is_written() {
+    let (key, other) = (KeyFile::new(1), KeyFile::new(2));
+    let (cluster, archive, at) = encrypted_archive(&key.url());
+    let (target, url, other_url) = (Cluster::start(), archive.url(), other.url());
+    let data = || {
+        files_below(archive.dir())
+            .into_iter()
+            .filter(|file| !file.to_string_lossy().contains("/tikv-pitr/last"))
+            .collect::<Vec<_>>()
+    };
+    let before = data();
+    let cases: [(&[&str], &[&str]); 3] = [
+        (&[], &["PITR1408", "--master-key"]),
+        (&["--master-key", &other_url], &["PITR1011", &other_url]),
+        (
+            &["--master-key", "local:///no/such/key"],
+            &["PITR1011", "/no/such/key"],
+        ),
+    ];
+    for (flags, named) in cases {
+        let commands = [
+            &["verify", "restore"][..],
+            &["verify", "data"],
+            &["scan"],
+            &["snapshot", "create", "--from-archive"],
+        ];
+        let mut refused: Vec<_> = commands
+            .iter()
+            .map(|command| on(&archive, command, flags))
+            .collect();
+        refused.push(target.run(&[&["restore", "point", "-s", &url], flags].concat()));
+        refused.push(
+            cluster.run(&[&["log", "start", "--task-name", "t", "-s", &url], flags].concat()),
+        );
+        for (number, ran) in refused.iter().enumerate() {
+            assert!(
+                ran.code != 0 && named.iter().all(|text| ran.stderr.contains(text)),
+                "{flags:?}, command {number}: {}{}",
+                ran.stdout,
+                ran.stderr
+            );
+        }
+    }
+    assert_eq!(data(), before);
+    assert_eq!(target.scan_digest(Client::of(&target).now()).1, 0);
+    // None of this was taken for damage.
+    assert_eq!(
+        on(&archive, &["gaps", "--json"], &[]).json()["completeness"],
+        "proven"
+    );
+    assert_restores(&cluster, &url, at, &["--master-key", &key.url()]);
+}
+
+#[test]
+fn a_key_is_rotated_without_rewriting_data() {
+    let (old, new) = (KeyFile::new(1), KeyFile::new(2));
+    let (old_url, new_url) = (old.url(), new.url());
+    let (cluster, archive, first) = encrypted_archive(&old_url);
+    let is_data = |file: &PathBuf| {
+        file.extension()
+            .is_some_and(|kind| ["log", "meta", "sst"].iter().any(|data| kind == *data))
+    };
+    let stored: Vec<_> = files_below(archive.dir())
+        .into_iter()
+        .filter(is_data)
+        .map(|file| (std::fs::read(&file).unwrap(), file))
+        .collect();
+    let added = on(
+        &archive,
+        &["key", "add", "--json"],
+        &["--master-key", &old_url, "--new-key", &new_url],
+    )
+    .json();
+    assert_eq!(added["master_keys"], serde_json::json!([old_url, new_url]));
+
+    let remove = || {
+        cluster.run(&[
+            "key",
+            "remove",
+            "-s",
+            &archive.url(),
+            "--master-key",
+            &new_url,
+            "--old-key",
+            &old_url,
+            "--json",
+        ])
+    };
+    cluster
+        .log_start_with(&archive.url(), &["--master-key", &old_url])
+        .json();
+    assert!(
+        remove().error()["what"]
+            .as_str()
+            .unwrap()
+            .contains("still encrypts")
+    );
+    // A running log of sidecars takes the new key without a stop.
+    let second = log_for_a_while(&cluster, &archive, &["--master-key", &new_url]);
+    assert_eq!(remove().json()["master_keys"], serde_json::json!([new_url]));
+    assert_ne!(
+        on(&archive, &["key", "list"], &["--master-key", &old_url]).code,
+        0
+    );
+    drop(old);
+
+    for at in [first, second] {
+        assert_restores(&cluster, &archive.url(), at, &["--master-key", &new_url]);
+    }
+    assert!(
+        stored
+            .iter()
+            .all(|(bytes, file)| std::fs::read(file).unwrap() == *bytes)
+    );
+}
+
+#[test]
+fn serve_with_a_key_refuses_a_running_plaintext_log_and_its_advice_encrypts_it() {
+    let (cluster, archive, key) = (Cluster::start(), Storage::new(), KeyFile::new(1));
+    let (client, url) = (Client::of(&cluster), archive.url());
+    let plain_at = log_for_a_while(&cluster, &archive, &[]);
+    cluster.log_start(&url).json();
+    let serve =
+        || Sidecar::start_with_args(&cluster, "", &["-s", &url, "--master-key", &key.url()]);
+    let (code, log) = serve().wait_at_most(Duration::from_secs(120));
+    assert!(code != 0 && log.contains("without encryption"), "{log}");
+
+    cluster
+        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .json();
+    let running = serve();
+    wait_until("the log continues", || {
+        running.said().contains("stay in plaintext")
+    });
+    let secret = noise(7, 100);
+    client.put(b"secret", &secret);
+    let at = client.now();
+    cluster.wait_checkpoint(at);
+    assert_eq!(
+        files_with(archive.dir(), |bytes| contains(bytes, &secret)),
+        [] as [PathBuf; 0]
+    );
+    assert_restores(&cluster, &url, at, &["--master-key", &key.url()]);
+    assert_restores(&cluster, &url, plain_at, &[]);
+}
+
+#[test]
+fn a_standalone_snapshot_is_encrypted_with_a_data_key_and_an_export_needs_a_decision() {
+    let (master, data) = (KeyFile::new(1), KeyFile::new(2));
+    let (cluster, archive, _) = encrypted_archive(&master.url());
+    let (data_path, master_url) = (data.path(), master.url());
+    let crypter = [
+        "--crypter.method",
+        "aes256-ctr",
+        "--crypter.key-file",
+        &data_path,
+    ];
+    let (taken, exported, decrypted) = (Storage::new(), Storage::new(), Storage::new());
+    cluster
+        .run(
+            &[
+                &["backup", "txn", "-s", &taken.url(), "--json"],
+                &crypter[..],
+            ]
+            .concat(),
+        )
+        .json();
+    let export = |to: &Storage, flags: &[&str]| {
+        on(
+            &archive,
+            &[
+                "snapshot",
+                "export",
+                "--to",
+                &to.url(),
+                "--master-key",
+                &master_url,
+            ],
+            flags,
+        )
+    };
+    export(&exported, &[]).fails_with(2, &["--decrypt"]);
+    assert_eq!(
+        (
+            export(&exported, &crypter).code,
+            export(&decrypted, &["--decrypt"]).code
+        ),
+        (0, 0)
+    );
+
+    for (snapshot, flags, keys) in [
+        (&taken, &crypter[..], 2),
+        (&exported, &crypter, 1),
+        (&decrypted, &[], 1),
+    ] {
+        on(snapshot, &["verify", "data", "--json"], flags).json();
+        let without_key = on(snapshot, &["verify", "data"], &[]);
+        assert_eq!(
+            (
+                without_key.code == 0,
+                without_key.stderr.contains("encrypted")
+            ),
+            (flags.is_empty(), !flags.is_empty()),
+            "{}",
+            without_key.stderr
+        );
+        let restored = Cluster::start()
+            .run(&[&["restore", "txn", "-s", &snapshot.url(), "--json"], flags].concat())
+            .json();
+        assert_eq!(restored["keys"], keys);
+    }
+}

@@ -1,0 +1,275 @@
+//! The key management services of AWS and Google, which create and decrypt the keys that wrap data keys.
+//!
+//! `object_store` signs the requests and renews the credentials, so a KMS is reached with the same identities, proxies and certificate
+//! authorities as a bucket.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{HeaderValue, Method, StatusCode};
+use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
+use object_store::client::{HttpClient, HttpRequest};
+use object_store::gcp::GcpCredentialProvider;
+use pitr_format::Class;
+use pitr_proto::backup::{Gcs, S3};
+use pitr_proto::encryptionpb::MasterKeyKms;
+use serde_json::{Value, json};
+
+use super::{CloudAccess, GoogleIdentity, Secret, connect, http_client, regions};
+use crate::redact::scrub;
+
+/// That of TiKV.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// `object_store` only provides credentials for a bucket. No request goes there.
+const PLACEHOLDER_BUCKET: &str = "kms";
+/// Characters of a refusal that are reported.
+const MAX_MESSAGE_LEN: usize = 400;
+
+/// Why a KMS did not do what was asked. The text has no credentials.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct KmsError {
+    /// Whether another attempt may succeed.
+    pub class: Class,
+    message: String,
+}
+
+/// One key of a KMS.
+pub struct Kms {
+    client: HttpClient,
+    endpoint: String,
+    key_id: String,
+    service: Service,
+    secrets: Vec<Secret>,
+}
+
+enum Service {
+    Aws {
+        credentials: AwsCredentialProvider,
+        region: String,
+    },
+    Google(GcpCredentialProvider),
+}
+
+impl Kms {
+    /// Sends nothing yet. Credentials in `key` take precedence over those of the process.
+    pub fn open(key: &MasterKeyKms, access: &CloudAccess) -> Result<Self, KmsError> {
+        let mut access = access.clone();
+        access.options.request_timeout = TIMEOUT;
+        let given = key.aws_kms.clone().unwrap_or_default();
+        let own = [
+            Some(Secret::new(given.secret_access_key.clone())),
+            access.options.s3_secret_access_key.clone(),
+            access.options.s3_session_token.clone(),
+        ];
+        let secrets: Vec<_> = own.into_iter().flatten().collect();
+        let unusable = |error: object_store::Error| KmsError {
+            class: Class::Permanent,
+            message: scrub(&error.to_string(), &secrets),
+        };
+        let (service, default_endpoint) = match key.vendor.as_str() {
+            "" | "aws" => {
+                let place = S3 {
+                    bucket: PLACEHOLDER_BUCKET.to_owned(),
+                    region: key.region.clone(),
+                    access_key: given.access_key,
+                    secret_access_key: given.secret_access_key,
+                    ..S3::default()
+                };
+                let store =
+                    connect::aws(&place, &access, access.network.clone()).map_err(unusable)?;
+                let service = Service::Aws {
+                    credentials: store.credentials().clone(),
+                    region: key.region.clone(),
+                };
+                (
+                    service,
+                    regions::sts(&key.region).replacen("://sts.", "://kms.", 1),
+                )
+            }
+            "gcp" | "gcp_v2" => {
+                if let Some(google) = key
+                    .gcp_kms
+                    .as_ref()
+                    .filter(|google| !google.credential.is_empty())
+                {
+                    access.options.gcs_credentials = None;
+                    access.google = GoogleIdentity::File(PathBuf::from(&google.credential));
+                }
+                let place = Gcs {
+                    bucket: PLACEHOLDER_BUCKET.to_owned(),
+                    ..Gcs::default()
+                };
+                let store =
+                    connect::google(&place, &access, access.network.clone()).map_err(unusable)?;
+                (
+                    Service::Google(store.credentials().clone()),
+                    "https://cloudkms.googleapis.com".to_owned(),
+                )
+            }
+            other => {
+                let message = format!("the KMS vendor {other:?} is not supported");
+                return Err(KmsError {
+                    class: Class::Permanent,
+                    message,
+                });
+            }
+        };
+        let endpoint = match key.endpoint.trim_end_matches('/') {
+            "" => default_endpoint,
+            own => own.to_owned(),
+        };
+        let client =
+            connect::plain_client(&endpoint, &access.network, &access.options).map_err(unusable)?;
+        Ok(Kms {
+            client,
+            endpoint,
+            key_id: key.key_id.trim_end_matches('/').to_owned(),
+            service,
+            secrets,
+        })
+    }
+
+    /// Returns a new key of 32 bytes and its ciphertext. `random` becomes that key where the service does not generate one.
+    pub async fn generate_key(&self, random: [u8; 32]) -> Result<(Vec<u8>, Vec<u8>), KmsError> {
+        match self.service {
+            Service::Aws { .. } => {
+                let answer = self
+                    .call(
+                        "GenerateDataKey",
+                        json!({"KeyId": self.key_id, "KeySpec": "AES_256"}),
+                    )
+                    .await?;
+                Ok((
+                    self.field(&answer, "Plaintext")?,
+                    self.field(&answer, "CiphertextBlob")?,
+                ))
+            }
+            Service::Google(_) => {
+                let answer = self
+                    .call(
+                        "encrypt",
+                        json!({"plaintext": BASE64_STANDARD.encode(random)}),
+                    )
+                    .await?;
+                Ok((random.to_vec(), self.field(&answer, "ciphertext")?))
+            }
+        }
+    }
+
+    /// Decrypts what [`Kms::generate_key`] or TiKV got for this key.
+    pub async fn decrypt(&self, ciphertext: &[u8]) -> Result<Vec<u8>, KmsError> {
+        let encoded = BASE64_STANDARD.encode(ciphertext);
+        let (action, body, field) = match self.service {
+            Service::Aws { .. } => (
+                "Decrypt",
+                json!({"KeyId": self.key_id, "CiphertextBlob": encoded}),
+                "Plaintext",
+            ),
+            Service::Google(_) => ("decrypt", json!({"ciphertext": encoded}), "plaintext"),
+        };
+        self.field(&self.call(action, body).await?, field)
+    }
+
+    async fn call(&self, action: &str, body: Value) -> Result<Value, KmsError> {
+        let request = self.request(action, &body).await.map_err(|error| {
+            let is_refused = matches!(
+                error,
+                object_store::Error::PermissionDenied { .. }
+                    | object_store::Error::Unauthenticated { .. }
+            );
+            self.error(
+                if is_refused {
+                    Class::Permanent
+                } else {
+                    Class::Retry
+                },
+                &error.to_string(),
+            )
+        })?;
+        let unanswered = |error: object_store::client::HttpError| {
+            self.error(Class::Retry, &format!("no answer: {error}"))
+        };
+        let answer = self.client.execute(request).await.map_err(unanswered)?;
+        let status = answer.status();
+        let bytes = answer.into_body().bytes().await.map_err(unanswered)?;
+        if status.is_success() {
+            return Ok(serde_json::from_slice(&bytes).unwrap_or_default());
+        }
+        let text = String::from_utf8_lossy(&bytes);
+        // AWS reports throttling with the status 400.
+        let may_pass = status.is_server_error()
+            || status == StatusCode::TOO_MANY_REQUESTS
+            || text.contains("ThrottlingException");
+        Err(self.error(
+            if may_pass {
+                Class::Retry
+            } else {
+                Class::Permanent
+            },
+            &format!("{action} failed with {status}: {text}"),
+        ))
+    }
+
+    async fn request(&self, action: &str, body: &Value) -> object_store::Result<HttpRequest> {
+        let header = |value: String| {
+            HeaderValue::try_from(value).map_err(|error| object_store::Error::Generic {
+                store: "KMS",
+                source: error.into(),
+            })
+        };
+        let (url, content_type) = match self.service {
+            Service::Aws { .. } => (format!("{}/", self.endpoint), "application/x-amz-json-1.1"),
+            Service::Google(_) => (
+                format!("{}/v1/{}:{action}", self.endpoint, self.key_id),
+                "application/json",
+            ),
+        };
+        let mut request = http_client::request(Method::POST, &url)?;
+        request
+            .headers_mut()
+            .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        *request.body_mut() = body.to_string().into();
+        match &self.service {
+            Service::Aws {
+                credentials,
+                region,
+            } => {
+                request
+                    .headers_mut()
+                    .insert("x-amz-target", header(format!("TrentService.{action}"))?);
+                let keys = credentials.get_credential().await?;
+                AwsAuthorizer::new(&keys, "kms", region).try_authorize(&mut request, None)?;
+            }
+            Service::Google(credentials) => {
+                let token = credentials.get_credential().await?;
+                request
+                    .headers_mut()
+                    .insert(AUTHORIZATION, header(format!("Bearer {}", token.bearer))?);
+            }
+        }
+        Ok(request)
+    }
+
+    fn field(&self, answer: &Value, name: &str) -> Result<Vec<u8>, KmsError> {
+        let decoded = answer[name]
+            .as_str()
+            .and_then(|text| BASE64_STANDARD.decode(text).ok());
+        decoded.ok_or_else(|| self.error(Class::Permanent, &format!("its answer has no `{name}`")))
+    }
+
+    fn error(&self, class: Class, what: &str) -> KmsError {
+        let words = scrub(what, &self.secrets)
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ");
+        let what: String = words.chars().take(MAX_MESSAGE_LEN).collect();
+        KmsError {
+            class,
+            message: format!("the KMS at {}: {what}", super::without_user(&self.endpoint)),
+        }
+    }
+}

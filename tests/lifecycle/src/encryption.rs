@@ -1,0 +1,96 @@
+//! The master keys of an encrypted archive, and the search for plaintext in it.
+
+use pitr_archive::encryption::write_keys;
+use pitr_archive::fetch::FetchError;
+use pitr_encryption::{Keys, MasterKey, rotation};
+use pitr_operations::timeline::Begin;
+use pitr_storage::WriteKeys;
+
+use crate::readers::require_cause;
+use crate::{Invariant, Violation, World};
+
+/// Begins each value of an encrypted archive. Compression leaves it as it is, because nothing in it repeats.
+const PLANTED: &[u8] = b"\x9c\xf1Qz\x07\xe4";
+
+impl World {
+    /// A value that [`World::check_ciphertext`] would find.
+    pub(crate) fn planted(&self, value: &[u8]) -> Vec<u8> {
+        let mark = if self.keys.is_empty() { &[] } else { PLANTED };
+        [mark, value].concat()
+    }
+
+    pub(crate) fn check_ciphertext(&self) -> Result<(), Violation> {
+        if self.keys.is_empty() {
+            return Ok(());
+        }
+        let contents = self.storage.contents();
+        match contents.objects.iter().find(|(_, object)| {
+            object
+                .bytes
+                .windows(PLANTED.len())
+                .any(|bytes| bytes == PLANTED)
+        }) {
+            Some((path, _)) => {
+                Invariant::NothingIsInPlaintext.violated(format!("{path} contains a value"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn new_master_key(&mut self) -> Keys {
+        self.key_count += 1;
+        Keys {
+            masters: vec![self.master_key(self.key_count)],
+            ..Keys::default()
+        }
+    }
+
+    /// A copy that has not followed a rotation yet needs an older key.
+    pub(crate) fn all_keys(&self) -> Keys {
+        Keys {
+            masters: (1..=self.key_count)
+                .rev()
+                .map(|number| self.master_key(number))
+                .collect(),
+            ..Keys::default()
+        }
+    }
+
+    pub(crate) async fn write_keys(&self) -> Result<Option<WriteKeys>, FetchError> {
+        if self.keys.is_empty() {
+            return Ok(None);
+        }
+        write_keys(
+            self.shared().as_ref(),
+            self.process.env().clock.as_ref(),
+            true,
+        )
+        .await
+    }
+
+    pub(crate) async fn rotate_key(&mut self) -> Result<(), Violation> {
+        if self.keys.is_empty() {
+            return Ok(());
+        }
+        let (storage, old, new) = (self.shared(), self.keys.clone(), self.new_master_key());
+        let was_restorable = self.probe(self.checkpoint, Begin::Newest).await?.is_ok();
+        if let Err(error) = rotation::add(&storage, &old, &new.masters[0]).await {
+            return require_cause(&error.into());
+        }
+        (self.keys, self.writer) = (new, None);
+        if let Err(error) = rotation::remove(&storage, &self.keys, &old.masters[0]).await {
+            require_cause(&error.into())?;
+        }
+        match self.probe(self.checkpoint, Begin::Newest).await? {
+            Err(refusal) if was_restorable => Invariant::NothingPromisedIsDeleted
+                .violated(format!("the new key does not open the archive: {refusal}")),
+            _ => Ok(()),
+        }
+    }
+
+    fn master_key(&self, number: u8) -> MasterKey {
+        let file = self.folder(&format!("master-{number}.key"));
+        std::fs::write(&file, format!("{number:02x}").repeat(32)).unwrap();
+        MasterKey::parse(&format!("local://{}", file.display())).unwrap()
+    }
+}
