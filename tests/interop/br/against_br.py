@@ -9,13 +9,12 @@ import tempfile
 import threading
 import time
 import unittest
-import urllib.error
 
 from harness.parts import Cluster, Sidecar, Volume
 from harness.workplace import TARGET, Failure, Workplace, end, wait_until
 from interop.launchers.br import Br
 from interop.launchers.certificates import Plain, Tls
-from interop.launchers.fleet import Fleet, http
+from interop.launchers.fleet import Fleet, regions_of
 from interop.launchers.programs import program
 from interop.launchers.storages import Minio
 from interop.pd.against_fleet import encode
@@ -198,14 +197,6 @@ class Restores(WithBr):
         with self.assertRaisesRegex(Failure, "lightning/restore tasks running"):
             self.br.run("log", "start", "--task-name", TASK, "--storage", f"local://{self.place.path('archive')}")
         end(restore, signal.SIGKILL)
-
-
-def regions_of(pd):
-    """How many regions PD knows; none as long as no store has begun its cluster."""
-    try:
-        return json.loads(http(f"http://{pd}/pd/api/v1/regions/count"))["count"]
-    except urllib.error.HTTPError:
-        return 0
 
 
 class Snapshots(WithBr):

@@ -19,6 +19,14 @@ def http(url, method="GET", timeout=5, context=None):
         return answer.read().decode()
 
 
+def regions_of(pd):
+    """How many regions PD knows; none as long as no store has begun its cluster."""
+    try:
+        return json.loads(http(f"http://{pd}/pd/api/v1/regions/count"))["count"]
+    except urllib.error.HTTPError:
+        return 0
+
+
 class Fleet:
     """PD, stores and sidecars; `sidecars` by position, as the stores."""
 

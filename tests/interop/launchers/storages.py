@@ -113,7 +113,7 @@ class Minio(StorageServer):
     def url_without_keys(self, prefix):
         return f"s3://{self.BUCKET}/{prefix}?endpoint=http://{self.addr}&region=us-east-1"
 
-    def send(self, service, method, path, query, body):
+    def send(self, service, method, path, query, body, more_headers=()):
         """A request that the owner has signed; its answer."""
         now, digest = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), hashlib.sha256(body).hexdigest()
         scope, signed = f"{now[:8]}/us-east-1/{service}/aws4_request", "host;x-amz-content-sha256;x-amz-date"
@@ -124,7 +124,7 @@ class Minio(StorageServer):
         for part in (*scope.split("/"), text):
             key = hmac.digest(key, part.encode(), "sha256")
         sign = f"AWS4-HMAC-SHA256 Credential={self.KEY}/{scope}, SignedHeaders={signed}, Signature={key.hex()}"
-        headers = {"X-Amz-Date": now, "X-Amz-Content-Sha256": digest, "Authorization": sign}
+        headers = {"X-Amz-Date": now, "X-Amz-Content-Sha256": digest, "Authorization": sign, **dict(more_headers)}
         headers["Content-MD5"] = base64.b64encode(hashlib.md5(body).digest()).decode()
         url = f"http://{self.addr}{path}?{query}"
         with urllib.request.urlopen(urllib.request.Request(url, body, headers, method=method), timeout=10) as answer:

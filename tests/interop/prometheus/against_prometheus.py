@@ -72,6 +72,8 @@ CASES = {
     ("TikvPitrRetentionFails", "warning"): (
         {UPKEEP.format("retention"): "1"}, {UPKEEP.format("retention"): "0", UPKEEP.format("index"): "3"},
     ),
+    ("TikvPitrCopyLag", "warning"): ({'tikv_pitr_copy_lag_seconds{copy="c"}': "1000"}, {'tikv_pitr_copy_lag_seconds{copy="c"}': "400"}),
+    ("TikvPitrCopyFails", "warning"): ({'tikv_pitr_copy_failures{copy="c"}': "1"}, {'tikv_pitr_copy_failures{copy="c"}': "0"}),
     ("TikvPitrProofOld", "warning"): (
         {'tikv_pitr_recoverable_from_ts{task="t"}': str(-DAY * SECOND)},
         {'tikv_pitr_recoverable_from_ts{task="t"}': str(-DAY * SECOND), PROOF.format("proven"): "0"},
@@ -255,6 +257,7 @@ class Healthy(Scraped):
         end(self.fleet.sidecars[0], signal.SIGTERM)
         self.place.tikv_pitr("gaps", "-s", f"local://{archive}")
         self.place.tikv_pitr("verify", "restore", "-s", f"local://{archive}")
+        self.fleet.lines += f'\nstorage.url = "local://{archive}"\ncopy.url = "local://{self.place.path("copy")}"'
         # It looks for the last proof when it begins.
         self.fleet.start_sidecar(0)
 
