@@ -28,7 +28,8 @@ PROTECT = "tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --retention 7d"
 RECOVERY = [ROOT / "README.md"] + [
     GUIDES / f"{name}.md" for name in ("read-the-past", "deleted-data", "cluster-is-gone", "restore-volume")
 ]
-OPERATION = [GUIDES / f"{name}.md" for name in ("protect", "monitor", "juicefs", "verify", "snapshots", "retention", "log-tasks")]
+OPERATION = [GUIDES / f"{name}.md" for name in ("protect", "monitor", "juicefs", "verify", "second-copy", "snapshots", "retention", "log-tasks")]
+ENCRYPTION = GUIDES / "encryption.md"
 
 
 def blocks(page: pathlib.Path) -> list[list[str]]:
@@ -95,7 +96,7 @@ class ManualTest(unittest.TestCase):
         self.addCleanup(self.place.stop_all)
         self.shell = Shell(self.place)
 
-    def wait_restorable(self, pd: str, archive: pathlib.Path) -> int:
+    def wait_restorable(self, pd: str, archive: pathlib.Path, *keys: str) -> int:
         """Waits until the present can be restored and the cluster counts as protected. Returns that point in time."""
 
         def succeeds(*args: object) -> bool:
@@ -107,7 +108,7 @@ class ManualTest(unittest.TestCase):
             return True
 
         def restorable(ts: int) -> bool:
-            return succeeds("restore", "point", "-s", archive, "--at", ts, "--dry-run") and succeeds("status", "-u", pd)
+            return succeeds("restore", "point", "-s", archive, "--at", ts, "--dry-run", *keys) and succeeds("status", "-u", pd)
 
         def has_snapshot() -> bool:
             return any(archive.glob("bases/*/backupmeta"))
@@ -152,6 +153,18 @@ class Guides(ManualTest):
     def test_the_commands_that_operate_a_log_succeed(self) -> None:
         self.run_pages(OPERATION)
 
+    def test_the_commands_that_encrypt_an_archive_succeed(self) -> None:
+        self.source = Cluster(self.place, "source").start()
+        self.values = {"PD:2379": self.source.pd, "s3://BUCKET": str(self.place.folder), "/etc/tikv-pitr": str(self.place.folder)}
+        for name in ("master.key", "new.key"):
+            self.place.path(name).write_text(os.urandom(32).hex() + "\n")
+        self.put(b"key", b"value")
+        protect, *others = own_commands(ENCRYPTION)
+        self.serve(protect, self.source, self.values)
+        self.wait_restorable(self.source.pd, self.place.path("prod"), "--master-key", f"local://{self.place.path('master.key')}")
+        for command in others:
+            self.run_command(ENCRYPTION, command)
+
     def run_pages(self, pages: list[pathlib.Path]) -> None:
         self.stage_accident()
         for page in pages:
@@ -164,7 +177,7 @@ class Guides(ManualTest):
     def stage_accident(self) -> None:
         """Protects a cluster in which a key is overwritten and a folder is deleted."""
         self.source = Cluster(self.place, "source").start()
-        self.values = {"PD:2379": self.source.pd, "s3://BUCKET": str(self.place.folder)}
+        self.values = {"PD:2379": self.source.pd, "s3://BUCKET": str(self.place.folder), "s3://OTHER/prod": str(self.place.path("second-copy"))}
         volume = Volume(self.place, self.source, "vol")
         volume.format()
         archive = self.place.path("prod")
@@ -209,7 +222,7 @@ class Guides(ManualTest):
         name = f"other-{len(self.place.processes)}"
         cluster = Cluster(self.place, name).start()
         archive = self.place.path(f"{name}-archive")
-        values = {"PD:2379": cluster.pd, "10.0.0.5:20160": cluster.store, "s3://BUCKET/prod": str(archive)}
+        values = {"PD:2379": cluster.pd, "10.0.0.5:20160": cluster.store, "s3://BUCKET/prod": str(archive), "s3://OTHER": f"{archive}-copies"}
         if "--config" in command:
             configuration = re.findall(r"```toml\n(.*?)```", page.read_text(), re.S)[0]
             self.place.path(flag(command, "--config")).write_text(substitute(configuration, values))
@@ -229,7 +242,7 @@ class Guides(ManualTest):
 class Pages(unittest.TestCase):
     def test_every_guide_with_commands_is_run(self) -> None:
         with_commands = {page for page in [ROOT / "README.md", *GUIDES.glob("*.md")] if own_commands(page)}
-        self.assertEqual(with_commands, {*RECOVERY, *OPERATION})
+        self.assertEqual(with_commands, {*RECOVERY, *OPERATION, ENCRYPTION})
 
     def test_the_clusters_are_protected_with_the_command_of_the_readme(self) -> None:
         self.assertIn(PROTECT, own_commands(ROOT / "README.md"))
