@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use pitr_archive::Damage;
 use pitr_format::Ts;
 use pitr_format::seal::{SEALS_DIR, SealPart};
+use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::retention::period::delete_expired;
 use pitr_operations::time;
@@ -209,7 +210,30 @@ impl Copier {
         damage.extend(pass.damage);
         damage.truncate(MAX_NAMED);
         let timeline = self.timeline().await?;
-        let restorable = ArchiveFacts::read(&timeline).await?.window().restorable();
+        let facts = ArchiveFacts::read(&timeline).await?;
+        let restorable = facts.window().restorable();
+        if let Some(lost) = facts
+            .damaged_snapshots
+            .last()
+            .filter(|_| facts.window().has_lost_the_end())
+        {
+            return Err(Failure::new(Code::ArchiveDamaged, format!("the copy has lost a snapshot: {}", lost.what))
+                .at(transfer.to.uri())
+                .effect("the log was copied, but cannot be restored from the copy")
+                .action("recover the snapshot from the source with `tikv-pitr archive repair -s COPY --from URL`"));
+        }
+        if restorable.is_empty() && damage.is_empty() {
+            // Snapshots that have vanished completely look as if the retention of the source had deleted them.
+            let of_source = ArchiveFacts::read(&Timeline::of(pair.source.clone()).await?)
+                .await?
+                .state
+                .damaged_snapshots;
+            damage.extend(
+                of_source.into_iter().map(|lost| {
+                    Damage::new(format!("the snapshot of {}", lost.at.local), lost.what)
+                }),
+            );
+        }
         let end = self.start_pass();
         Ok(CopyReport {
             archive: transfer.from.uri(),

@@ -174,7 +174,9 @@ async fn refuse_other(
     if copy.catalog().copy.is_none() {
         // Its catalog may have been lost. The archive itself, under another URL, has the checkpoints of its stores.
         let checkpoints = transfer.to.list(CHECKPOINT_DIR).await?;
+        // One that `archive repair` has given the checkpoint of its copy still has the claim of its writer.
         if checkpoints.is_empty()
+            || copy.claim().is_some_and(|claim| !claim.holder.is_empty())
             || checkpoints
                 .iter()
                 .any(|object| !object.path.starts_with(COPY_CHECKPOINT_PREFIX))

@@ -137,6 +137,10 @@ pub async fn add(
         }
         opened => drop(opened?),
     }
+    // A third key, kept offline for example, has to open what the log writes with the new one.
+    if open.ring.wrapped.len() > 2 {
+        open.retire(&wrapping_keys_of(storage, &only(new, keys), &open.ring).await?)?;
+    }
     replace(storage, &before, open.ring).await
 }
 
@@ -173,6 +177,10 @@ pub async fn remove(
         )));
     }
     open.retire(&wrapping_keys_of(storage, &old_keys, &before).await?)?;
+    // Each key that remains has to open what the log writes with these.
+    if open.ring.wrapped.len() > 1 {
+        open.retire(&wrapping_keys_of(storage, keys, &before).await?)?;
+    }
     let ring = replace(storage, &before, open.ring).await?;
     let (stored, _) = stored_key_rings(storage.as_ref(), &SystemClock::new()).await?;
     for older in stored

@@ -123,6 +123,23 @@ pub async fn run(command: Command) -> Outcome {
                 .action("check the URL, and that the storage is mounted"),
         );
     }
+    let is_copy = async || {
+        Ok::<_, Failure>(
+            pitr_archive::catalog::read(storage.as_ref(), &SystemClock::new())
+                .await?
+                .catalog
+                .copy
+                .is_some(),
+        )
+    };
+    if !matches!(command, Command::List(_)) && is_copy().await? {
+        return Err(
+            Failure::new(Code::NotACopy, "the keys of a copy are those of its source")
+                .at(storage.uri())
+                .effect("nothing was changed")
+                .action("change the keys of the source; the next `archive copy` passes them on"),
+        );
+    }
     let ring = match &command {
         Command::List(_) => key_rings(storage.as_ref(), &SystemClock::new())
             .await?

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pitr_format::Ts;
-use pitr_format::object_name::{LAST_PROOF, LAST_VERIFY_RESTORE};
+use pitr_format::object_name::LAST_VERIFY_RESTORE;
 use pitr_format::sorted_part::SORTED_DIR;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -140,12 +140,10 @@ fn kinds_with_planted_values(flags: &[&str], key: &KeyFile) -> Vec<String> {
     plant(3);
     let at = client.now();
     cluster.wait_checkpoint(at);
-    for (object, result) in [(LAST_PROOF, "proven"), (LAST_VERIFY_RESTORE, "passed")] {
-        wait_until(object, || {
-            std::fs::read_to_string(archive.dir().join(object))
-                .is_ok_and(|text| text.contains(result))
-        });
-    }
+    wait_until("a restore is verified", || {
+        std::fs::read_to_string(archive.dir().join(LAST_VERIFY_RESTORE))
+            .is_ok_and(|text| text.contains("passed"))
+    });
     let bundle = key.dir.path().join("bundle.json").display().to_string();
     cluster
         .run(&["diagnose", "--output", &bundle, "--json"])
@@ -370,7 +368,7 @@ fn a_key_is_rotated_without_rewriting_data() {
         .log_start_with(&archive.url(), &["--master-key", &old_url])
         .json();
     assert!(
-        remove().error()["what"]
+        remove().error()["message"]
             .as_str()
             .unwrap()
             .contains("still encrypts")
@@ -392,6 +390,44 @@ fn a_key_is_rotated_without_rewriting_data() {
             .iter()
             .all(|(bytes, file)| std::fs::read(file).unwrap() == *bytes)
     );
+}
+
+#[test]
+fn an_offline_key_opens_what_is_written_after_a_rotation() {
+    let keys = [1, 2, 3].map(KeyFile::new);
+    let [old, new, offline] = keys.each_ref().map(KeyFile::url);
+    let (cluster, archive, _) = encrypted_archive(&old);
+    for added in [&offline, &new] {
+        on(
+            &archive,
+            &["key", "add", "--json"],
+            &["--master-key", &old, "--new-key", added],
+        )
+        .json();
+    }
+    let at = log_for_a_while(&cluster, &archive, &["--master-key", &new]);
+    assert_restores(&cluster, &archive.url(), at, &["--master-key", &offline]);
+
+    let copy = Storage::new();
+    on(
+        &archive,
+        &["archive", "copy", "--json"],
+        &["--to", &copy.url()],
+    )
+    .json();
+    on(
+        &copy,
+        &["key", "add"],
+        &["--master-key", &new, "--new-key", &old],
+    )
+    .fails_with(11, &["keys of the source"]);
+    // The next log makes a new key ring, which does not open the snapshots.
+    for folder in ["tikv-pitr/keys", "tikv-pitr/catalog"] {
+        std::fs::remove_dir_all(archive.dir().join(folder)).unwrap();
+    }
+    log_for_a_while(&cluster, &archive, &["--master-key", &new]);
+    on(&archive, &["archive", "repair"], &["--from", &copy.url()])
+        .fails_with(20, &["the key ring was lost"]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use pitr_format::Ts;
+use pitr_format::{Ts, object_name};
 
 use crate::bucket::Bucket;
 use crate::command::{Ran, tikv_pitr};
@@ -269,4 +269,53 @@ fn no_reader_goes_past_the_safe_checkpoint_of_a_replicated_bucket() {
         tikv_pitr(&["scan", "-s", &url, "--at", &later.to_string()]).code,
         0
     );
+}
+
+#[test]
+fn a_copy_that_can_restore_nothing_is_a_failure_on_whichever_side_the_snapshots_are_lost() {
+    let ((_cluster, archive, _), second) = (logged(), Storage::new());
+    copy(&archive.url(), &second.url()).json();
+    std::fs::remove_dir_all(second.dir().join("bases")).unwrap();
+    copy(&archive.url(), &second.url()).fails_with(20, &["archive repair -s COPY --from URL"]);
+    tikv_pitr(&[
+        "archive",
+        "repair",
+        "-s",
+        &second.url(),
+        "--from",
+        &archive.url(),
+        "--json",
+    ])
+    .json();
+    copy(&archive.url(), &second.url()).json();
+
+    std::fs::remove_dir_all(archive.dir().join("bases")).unwrap();
+    copy(&archive.url(), &Storage::new().url()).fails_with(20, &["PITR1418"]);
+}
+
+#[test]
+fn a_checkpoint_that_is_too_low_and_a_damaged_truncation_point_are_repaired() {
+    let ((cluster, archive, at), second) = (logged(), Storage::new());
+    copy(&archive.url(), &second.url()).json();
+    for checkpoint in files_below(&archive.dir().join(object_name::CHECKPOINT_DIR)) {
+        std::fs::write(checkpoint, at.earlier(1).get().to_le_bytes()).unwrap();
+    }
+    std::fs::write(
+        archive.dir().join(object_name::TRUNCATE_SAFEPOINT),
+        "damaged",
+    )
+    .unwrap();
+    let repaired = tikv_pitr(&[
+        "archive",
+        "repair",
+        "-s",
+        &archive.url(),
+        "--from",
+        &second.url(),
+        "--json",
+    ])
+    .json();
+    assert_eq!(repaired["repaired_objects"], 2);
+    assert_restores(&cluster, &archive.url(), at, &[]);
+    copy(&second.url(), &archive.url()).fails_with(11, &["PITR1417"]);
 }

@@ -6,8 +6,8 @@ use pitr_archive::fetch::FetchError;
 use pitr_archive::{ArchiveError, Damage, catalog};
 use pitr_format::backup_meta;
 use pitr_format::catalog::Catalog;
-use pitr_format::object_name::{BACKUP_META, START_PROBE};
-use pitr_format::start_probe;
+use pitr_format::object_name::{BACKUP_META, START_PROBE, TRUNCATE_SAFEPOINT};
+use pitr_format::{start_probe, truncate_safepoint};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 
@@ -78,6 +78,7 @@ pub(super) async fn repair(repair: &Repair) -> Result<(), Failure> {
             .replace(damage, |bytes| backup_meta::decode(bytes).is_ok())
             .await?;
     }
+    repair_safepoint(repair, &catalog).await?;
     let recorded_probe = catalog.start.and_then(|start| start.probe);
     if let Some(probe) = recorded_probe
         .or(copy.info.start_probe.clone())
@@ -114,10 +115,45 @@ pub(super) async fn repair(repair: &Repair) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The copy has its own truncation point, so only the catalog knows this one.
+async fn repair_safepoint(repair: &Repair, catalog: &Catalog) -> Result<(), Failure> {
+    let transfer = &repair.transfer;
+    let stored = tolerate(transfer.get(&transfer.to, TRUNCATE_SAFEPOINT).await)?;
+    let Some(error) = stored
+        .ok()
+        .and_then(|bytes| truncate_safepoint::decode(&bytes).err())
+    else {
+        return Ok(());
+    };
+    if catalog.generation == 0 {
+        return Err(Failure::new(
+            Code::ArchiveDamaged,
+            format!("{error}, and the catalog is lost"),
+        )
+        .at(format!("{TRUNCATE_SAFEPOINT} in {}", transfer.to.uri()))
+        .action("restore from the copy, and start a new archive"));
+    }
+    let text = truncate_safepoint::encode(catalog.truncated_to);
+    transfer
+        .put(TRUNCATE_SAFEPOINT, text.into_bytes().into(), repair.write)
+        .await?;
+    repair.note_repaired(Damage::new(TRUNCATE_SAFEPOINT, error));
+    Ok(())
+}
+
 async fn repair_key_ring(repair: &Repair) -> Result<(), Failure> {
     let (transfer, clock) = (&repair.transfer, repair.transfer.options.env.clock.as_ref());
     let damage = match key_rings(transfer.to.as_ref(), clock).await {
-        Ok(rings) if !rings.is_empty() => return Ok(()),
+        Ok(rings) if !rings.is_empty() => {
+            let of_copy = repair.copy.catalog().key_ring.as_ref();
+            if let Some(lost) =
+                of_copy.filter(|of_copy| rings.iter().all(|ring| ring.key_id != of_copy.key_id))
+            {
+                let what = "the key ring was lost, and a new one has replaced it; restore the times before that from the copy";
+                repair.note_unrepaired(Damage::new(lost.path(), what));
+            }
+            return Ok(());
+        }
         Ok(_) => None,
         Err(FetchError::Damage(damage)) => Some(damage),
         Err(error) => return Err(error.into()),

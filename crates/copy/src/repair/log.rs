@@ -78,12 +78,19 @@ pub(super) async fn repair(repair: &Repair, archive: &Archive) -> Result<(), Fai
         .buffer_unordered(transfer.options.concurrency)
         .try_collect::<()>()
         .await?;
-    // Only if all are lost: a lower checkpoint may be the result of a take-over.
+    // A lower checkpoint may also be the result of a take-over, and then other writers have followed.
+    let terms = |archive: &Archive| archive.claim().map(|claim| claim.terms.clone());
+    let is_lost = |copied: &Ts| {
+        archive
+            .info
+            .log_max
+            .is_none_or(|own| own < *copied && terms(archive) == terms(&repair.copy))
+    };
     if let Some(checkpoint) = repair
         .copy
         .info
         .log_max
-        .filter(|_| archive.info.log_max.is_none() && !is_copy && end.is_none())
+        .filter(|copied| is_lost(copied) && !is_copy && end.is_none())
         && archive.catalog().moved_out.claims.is_empty()
     {
         if repair.write != Write::Never {
@@ -91,7 +98,7 @@ pub(super) async fn repair(repair: &Repair, archive: &Archive) -> Result<(), Fai
         }
         repair.note_repaired(Damage::new(
             copy_checkpoint_path(checkpoint),
-            "the archive has no checkpoint",
+            "the newest checkpoint of the archive is missing",
         ));
     }
     Ok(())
