@@ -114,6 +114,35 @@ groups:
             Data outside the retention period of task {{ $labels.task }} cannot be deleted, so its archive keeps growing. See the
             log of `serve` for the cause.
           runbook_url: docs/alerts.md#tikvpitrretentionfails
+      - alert: TikvPitrStandbyLag
+        expr: max by (job) (tikv_pitr_standby_lag_seconds - tikv_pitr_standby_delay_seconds) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The standby is {{ $value | humanizeDuration }} further behind than its delay.
+            Run `tikv-pitr standby status -u PD:2379` for the cause.
+          runbook_url: docs/alerts.md#tikvpitrstandbylag
+      - alert: TikvPitrStandbyStopped
+        expr: >-
+          max by (job) (tikv_pitr_standby_phase{phase=~"blocked|stopped|unknown"}) == 1 or (group by (job)
+          (last_over_time(tikv_pitr_standby_phase[1d])) unless on (job) group by (job) (tikv_pitr_standby_phase))
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The standby does not follow its archive, or no follower responds.
+            Run `tikv-pitr standby status -u PD:2379` for the cause.
+          runbook_url: docs/alerts.md#tikvpitrstandbystopped
+      - alert: TikvPitrStandbyDiverged
+        expr: max by (job) (tikv_pitr_standby_diverged) == 1
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The data of the standby is or may be wrong.
+            Run `tikv-pitr standby status -u PD:2379` for the cause.
+          runbook_url: docs/alerts.md#tikvpitrstandbydiverged
       - alert: TikvPitrCopyLag
         expr: max by (job, copy) (tikv_pitr_copy_lag_seconds) > 900
         for: 5m

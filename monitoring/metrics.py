@@ -144,6 +144,23 @@ SECTIONS = {
     "Process log": [
         Metric("tikv_pitr_dropped_log_lines", "counter", "lines", (), "lines that were dropped because the reader of stderr did not keep up"),
     ],
+    "Standby": [
+        Metric(
+            "tikv_pitr_standby_phase", "gauge", "0 or 1", ("phase",),
+            "1 for the current phase: `loading`, `following`, `reloading`, `blocked`, `stopped`, `promoting`, `promoted`; `unknown` if PD does not respond, "
+            "and then the other series are absent",
+        ),
+        Metric("tikv_pitr_standby_position_ts", "gauge", "TSO", (), "point in time at which the standby equals the source; absent during the first load"),
+        Metric("tikv_pitr_standby_lag_seconds", "gauge", "seconds", (), "the clock of the standby's PD minus its position, including the delay"),
+        Metric("tikv_pitr_standby_delay_seconds", "gauge", "seconds", (), "how far the standby stays behind on purpose (`--delay`)"),
+        Metric(
+            "tikv_pitr_standby_diverged", "gauge", "0 or 1", (),
+            "1 if a client has written to the standby, a key differs from the archive, or it has passed a change that bypassed the log",
+        ),
+        Metric("tikv_pitr_standby_last_comparison_ts", "gauge", "TSO", (), "when all keys were last compared with the archive, or loaded from it"),
+        Metric("tikv_pitr_standby_promotion_seconds", "gauge", "seconds", (), "estimated duration of a promotion to the end of the archive"),
+        Metric("tikv_pitr_standby_reloads", "counter", "reloads", (), "completed reloads of the standby"),
+    ],
     "Certificates": [
         Metric(
             "tikv_pitr_certificate_expiry_timestamp_seconds", "gauge", "unix time", (),

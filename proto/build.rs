@@ -16,15 +16,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         .emit_rerun_if_changed(false)
         .compile_fds(set)?;
-    raw(&out)
+    raw(&out, "rawkv")?;
+    raw(&out, "rawbatch")
 }
 
 /// The raw calls have a client and a server trait of their own, so that who implements the server of the
 /// others need not know them.
-fn raw(out: &Path) -> Result<(), Box<dyn std::error::Error>> {
+fn raw(out: &Path, name: &str) -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto_raw");
-    let set = protox::compile(["rawkv.proto"], ["proto_raw", "proto"])?;
-    let out = out.join("raw");
+    let set = protox::compile([format!("{name}.proto")], ["proto_raw", "proto"])?;
+    let out = out.join(name);
     std::fs::create_dir_all(&out)?;
     std::fs::write(out.join("descriptors.bin"), set.encode_to_vec())?;
     tonic_prost_build::configure()

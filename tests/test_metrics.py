@@ -31,6 +31,9 @@ def served():
         found[name] = set(re.findall(r'"(\w+)"', labels))
     for name in re.findall(r'"(tikv_\w+)"', code(SIDECAR.with_name("copy_metrics.rs"))):
         found[name] = {"copy"}
+    standby = code(SIDECAR.with_name("standby_metrics.rs"))
+    for name in re.findall(r'\(\s*"(?:tikv_pitr_standby_)?(\w+)",\s*"[^"]*\."', standby):
+        found[f"tikv_pitr_standby_{name}"] = {"phase"} & {name}
     return found
 
 

@@ -20,6 +20,7 @@ pub mod ingested;
 pub mod ingested_ssts;
 pub mod key;
 pub mod key_ring;
+pub mod key_version;
 pub mod kv;
 pub mod lock;
 pub mod meta;

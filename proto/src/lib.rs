@@ -25,14 +25,31 @@ package!(mvccpb, "mvccpb");
 package!(pdpb, "pdpb");
 package!(tikvpb, "tikvpb");
 
-/// Client and server of the raw calls of `tikvpb.Tikv`, whose messages are in [`kvrpcpb`].
-pub mod rawkv {
-    include!(concat!(env!("OUT_DIR"), "/raw/tikvpb.rs"));
+macro_rules! raw_calls {
+    ($(#[$doc:meta])* $module:ident) => {
+        $(#[$doc])*
+        pub mod $module {
+            include!(concat!(env!("OUT_DIR"), "/", stringify!($module), "/tikvpb.rs"));
 
-    /// The compiled `FileDescriptorSet` of these calls.
-    pub const FILE_DESCRIPTOR_SET: &[u8] =
-        include_bytes!(concat!(env!("OUT_DIR"), "/raw/descriptors.bin"));
+            /// The compiled `FileDescriptorSet` of these calls.
+            pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(
+                env!("OUT_DIR"),
+                "/",
+                stringify!($module),
+                "/descriptors.bin"
+            ));
+        }
+    };
 }
+
+raw_calls!(
+    /// Client and server of the raw calls of `tikvpb.Tikv`, whose messages are in [`kvrpcpb`].
+    rawkv
+);
+raw_calls!(
+    /// The same for `RawBatchPut`. A new method in the trait of [`rawkv`] would break its implementers.
+    rawbatch
+);
 
 /// The compiled `FileDescriptorSet` of all of the above, for tests that parse text-format
 /// messages and for the comparison with the wire table.

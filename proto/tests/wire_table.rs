@@ -108,10 +108,12 @@ fn every_field_and_enum_value_has_the_number_label_and_type_of_the_table() {
 fn every_rpc_has_the_types_and_streams_of_the_table() {
     let (table, pool) = (table(), pool());
     let raw = DescriptorPool::decode(pitr_proto::rawkv::FILE_DESCRIPTOR_SET).unwrap();
+    let batch = DescriptorPool::decode(pitr_proto::rawbatch::FILE_DESCRIPTOR_SET).unwrap();
     let mut seen = BTreeSet::new();
     for service in pool
         .services()
         .chain(raw.services())
+        .chain(batch.services())
         .filter(|s| !s.full_name().starts_with("etcdserverpb."))
     {
         for method in service.methods() {

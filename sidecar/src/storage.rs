@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use pitr_archive::Env;
 use pitr_encryption::Keys;
+use pitr_format::cipher::DataKey;
 use pitr_operations::failure::Failure;
+use pitr_operations::restore::store_access::StoreAccess;
 use pitr_operations::storage::keys_of_task;
 use pitr_operations::timeline::Timeline;
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
@@ -39,6 +41,21 @@ pub async fn for_stores(url: &str) -> Result<(StorageBackend, CloudAccess), Fail
         clouds.network.ca_path = cloud.ca_path().map(Path::to_owned);
     }
     Ok((place.to_backend()?, clouds))
+}
+
+/// How the stores of a target reach the snapshot at this URL; `None` if its files have to be sent to them.
+pub async fn snapshot_access(url: &str, key: Option<&DataKey>) -> Option<StoreAccess> {
+    let access = async {
+        let (backend, clouds) = for_stores(url).await?;
+        StoreAccess::new(backend, &clouds, key)
+    };
+    let access: Result<_, Failure> = access.await;
+    access
+        .inspect_err(|failure| {
+            let why = failure.one_line();
+            tracing::warn!(why, "the files of the snapshot are sent to the stores");
+        })
+        .ok()
 }
 
 /// Opens the storage that a task names, with the keys that it names.
@@ -123,7 +140,7 @@ pub fn environment_of(config: &StorageConfig) -> CloudAccess {
 }
 
 /// Where it is kept what was read of an archive; `None` for users without a home.
-fn cache_file(uri: &str) -> Option<PathBuf> {
+pub fn cache_file(uri: &str) -> Option<PathBuf> {
     cache_path("archives", uri)
 }
 

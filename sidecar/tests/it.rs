@@ -138,6 +138,8 @@ mod sorted_logs;
 mod speed_test;
 #[path = "it/staging.rs"]
 mod staging;
+#[path = "it/standby.rs"]
+mod standby;
 #[path = "it/starts.rs"]
 mod starts;
 #[path = "it/status.rs"]

@@ -28,6 +28,7 @@ pub mod poll;
 pub mod resume;
 pub mod spans;
 pub mod status;
+pub mod store_counts;
 pub mod streams;
 pub mod task_checkpoint;
 pub mod task_coordinator;

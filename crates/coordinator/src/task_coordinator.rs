@@ -728,7 +728,8 @@ impl TaskCoordinator {
     }
 }
 
-async fn flush_now(security: &Security, endpoint: &Endpoint) {
+/// Asks a store to flush its logs. A failure is only logged.
+pub async fn flush_now(security: &Security, endpoint: &Endpoint) {
     let store = endpoint.store_id;
     let mut client = match client(security, &endpoint.address) {
         Ok(client) => client,

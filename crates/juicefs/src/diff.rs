@@ -222,6 +222,7 @@ async fn earliest(source: &LogSource) -> Result<Option<Ts>, Failure> {
     Ok(match &source.policy.begin {
         Begin::Given(snapshot) => Some(snapshot.ts),
         Begin::LogOnly => Some(source.timeline.info().log_min()),
+        Begin::After(at) => Some(*at),
         Begin::Newest | Begin::Preferred(_) => {
             let window = ArchiveFacts::read(&source.timeline).await?.window();
             window.stretches().first().map(|(first, _)| *first)

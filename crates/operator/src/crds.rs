@@ -3,7 +3,7 @@
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 
-use crate::kinds::{PastView, ProtectedCluster, Restore, StorageLocation, Verification};
+use crate::kinds::{PastView, ProtectedCluster, Restore, Standby, StorageLocation, Verification};
 
 /// All of them.
 pub fn all() -> Vec<CustomResourceDefinition> {
@@ -13,5 +13,6 @@ pub fn all() -> Vec<CustomResourceDefinition> {
         Restore::crd(),
         PastView::crd(),
         Verification::crd(),
+        Standby::crd(),
     ]
 }

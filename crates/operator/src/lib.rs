@@ -41,6 +41,7 @@ pub mod protected_cluster;
 pub mod restore;
 pub mod run;
 pub mod source;
+pub mod standby;
 pub mod storage_location;
 pub mod verification;
 

@@ -13,7 +13,8 @@ use prometheus::{GaugeVec, IntGaugeVec, Opts, Registry, TextEncoder};
 use tokio::net::TcpListener;
 
 use crate::kinds::{
-    Conditions, PastView, ProtectedCluster, Recoverable, Restore, StorageLocation, Verification,
+    Conditions, PastView, ProtectedCluster, Recoverable, Restore, Standby, StorageLocation,
+    Verification,
 };
 
 /// The objects as the controllers know them.
@@ -28,6 +29,8 @@ pub struct KnownObjects {
     pub verifications: Store<Verification>,
     /// Views.
     pub views: Store<PastView>,
+    /// Standbys.
+    pub standbys: Store<Standby>,
 }
 
 struct Series {
@@ -123,6 +126,11 @@ impl KnownObjects {
                 series.show_conditions(&*verification, status);
             }
         }
+        for standby in self.standbys.state() {
+            if let Some(status) = &standby.status {
+                series.show_conditions(&*standby, status);
+            }
+        }
         for view in self.views.state() {
             if let Some(status) = &view.status {
                 series.show_conditions(&*view, status);
@@ -198,6 +206,7 @@ mod tests {
                 restores: store(Vec::new()),
                 verifications: store(Vec::new()),
                 views: store(Vec::new()),
+                standbys: store(Vec::new()),
             };
             objects.text().unwrap()
         };

@@ -20,10 +20,10 @@ use serde::de::DeserializeOwned;
 use crate::api::{ApiError, KubernetesApi, WriteLimit};
 use crate::clusters::Connections;
 use crate::context::Context;
-use crate::kinds::{PastView, ProtectedCluster, Restore, StorageLocation, Verification};
+use crate::kinds::{PastView, ProtectedCluster, Restore, Standby, StorageLocation, Verification};
 use crate::leader::Leadership;
 use crate::metrics::{self, KnownObjects};
-use crate::{past_view, protected_cluster, restore, storage_location, verification};
+use crate::{past_view, protected_cluster, restore, standby, storage_location, verification};
 
 /// Time until an object is tried again whose reconciliation failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -89,7 +89,9 @@ pub async fn run(
         controller::<Verification>(api).owns(api.all::<Job>(), watcher::Config::default());
     let views =
         controller::<PastView>(api).owns(api.all::<Deployment>(), watcher::Config::default());
+    let standbys = controller::<Standby>(api).owns(api.all::<Job>(), watcher::Config::default());
     let known = KnownObjects {
+        standbys: standbys.store(),
         clusters: clusters.store(),
         locations: locations.store(),
         restores: restores.store(),
@@ -102,6 +104,7 @@ pub async fn run(
             drive(clusters, protected_cluster::reconcile, &context),
             drive(restores, restore::reconcile, &context),
             drive(verifications, verification::reconcile, &context),
+            drive(standbys, standby::reconcile, &context),
             drive(views, past_view::reconcile, &context),
         );
     };

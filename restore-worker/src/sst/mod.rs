@@ -28,7 +28,7 @@ mod table_tail;
 #[cfg(all(test, feature = "rocks"))]
 mod table_tests;
 
-pub use newest::visit_newest;
+pub use newest::{visit_newest, visit_newest_versions};
 
 /// Why an SST file could not be written.
 #[derive(Debug, thiserror::Error)]

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use pitr_format::key::{data_key, decode_prefix, split_versioned};
+use pitr_format::key_version::KeyVersion;
 use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_format::{Cf, EncodedKey};
 
@@ -14,6 +15,17 @@ pub fn visit_newest(
     reader: &dyn SstReader,
     files: &[SstFile],
     mut see: impl FnMut(Bytes, Bytes) -> bool,
+) -> Result<(), SstError> {
+    visit_newest_versions(reader, files, |version| {
+        version.value.is_none_or(|value| see(version.key, value))
+    })
+}
+
+/// [`visit_newest`] with the timestamps of each key, and with the keys that were deleted.
+pub fn visit_newest_versions(
+    reader: &dyn SstReader,
+    files: &[SstFile],
+    mut see: impl FnMut(KeyVersion) -> bool,
 ) -> Result<(), SstError> {
     let open = |file: &SstFile| reader.open(&file.path, &file.path.with_extension("open"));
     let of = |cf| files.iter().filter(move |file| file.cf == cf);
@@ -30,28 +42,31 @@ pub fn visit_newest(
         for pair in table.scan() {
             let (stored, record) = pair?;
             let versioned = stored.get(1..).unwrap_or_default();
-            let (encoded, _) = split_versioned(versioned).map_err(|e| invalid(&e))?;
+            let (encoded, commit_ts) = split_versioned(versioned).map_err(|e| invalid(&e))?;
             let write = WriteView::parse(&record).map_err(|e| invalid(&e))?;
             if encoded == decided || matches!(write.kind, WriteType::Lock | WriteType::Rollback) {
                 continue;
             }
             encoded.clone_into(&mut decided);
-            if write.kind == WriteType::Delete {
-                continue;
-            }
             let value = match write.short_value {
-                Some(value) => Bytes::copy_from_slice(value),
+                _ if write.kind == WriteType::Delete => None,
+                Some(value) => Some(Bytes::copy_from_slice(value)),
                 None => {
                     let version = EncodedKey::from_encoded(decided.clone()).at(write.start_ts);
                     let wanted = data_key(version.as_bytes());
                     let found =
                         values.find(|pair| !matches!(pair, Ok((key, _)) if key[..] != wanted[..]));
                     let (_, value) = found.ok_or_else(|| invalid(&"a value is missing"))??;
-                    Bytes::from(value.into_vec())
+                    Some(Bytes::from(value.into_vec()))
                 }
             };
             let (key, _) = decode_prefix(encoded).map_err(|e| invalid(&e))?;
-            if !see(key.into(), value) {
+            if !see(KeyVersion {
+                key: key.into(),
+                value,
+                start_ts: write.start_ts,
+                commit_ts,
+            }) {
                 return Ok(());
             }
         }

@@ -11,6 +11,7 @@ pub mod log_level;
 pub mod metrics;
 mod page;
 pub mod recent_log;
+pub mod standby_metrics;
 
 pub use board::Board;
 pub use metrics::Metrics;

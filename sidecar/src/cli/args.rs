@@ -1,6 +1,7 @@
 //! Flags that several verbs share, in BR's words.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use pitr_cluster::net::pd_address;
@@ -174,6 +175,19 @@ impl OutputArgs {
         }
         Ok(())
     }
+}
+
+/// Reads a duration of at least `min`. The error is `rule` for a shorter one.
+pub fn duration_from(text: &str, min: Duration, rule: &str) -> Result<Duration, String> {
+    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    Some(duration)
+        .filter(|duration| *duration >= min)
+        .ok_or_else(|| rule.to_owned())
+}
+
+/// Reads the pause of a command that runs until it is interrupted.
+pub fn interval(text: &str) -> Result<Duration, String> {
+    duration_from(text, Duration::from_secs(1), "at least 1s")
 }
 
 /// Reads a point in time. How one was understood that leaves something open is said on stderr, so that an hour too much is

@@ -72,6 +72,19 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         ("get", schema::<get::Report>()),
         ("history", schema::<history::Version>()),
         ("keep", schema::<keep::Report>()),
+        (
+            "standby-follow",
+            schema::<pitr_standby::status::StandbyStatus>(),
+        ),
+        ("standby-promote", schema::<pitr_standby::Promoted>()),
+        (
+            "standby-reload",
+            schema::<pitr_standby::status::StandbyStatus>(),
+        ),
+        (
+            "standby-status",
+            schema::<pitr_standby::status::StandbyStatus>(),
+        ),
         ("key-add", schema::<super::key::Report>()),
         ("key-list", schema::<super::key::Report>()),
         ("key-remove", schema::<super::key::Report>()),

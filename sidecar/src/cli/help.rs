@@ -7,7 +7,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Protect",
         &["serve", "status", "check", "snapshot", "keep", "release"],
     ),
-    ("Recover", &["restore", "volumes", "view"]),
+    ("Recover", &["restore", "standby", "volumes", "view"]),
     (
         "Inspect",
         &[

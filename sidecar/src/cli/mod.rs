@@ -36,6 +36,7 @@ mod log_stop;
 mod log_truncate;
 mod logs;
 mod man;
+mod metrics_page;
 mod open_files;
 mod operator;
 pub(crate) mod output;
@@ -57,6 +58,7 @@ mod serve;
 mod snapshot_create;
 mod snapshot_list;
 mod speed_test;
+mod standby;
 mod status;
 mod verify_data;
 mod verify_restore;
@@ -126,6 +128,9 @@ enum Verb {
     /// Restore a cluster or a JuiceFS volume to a point in time.
     #[command(subcommand)]
     Restore(RestoreVerb),
+    /// Maintain a warm standby cluster, and fail over to it.
+    #[command(subcommand)]
+    Standby(Box<standby::Verb>),
     /// Verify an archive, or test a restore.
     #[command(subcommand)]
     Verify(VerifyVerb),
@@ -181,6 +186,7 @@ impl Verb {
         match self {
             Verb::Serve(args) => args.json,
             Verb::Operator(operator::Verb::Run(args)) => args.json,
+            Verb::Standby(verb) => verb.logs_json(),
             Verb::Archive(archive::Verb::Copy(args)) => args.logs_json(),
             _ => false,
         }
@@ -381,6 +387,7 @@ async fn dispatch(verb: Verb) -> Outcome {
             interruptible(|| reading(args.storage.storage.clone(), gaps::run(args))).await
         }
         Verb::Archive(verb) => boxed(|| archive::run(verb)).await,
+        Verb::Standby(verb) => boxed(|| standby::run(*verb)).await,
         Verb::Key(command) => interruptible(|| key::run(command)).await,
         Verb::Volumes(args) => boxed(|| volumes::run(*args)).await,
         Verb::SpeedTest(args) => boxed(|| speed_test::run(args)).await,

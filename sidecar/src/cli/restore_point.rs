@@ -196,17 +196,7 @@ impl WriteArgs {
         if self.send_snapshot {
             return None;
         }
-        let access = async {
-            let (backend, clouds) = storage::for_stores(url).await?;
-            StoreAccess::new(backend, &clouds, key)
-        };
-        let access: Result<_, Failure> = access.await;
-        access
-            .inspect_err(|failure| {
-                let why = failure.one_line();
-                tracing::warn!(why, "the files of the snapshot are sent to the stores");
-            })
-            .ok()
+        storage::snapshot_access(url, key).await
     }
 }
 

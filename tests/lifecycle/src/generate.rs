@@ -45,8 +45,25 @@ impl Sequence {
         if seed.is_multiple_of(3) {
             add_second_copy(rng, &mut steps);
         }
+        if seed % 4 == 2 || seed % 8 == 7 {
+            add_standby(rng, &mut steps);
+        }
         Sequence { setup, steps }
     }
+}
+
+/// A standby follows at any places, and is promoted at the end.
+fn add_standby(rng: &mut StdRng, steps: &mut Vec<Step>) {
+    for _ in 0..rng.random_range(2..7) {
+        let limit = if rng.random_bool(0.7) {
+            Time::End
+        } else {
+            time(rng)
+        };
+        let step = Step::Follow(limit, rng.random_bool(0.25).then(|| rng.random_range(0..3)));
+        steps.insert(rng.random_range(0..=steps.len()), step);
+    }
+    steps.push(Step::Promote(time(rng)));
 }
 
 /// Passes of a second copy at any places, and a last one at the end.

@@ -18,6 +18,7 @@ mod readers;
 mod second_copy;
 mod snapshot;
 mod source;
+mod standby;
 pub mod steps;
 pub mod storage;
 mod tables;
@@ -46,6 +47,8 @@ pub enum Invariant {
     NothingIsInPlaintext,
     /// The second copy only reads its source, overwrites nothing, and catches up with a source that is intact.
     CopyOnlyAdds,
+    /// A standby equals the source at its position unless it reports a doubt, stays within its delay, and catches up with an intact archive.
+    StandbyEqualsSource,
 }
 
 /// An invariant that does not hold.

@@ -197,6 +197,10 @@ pub enum Step {
     RepairFromCopy,
     /// `key add` and `key remove`, unless the archive is not encrypted. The old key is then no longer used for the archive.
     RotateKey,
+    /// A standby follows up to a time, which stands for its delay. If set, the follower is killed after so many keys of a step.
+    Follow(Time, Option<u8>),
+    /// It is promoted at a time, and an empty cluster becomes the next standby.
+    Promote(Time),
 }
 
 /// A setup and its steps.

@@ -26,6 +26,7 @@ use crate::model::Model;
 use crate::process::Process;
 use crate::second_copy::CopyHistory;
 use crate::source::{KEYS, Unflushed};
+use crate::standby::ModelStandby;
 use crate::steps::{Sealing, Setup, Step, Time};
 use crate::storage::ModelStorage;
 use crate::targets::Target;
@@ -55,6 +56,8 @@ pub struct World {
     /// What `archive copy` writes.
     pub second_copy: Arc<ModelStorage>,
     pub(crate) copy_history: CopyHistory,
+    /// The cluster that follows the archive.
+    pub standby: ModelStandby,
     /// What commands are given; nothing unless the archive is encrypted.
     pub(crate) keys: Keys,
     /// How many master keys there have been.
@@ -116,6 +119,7 @@ impl World {
             elsewhere: Vec::new(),
             second_copy: ModelStorage::new(),
             copy_history: CopyHistory::default(),
+            standby: ModelStandby::default(),
             keys: Keys::default(),
             key_count: 0,
             bug,
@@ -345,6 +349,8 @@ impl World {
             Step::CopyArchive(pass) => return Box::pin(self.copy_archive(pass)).await,
             Step::RetainCopy(time) => return Box::pin(self.retain_copy(time)).await,
             Step::RepairFromCopy => return Box::pin(self.repair_from_copy()).await,
+            Step::Follow(time, keys) => return Box::pin(self.follow(time, keys)).await,
+            Step::Promote(time) => return Box::pin(self.promote(time)).await,
             Step::RotateKey => return Box::pin(self.rotate_key()).await,
         }
         Ok(())

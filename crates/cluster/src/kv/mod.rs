@@ -14,6 +14,7 @@ mod scan;
 mod scan_page;
 mod split;
 mod tidb;
+mod versions;
 mod write;
 mod written_since;
 

@@ -46,6 +46,8 @@ region_answer!(
     ResolveLockResponse,
     PessimisticRollbackResponse,
     RawScanResponse,
+    RawBatchPutResponse,
+    BatchGetResponse,
     PrewriteResponse,
     CommitResponse,
     DeleteRangeResponse,

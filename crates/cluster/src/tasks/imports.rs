@@ -63,7 +63,8 @@ pub fn is_helper(key: &str, restore: &str) -> bool {
     key.starts_with(&key_of(restore))
 }
 
-fn key_of(restore: &str) -> String {
+/// The key under which a restore of this name is registered.
+pub fn key_of(restore: &str) -> String {
     format!("{RUNNING}/restore/{restore}")
 }
 

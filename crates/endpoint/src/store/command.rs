@@ -141,9 +141,8 @@ impl Command<'_> {
     }
 
     /// Sets a raw key, which has to lie in the region.
-    pub fn put_raw(&mut self, key: Bytes, value: Bytes) -> Result<(), KvError> {
+    pub fn put_raw(&mut self, cf: EngineCf, key: Bytes, value: Bytes) -> Result<(), KvError> {
         self.check_raw(&key)?;
-        let cf = EngineCf::Default;
         self.mods.push(Modify::Put { cf, key, value });
         Ok(())
     }

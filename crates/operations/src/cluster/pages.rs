@@ -63,11 +63,7 @@ pub(crate) async fn get_from_pd<T: DeserializeOwned>(cluster: &Cluster, path: &s
 }
 
 /// Sends a JSON document to PD's API.
-pub(crate) async fn post_to_pd(
-    cluster: &Cluster,
-    path: &str,
-    document: &Value,
-) -> Result<Bytes, String> {
+pub async fn post_to_pd(cluster: &Cluster, path: &str, document: &Value) -> Result<Bytes, String> {
     let request = Request::post(path).header(CONTENT_TYPE, "application/json");
     send_to_pd(cluster, request.body(document.to_string().into())).await
 }

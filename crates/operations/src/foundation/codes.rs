@@ -3,7 +3,7 @@
 //! from here what it does not say itself. Numbers are a promise: never reused, never renumbered.
 //!
 //! 10xx command line and configuration, 11xx cluster, 12xx storage, 13xx task, 14xx archive,
-//! 15xx restore, 16xx running sidecar, 17xx snapshots, 19xx the rest. Exit codes: `failure`.
+//! 15xx restore, 16xx running sidecar, 17xx snapshots, 18xx standby, 19xx the rest. Exit codes: `failure`.
 
 use std::fmt;
 
@@ -765,6 +765,60 @@ codes! {
         effect: "No snapshot was created.",
         action: "Take a snapshot of the cluster instead: `tikv-pitr snapshot create -u PD:2379`."
     }
+    NotAStandby = 1801 {
+        title: "The cluster is not a standby",
+        cause: "No follower has run against this PD.",
+        effect: "Nothing was changed.",
+        action: "Specify the PD of the standby with `-u`. To create a standby, run `tikv-pitr standby follow -u PD:2379 -s URL` against a new, empty cluster."
+    }
+    OtherStandby = 1802 {
+        title: "The standby follows another log",
+        cause: "The archive is neither the one that the standby was loaded from nor a copy of it.",
+        effect: "Nothing was written.",
+        action: "Specify the archive that `tikv-pitr standby status -u PD:2379` shows. Another log needs a new, empty cluster."
+    }
+    StandbyPromoted = 1803 {
+        title: "The standby was promoted",
+        cause: "A promoted cluster belongs to its clients, and never follows an archive again.",
+        effect: "Nothing was written.",
+        action: "Use a new, empty cluster as the next standby."
+    }
+    StandbyBusy = 1804 {
+        title: "Another process is working on the standby",
+        cause: "Another `standby promote` or `standby reload` is running, or this process could not renew its lease in PD for 10 seconds.",
+        effect: "This process has stopped writing. A step that it had begun is completed by the next one.",
+        action: "Run the command again."
+    }
+    StandbyOfTidb = 1805 {
+        title: "A standby of TiDB has limits",
+        cause: "The archive contains TiDB data. The log lacks indexes that were built by ingesting files, and data in PD or TiFlash. After each change of the schema, the standby waits for a snapshot and reloads.",
+        effect: "Nothing was loaded.",
+        action: "Use TiCDC for TiDB. To accept the limits, specify `--accept-tidb`, and start no TiDB server on the standby before its promotion."
+    }
+    StandbyBehind = 1806 {
+        title: "The standby is not up to date",
+        cause: "No follower is running, it is still loading, or the archive does not advance or has a gap.",
+        effect: "A failover without the archive would lose the writes after the position.",
+        action: "Check the log of `tikv-pitr standby follow -u PD:2379 -s URL`, and `tikv-pitr status -u PD:2379` on the source."
+    }
+    StandbyDiffers = 1807 {
+        title: "The standby differs from the source",
+        cause: "A client has written to the standby, a comparison has found another value than the archive has, or a range delete or an import has bypassed the log.",
+        effect: "A promotion would serve data that the source never had.",
+        action: "After a range delete or an import, wait for the next snapshot: the follower reloads by itself. Otherwise stop all clients of the standby, and run `tikv-pitr standby reload -u PD:2379`, which discards their writes."
+    }
+    NotPromoted = 1808 {
+        title: "The standby was not promoted",
+        cause: "It cannot reach the requested point in time, or a planned switch would lose writes.",
+        effect: "The cluster is still a standby, and its followers continue.",
+        action: "Run `tikv-pitr standby status -u PD:2379`."
+    }
+    PromotedWithDoubts = 1809 {
+        title: "The promoted cluster may have wrong data",
+        cause: "The standby was promoted although it differed from the source, or although a change had bypassed the log.",
+        effect: "The cluster accepts clients. Deleted keys may have reappeared, or imported keys may be missing.",
+        action: "Check the data before clients use it, or restore another point in time into a new cluster with `tikv-pitr restore point`."
+    }
     Internal = 1900 {
         title: "Internal error",
         cause: "tikv-pitr reached an unexpected state. This is a bug.",
@@ -877,7 +931,13 @@ mod tests {
     #[test]
     fn every_code_of_the_table_is_used_by_some_failure() {
         let mut text = String::new();
-        for dir in ["src", "../copy/src", "../juicefs/src", "../../sidecar/src"] {
+        for dir in [
+            "src",
+            "../copy/src",
+            "../juicefs/src",
+            "../standby/src",
+            "../../sidecar/src",
+        ] {
             sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(dir), &mut text);
         }
         let used = |code: &Code| {

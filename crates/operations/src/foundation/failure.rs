@@ -75,7 +75,7 @@ impl Code {
             UnknownCode | NothingToAbort | NoUnfinishedRestore | VolumeNotInArchive
             | NothingToRestore | StoreNotFound | StoreRemoved | ObjectNotFound | TaskNotFound
             | NoBackupMeta | NoCheckpoint | KeyNotInLog | KeyHadNoValue | UnreferencedLog
-            | OpaqueObject => Exit::NotFound,
+            | OpaqueObject | NotAStandby => Exit::NotFound,
             WrongCluster
             | KeyLocked
             | UnsafeTikvVersion
@@ -121,20 +121,26 @@ impl Code {
             | TargetIsLogged
             | StoreTaken
             | AdminAddressTaken
-            | CannotListen => Exit::Conflict,
+            | CannotListen
+            | OtherStandby
+            | StandbyPromoted
+            | StandbyOfTidb
+            | NotPromoted => Exit::Conflict,
             StorageDenied | OverwriteForbidden | AdminAddressDenied => Exit::Auth,
             RegistryDamaged | ArchiveDamaged | CopyIncomplete | TargetDiffers | ClusterDiffers
-            | ContentsMissing => Exit::Damage,
-            LagOverLimit | NotProtected => Exit::Lag,
+            | ContentsMissing | StandbyDiffers => Exit::Damage,
+            LagOverLimit | NotProtected | StandbyBehind => Exit::Lag,
             HistoryGone | ArchiveIncomplete => Exit::Gap,
-            ProofNotMade | RestoredAroundGaps | TidbNotVerified => Exit::Unverified,
+            ProofNotMade | RestoredAroundGaps | TidbNotVerified | PromotedWithDoubts => {
+                Exit::Unverified
+            }
             RestoredInPart | RecoveredInPart | RestoreAborted | LastFlushFailed | OutputLost => {
                 Exit::Partial
             }
             ClusterUnreachable | NoStoresYet | PdFull | ClockBehind | SidecarSilent
             | TikvDoesNotFlush | StorageUnreachable | StorageFull | SnapshotNotTaken
             | TooFewFiles | RegistryContended | TaskReplaced | ChangeStreamEnded | RowRefused
-            | ReadTooLate | NotReady => Exit::TryAgain,
+            | ReadTooLate | NotReady | StandbyBusy => Exit::TryAgain,
             Interrupted => Exit::Interrupted,
         }
     }

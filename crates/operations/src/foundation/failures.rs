@@ -84,7 +84,7 @@ pub fn restore_failure(error: &RestoreError, touched: bool, written: u64) -> Fai
 }
 
 /// How a failure of the cluster is passed to the restore-worker.
-pub(crate) fn target_error(failure: &Failure) -> TargetError {
+pub fn target_error(failure: &Failure) -> TargetError {
     let class = match failure.exit() {
         Exit::TryAgain => Class::Retry,
         _ => Class::Permanent,

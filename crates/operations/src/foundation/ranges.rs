@@ -63,7 +63,7 @@ pub fn unproven(ranges: &[RawRange]) -> Vec<RawRange> {
 }
 
 /// The parts of `ranges` that lie in another range. Here an empty end is no bound.
-pub(crate) fn within(ranges: &[RawRange], (start, end): &RawRange) -> Vec<RawRange> {
+pub fn within(ranges: &[RawRange], (start, end): &RawRange) -> Vec<RawRange> {
     // Raw keys have the same order as encoded ones.
     let bounds = EncodedRange::new(start.clone(), end.clone());
     let part =

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use pitr_cluster::etcd::op;
 use pitr_cluster::tasks::import_events::Import;
 use pitr_cluster::tasks::imports;
 use pitr_format::Ts;
@@ -17,6 +18,7 @@ use tokio::time::timeout;
 use super::ledger;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
+use crate::foundation::json;
 use crate::juicefs;
 use crate::ranges::{self, RawRange};
 use crate::time;
@@ -62,6 +64,24 @@ impl LastRestore {
             .iter()
             .filter_map(|kv| serde_json::from_slice(&kv.value).ok());
         Ok(stored.chain(LastRestore::read(cluster).await?).collect())
+    }
+
+    /// Records that the last restore is complete, because the caller has written what it had left.
+    pub async fn mark_ended(cluster: &Cluster) -> Result<(), Failure> {
+        if let Some(last) = LastRestore::read(cluster).await?.filter(|last| !last.ended) {
+            let text = json::encode(&LastRestore {
+                ended: true,
+                ..last.clone()
+            });
+            cluster
+                .etcd
+                .txn(
+                    Vec::new(),
+                    last.keys().map(|key| op::put(key, text.clone())).into(),
+                )
+                .await?;
+        }
+        Ok(())
     }
 
     /// The keys under which it is stored.

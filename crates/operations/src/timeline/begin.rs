@@ -47,7 +47,7 @@ pub(super) async fn choose(
     };
     let preferred = match begin {
         Begin::Given(base) => return as_asked(Some(Base::clone(base))),
-        Begin::LogOnly => return as_asked(None),
+        Begin::LogOnly | Begin::After(_) => return as_asked(None),
         Begin::Preferred(at) => Some(*at),
         Begin::Newest => None,
     };

@@ -88,18 +88,26 @@ impl ChosenLog {
             changes_only.then(|| Warning::ChangesOnly(archive.info.log_min())),
             stale.flatten().map(Warning::StaleCheckpoint),
         ];
-        let unlogged = doubts::unlogged_changes(archive, base.as_ref(), start.restored);
+        let after = match policy.begin {
+            Begin::After(at) => Some(at),
+            _ => base.as_ref().map(|base| base.ts),
+        };
+        let unlogged = doubts::unlogged_changes(
+            archive,
+            base.as_ref(),
+            (after.unwrap_or_default(), start.restored),
+        );
         // All other keys of the target are ignored.
         let is_part = is_narrowed || !ranges.iter().any(ranges::is_everything);
         let window = Window {
-            start: base.as_ref().map(|base| base.ts),
+            start: after,
             restored: start.restored,
             ranges: if is_part {
                 EncodedRange::of_user_keys(&ranges)
             } else {
                 Vec::new()
             },
-            log_only: log_only || base.is_some(),
+            log_only: log_only || after.is_some(),
         };
         Ok(ChosenLog {
             origin: Origin {

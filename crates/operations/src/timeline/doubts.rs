@@ -13,16 +13,15 @@ use crate::time;
 /// How to get a snapshot of the cluster.
 pub(crate) const TAKE_SNAPSHOT: &str = "`tikv-pitr snapshot create -u PD:2379`";
 
-/// The first change of each kind past the log that a restore to `restored` may lack, or that its snapshot may show too early.
+/// The first change of each kind past the log that a restore from `after` to `restored` may lack, or that its snapshot may show too early.
 pub(super) fn unlogged_changes(
     archive: &Archive,
     base: Option<&Base>,
-    restored: Ts,
+    (after, restored): (Ts, Ts),
 ) -> Vec<UnloggedChange> {
     let catalog = archive.catalog();
     let entry = base.and_then(|base| catalog.snapshot(&base.folder));
     let until = entry.map_or(restored, |entry| entry.read_until.max(restored));
-    let after = base.map_or(Ts::ZERO, |base| base.ts);
     let mut kinds = BTreeSet::new();
     let mut changes = catalog.unlogged.clone();
     changes.retain(|change| after < change.to && change.from < until && kinds.insert(change.kind));

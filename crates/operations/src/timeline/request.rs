@@ -126,6 +126,8 @@ pub enum Begin {
     Given(Box<Base>),
     /// Nothing, although the archive may not prove that there was nothing before.
     LogOnly,
+    /// What the reader already has of this time: only later changes are read.
+    After(Ts),
 }
 
 impl Begin {

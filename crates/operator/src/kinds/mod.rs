@@ -15,6 +15,7 @@ pub mod phase;
 pub mod protected_cluster;
 pub mod recoverable;
 pub mod restore;
+pub mod standby;
 pub mod storage_location;
 pub mod verification;
 
@@ -26,6 +27,7 @@ pub use past_view::{PastView, PastViewSpec, PastViewStatus};
 pub use protected_cluster::{ProtectedCluster, ProtectedClusterSpec, ProtectedClusterStatus};
 pub use recoverable::{Recoverable, Stretch};
 pub use restore::{Restore, RestoreSpec, RestoreStatus};
+pub use standby::{Standby, StandbySpec, StandbyStatus};
 pub use storage_location::{StorageLocation, StorageLocationSpec, StorageLocationStatus};
 pub use verification::{Verification, VerificationSpec, VerificationStatus};
 
@@ -49,6 +51,7 @@ has_conditions!(
     PastViewStatus,
     ProtectedClusterStatus,
     RestoreStatus,
+    StandbyStatus,
     StorageLocationStatus,
     VerificationStatus
 );

@@ -66,17 +66,5 @@ pub fn deployment(
         tls_secret: None,
         restart_policy: "Always",
     };
-    let name = owner.name_of("copy");
-    let labels = json!({"tikv-pitr.io/process": name});
-    json!({
-        "apiVersion": "apps/v1",
-        "kind": "Deployment",
-        "metadata": owner.metadata(&name),
-        "spec": {
-            "replicas": 1,
-            "strategy": {"type": "Recreate"},
-            "selector": {"matchLabels": labels},
-            "template": {"metadata": {"labels": labels}, "spec": pod.spec()},
-        },
-    })
+    owner.deployment(&owner.name_of("copy"), &pod)
 }

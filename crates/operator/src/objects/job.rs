@@ -44,10 +44,9 @@ pub struct Command<'a> {
 }
 
 impl Command<'_> {
-    /// The `spec` of a Job. `keep_for`: seconds for which it stays when it has ended; `None` as long as its owner.
-    pub fn job_spec(&self, keep_for: Option<u32>) -> Value {
-        let mut args = vec!["--result-file".to_owned(), TERMINATION_MESSAGE.to_owned()];
-        args.extend(self.args.iter().cloned());
+    /// Its arguments, with the addresses and certificates of the cluster.
+    pub fn all_args(&self) -> Vec<String> {
+        let mut args = self.args.clone();
         if !self.pd.is_empty() {
             args.extend(["-u".to_owned(), self.pd.join(",")]);
             if self.tls_secret.is_some() {
@@ -60,6 +59,13 @@ impl Command<'_> {
                 );
             }
         }
+        args
+    }
+
+    /// The `spec` of a Job. `keep_for`: seconds for which it stays when it has ended; `None` as long as its owner.
+    pub fn job_spec(&self, keep_for: Option<u32>) -> Value {
+        let mut args = vec!["--result-file".to_owned(), TERMINATION_MESSAGE.to_owned()];
+        args.extend(self.all_args());
         args.push("--json".to_owned());
         let pod = Pod {
             image: self.image,

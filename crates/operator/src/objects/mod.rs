@@ -75,6 +75,22 @@ impl Owner {
         format!("{begin}-{digest}")
     }
 
+    /// A Deployment of one pod.
+    pub fn deployment(&self, name: &str, pod: &pod::Pod<'_>) -> Value {
+        let labels = json!({"tikv-pitr.io/process": name});
+        json!({
+            "apiVersion": "apps/v1",
+            "kind": "Deployment",
+            "metadata": self.metadata(name),
+            "spec": {
+                "replicas": 1,
+                "strategy": {"type": "Recreate"},
+                "selector": {"matchLabels": labels},
+                "template": {"metadata": {"labels": labels}, "spec": pod.spec()},
+            },
+        })
+    }
+
     /// Metadata of such an object.
     pub fn metadata(&self, name: &str) -> Value {
         json!({

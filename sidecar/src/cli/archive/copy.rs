@@ -4,23 +4,18 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use axum::Router;
-use axum::http::StatusCode;
-use axum::routing::get;
 use indicatif::ProgressBar;
 use pitr_copy::{Copier, CopyReport, Options, Progress, Schedule};
-use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::retention::period::MIN_PERIOD;
 use pitr_operations::status::copies::CopyRecord;
-use prometheus::{Registry, TextEncoder};
-use tokio::net::TcpListener;
+use prometheus::Registry;
 
 use crate::admin::copy_metrics::CopyMetrics;
-use crate::cli::args::{OutputArgs, StorageArgs};
+use crate::cli::args::{OutputArgs, StorageArgs, duration_from, interval};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::verify_restore::RoomArgs;
-use crate::cli::{Outcome, output, progress};
+use crate::cli::{Outcome, metrics_page, output, progress};
 use crate::config::{ByteSize, RETENTION_RULE};
 use crate::storage;
 
@@ -90,18 +85,7 @@ impl LimitArgs {
 }
 
 fn retention(text: &str) -> Result<Duration, String> {
-    at_least(text, MIN_PERIOD, RETENTION_RULE)
-}
-
-fn interval(text: &str) -> Result<Duration, String> {
-    at_least(text, Duration::from_secs(1), "at least 1s")
-}
-
-fn at_least(text: &str, min: Duration, rule: &str) -> Result<Duration, String> {
-    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    Some(duration)
-        .filter(|duration| *duration >= min)
-        .ok_or_else(|| rule.to_owned())
+    duration_from(text, MIN_PERIOD, RETENTION_RULE)
 }
 
 impl Args {
@@ -165,34 +149,10 @@ pub(super) async fn follow(args: Args) -> Outcome {
     };
     tokio::select! {
         biased;
-        Err(failure) = serve_metrics(args.status_addr, registry.clone()) => Err(failure),
+        Err(failure) = metrics_page::serve(args.status_addr, move || std::future::ready(Ok(registry.clone()))) => Err(failure),
         failure = copying => Err(failure),
         () = interrupt.received() => Ok(Exit::Ok),
     }
-}
-
-async fn serve_metrics(address: Option<SocketAddr>, registry: Registry) -> Result<(), Failure> {
-    let Some(address) = address else {
-        return Ok(());
-    };
-    let metrics = async move || {
-        TextEncoder::new()
-            .encode_to_string(&registry.gather())
-            .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)
-    };
-    let pages = Router::new()
-        .route("/metrics", get(metrics))
-        .route("/healthz", get(async || "ok\n"));
-    let served = async {
-        let listener = TcpListener::bind(address).await?;
-        tracing::info!(address = %listener.local_addr()?, "serving metrics");
-        axum::serve(listener, pages).await
-    };
-    served.await.map_err(|error| {
-        Failure::from_error(Code::BadArguments, &error)
-            .at(address.to_string())
-            .action("specify a free address with `--status-addr`")
-    })
 }
 
 /// Shows the bytes that were read while `work` runs.

@@ -3,7 +3,6 @@
 
 mod import_gaps;
 mod seals;
-mod store_counts;
 mod task_recovery;
 mod unlogged_changes;
 

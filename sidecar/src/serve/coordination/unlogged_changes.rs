@@ -13,6 +13,7 @@ use pitr_cluster::net::status_address;
 use pitr_cluster::tasks::import_events::{self, ImportEvent};
 use pitr_cluster::tasks::{Task, imports};
 use pitr_coordinator::leadership::Beside;
+use pitr_coordinator::store_counts::{COUNTERS, Counts, Readings, changes};
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::{Ts, tidb_keys};
 use pitr_operations::cluster::{Cluster, pages, tidb};
@@ -26,13 +27,11 @@ use pitr_storage::SharedStorage;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
-use super::store_counts::{Counts, Readings, changes};
 use crate::config::Config;
 use crate::serve::OpenStorage;
 use crate::serve::own_thread::on_own_thread;
 use crate::storage;
 
-const COUNTERS: &str = "/tikv-pitr/v1/store-counters/";
 /// Each running TiDB has a key below this.
 const TIDB_SERVERS: &[u8] = b"/tidb/server/info/";
 /// How often counters that have not changed are stored. The next coordinator knows no more exactly when a change was made.

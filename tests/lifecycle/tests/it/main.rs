@@ -6,4 +6,5 @@ mod losses;
 mod seals;
 mod second_copies;
 mod sequences;
+mod standbys;
 mod take_overs;

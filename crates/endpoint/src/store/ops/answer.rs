@@ -66,6 +66,7 @@ answers! {
     PessimisticRollbackResponse => |out, e| out.errors = vec![e.to_key_error()],
     DeleteRangeResponse => |out, e| out.error = e.to_string(),
     RawGetResponse => |out, e| out.error = e.to_string(),
+    RawBatchPutResponse => |out, e| out.error = e.to_string(),
     RawPutResponse => |out, e| out.error = e.to_string(),
     RawDeleteResponse => |out, e| out.error = e.to_string(),
     RawScanResponse => |out, e| out.kvs = vec![error_pair(e)],

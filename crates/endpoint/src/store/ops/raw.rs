@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use pitr_format::Ts;
 use pitr_proto::kvrpcpb::{
-    KvPair, RawDeleteRequest, RawDeleteResponse, RawGetRequest, RawGetResponse, RawPutRequest,
-    RawPutResponse, RawScanRequest, RawScanResponse,
+    KvPair, RawBatchPutRequest, RawBatchPutResponse, RawDeleteRequest, RawDeleteResponse,
+    RawGetRequest, RawGetResponse, RawPutRequest, RawPutResponse, RawScanRequest, RawScanResponse,
 };
 use pitr_restore_worker::engine::EngineCf;
 
@@ -40,10 +40,26 @@ impl Store {
     pub(crate) fn raw_put(&self, req: RawPutRequest) -> RawPutResponse {
         let result = check_write(&req.key, &req.cf, req.ttl).and_then(|()| {
             self.write_command(req.context.as_ref(), |command| {
-                command.put_raw(req.key, req.value)
+                command.put_raw(EngineCf::Default, req.key, req.value)
             })
         });
         answer(result, |()| RawPutResponse::default())
+    }
+
+    /// `RawBatchPut`, with which a standby writes the records of transactions.
+    pub(crate) fn raw_batch_put(&self, req: RawBatchPutRequest) -> RawBatchPutResponse {
+        let checked = req
+            .pairs
+            .iter()
+            .try_for_each(|pair| check_write(&pair.key, "", req.ttl));
+        let result = checked.and_then(|()| named_cf(&req.cf)).and_then(|cf| {
+            self.write_command(req.context.as_ref(), |command| {
+                req.pairs
+                    .into_iter()
+                    .try_for_each(|pair| command.put_raw(cf, pair.key, pair.value))
+            })
+        });
+        answer(result, |()| RawBatchPutResponse::default())
     }
 
     /// `RawDelete`.
@@ -58,7 +74,7 @@ impl Store {
     pub(crate) fn raw_scan(&self, req: RawScanRequest) -> RawScanResponse {
         let result = self
             .read_view(req.context.as_ref(), Ts::ZERO)
-            .and_then(|view| scan(&view, scanned_cf(&req.cf)?, &req));
+            .and_then(|view| scan(&view, named_cf(&req.cf)?, &req));
         answer(result, |kvs| RawScanResponse {
             kvs,
             ..Default::default()
@@ -117,7 +133,7 @@ fn check_write(key: &[u8], cf: &str, ttl: u64) -> Result<(), KvError> {
     Err(TxnError::Refused(refused).into())
 }
 
-fn scanned_cf(name: &str) -> Result<EngineCf, KvError> {
+fn named_cf(name: &str) -> Result<EngineCf, KvError> {
     match name {
         "" | "default" => Ok(EngineCf::Default),
         "lock" => Ok(EngineCf::Lock),

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::past::{Command, admit};
 pub use self::past::{Held, Past};
-pub use self::raw::BothServers;
+pub use self::raw::AllServers;
 use self::time::{Raised, Timed};
 pub use self::time::{TimeGuard, TimeSource};
 use super::kernel::Store;
@@ -45,17 +45,19 @@ impl TikvService {
         requests: Arc<KvRequests>,
         time: TimeGuard,
         past: Option<Arc<dyn Past>>,
-    ) -> BothServers {
+    ) -> AllServers {
         let service = TikvService {
             store,
             requests,
             time,
             past,
         };
-        BothServers {
+        AllServers {
             transactional: TikvServer::new(service.clone())
                 .max_decoding_message_size(MAX_MESSAGE)
                 .max_encoding_message_size(MAX_MESSAGE),
+            raw_batch: pitr_proto::rawbatch::tikv_server::TikvServer::new(service.clone())
+                .max_decoding_message_size(MAX_MESSAGE),
             raw: RawServer::new(service)
                 .max_decoding_message_size(MAX_MESSAGE)
                 .max_encoding_message_size(MAX_MESSAGE),

@@ -121,6 +121,7 @@ commands! {
     Writing: BatchRollbackRequest -> BatchRollbackResponse { error: |reason| Some(abort(reason)) };
     Writing: DeleteRangeRequest -> DeleteRangeResponse { error: |reason| reason };
     Writing: RawPutRequest -> RawPutResponse { error: |reason| reason };
+    Writing: RawBatchPutRequest -> RawBatchPutResponse { error: |reason| reason };
     Writing: RawDeleteRequest -> RawDeleteResponse { error: |reason| reason };
     Writing: SplitRegionRequest -> SplitRegionResponse {
         region_error: |reason| Some(errorpb::Error { message: reason, ..Default::default() })

@@ -161,6 +161,7 @@ timeless!(
     MvccGetByKeyRequest,
     RawGetRequest,
     RawPutRequest,
+    RawBatchPutRequest,
     RawDeleteRequest,
     RawScanRequest,
 );

@@ -2,14 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use pitr_coordinator::own_log::{PROCESS_START, sum_of};
 use pitr_format::Ts;
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use serde::{Deserialize, Serialize};
 
+use crate::own_log::{PROCESS_START, sum_of};
+
+/// Begins the key under which the coordinator stores the [`Readings`] whose changes are recorded in an archive.
+pub const COUNTERS: &str = "/tikv-pitr/v1/store-counters/";
+
 /// What a store has counted since its process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Counts {
+pub struct Counts {
     started: u64,
     deletes: u64,
     destroys: u64,
@@ -19,17 +23,19 @@ pub(super) struct Counts {
 }
 
 /// By store: a time before its counts were read, and these.
-pub(super) type Readings = BTreeMap<u64, (u64, Counts)>;
+pub type Readings = BTreeMap<u64, (u64, Counts)>;
 
 impl Counts {
-    pub(super) fn of_schema(changed_at: Ts) -> Self {
+    /// The version of the schema of TiDB, as if a store had counted it.
+    pub fn of_schema(changed_at: Ts) -> Self {
         Counts {
             schema: changed_at.get(),
             ..Counts::default()
         }
     }
 
-    pub(super) fn read(page: &[u8]) -> Self {
+    /// Reads the metrics of a store.
+    pub fn read(page: &[u8]) -> Self {
         let page = String::from_utf8_lossy(page);
         Counts {
             started: sum_of(&page, PROCESS_START, ""),
@@ -68,7 +74,7 @@ impl Counts {
 }
 
 /// One change of each kind that a store has counted between two readings.
-pub(super) fn changes(
+pub fn changes(
     before: &Readings,
     after: &Readings,
     now: Ts,

@@ -1,0 +1,258 @@
+//! What a follower does in the background: GC, the pin in the archive, the comparison with the archive, and the check for clients.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pitr_archive::Archive;
+use pitr_format::Ts;
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
+use pitr_operations::time;
+use pitr_operations::timeline::{Begin, holds};
+use tokio::time::{Instant, sleep};
+
+use crate::advance::CURSOR_INTERVAL;
+use crate::compare::{self, Pairs};
+use crate::seat::Seat;
+use crate::state::{Compared, Cursor, State};
+use crate::{FollowOptions, Source, Standby, changes, clients, plan};
+
+/// The pause of the jobs that change the archive or the GC safepoint, and that of those which only read.
+const LONG_PAUSE: Duration = Duration::from_secs(600);
+const SHORT_PAUSE: Duration = Duration::from_secs(30);
+/// A comparison moves on to a newer position after this time, so that it does not block GC.
+const COMPARISON_SLICE: Duration = Duration::from_secs(3600);
+
+pub(crate) struct Upkeep<'a> {
+    pub standby: &'a Standby,
+    pub seat: &'a Seat,
+    pub source: &'a Source,
+    pub options: &'a FollowOptions,
+    /// The time at which the comparison reads the standby.
+    pub comparing_at: Mutex<Option<Ts>>,
+}
+
+/// Runs a job again and again. A failure is logged when it is new.
+async fn repeat<F: Future<Output = Result<(), Failure>>>(
+    failed: &str,
+    pause: Duration,
+    mut job: impl FnMut() -> F,
+) -> Infallible {
+    let mut last = None;
+    loop {
+        let reason = job().await.err().map(|failure| failure.one_line());
+        if reason.is_some() && reason != last {
+            tracing::warn!(reason, "{failed}");
+        }
+        last = reason;
+        sleep(pause).await;
+    }
+}
+
+impl Upkeep<'_> {
+    pub async fn run(&self) -> Infallible {
+        let (options, previous) = (self.options, Mutex::new(None));
+        let short = SHORT_PAUSE.min(options.interval * 10);
+        let pinning = async {
+            if !options.pins {
+                return std::future::pending().await;
+            }
+            while self.seat.state().written_until().is_zero() {
+                sleep(options.interval).await;
+            }
+            repeat(
+                "the position is not pinned in the archive",
+                LONG_PAUSE.min(options.interval * 200),
+                || self.pin(),
+            )
+            .await
+        };
+        tokio::select! {
+            never = repeat("cannot check for clients", short, || clients::check(&self.standby.cluster, self.seat)) => never,
+            never = repeat("cannot raise the GC safepoint", LONG_PAUSE.min(options.gc_life_time / 2), || self.collect_garbage(&previous)) => never,
+            never = repeat("cannot compare the standby with the archive", short, || Box::pin(self.compare_if_due())) => never,
+            never = pinning => never,
+        }
+    }
+
+    /// Uses the position of the previous round: by now, no earlier follower still repeats a step before it, which could revive a key
+    /// whose deletion GC has removed.
+    async fn collect_garbage(&self, previous: &Mutex<Option<Ts>>) -> Result<(), Failure> {
+        let state = self.seat.state();
+        let position = std::mem::replace(&mut *previous.lock(), state.at());
+        let Some(position) = position.filter(|_| state.client.is_none()) else {
+            return Ok(());
+        };
+        let target = position.earlier(self.options.gc_life_time.as_millis() as u64);
+        let target = self.comparing_at.lock().map_or(target, |at| at.min(target));
+        self.seat.confirm().await?;
+        let pd = &self.standby.cluster.pd;
+        pd.raise_gc_safe_point(pd.raise_txn_safe_point(target).await?)
+            .await?;
+        Ok(())
+    }
+
+    async fn pin(&self) -> Result<(), Failure> {
+        let state = self.seat.state();
+        let at = state.at().unwrap_or(state.written_until());
+        let archive = Archive::open(self.source.storage.clone(), self.standby.env.clone()).await?;
+        let pins = own_pins(self.standby, &archive).await?;
+        // Where pins cannot be deleted, no more are added.
+        for old in pins.iter().rev().skip(1) {
+            holds::release(&archive, &old.name).await?;
+        }
+        if pins.last().is_none_or(|newest| newest.at.ts() != at) {
+            holds::keep(&archive, &format!("{}{at}", pin_prefix(self.standby)), at).await?;
+            if let Some(old) = pins.last() {
+                holds::release(&archive, &old.name).await?;
+            }
+        }
+        self.seat
+            .update(|state| state.pinned = Some(at.get()))
+            .await
+    }
+
+    async fn compare_if_due(&self) -> Result<(), Failure> {
+        let (state, now) = (self.seat.state(), self.standby.cluster.now().await?);
+        let last = state
+            .compared
+            .as_ref()
+            .map_or(Ts::ZERO, |compared| Ts::new(compared.ended));
+        let follows_restart = state
+            .restarted
+            .is_some_and(|restart| Some(Ts::new(restart)) <= state.at());
+        let is_due = state.comparing.is_some()
+            || follows_restart
+            || time::lag(now, last) >= self.options.compare_interval;
+        let Some(at) = state
+            .at()
+            .filter(|_| is_due && state.stale.is_none() && state.client.is_none())
+        else {
+            return Ok(());
+        };
+        *self.comparing_at.lock() = Some(at);
+        let compared = self.compare(&state, at).await;
+        *self.comparing_at.lock() = None;
+        compared
+    }
+
+    /// Continues the comparison. It rests for as long as it works.
+    async fn compare(&self, state: &State, at: Ts) -> Result<(), Failure> {
+        let timeline = self.standby.open(self.source).await?;
+        state.refuse_other(&timeline)?;
+        let wanted = plan::whole_state(&timeline, at, Begin::Newest)
+            .await?
+            .map_err(|why| Failure::new(Code::ArchiveIncomplete, why))?;
+        let data = compare::open(self.standby, &timeline, &wanted).await?;
+        let mut cursor = state.comparing.clone().unwrap_or(Cursor {
+            began_at: at.get(),
+            ..Cursor::default()
+        });
+        // An unproven interval is cleared only by a comparison that does not depend on it.
+        let since = plan::snapshot_of(&wanted);
+        cursor.since = Some(cursor.since.map_or(since, |oldest| oldest.min(since)));
+        let keys = compare::from_key(&state.log.keys(), &cursor.next_key);
+        let (mut expected, mut actual) = (
+            Pairs::of_archive(&data, &keys),
+            Pairs::of_cluster(&self.standby.cluster.kv(), &keys, at),
+        );
+        let (began, mut stored) = (Instant::now(), Instant::now());
+        let comparing = async {
+            while began.elapsed() < COMPARISON_SLICE {
+                let page_began = Instant::now();
+                let page = compare::next_page(&mut expected, &mut actual).await?;
+                let difference = page
+                    .differences
+                    .first()
+                    .map(|(key, _)| changes::describe(key, at));
+                cursor.keys += page.keys;
+                cursor.differences += page.differences.len() as u64;
+                cursor.busy_ms += page_began.elapsed().as_millis() as u64;
+                cursor.next_key = page.next_key.clone().unwrap_or_default().into();
+                if page.next_key.is_none()
+                    || difference.is_some()
+                    || stored.elapsed() >= CURSOR_INTERVAL
+                {
+                    let ended = if page.next_key.is_none() {
+                        Some(self.standby.cluster.now().await?)
+                    } else {
+                        None
+                    };
+                    // What was read before a reload says nothing about the standby after it.
+                    let is_current =
+                        |now: &State| now.reloads == state.reloads && now.stale.is_none();
+                    self.seat
+                        .update(|now| {
+                            if is_current(now) {
+                                record(now, &cursor, difference, ended)
+                            }
+                        })
+                        .await?;
+                    if ended.is_some() || !is_current(&self.seat.state()) {
+                        break;
+                    }
+                    stored = Instant::now();
+                }
+                sleep(page_began.elapsed()).await;
+            }
+            Ok(())
+        };
+        data.while_read(comparing).await
+    }
+}
+
+fn record(state: &mut State, cursor: &Cursor, difference: Option<String>, ended: Option<Ts>) {
+    if let Some(difference) = difference.filter(|_| state.difference.is_none()) {
+        tracing::error!(difference, "the standby differs from the archive");
+        state.difference = Some(difference);
+    }
+    state.comparing = ended.is_none().then(|| cursor.clone());
+    let Some(ended) = ended else {
+        return;
+    };
+    let Cursor {
+        keys,
+        differences,
+        busy_ms,
+        since,
+        ..
+    } = *cursor;
+    tracing::info!(
+        keys,
+        differences,
+        "the standby was compared with the archive"
+    );
+    state.restarted.take_if(|at| *at <= cursor.began_at);
+    state.compared = Some(Compared {
+        ended: ended.get(),
+        keys,
+        differences,
+        busy_ms,
+    });
+    if let Some(position) = state.position.as_mut().filter(|_| differences == 0) {
+        position
+            .unproven
+            .take_if(|(until, _)| Some(*until) <= since);
+    }
+}
+
+fn pin_prefix(standby: &Standby) -> String {
+    format!("standby-{}-", standby.cluster.pd.cluster_id())
+}
+
+/// The pins of a standby, earliest first.
+async fn own_pins(standby: &Standby, archive: &Archive) -> Result<Vec<holds::Hold>, Failure> {
+    let mut pins = holds::list(archive).await?;
+    pins.retain(|pin| pin.name.starts_with(&pin_prefix(standby)));
+    Ok(pins)
+}
+
+/// Removes all pins of a standby.
+pub(crate) async fn release_pins(standby: &Standby, source: &Source) -> Result<(), Failure> {
+    let archive = Archive::open(source.storage.clone(), standby.env.clone()).await?;
+    for pin in own_pins(standby, &archive).await? {
+        holds::release(&archive, &pin.name).await?;
+    }
+    Ok(())
+}

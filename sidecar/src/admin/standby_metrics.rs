@@ -1,0 +1,83 @@
+//! The metrics of a standby. They are read from its PD for each scrape, so the lag rises even if the follower hangs, and a spare follower
+//! reports the same as the active one.
+
+use std::time::Duration;
+
+use pitr_operations::cluster::Cluster;
+use pitr_standby::status::{Phase, StandbyStatus};
+use prometheus::{IntCounter, IntGauge, IntGaugeVec, Opts, Registry};
+use tokio::time::timeout;
+
+/// Less than the default timeout of a scrape.
+const READ_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The current metrics.
+pub async fn collect(cluster: Cluster) -> prometheus::Result<Registry> {
+    let status = timeout(READ_TIMEOUT, StandbyStatus::read(&cluster))
+        .await
+        .ok()
+        .and_then(Result::ok);
+    let registry = Registry::new();
+    let phases = IntGaugeVec::new(
+        Opts::new(
+            "tikv_pitr_standby_phase",
+            "1 for the current phase of the standby.",
+        ),
+        &["phase"],
+    )?;
+    let current = status
+        .as_ref()
+        .map_or("unknown", |status| status.phase.as_str());
+    for phase in Phase::ALL.map(Phase::as_str).into_iter().chain(["unknown"]) {
+        phases
+            .with_label_values(&[phase])
+            .set((phase == current).into());
+    }
+    registry.register(Box::new(phases))?;
+    let Some(status) = status else {
+        return Ok(registry);
+    };
+    let gauges = [
+        (
+            "position_ts",
+            "The point in time at which the standby equals the source.",
+            status.position.map(|at| at.tso),
+        ),
+        (
+            "lag_seconds",
+            "The clock of the standby's PD minus its position.",
+            status.lag_seconds,
+        ),
+        (
+            "delay_seconds",
+            "How far the standby stays behind on purpose.",
+            Some(status.delay_seconds),
+        ),
+        (
+            "diverged",
+            "1 if the data of the standby is or may be wrong.",
+            Some(status.divergence.is_some().into()),
+        ),
+        (
+            "last_comparison_ts",
+            "When all keys were last compared with the archive.",
+            status.last_comparison.map(|last| last.ended.tso),
+        ),
+        (
+            "promotion_seconds",
+            "The estimated duration of a promotion.",
+            status.promotion_seconds,
+        ),
+    ];
+    for (name, help, value) in gauges {
+        if let Some(value) = value {
+            let gauge = IntGauge::new(format!("tikv_pitr_standby_{name}"), help)?;
+            gauge.set(value as i64);
+            registry.register(Box::new(gauge))?;
+        }
+    }
+    let reloads = IntCounter::new("tikv_pitr_standby_reloads", "The reloads of the standby.")?;
+    reloads.inc_by(status.reloads);
+    registry.register(Box::new(reloads))?;
+    Ok(registry)
+}

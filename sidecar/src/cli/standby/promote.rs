@@ -1,0 +1,178 @@
+//! `standby promote`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use pitr_cluster::net::pd_address;
+use pitr_cluster::tls::{Security, TlsConfig};
+use pitr_operations::cluster::Cluster;
+use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::storage::quoted;
+use pitr_operations::time;
+use pitr_standby::state::State;
+use pitr_standby::{PromoteOptions, Promoted};
+
+use super::WriterArgs;
+use crate::cli::args::{OutputArgs, optional_point};
+use crate::cli::{Outcome, output};
+
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr standby promote -u STANDBY_PD:2379
+  tikv-pitr standby promote -u STANDBY_PD:2379 --at '2026-11-22 09:10:28+08:00'
+  tikv-pitr standby promote -u STANDBY_PD:2379 --source-pd PD:2379
+
+A promotion cannot be undone, and does not stop the clients of the old cluster. After an
+interruption, run the same command again.";
+
+/// Arguments of `standby promote`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    writer: WriterArgs,
+    /// The archive, or a copy of it. Default: the URL that the follower uses, with credentials from the environment.
+    #[arg(short = 's', long = "storage", value_name = "URL")]
+    storage: Option<String>,
+    /// The point in time, as for `restore point`. One before the position takes a scan of all keys. Default: `latest`, except for a delayed
+    /// standby.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    at: Option<String>,
+    /// For a planned switch: the PD addresses of the source, whose clients have been stopped. The standby is promoted only once their last
+    /// write has arrived.
+    #[arg(long, value_name = "URL", value_delimiter = ',', conflicts_with = "at")]
+    source_pd: Vec<String>,
+    /// CA certificate of the source. Default: that of `--ca`.
+    #[arg(long, value_name = "FILE", requires_all = ["source_pd", "source_cert", "source_key"], hide_short_help = true)]
+    source_ca: Option<PathBuf>,
+    /// Client certificate for the source.
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "source_ca",
+        hide_short_help = true
+    )]
+    source_cert: Option<PathBuf>,
+    /// Private key of that certificate.
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "source_ca",
+        hide_short_help = true
+    )]
+    source_key: Option<PathBuf>,
+    /// How long a planned switch waits for the last write.
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = humantime::parse_duration, hide_short_help = true)]
+    timeout: Duration,
+    /// Promote the standby at its position, because the archive is lost too.
+    #[arg(long, conflicts_with_all = ["at", "source_pd", "storage"])]
+    without_archive: bool,
+    /// Keep the ID counters of JuiceFS volumes. New files may then overwrite objects that the source wrote after the point in time.
+    #[arg(long, hide_short_help = true)]
+    keep_counters: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+pub(super) async fn run(args: Args) -> Outcome {
+    let at = optional_point(args.at.as_deref())?;
+    let standby = args.writer.connect().await?;
+    let url = args
+        .storage
+        .clone()
+        .unwrap_or(State::require(&standby.cluster).await?.archive);
+    let source = (!args.without_archive)
+        .then(|| args.writer.open(&url))
+        .transpose();
+    let options = PromoteOptions {
+        source: source.map_err(pitr_standby::archive_unreadable)?,
+        at,
+        origin: args.origin().await?,
+        timeout: args.timeout,
+        keep_counters: args.keep_counters,
+    };
+    let promoted = pitr_standby::promote(&standby, &options).await?;
+    args.output.show(&promoted, || args.text(&promoted))?;
+    output::warn_of(&promoted.warnings);
+    let pd = args.writer.pd.endpoints().join(",");
+    output::say(
+        "\nthis command cannot stop clients of the old cluster: make sure that none is left before you use this one",
+    );
+    for volume in &promoted.volumes {
+        let (volume, url, at) = (quoted(volume), quoted(&url), promoted.promoted_at.tso);
+        output::say(&format!(
+            "to check that the bucket has the contents of all files, run `tikv-pitr volumes check --volume {volume} -s {url} --at {at}`"
+        ));
+    }
+    output::say(&format!(
+        "to protect the promoted cluster, run `tikv-pitr serve -u {pd} -s URL` with the URL of an empty storage"
+    ));
+    promoted.judge().map(|()| Exit::Ok)
+}
+
+impl Args {
+    async fn origin(&self) -> Result<Option<Cluster>, Failure> {
+        if self.source_pd.is_empty() {
+            return Ok(None);
+        }
+        let security = match (
+            self.source_ca.clone(),
+            self.source_cert.clone(),
+            self.source_key.clone(),
+        ) {
+            (Some(ca_path), Some(cert_path), Some(key_path)) => Security::load(TlsConfig {
+                ca_path,
+                cert_path,
+                key_path,
+                ..TlsConfig::default()
+            })?,
+            _ => self.writer.pd.security()?,
+        };
+        let endpoints: Vec<_> = self
+            .source_pd
+            .iter()
+            .map(|address| pd_address(address))
+            .collect();
+        let origin = Cluster::connect(&endpoints, &security)
+            .await
+            .map_err(|failure| {
+                failure
+                    .effect("the standby was not promoted")
+                    .action("check `--source-pd`. If the source is lost, omit it")
+            })?;
+        Ok(Some(origin))
+    }
+
+    fn text(&self, promoted: &Promoted) -> String {
+        let lost = match &promoted.source_idle_since {
+            Some(since) if promoted.nothing_lost => format!(
+                "nothing: the source has committed no write to the keys of the log from {} to that time",
+                since.local
+            ),
+            Some(_) => "unknown: the source was idle, but see the warnings".to_owned(),
+            None => "whatever the source committed after that time".to_owned(),
+        };
+        let mut lines = vec![
+            format!("promoted at: {}", time::line(promoted.promoted_at.ts())),
+            format!("lost:        {lost}"),
+            format!(
+                "checked:     {} keys written and read back, in {:.1} s",
+                promoted.keys_written, promoted.seconds
+            ),
+        ];
+        let urls = self.writer.pd.metadata_urls();
+        lines.extend(
+            promoted
+                .volumes
+                .iter()
+                .map(|volume| format!("volume:      {}", urls.of(volume))),
+        );
+        lines.extend(
+            promoted
+                .doubts
+                .iter()
+                .map(|doubt| format!("in doubt:    {doubt}")),
+        );
+        lines.join("\n")
+    }
+}

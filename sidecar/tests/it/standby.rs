@@ -1,0 +1,655 @@
+//! A standby, from its first load to its promotion.
+
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+
+use pitr_cluster::kv::KvClient;
+use pitr_format::key_version::KeyVersion;
+use pitr_format::{Ts, tidb_keys};
+use serde_json::{Value, json};
+
+use crate::command::{Ran, cache_home, fits, kill, tikv_pitr};
+use crate::encryption::{KeyFile, files_below, noise};
+use crate::pauses::Keys;
+use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
+
+/// `standby follow` in the background. It is killed when it is dropped.
+struct Follower(Child);
+
+impl Follower {
+    fn signal(&self, name: &str) {
+        assert!(
+            kill()
+                .args([name, &self.0.id().to_string()])
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+
+    fn exit_code(mut self) -> Option<i32> {
+        wait_until("the follower ends", || self.0.try_wait().unwrap().is_some());
+        self.0.wait().unwrap().code()
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A logged cluster with data from before its log, and an empty one.
+struct Sites {
+    sidecar: Sidecar,
+    client: Client,
+    source: Cluster,
+    standby: Cluster,
+    archive: Storage,
+    keys: Vec<String>,
+}
+
+impl Sites {
+    fn start() -> Self {
+        Sites::with_keys(&[])
+    }
+
+    fn with_keys(keys: &[&str]) -> Self {
+        let (source, archive) = (Cluster::start(), Storage::new());
+        let client = Client::of(&source);
+        client.put(b"a-old", &noise(0, 1000));
+        client.put(b"b-old", b"old");
+        source
+            .log_start_with(&archive.url(), &[keys, &["--with-snapshot"]].concat())
+            .json();
+        let sidecar = Sidecar::start_with(&source, "unlogged-check-interval = \"1s\"\n");
+        let keys = keys.iter().map(|flag| (*flag).to_owned()).collect();
+        let sites = Sites {
+            sidecar,
+            client,
+            source,
+            standby: Cluster::start(),
+            archive,
+            keys,
+        };
+        sites.write(1);
+        sites
+    }
+
+    /// Writes short, long and empty values and a deletion. Returns a later time that the archive has.
+    fn write(&self, round: u64) -> Ts {
+        for (name, length) in [("short", 20), ("long", 3000), ("empty", 0)] {
+            self.client.put(
+                format!("{name}{}", round % 3).as_bytes(),
+                &noise(round, length),
+            );
+        }
+        self.client
+            .put(format!("k{round}").as_bytes(), b"soon deleted");
+        self.client.delete(format!("k{}", round - 1).as_bytes());
+        self.archived()
+    }
+
+    fn archived(&self) -> Ts {
+        let at = self.client.now();
+        wait_until("the archive has the time", || {
+            let metadata: Value = serde_json::from_str(
+                &tikv_pitr(&["log", "metadata", "-s", &self.archive.url(), "--json"]).stdout,
+            )
+            .unwrap_or_default();
+            metadata["max"]["tso"].as_u64() >= Some(at.get())
+        });
+        at
+    }
+
+    fn follow(&self, flags: &[&str]) -> Follower {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tikv-pitr"));
+        command.args([
+            "standby",
+            "follow",
+            "--interval",
+            "1s",
+            "-u",
+            &self.standby.pd(),
+            "-s",
+            &self.archive.url(),
+        ]);
+        command
+            .args(flags)
+            .args(&self.keys)
+            .env("XDG_CACHE_HOME", cache_home());
+        Follower(command.stdin(Stdio::null()).spawn().unwrap())
+    }
+
+    fn status(&self) -> Value {
+        // Nothing is printed until the first follower has begun.
+        serde_json::from_str(&self.standby.run(&["standby", "status", "--json"]).stdout)
+            .unwrap_or_default()
+    }
+
+    fn position(&self) -> Ts {
+        Ts::new(self.status()["position"]["tso"].as_u64().unwrap_or(0))
+    }
+
+    fn wait_for(&self, at: Ts) {
+        wait_until("the standby reaches the time", || self.position() >= at);
+    }
+
+    fn promote(&self, flags: &[&str]) -> Ran {
+        let keys: Vec<_> = self.keys.iter().map(String::as_str).collect();
+        self.standby
+            .run(&[&["standby", "promote", "--json"], flags, &keys].concat())
+    }
+
+    /// Promotes, and compares what clients read with the source at the reported time.
+    #[track_caller]
+    fn assert_promoted(&self, flags: &[&str]) -> (Ts, Value) {
+        let report = self.promote(flags).json();
+        let at = Ts::new(report["promoted_at"]["tso"].as_u64().unwrap());
+        assert_eq!(
+            self.standby.scan_digest(Client::of(&self.standby).now()),
+            self.source.scan_digest(at)
+        );
+        assert_eq!(report["verified"], true);
+        (at, report)
+    }
+
+    fn wait_for_counters(&self) {
+        let counters = format!("/tikv-pitr/v1/store-counters/{}", self.archive.url());
+        wait_until("the counters are stored", || {
+            Keys::of(&self.source).get(&counters).is_some()
+        });
+    }
+
+    fn delete_range(&self) {
+        self.client
+            .ask(async |pd| KvClient::new(pd).delete_range("a".into(), "b".into()).await)
+            .unwrap();
+    }
+
+    fn logs(&self) -> Vec<PathBuf> {
+        let mut files = files_below(self.archive.dir());
+        files.retain(|file| file.extension().is_some_and(|kind| kind == "log"));
+        files
+    }
+
+    fn pins(&self) -> String {
+        tikv_pitr(&["keep", "-s", &self.archive.url(), "--json"])
+            .json()
+            .to_string()
+    }
+
+    /// Writes a version into the standby without a transaction, as a fault would.
+    fn plant(&self, key: &'static str, commit_ts: Ts) {
+        let version = KeyVersion {
+            key: key.into(),
+            value: Some("planted".into()),
+            start_ts: commit_ts.prev(),
+            commit_ts,
+        };
+        Client::of(&self.standby)
+            .ask(async |pd| KvClient::new(pd).put_versions(&[version], || true).await)
+            .unwrap();
+    }
+}
+
+#[test]
+fn a_standby_follows_although_its_followers_are_killed_and_is_promoted_once() {
+    let key = KeyFile::new(1);
+    let sites = Sites::with_keys(&["--master-key", &key.url()]);
+    let follow = ["standby", "follow", "-s", &sites.archive.url()];
+    sites.standby.run(&follow).fails_with(11, &["--master-key"]);
+    sites
+        .standby
+        .run(&["standby", "status"])
+        .fails_with(10, &["PITR1801"]);
+    let mut followers = vec![sites.follow(&[]), sites.follow(&[])];
+    for round in 2..6 {
+        let at = sites.write(round);
+        followers.remove(0);
+        followers.push(sites.follow(&[]));
+        sites.wait_for(at);
+        // The commit timestamps are those of the source.
+        let position = sites.position();
+        assert_eq!(
+            sites.standby.scan_digest(position),
+            sites.source.scan_digest(position)
+        );
+    }
+    wait_until("the position is pinned", || {
+        sites.pins().contains("standby-")
+    });
+    let other = Storage::new();
+    sites
+        .standby
+        .log_start(&other.url())
+        .fails_with(11, &["standby"]);
+
+    let last = sites.write(6);
+    sites
+        .standby
+        .run(&["standby", "promote"])
+        .fails_with(11, &["--master-key"]);
+    let (at, report) = sites.assert_promoted(&[]);
+    assert!(
+        at >= last && report["nothing_lost"] == false && !sites.pins().contains("standby-"),
+        "{report}"
+    );
+    assert!(
+        followers
+            .into_iter()
+            .all(|follower| matches!(follower.exit_code(), Some(0 | 11)))
+    );
+    Client::of(&sites.standby).put(b"of a client", b"stays");
+    let with_client = sites.standby.scan_digest(Client::of(&sites.standby).now());
+    sites.write(7);
+    assert_eq!(
+        sites.promote(&[]).json()["promoted_at"],
+        report["promoted_at"]
+    );
+    sites
+        .promote(&["--at", &last.to_string()])
+        .fails_with(11, &["PITR1803"]);
+    sites
+        .standby
+        .run(&[&follow[..], &["--master-key", &key.url()]].concat())
+        .fails_with(11, &["PITR1803"]);
+    sites
+        .standby
+        .run(&["standby", "reload"])
+        .fails_with(11, &["PITR1803"]);
+    assert_eq!(
+        sites.standby.scan_digest(Client::of(&sites.standby).now()),
+        with_client
+    );
+    sites.standby.log_start(&other.url()).json();
+}
+
+#[test]
+fn a_delay_keeps_an_accident_out() {
+    let sites = Sites::start();
+    let first = sites.follow(&[]);
+    sites.wait_for(sites.write(2));
+    drop(first);
+    let delayed = sites.follow(&["--delay", "1h"]);
+    wait_until("the delay is stored", || {
+        sites.status()["delay_seconds"] == 3600
+    });
+    drop(delayed);
+    let (_without_flag, position) = (sites.follow(&[]), sites.position());
+    let before = sites.write(3);
+    sites.client.delete(b"a-old");
+    let accident = sites.archived();
+    wait_until("the follower sees the accident", || {
+        sites.status()["archive_end"]["tso"].as_u64() >= Some(accident.get())
+    });
+
+    sites.promote(&[]).fails_with(11, &["PITR1808", "--at"]);
+    sites
+        .promote(&[
+            "--at",
+            &Ts::compose(accident.physical_ms() + 3_600_000, 0).to_string(),
+        ])
+        .fails_with(11, &["PITR1808"]);
+    assert_eq!(sites.position(), position);
+    assert_eq!(
+        sites.assert_promoted(&["--at", &before.to_string()]).0,
+        before
+    );
+}
+
+#[test]
+fn an_accident_that_has_arrived_is_undone_by_an_earlier_time() {
+    let sites = Sites::start();
+    let (follower, before) = (sites.follow(&[]), sites.write(2));
+    sites.client.delete(b"a-old");
+    sites.wait_for(sites.write(3));
+    drop(follower);
+    sites
+        .standby
+        .run(&["standby", "status"])
+        .fails_with(21, &["no follower"]);
+    assert_eq!(
+        sites.assert_promoted(&["--at", &before.to_string()]).0,
+        before
+    );
+}
+
+#[test]
+fn a_large_step_is_ingested_with_its_deletions() {
+    let sites = Sites::start();
+    let _follower = sites.follow(&["--ingest-threshold", "1B"]);
+    sites.wait_for(sites.archived());
+    let last_restore = || Keys::of(&sites.standby).get("/tikv-pitr/v1/restore");
+    let loaded = last_restore();
+    sites.client.delete(b"a-old");
+    sites.wait_for(sites.write(2));
+    assert_ne!(last_restore(), loaded);
+    sites.assert_promoted(&[]);
+}
+
+#[test]
+fn after_a_range_delete_the_standby_reloads_from_the_next_snapshot() {
+    let sites = Sites::start();
+    let _follower = sites.follow(&[]);
+    sites.wait_for(sites.write(2));
+    sites.wait_for_counters();
+    sites.delete_range();
+    wait_until("the standby reloads", || sites.status()["reloads"] == 1);
+    assert!(
+        sites.status()["reload_reason"]
+            .to_string()
+            .contains("a range of keys was deleted")
+    );
+    sites.wait_for(sites.write(3));
+    sites.assert_promoted(&[]);
+}
+
+#[test]
+fn a_gap_is_never_crossed_and_a_snapshot_leads_past_it() {
+    let sites = Sites::start();
+    let follower = sites.follow(&[]);
+    sites.wait_for(sites.write(2));
+    drop(follower);
+    let metas = || files_below(&sites.archive.dir().join("v1/backupmeta"));
+    let (known, position) = (metas(), sites.position());
+    let lost = sites.write(3);
+    for meta in metas().iter().filter(|meta| !known.contains(meta)) {
+        std::fs::remove_file(meta).unwrap();
+    }
+    let after = sites.write(4);
+    sites.promote(&[]).fails_with(11, &["PITR1808", "missing"]);
+    sites
+        .promote(&["--at", &lost.to_string()])
+        .fails_with(11, &["PITR1808", "missing"]);
+    assert!((position..lost).contains(&sites.position()));
+
+    let _follower = sites.follow(&[]);
+    sites.source.run(&["snapshot", "create", "--json"]).json();
+    sites.wait_for(after);
+    assert_eq!(sites.status()["reloads"], 1);
+    sites.assert_promoted(&[]);
+}
+
+#[test]
+fn a_client_stops_the_follower_and_a_reload_discards_its_writes() {
+    let sites = Sites::start();
+    let follower = sites.follow(&[]);
+    sites.wait_for(sites.write(2));
+    drop(follower);
+    let position = sites.position();
+    Client::of(&sites.standby).put(b"b-old", b"of a client");
+    sites.write(3);
+    let _follower = sites.follow(&[]);
+    wait_until("the client is noticed", || {
+        sites.status()["phase"] == "blocked"
+    });
+    sites
+        .standby
+        .run(&["standby", "status"])
+        .fails_with(20, &["a client has written", "standby reload"]);
+    assert_eq!(sites.position(), position);
+    sites.standby.run(&["standby", "reload", "--json"]).json();
+    wait_until("the standby reloads", || sites.status()["reloads"] == 1);
+    sites.standby.run(&["standby", "status", "--json"]).json();
+    sites.assert_promoted(&[]);
+}
+
+#[test]
+fn the_comparison_finds_a_wrong_key_and_the_promotion_is_not_called_a_success() {
+    let sites = Sites::start();
+    let _follower = sites.follow(&["--compare-interval", "1s", "--gc-life-time", "2s"]);
+    sites.wait_for(sites.write(2));
+    let safe_point = || {
+        Client::of(&sites.standby)
+            .ask(async |pd| pd.gc_safe_point().await)
+            .unwrap()
+    };
+    wait_until("GC follows the position", || !safe_point().is_zero());
+    assert!(safe_point() < sites.position());
+    sites.plant("b-old", sites.position());
+    wait_until("the difference is found", || {
+        sites.status()["last_comparison"]["differences"] == 1
+    });
+    let promoted = sites.promote(&["--without-archive"]);
+    let report: Value = serde_json::from_str(&promoted.stdout).unwrap();
+    assert_eq!((promoted.code, &report["verified"]), (23, &json!(false)));
+    assert!(
+        promoted.stdout.contains("the key b-old differs"),
+        "{}",
+        promoted.stdout
+    );
+}
+
+#[test]
+fn without_the_archive_an_open_step_is_undone_and_a_paused_follower_writes_nothing_later() {
+    let sites = Sites::start();
+    let follower = sites.follow(&["--no-pin"]);
+    sites.wait_for(sites.write(2));
+    follower.signal("-STOP");
+    let (position, later) = (sites.position(), sites.write(3));
+    // What a follower leaves that is killed in the middle of a step.
+    let (keys, key) = (Keys::of(&sites.standby), pitr_standby::state::KEY);
+    let mut state: Value = serde_json::from_slice(&keys.get(key).unwrap()).unwrap();
+    state["step"] = json!({"kind": "changes", "to": later.get(), "take_overs": 0});
+    Client::of(&sites.standby)
+        .ask(async |pd| {
+            pitr_cluster::etcd::EtcdClient::of(&pd)
+                .unwrap()
+                .put(key, state.to_string())
+                .await
+        })
+        .unwrap();
+    sites.plant("b-old", later);
+    sites.plant("new", later);
+
+    sites
+        .promote(&["-s", &Storage::new().url()])
+        .fails_with(10, &["--without-archive"]);
+    let (at, _) = sites.assert_promoted(&["--without-archive"]);
+    assert!((position..later).contains(&at));
+    follower.signal("-CONT");
+    assert_eq!(follower.exit_code(), Some(0));
+    assert_eq!(
+        sites.standby.scan_digest(Client::of(&sites.standby).now()),
+        sites.source.scan_digest(at)
+    );
+}
+
+#[test]
+fn a_planned_switch_waits_for_the_last_write_and_refuses_a_source_in_use() {
+    let sites = Sites::start();
+    let _follower = sites.follow(&[]);
+    sites.wait_for(sites.archived());
+    sites
+        .promote(&["--source-pd", &sites.standby.pd()])
+        .fails_with(11, &["--source-pd"]);
+    let (planned, has_ended) = (["--source-pd", &sites.source.pd()], AtomicBool::new(false));
+    let refused = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !has_ended.load(Relaxed) {
+                sites
+                    .client
+                    .put(b"busy", sites.client.now().to_string().as_bytes());
+                std::thread::sleep(std::time::Duration::from_millis(20));
+            }
+        });
+        let refused = sites.promote(&planned);
+        has_ended.store(true, Relaxed);
+        refused
+    });
+    refused.fails_with(11, &["clients still write"]);
+    sites.wait_for_counters();
+    sites.client.put(b"last", b"acknowledged");
+    let (_, report) = sites.assert_promoted(&planned);
+    assert_eq!(report["nothing_lost"], true);
+    assert_eq!(
+        sites.standby.scan_digest(Client::of(&sites.standby).now()),
+        sites.source.scan_digest(sites.client.now())
+    );
+}
+
+#[test]
+fn only_an_empty_cluster_becomes_a_standby_and_only_of_one_log_without_tidb() {
+    let sites = Sites::start();
+    let follow = |cluster: &Cluster, archive: &Storage| {
+        cluster.run(&["standby", "follow", "-s", &archive.url()])
+    };
+    follow(&sites.source, &sites.archive).fails_with(11, &["PITR1503"]);
+    follow(&sites.standby, &Storage::new()).fails_with(10, &[]);
+    let (used, other) = (Cluster::start(), Storage::new());
+    Client::of(&used).put(b"key", b"value");
+    follow(&used, &sites.archive).fails_with(11, &["PITR1505"]);
+
+    sites.client.put(&tidb_keys::schema_version(), b"1");
+    let at = sites.archived();
+    follow(&sites.standby, &sites.archive).fails_with(11, &["PITR1805", "--accept-tidb"]);
+    sites.promote(&[]).fails_with(11, &["first load"]);
+    used.log_start_with(&other.url(), &["--with-snapshot"])
+        .json();
+    follow(&sites.standby, &other).fails_with(11, &["PITR1802"]);
+    let follower = sites.follow(&["--accept-tidb"]);
+    sites.wait_for(at);
+    fits("standby-status", &sites.status().to_string());
+    follower.signal("-TERM");
+    assert_eq!(
+        (follower.exit_code(), &sites.status()["phase"]),
+        (Some(0), &json!("stopped"))
+    );
+    sites.sidecar.stop();
+}
+
+#[test]
+fn a_damaged_object_stops_the_promotion_and_its_advice_keeps_everything_before_it() {
+    let sites = Sites::start();
+    let follower = sites.follow(&[]);
+    sites.wait_for(sites.write(2));
+    drop(follower);
+    let (intact, known) = (sites.write(3), sites.logs());
+    sites.write(4);
+    for log in sites.logs().iter().filter(|log| !known.contains(log)) {
+        std::fs::write(log, noise(1, std::fs::read(log).unwrap().len())).unwrap();
+    }
+    let refused = sites.promote(&[]);
+    let position = sites.position();
+    refused.fails_with(11, &["PITR1808", "damaged", &format!("--at {position}")]);
+    assert!(position >= intact);
+    sites.assert_promoted(&["--at", &position.to_string()]);
+}
+
+#[test]
+fn a_rewind_that_cannot_read_the_archive_can_return_to_the_position() {
+    let sites = Sites::start();
+    let (follower, earlier) = (sites.follow(&[]), sites.write(2));
+    sites.wait_for(sites.write(3));
+    drop(follower);
+    let position = sites.position();
+    for log in sites.logs() {
+        std::fs::write(&log, noise(1, std::fs::read(&log).unwrap().len())).unwrap();
+    }
+    sites
+        .promote(&["--at", &earlier.to_string()])
+        .fails_with(20, &["--without-archive"]);
+    assert_eq!(sites.assert_promoted(&["--without-archive"]).0, position);
+}
+
+#[test]
+fn the_writes_of_a_client_are_discarded_only_on_request() {
+    let sites = Sites::start();
+    let follower = sites.follow(&[]);
+    sites.wait_for(sites.write(2));
+    drop(follower);
+    Client::of(&sites.standby).put(b"b-old", b"of a client");
+    let last = sites.write(3);
+    sites
+        .promote(&[])
+        .fails_with(11, &["a client has written", "--at latest"]);
+    let (at, report) = sites.assert_promoted(&["--at", "latest"]);
+    assert!(
+        at >= last && report["warnings"].to_string().contains("discarded"),
+        "{report}"
+    );
+}
+
+#[test]
+fn a_planned_switch_refuses_a_range_delete_that_no_coordinator_has_recorded() {
+    let sites = Sites::start();
+    let follower = sites.follow(&[]);
+    sites.wait_for(sites.archived());
+    sites.wait_for_counters();
+    drop(follower);
+    sites.sidecar.signal("-STOP");
+    sites.delete_range();
+    sites
+        .promote(&["--source-pd", &sites.source.pd()])
+        .fails_with(11, &["a range delete"]);
+    sites.sidecar.signal("-CONT");
+}
+
+#[test]
+fn a_request_that_was_allowed_before_a_fence_is_rejected_after_it() {
+    let cluster = Cluster::start();
+    let client = Client::of(&cluster);
+    let (commit_ts, attempts) = (client.now(), AtomicU32::new(0));
+    let late = [KeyVersion {
+        key: "late".into(),
+        value: Some("1".into()),
+        start_ts: commit_ts.prev(),
+        commit_ts,
+    }];
+    // The process pauses right after its check; when it continues, its lease is gone.
+    let may_write = || {
+        let is_first = attempts.fetch_add(1, Relaxed) == 0;
+        if is_first {
+            let fence = || {
+                Client::of(&cluster)
+                    .ask(async |pd| KvClient::new(pd).fence().await)
+                    .unwrap()
+            };
+            std::thread::scope(|scope| scope.spawn(fence).join().unwrap());
+        }
+        is_first
+    };
+    client.ask(async |pd| {
+        let kv = KvClient::new(pd);
+        let is_repeated = async {
+            while attempts.load(Relaxed) < 2 {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            written = kv.put_versions(&late, may_write) => panic!("{written:?}"),
+            () = is_repeated => {}
+        }
+    });
+    assert_eq!(cluster.scan_digest(client.now()).1, 0);
+}
+
+#[test]
+fn an_archive_that_has_lost_its_end_is_not_taken_for_one_without_news() {
+    let sites = Sites::start();
+    let first = sites.follow(&[]);
+    sites.wait_for(sites.write(2));
+    drop(first);
+    let (delayed, last) = (sites.follow(&["--delay", "1h"]), sites.write(3));
+    wait_until("the follower sees the end", || {
+        sites.status()["archive_end"]["tso"].as_u64() >= Some(last.get())
+    });
+    drop(delayed);
+    sites.sidecar.signal("-KILL");
+    wait_until("the sidecar has ended", || {
+        std::net::TcpStream::connect(sites.sidecar.address()).is_err()
+    });
+    std::fs::remove_dir_all(
+        sites
+            .archive
+            .dir()
+            .join(pitr_format::object_name::CHECKPOINT_DIR),
+    )
+    .unwrap();
+    sites
+        .promote(&["--at", "latest"])
+        .fails_with(11, &["PITR1808", "the follower has seen"]);
+}
