@@ -14,7 +14,9 @@ import tempfile
 import unittest
 import urllib.parse
 
+from harness.parts import Cluster
 from harness.ports import free_port
+from harness.standby import Standby
 from harness.txn_client import TxnClient
 from harness.workplace import ROOT, Workplace, end, wait_until
 from interop.launchers.certificates import Plain, Tls
@@ -72,6 +74,15 @@ CASES = {
     ("TikvPitrRetentionFails", "warning"): (
         {UPKEEP.format("retention"): "1"}, {UPKEEP.format("retention"): "0", UPKEEP.format("index"): "3"},
     ),
+    ("TikvPitrStandbyLag", "warning"): (
+        {"tikv_pitr_standby_lag_seconds": "601", "tikv_pitr_standby_delay_seconds": "0"},
+        {"tikv_pitr_standby_lag_seconds": "4000", "tikv_pitr_standby_delay_seconds": "3600"},
+    ),
+    ("TikvPitrStandbyStopped", "warning"): (
+        {'tikv_pitr_standby_phase{phase="following"}': "1x30"},
+        {'tikv_pitr_standby_phase{phase="following"}': "1", 'tikv_pitr_standby_phase{phase="blocked"}': "0"},
+    ),
+    ("TikvPitrStandbyDiverged", "critical"): ({"tikv_pitr_standby_diverged": "1"}, {"tikv_pitr_standby_diverged": "0"}),
     ("TikvPitrCopyLag", "warning"): ({'tikv_pitr_copy_lag_seconds{copy="c"}': "1000"}, {'tikv_pitr_copy_lag_seconds{copy="c"}': "400"}),
     ("TikvPitrCopyFails", "warning"): ({'tikv_pitr_copy_failures{copy="c"}': "1"}, {'tikv_pitr_copy_failures{copy="c"}': "0"}),
     ("TikvPitrProofOld", "warning"): (
@@ -216,7 +227,10 @@ class Scraped(Workshop):
 
     def exported(self, at=0):
         """What a sidecar says: the kind and the labels of each metric."""
-        text = http(f"{self.fleet.security.scheme}://{self.fleet.status[at]}/metrics", context=self.fleet.security.context)
+        return self.kinds_in(http(f"{self.fleet.security.scheme}://{self.fleet.status[at]}/metrics", context=self.fleet.security.context))
+
+    @staticmethod
+    def kinds_in(text):
         kinds = dict(re.findall(r"^# TYPE (\w+) (\w+)$", text, re.M))
         labels = {name: set() for name in kinds}
         for series, named in re.findall(r"^(\w+)(?:\{(.*)\})? [^ ]+$", text, re.M):
@@ -261,10 +275,15 @@ class Healthy(Scraped):
         # It looks for the last proof when it begins.
         self.fleet.start_sidecar(0)
 
+        follower = f"127.0.0.1:{free_port()}"
+        standby = Standby(self.place, Cluster(self.place, "standby").start(), f"local://{archive}")
+        standby.follow("--status-addr", follower)
+        standby.wait_for(1)
+
         declared = {name: (metric.kind, set(metric.labels)) for name, metric in TABLE.items()}
 
         def complete():
-            self.said = self.exported()
+            self.said = self.exported() | self.kinds_in(http(f"http://{follower}/metrics"))
             return set(self.said) >= set(declared)
 
         self.fleet.wait_running("daily")

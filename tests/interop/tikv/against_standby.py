@@ -1,0 +1,174 @@
+"""A standby of one real tikv-server in another one, with sidecars and with TiKV's own log."""
+
+import json
+import random
+import signal
+import threading
+import time
+import unittest
+import urllib.request
+from typing import Any
+
+import grpc
+
+from harness.parts import Dav, Volume
+from harness.standby import Standby
+from harness.txn_client import Mixture, Refused, TxnClient
+from harness.workplace import TARGET, end, wait_until
+from interop.launchers.tikv_stores import TikvCluster
+from interop.tikv.against_tikv import WithTikv
+
+ACCOUNTS = [b"bank/%03d" % number for number in range(40)]
+BALANCE = 1000
+FOLLOWER_KILLS, STORE_KILLS = 50, 5
+
+
+class Bank(threading.Thread):
+    """Transfers money until it is stopped or its cluster is gone. Some balances are padded, so that they are in both column families."""
+
+    def __init__(self, client: TxnClient) -> None:
+        super().__init__(daemon=True)
+        self.client, self.random, self.is_stopped = client, random.Random(1), threading.Event()
+        self.balances, self.transfers = dict.fromkeys(ACCOUNTS, BALANCE), 0
+        client.begin().put_together(ACCOUNTS, [b"%d" % BALANCE] * len(ACCOUNTS))
+
+    def run(self) -> None:
+        try:
+            while not self.is_stopped.wait(0.05):
+                self.transfer()
+        except (Refused, grpc.RpcError):
+            if not self.is_stopped.is_set():
+                raise
+
+    def transfer(self) -> None:
+        keys, amount, txn = self.random.sample(ACCOUNTS, 2), self.random.randrange(100), self.client.begin()
+        changed = {keys[0]: self.balances[keys[0]] - amount, keys[1]: self.balances[keys[1]] + amount}
+        for key, balance in changed.items():
+            txn.prewrite(key, (b"%d" % balance).ljust(self.random.choice([1, 1000])), keys[0])
+        txn.commit(keys)
+        self.balances |= changed
+        self.transfers += 1
+
+    def stop(self) -> None:
+        self.is_stopped.set()
+        self.join()
+
+
+def balances_in(client: TxnClient) -> dict[bytes, int]:
+    now = client.now()
+    return {key: int(client.call("KvGet", key, key=key, version=now).value) for key in ACCOUNTS}
+
+
+class WithStandby(WithTikv):
+    def protect(self, is_written_by_tikv: bool) -> None:
+        """Starts a source with a bank and a volume that are older than its log, and an empty standby."""
+        self.start(1, own_log_backup=is_written_by_tikv)
+        self.bank, self.volume = Bank(self.client), Volume(self.place, self.fleet, "vol")
+        self.volume.format()
+        if is_written_by_tikv:
+            end(self.fleet.sidecars[0], signal.SIGTERM)
+            serve = "serve", "-u", self.fleet.pd, "-s", self.archive("archive"), "--status-addr", self.fleet.status[0]
+            self.fleet.sidecars[0] = self.place.spawn("serve", TARGET / "tikv-pitr", *serve)
+            wait_until("the first snapshot", 180, lambda: list(self.place.path("archive/bases").glob("*/backupmeta")))
+        else:
+            self.log_start("archive", "--with-snapshot")
+        self.target = TikvCluster(self.place, "standby").start()
+        self.standby = Standby(self.place, self.target, self.archive("archive"))
+
+    def assert_equal_at(self, report: dict[str, Any]) -> None:
+        """Each TiKV computes its checksum by itself."""
+        at = report["promoted_at"]["tso"]
+        self.assertEqual((report["verified"], TxnClient(self.target.pd).checksum(at)), (True, self.client.checksum(at)), report)
+
+
+class Failover(WithStandby):
+    def survives(self, is_written_by_tikv: bool) -> None:
+        self.protect(is_written_by_tikv)
+        self.bank.start()
+        mixture, pauses = Mixture(self.client, b"mixture/", seed=1), random.Random(2)
+        for number in range(FOLLOWER_KILLS):
+            self.standby.follow("--interval", "1s")
+            for _ in range(3):
+                mixture.step()
+            if number == FOLLOWER_KILLS // 5:
+                self.standby.wait_for(1)
+                self.volume.webdav_round("reports")
+            time.sleep(pauses.uniform(0.1, 1.5))
+            if number % (FOLLOWER_KILLS // STORE_KILLS) == 3:
+                end(self.target.tikv.process, signal.SIGKILL)
+                self.target.tikv.start()
+            self.standby.kill_follower()
+        self.standby.follow()
+        self.standby.wait_for(self.client.now())
+        self.assertTrue(self.bank.is_alive())
+        self.bank.is_stopped.set()
+        for process in self.fleet.servers[0].process, self.fleet.sidecars[0]:
+            end(process, signal.SIGKILL)
+
+        report = self.standby.promote()
+        print(f"  {self.bank.transfers} transfers; {json.dumps(report)}; {self.standby.status()['reloads']} reloads", flush=True)
+        self.assertEqual((self.standby.follower.wait(60), report["volumes"]), (0, ["vol"]))
+        balances = balances_in(TxnClient(self.target.pd))
+        self.assertEqual(sum(balances.values()), BALANCE * len(ACCOUNTS))
+        self.assertGreater(len(set(balances.values())), 1)
+        self.bank.join()
+        self.fleet.servers[0].start()
+        self.assert_equal_at(report)
+
+        def use(dav: Dav) -> None:
+            dav.must("PUT", "reports/new", b"new")
+            self.assertEqual((dav.read("reports/new"), dav.read("reports/file-2")), (b"new", b"reports 2\n" * 101))
+
+        Volume(self.place, self.target, "vol").webdav(use)
+
+    def test_with_sidecars(self) -> None:
+        self.survives(is_written_by_tikv=False)
+
+    def test_with_the_log_of_tikv(self) -> None:
+        self.survives(is_written_by_tikv=True)
+
+
+class PlannedSwitch(WithStandby):
+    def loses_nothing(self, is_written_by_tikv: bool) -> None:
+        self.protect(is_written_by_tikv)
+        self.standby.follow()
+        self.standby.wait_for(1)
+        self.bank.start()
+        wait_until("some transfers", 120, lambda: self.bank.transfers > 50)
+        self.bank.stop()
+        report = self.standby.promote("--source-pd", self.fleet.pd)
+        print(f"  {json.dumps(report)}", flush=True)
+        self.assertEqual((report["nothing_lost"], balances_in(TxnClient(self.target.pd))), (True, self.bank.balances), report)
+        self.assert_equal_at(report)
+
+    def test_with_sidecars(self) -> None:
+        self.loses_nothing(is_written_by_tikv=False)
+
+    def test_with_the_log_of_tikv(self) -> None:
+        self.loses_nothing(is_written_by_tikv=True)
+
+
+class Precautions(WithStandby):
+    def test_a_client_is_noticed_a_step_is_ingested_and_the_clock_is_raised(self) -> None:
+        self.protect(is_written_by_tikv=False)
+        self.standby.follow("--interval", "1s", "--ingest-threshold", "1B")
+        self.standby.wait_for(1)
+        self.bank.transfer()
+        self.standby.wait_for(self.client.now())
+        TxnClient(self.target.pd).begin().put_together([ACCOUNTS[0], b"bank/other"], [b"0", b"0"])
+        wait_until("the client is noticed", 120, lambda: "a client has written" in (self.standby.status()["divergence"] or ""))
+        self.place.tikv_pitr("standby", "reload", "-u", self.target.pd)
+        wait_until("the reload", 180, lambda: self.standby.status()["reloads"] == 1)
+
+        ahead = json.dumps({"tso": str(self.client.now() + (300_000 << 18))}).encode()
+        urllib.request.urlopen(f"http://{self.fleet.pd}/pd/api/v1/admin/reset-ts", ahead, timeout=30).close()
+        self.bank.transfer()
+        self.wait_logged()
+        report = self.standby.promote("--source-pd", self.fleet.pd)
+        self.assertIn("was raised", report["warnings"][0])
+        self.assertEqual(balances_in(TxnClient(self.target.pd)), self.bank.balances)
+        self.assert_equal_at(report)
+
+
+if __name__ == "__main__":
+    unittest.main()
