@@ -52,10 +52,10 @@ lint: setup
 	$(PITR_VENV)/bin/ruff check --no-cache
 	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/rocksdb scripts/tests tests/runner
 
-# `make demo PD=real` runs it on a real PD.
+# `make demo PD=real` runs it on a real PD; `make demo SHOW=failover` promotes a standby instead of restoring.
 demo: build
 	@$(if $(filter real,$(PD)),scripts/interop build pd)
-	@$(PITR_VENV)/bin/python demo/demo.py $(if $(filter real,$(PD)),--real-pd)
+	@$(PITR_VENV)/bin/python demo/$(or $(SHOW),demo).py $(if $(filter real,$(PD)),--real-pd)
 
 playground: build
 	@$(PITR_VENV)/bin/python demo/playground.py

@@ -11,9 +11,9 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 DEMO = ROOT / "demo" / "demo.py"
 
 
-def demo(*args, **env):
+def demo(*args, script=DEMO, **env):
     return subprocess.run(
-        [sys.executable, DEMO, *args],
+        [sys.executable, script, *args],
         capture_output=True, text=True, timeout=300, env={**os.environ, **env},
     )
 
@@ -27,6 +27,11 @@ class Demo(unittest.TestCase):
             self.assertEqual(archive, f"archive: {pathlib.Path(folder).resolve() / 'archive'}")
             self.assertRegex(restored, r"^restored to: \d{18}$")
             self.assertEqual(equal, "equal: yes")
+
+    def test_a_small_failover_ends_with_an_equal_volume(self):
+        with tempfile.TemporaryDirectory() as folder:
+            done = demo("--dir", folder, "--files", "5", script=DEMO.with_name("failover.py"))
+        self.assertEqual((done.returncode, done.stdout.splitlines()[-1]), (0, "equal: yes"), done.stdout + done.stderr)
 
     def test_a_demo_whose_client_is_missing_fails(self):
         with tempfile.TemporaryDirectory() as folder:

@@ -15,6 +15,7 @@ import unittest
 
 from harness.parts import Cluster, Dav, Volume
 from harness.ports import free_port
+from harness.standby import Standby
 from harness.txn_client import TxnClient
 from harness.workplace import JUICEFS, ROOT, TARGET, Failure, Workplace, wait_until
 
@@ -30,6 +31,7 @@ RECOVERY = [ROOT / "README.md"] + [
 ]
 OPERATION = [GUIDES / f"{name}.md" for name in ("protect", "monitor", "juicefs", "verify", "second-copy", "snapshots", "retention", "log-tasks")]
 ENCRYPTION = GUIDES / "encryption.md"
+STANDBY = GUIDES / "standby.md"
 
 
 def blocks(page: pathlib.Path) -> list[list[str]]:
@@ -165,6 +167,27 @@ class Guides(ManualTest):
         for command in others:
             self.run_command(ENCRYPTION, command)
 
+    def test_the_commands_of_a_failover_and_the_way_back_succeed(self) -> None:
+        self.source, first, second = (Cluster(self.place, name).start() for name in ("source", "first", "second"))
+        self.values = {"PD:2379": self.source.pd, "STANDBY_PD:2379": first.pd, "NEW_PD:2379": second.pd, "s3://BUCKET": str(self.place.folder)}
+        self.values["127.0.0.1:20195"] = free_address()
+        self.put(b"key", b"value")
+        self.serve(PROTECT, self.source, self.values)
+        now = self.wait_restorable(self.source.pd, self.place.path("prod"))
+        standby = Standby(self.place, first, "")
+        for command in own_commands(STANDBY):
+            if command.startswith("tikv-pitr serve "):
+                self.serve(command, first, self.values)
+                now, standby = self.wait_restorable(first.pd, self.place.path("prod-2")), Standby(self.place, second, "")
+            elif " follow " in command:
+                self.shell.start(substitute(command, self.values))
+                standby.wait_for(now)
+            else:
+                self.shell.run(substitute(command, self.values))
+            if " reload " in command:
+                wait_until("the reload", WAIT_SECONDS, lambda shown=standby: shown.status()["reloads"] == 1)
+        self.assertEqual(second.scan_digest(TxnClient(second.pd).now()), self.source.scan_digest(now))
+
     def run_pages(self, pages: list[pathlib.Path]) -> None:
         self.stage_accident()
         for page in pages:
@@ -242,7 +265,7 @@ class Guides(ManualTest):
 class Pages(unittest.TestCase):
     def test_every_guide_with_commands_is_run(self) -> None:
         with_commands = {page for page in [ROOT / "README.md", *GUIDES.glob("*.md")] if own_commands(page)}
-        self.assertEqual(with_commands, {*RECOVERY, *OPERATION, ENCRYPTION})
+        self.assertEqual(with_commands, {*RECOVERY, *OPERATION, ENCRYPTION, STANDBY})
 
     def test_the_clusters_are_protected_with_the_command_of_the_readme(self) -> None:
         self.assertIn(PROTECT, own_commands(ROOT / "README.md"))
