@@ -18,7 +18,7 @@ use crate::kinds::standby::Promotion;
 use crate::kinds::{Standby, StandbyStatus};
 use crate::location::{Location, read_secret};
 use crate::objects::job::Command;
-use crate::objects::pod::{Pod, StorageAccess};
+use crate::objects::pod::{Pod, StorageAccess, ip_variable};
 use crate::objects::serve::STATUS_PORT;
 use crate::objects::{Owner, is_applied, with_digest};
 use crate::problem::Problem;
@@ -112,7 +112,7 @@ impl Objects<'_> {
     }
 
     fn follower(&self, location: &Location) -> Value {
-        let (spec, status_addr) = (&self.standby.spec, format!("0.0.0.0:{STATUS_PORT}"));
+        let (spec, status_addr) = (&self.standby.spec, format!("$(POD_IP):{STATUS_PORT}"));
         // Without the flag, a delay that was removed from the object would stay.
         let delay = spec.delay.as_deref().unwrap_or("0s");
         let mut args = vec![
@@ -137,7 +137,10 @@ impl Objects<'_> {
                 "resources": {"requests": {"cpu": "200m", "memory": "768Mi"}, "limits": {"memory": "1536Mi"}},
             }),
             // The pod restarts when the credentials change.
-            env: vec![json!({"name": "SECRET_VERSION", "value": location.secret_version})],
+            env: vec![
+                ip_variable(),
+                json!({"name": "SECRET_VERSION", "value": location.secret_version}),
+            ],
             storage: Some(&location.access),
             tls_secret: command.tls_secret,
             restart_policy: "Always",

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::Owner;
-use super::pod::{Pod, StorageAccess};
+use super::pod::{Pod, StorageAccess, ip_variable};
 use super::serve::STATUS_PORT;
 use crate::kinds::protected_cluster::SecondCopy;
 
@@ -18,7 +18,7 @@ pub fn deployment(
     source: (&str, &StorageAccess),
     copy: (&str, &StorageAccess),
 ) -> Value {
-    let status_addr = format!("0.0.0.0:{STATUS_PORT}");
+    let status_addr = format!("$(POD_IP):{STATUS_PORT}");
     let mut args = vec![
         "archive",
         "copy",
@@ -61,7 +61,7 @@ pub fn deployment(
             "readinessProbe": {"httpGet": {"path": "/healthz", "port": STATUS_PORT}},
             "resources": {"requests": {"cpu": "100m", "memory": "768Mi"}, "limits": {"memory": "768Mi"}},
         }),
-        env: copy.renamed_variables(PREFIX),
+        env: [copy.renamed_variables(PREFIX), vec![ip_variable()]].concat(),
         storage: Some(&access),
         tls_secret: None,
         restart_policy: "Always",

@@ -138,6 +138,11 @@ impl Pod<'_> {
     }
 }
 
+/// The variable with which Kubernetes replaces `$(POD_IP)` in arguments and in later variables.
+pub fn ip_variable() -> Value {
+    json!({"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}})
+}
+
 /// The paths of the CA, our certificate and its key in a pod with certificates.
 pub fn certificate_paths() -> [String; 3] {
     [CA, CERTIFICATE, KEY].map(|file| format!("{CERTIFICATES}/{file}"))

@@ -143,7 +143,7 @@ impl Serve<'_> {
                 "resources": {"requests": {"cpu": cpu, "memory": "768Mi"}, "limits": {"memory": "768Mi"}},
             }),
             env: vec![
-                json!({"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}),
+                crate::objects::pod::ip_variable(),
                 json!({"name": "TIKV_PITR_CONFIG", "value": self.config(owner, work)}),
             ],
             storage: Some(self.storage),

@@ -96,9 +96,7 @@ impl Objects<'_> {
                 "readinessProbe": {"exec": {"command": ["test", "-s", READY_FILE]}, "periodSeconds": 1},
                 "resources": {"requests": {"cpu": "500m", "memory": "768Mi"}, "limits": {"memory": "1536Mi"}},
             }),
-            env: vec![
-                json!({"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}),
-            ],
+            env: vec![crate::objects::pod::ip_variable()],
             storage: Some(self.storage),
             tls_secret: None,
             restart_policy: "Always",

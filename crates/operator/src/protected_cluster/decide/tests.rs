@@ -492,7 +492,7 @@ fn the_copy_gets_its_own_credentials_and_no_master_key_and_its_lag_is_a_conditio
             "gcs://v/p",
             "--follow",
             "--status-addr",
-            "0.0.0.0:20190",
+            "$(POD_IP):20190",
             "--retention",
             "30d"
         ])
