@@ -157,6 +157,14 @@ class Runner(unittest.TestCase):
         self.assertEqual(total(), (True, "total: 2 passed, 0 failed, 2 absent"))
         self.assertEqual(total("lint", "interop"), (False, "total: 2 passed, 2 failed, 2 absent"))
 
+    def test_the_total_names_the_failed_tests(self) -> None:
+        report = Report("interop")
+        report.results = [Result(Test("a", "b"), "ok"), Result(Test("a", "c"), "FAIL")]
+        report.save_outcomes(self.folder)
+        with contextlib.redirect_stdout(io.StringIO()) as printed:
+            self.assertFalse(print_total(self.folder, ["interop"]))
+        self.assertEqual(printed.getvalue().splitlines()[:2], ["failed: interop a c", "interop: 1 passed, 1 failed, 0 absent"])
+
 
 class Ports(unittest.TestCase):
     def test_another_process_cannot_reserve_a_port_that_was_given_out(self) -> None:

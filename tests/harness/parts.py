@@ -9,7 +9,7 @@ import urllib.parse
 import urllib.request
 
 from harness.ports import free_port
-from harness.workplace import JUICEFS, TARGET, Failure, end, say, wait_until
+from harness.workplace import ANSWER_SECONDS, JUICEFS, TARGET, Failure, end, say, wait_until
 from interop.launchers.pd import RealPd
 
 
@@ -122,7 +122,7 @@ class Sidecar:
         )
 
     def status(self):
-        with urllib.request.urlopen(f"http://{self.status_addr}/status.json", timeout=5) as r:
+        with urllib.request.urlopen(f"http://{self.status_addr}/status.json", timeout=ANSWER_SECONDS) as r:
             return json.load(r)
 
     def wait_running(self):
@@ -244,7 +244,7 @@ class Dav:
             return None
 
     def read(self, path):
-        with urllib.request.urlopen(self.base + path, timeout=30) as answer:
+        with urllib.request.urlopen(self.base + path, timeout=ANSWER_SECONDS) as answer:
             return answer.read()
 
     def must(self, method, path, body=None, to=None):

@@ -45,7 +45,7 @@ class Report:
         return [result for result in self.results if result.outcome == "FAIL"]
 
     def save_outcomes(self, folder: pathlib.Path) -> None:
-        (folder / f"{self.tier}.json").write_text(json.dumps([result.outcome for result in self.results]))
+        (folder / f"{self.tier}.json").write_text(json.dumps([(str(result.test), result.outcome) for result in self.results]))
 
 
 def print_total(folder: pathlib.Path, tiers: Iterable[str], failed_steps: Iterable[str] = ()) -> bool:
@@ -57,7 +57,12 @@ def print_total(folder: pathlib.Path, tiers: Iterable[str], failed_steps: Iterab
         if not path.exists():
             unexplained.add(tier)
             continue
-        of_tier = json.loads(path.read_text())
+        results = json.loads(path.read_text())
+        # CI shows only the last lines, which a long report of a failure fills.
+        for test, outcome in results:
+            if outcome == "FAIL":
+                print(f"failed: {tier} {test}")
+        of_tier = [outcome for _, outcome in results]
         print(counts_line(tier, of_tier))
         outcomes += of_tier
         if "FAIL" in of_tier:

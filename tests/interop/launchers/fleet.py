@@ -8,12 +8,12 @@ import urllib.error
 import urllib.request
 
 from harness.ports import free_port
-from harness.workplace import TARGET, Failure, end, wait_until
+from harness.workplace import ANSWER_SECONDS, TARGET, Failure, end, wait_until
 from interop.launchers.certificates import Plain
 from interop.launchers.pd import RealPd
 
 
-def http(url, method="GET", timeout=5, context=None):
+def http(url, method="GET", timeout=ANSWER_SECONDS, context=None):
     request = urllib.request.Request(url, method=method)
     with urllib.request.urlopen(request, timeout=timeout, context=context) as answer:
         return answer.read().decode()
@@ -180,7 +180,7 @@ class Fleet:
         """A call of PD's etcd through its JSON gateway."""
         url = f"{self.security.scheme}://{self.pd}/v3/{call}"
         request = urllib.request.Request(url, json.dumps(body).encode())
-        with urllib.request.urlopen(request, timeout=5, context=self.security.context) as answer:
+        with urllib.request.urlopen(request, timeout=ANSWER_SECONDS, context=self.security.context) as answer:
             return json.load(answer)
 
     def etcd_keys(self, prefix):

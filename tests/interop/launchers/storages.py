@@ -10,7 +10,7 @@ import urllib.parse
 import urllib.request
 
 from harness.ports import free_port
-from harness.workplace import Failure, wait_until
+from harness.workplace import ANSWER_SECONDS, Failure, wait_until
 from interop.launchers.programs import program
 
 
@@ -51,7 +51,7 @@ class Gcs(StorageServer):
         """From now on, what is deleted from the bucket stays as a version."""
         body, headers = json.dumps({"versioning": {"enabled": True}}).encode(), {"Content-Type": "application/json"}
         url = f"http://{self.addr}/storage/v1/b/{self.BUCKET}"
-        urllib.request.urlopen(urllib.request.Request(url, body, headers, method="PATCH"), timeout=10).close()
+        urllib.request.urlopen(urllib.request.Request(url, body, headers, method="PATCH"), timeout=ANSWER_SECONDS).close()
 
     def url(self, prefix):
         account = self.place.path("account.json")
@@ -127,7 +127,7 @@ class Minio(StorageServer):
         headers = {"X-Amz-Date": now, "X-Amz-Content-Sha256": digest, "Authorization": sign, **dict(more_headers)}
         headers["Content-MD5"] = base64.b64encode(hashlib.md5(body).digest()).decode()
         url = f"http://{self.addr}{path}?{query}"
-        with urllib.request.urlopen(urllib.request.Request(url, body, headers, method=method), timeout=10) as answer:
+        with urllib.request.urlopen(urllib.request.Request(url, body, headers, method=method), timeout=ANSWER_SECONDS) as answer:
             return answer.read().decode()
 
     def keep_deleted(self, kept=True):

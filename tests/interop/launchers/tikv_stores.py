@@ -11,7 +11,7 @@ import urllib.request
 
 from harness.parts import Cluster
 from harness.ports import free_port
-from harness.workplace import Failure, end, wait_until
+from harness.workplace import ANSWER_SECONDS, Failure, end, wait_until
 from interop.launchers.fleet import Fleet, http
 from interop.launchers.pd import RealPd
 
@@ -179,7 +179,7 @@ class TikvFleet(Fleet):
         order.setdefault("region_id", int(region))
         request = urllib.request.Request(f"http://{self.pd}/pd/api/v1/operators", json.dumps(order).encode())
         try:
-            urllib.request.urlopen(request, timeout=5).close()
+            urllib.request.urlopen(request, timeout=ANSWER_SECONDS).close()
             return True
         except urllib.error.HTTPError:
             return False

@@ -12,7 +12,7 @@ import urllib.request
 
 from harness.parts import Cluster, Sidecar
 from harness.txn_client import TxnClient
-from harness.workplace import TARGET, Workplace, end
+from harness.workplace import ANSWER_SECONDS, TARGET, Workplace, end
 from interop.launchers.fleet import Fleet
 from interop.launchers.programs import program
 
@@ -70,7 +70,7 @@ class KilledRestores(unittest.TestCase):
         return fleet
 
     def kill_leader_of_pd(self, fleet):
-        with urllib.request.urlopen(f"http://{fleet.pd_members[0].addr}/pd/api/v1/leader", timeout=20) as answer:
+        with urllib.request.urlopen(f"http://{fleet.pd_members[0].addr}/pd/api/v1/leader", timeout=ANSWER_SECONDS) as answer:
             name = json.load(answer)["name"]
         leader = next(member for member in fleet.pd_members if member.name == name)
         end(leader.process, signal.SIGKILL)

@@ -13,7 +13,7 @@ from harness.import_client import WIRE, apply_request
 from harness.import_client import new as message
 from harness.parts import Cluster
 from harness.txn_client import Mixture, TxnClient, encode_key
-from harness.workplace import TARGET, end, wait_until
+from harness.workplace import ANSWER_SECONDS, TARGET, end, wait_until
 from interop.launchers.br import Br
 from interop.launchers.fleet import regions_of
 from interop.launchers.kms import Kms
@@ -60,7 +60,7 @@ class WithKeys(WithTikv):
         target = TikvCluster(self.place, f"target-{len(self.place.processes)}").start()
         target.restore(self.archive(archive), ts, *flags)
         self.assertEqual(TxnClient(target.pd).checksum(ts), self.client.checksum(ts))
-        with urllib.request.urlopen(f"http://{target.tikv.status}/metrics", timeout=30) as page:
+        with urllib.request.urlopen(f"http://{target.tikv.status}/metrics", timeout=ANSWER_SECONDS) as page:
             self.assertRegex(page.read().decode(), r'tikv_import_rpc_duration_count\{request="download",result="ok"\} [1-9]')
         target.destroy()
 

@@ -14,7 +14,7 @@ import grpc
 from harness.parts import Dav, Volume
 from harness.standby import Standby
 from harness.txn_client import Mixture, Refused, TxnClient
-from harness.workplace import TARGET, end, wait_until
+from harness.workplace import ANSWER_SECONDS, TARGET, end, wait_until
 from interop.launchers.tikv_stores import TikvCluster
 from interop.tikv.against_tikv import WithTikv
 
@@ -161,7 +161,7 @@ class Precautions(WithStandby):
         wait_until("the reload", 180, lambda: self.standby.status()["reloads"] == 1)
 
         ahead = json.dumps({"tso": str(self.client.now() + (300_000 << 18))}).encode()
-        urllib.request.urlopen(f"http://{self.fleet.pd}/pd/api/v1/admin/reset-ts", ahead, timeout=30).close()
+        urllib.request.urlopen(f"http://{self.fleet.pd}/pd/api/v1/admin/reset-ts", ahead, timeout=ANSWER_SECONDS).close()
         self.bank.transfer()
         self.wait_logged()
         report = self.standby.promote("--source-pd", self.fleet.pd)

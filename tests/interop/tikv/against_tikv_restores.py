@@ -13,7 +13,7 @@ import time
 import urllib.request
 
 from harness.txn_client import Refused, TxnClient
-from harness.workplace import TARGET, Workplace, end, wait_until
+from harness.workplace import ANSWER_SECONDS, TARGET, Workplace, end, wait_until
 from interop.launchers.fleet import http
 from interop.launchers.tikv_stores import TikvFleet, version
 from interop.tikv.against_tikv import WithTikv
@@ -101,7 +101,7 @@ class ParallelRestores(WithTikv):
         fleet.start_stores()
         # PD knows how many replicas there are when the first store has come.
         limit = json.dumps({"max-replicas": replicas}).encode()
-        urllib.request.urlopen(f"http://{fleet.pd}/pd/api/v1/config/replicate", limit, timeout=5).close()
+        urllib.request.urlopen(f"http://{fleet.pd}/pd/api/v1/config/replicate", limit, timeout=ANSWER_SECONDS).close()
         self.addCleanup(fleet.stop)
         fleet.settle(replicas)
         return fleet
