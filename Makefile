@@ -2,7 +2,7 @@
 include scripts/env.mk
 SHELL := bash
 
-.PHONY: setup build package test embedded lint demo playground soak bench bench-history bench-volume sim fuzz interop interop-build
+.PHONY: setup build package test embedded lint demo playground soak bench bench-history bench-volume bench-standby sim fuzz interop interop-build
 
 setup:
 	@scripts/setup
@@ -81,6 +81,11 @@ bench-history: build
 # `diff` and `volumes check` of JuiceFS volumes with 100,000 and a million files.
 bench-volume: build
 	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.large_volume 100000 1000000
+
+# Lag, catch-up and promotion of a standby on the tikv-server in TIKV_SERVER; FLAGS=--help lists the options.
+bench-standby: build
+	scripts/interop build pd
+	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.standby $(FLAGS)
 
 # What each path costs against what the machine allows; BENCH=capture-grpc runs what begins so.
 # Seconds per bench: BENCH_SECONDS.

@@ -54,6 +54,15 @@ pub async fn follow(
             () = &mut stop => return Ok(false),
         };
         let Some(seat) = taken else {
+            // This process may have moved its pin while the promotion released it.
+            if options.pins
+                && let Err(failure) = release_pins(standby, source).await
+            {
+                tracing::warn!(
+                    reason = failure.one_line(),
+                    "cannot release the pin in the archive"
+                );
+            }
             return Ok(true);
         };
         tracing::info!("this process follows the archive");

@@ -164,6 +164,18 @@ fn the_advice_for_damage_repairs_the_archive() {
     assert_restores(&cluster, &url, at, &[]);
     tikv_pitr(&["verify", "data", "-s", &url, "--json"]).json();
 
+    // A changed digit leaves the description of a snapshot valid JSON.
+    let mut files = files_below(archive.dir()).into_iter();
+    let head = files
+        .find(|file| file.ends_with(object_name::SNAPSHOT_HEAD))
+        .unwrap();
+    let intact = std::fs::read(&head).unwrap();
+    let mut changed: serde_json::Value = serde_json::from_slice(&intact).unwrap();
+    changed["ts"] = (changed["ts"].as_u64().unwrap() ^ 1).into();
+    std::fs::write(&head, changed.to_string()).unwrap();
+    assert_eq!(repair(&[]).json()["repaired_objects"], 1);
+    assert_eq!(std::fs::read(&head).unwrap(), intact);
+
     // Damage on both sides is reported, and does not spread.
     let (own, other) = (first_of(&archive, "log"), first_of(&second, "log"));
     std::fs::remove_file(&own).unwrap();

@@ -233,15 +233,13 @@ fn a_standby_follows_although_its_followers_are_killed_and_is_promoted_once() {
         .run(&["standby", "promote"])
         .fails_with(11, &["--master-key"]);
     let (at, report) = sites.assert_promoted(&[]);
-    assert!(
-        at >= last && report["nothing_lost"] == false && !sites.pins().contains("standby-"),
-        "{report}"
-    );
+    assert!(at >= last && report["nothing_lost"] == false, "{report}");
     assert!(
         followers
             .into_iter()
             .all(|follower| matches!(follower.exit_code(), Some(0 | 11)))
     );
+    assert!(!sites.pins().contains("standby-"));
     Client::of(&sites.standby).put(b"of a client", b"stays");
     let with_client = sites.standby.scan_digest(Client::of(&sites.standby).now());
     sites.write(7);

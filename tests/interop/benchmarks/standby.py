@@ -1,8 +1,5 @@
-"""Measures a standby on two real tikv-servers: `python -m interop.benchmarks.standby [--tikv-log] MEGABYTES BACKLOG_SECONDS`.
-
-Prints the duration of a promotion and of a full restore at that size and at ten times of it, the lag under load, and how fast a backlog is
-applied.
-"""
+"""Measures a standby on two real tikv-servers: the lag under load, how fast a backlog is applied, and the duration of a promotion and of a
+full restore at two sizes."""
 
 import argparse
 import os
@@ -10,15 +7,16 @@ import pathlib
 import time
 
 from harness.standby import Standby
+from harness.txn_client import TxnClient
 from interop.launchers.tikv_stores import TikvCluster
 from interop.tikv.against_standby import WithStandby
 
 VALUE_BYTES, BATCH_KEYS = 4000, 250
-LAG_SECONDS = 60
+LAG_REPORTS = 3
 
 
 class Bench(WithStandby):
-    written = 0
+    written, pause = 0, 0.0
 
     def write_megabytes(self, count: int) -> None:
         for _ in range(count):
@@ -27,32 +25,36 @@ class Bench(WithStandby):
             self.written += BATCH_KEYS
 
     def write_for(self, seconds: float) -> None:
-        """Transfers, as fast as one client can."""
         until = time.monotonic() + seconds
         while time.monotonic() < until:
             self.bank.transfer()
+            time.sleep(self.pause)
 
     def footprint(self) -> str:
         pages = int(pathlib.Path(f"/proc/{self.standby.follower.pid}/statm").read_text().split()[1])
         return f"follower {pages * os.sysconf('SC_PAGE_SIZE') >> 20} MiB, {len(list(self.target.data.rglob('*.sst')))} SST files"
 
-    def measure_following(self, backlog_seconds: int) -> None:
+    def measure_lag(self, seconds: int) -> None:
         self.standby.follow()
         self.standby.wait_for(self.client.now())
-        lags = []
-        for second in range(LAG_SECONDS):
-            self.write_for(1)
-            lags.append(self.standby.status()["lag_seconds"])
-            if second % 20 == 19:
-                print(f"after {second + 1} s: lag at most {max(lags)} s; {self.footprint()}", flush=True)
+        began = time.monotonic()
+        for report in range(1, LAG_REPORTS + 1):
+            lag, until = 0, seconds * report // LAG_REPORTS
+            while time.monotonic() < began + until:
+                self.write_for(1)
+                lag = max(lag, self.standby.status()["lag_seconds"])
+            print(f"until {until} s, {self.bank.transfers} transfers: lag at most {lag} s; {self.footprint()}", flush=True)
+
+    def measure_backlog(self, backlog_seconds: int) -> None:
         self.standby.kill_follower()
         before = self.bank.transfers
         self.write_for(backlog_seconds)
         end = self.wait_archived()
         began = time.monotonic()
         self.standby.follow()
-        self.standby.wait_for(end)
+        self.standby.wait_for(end, seconds=3600)
         took = time.monotonic() - began
+        assert TxnClient(self.target.pd).checksum(end) == self.client.checksum(end), "the standby differs from the source"
         print(f"backlog of {backlog_seconds} s, {self.bank.transfers - before} transfers: {took:.1f} s, {backlog_seconds / took:.0f} times; {self.footprint()}")
 
     def wait_archived(self) -> int:
@@ -85,13 +87,19 @@ class Bench(WithStandby):
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--tikv-log", action="store_true", help="TiKV writes the log, not a sidecar")
-    parser.add_argument("megabytes", type=int)
-    parser.add_argument("backlog_seconds", type=int)
+    parser.add_argument("--lag", type=int, default=180, metavar="SECONDS", help="how long the lag is watched")
+    parser.add_argument("--backlog", type=int, default=60, metavar="SECONDS", help="how long the source is written without a follower")
+    parser.add_argument("--pause", type=float, default=0, metavar="SECONDS", help="between two transfers")
+    parser.add_argument("--megabytes", type=int, default=20, help="the smaller size; the other is ten times as large. 0 omits the promotions")
     args, bench = parser.parse_args(), Bench()
     bench.setUp()
     try:
         bench.protect(args.tikv_log)
-        bench.measure_following(args.backlog_seconds)
+        bench.pause = args.pause
+        bench.measure_lag(args.lag)
+        bench.measure_backlog(args.backlog)
+        if not args.megabytes:
+            return
         bench.measure_promotion(args.megabytes)
         bench.target = TikvCluster(bench.place, "second").start()
         bench.standby = Standby(bench.place, bench.target, bench.archive("archive"))

@@ -46,9 +46,9 @@ pub(super) async fn repair(repair: &Repair, archive: &Archive) -> Result<(), Fai
             ),
         };
         let files = meta
-            .into_iter()
-            .flat_map(|meta| meta.files)
-            .map(|file| StoredObject::of_snapshot_file(&folder, &file));
+            .iter()
+            .flat_map(|meta| &meta.files)
+            .map(|file| StoredObject::of_snapshot_file(&folder, file));
         let files: Vec<_> = files
             .filter(|file| checked.insert(file.path.clone()))
             .collect();
@@ -62,7 +62,7 @@ pub(super) async fn repair(repair: &Repair, archive: &Archive) -> Result<(), Fai
             .buffer_unordered(transfer.options.concurrency)
             .try_collect::<()>()
             .await?;
-        repair_head(repair, &folder).await?;
+        repair_head(repair, &folder, meta.as_ref()).await?;
         if let Some(damage) = damage {
             repair
                 .replace(damage, |bytes| decode(bytes).is_ok())
@@ -72,12 +72,21 @@ pub(super) async fn repair(repair: &Repair, archive: &Archive) -> Result<(), Fai
     Ok(())
 }
 
-async fn repair_head(repair: &Repair, folder: &str) -> Result<(), Failure> {
+/// The head has no checksum, so it is compared with the list, which has one in the catalog.
+async fn repair_head(
+    repair: &Repair,
+    folder: &str,
+    list: Option<&SnapshotMeta>,
+) -> Result<(), Failure> {
     let (transfer, path) = (&repair.transfer, format!("{folder}{SNAPSHOT_HEAD}"));
-    let is_intact = |bytes: &[u8]| serde_json::from_slice::<Head>(bytes).is_ok();
+    let is_intact = |bytes: &[u8]| {
+        serde_json::from_slice::<Head>(bytes).is_ok_and(|head| {
+            list.is_none_or(|list| (head.cluster_id, head.ts) == (list.cluster_id, list.ts.get()))
+        })
+    };
     let damage = match tolerate(transfer.get(&transfer.to, &path).await)? {
         Ok(bytes) if is_intact(&bytes) => return Ok(()),
-        Ok(_) => Damage::new(&path, "it is not the description of a snapshot"),
+        Ok(_) => Damage::new(&path, "it is not the description of this snapshot"),
         // Snapshots of other tools have none.
         Err(_) if transfer.from.head(&path).await?.is_none() => return Ok(()),
         Err(damage) => damage,

@@ -29,7 +29,7 @@ use crate::state::Promotion;
 use crate::{Source, Standby, follow, upkeep};
 
 /// How long the promotion waits for what it can do without.
-const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(12);
 /// What a promotion is asked for.
 pub struct PromoteOptions {
     /// The archive; `None` if it is lost, so that the standby stays at its position.
