@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pitr_format::Ts;
 use pitr_format::object_name::{LAST_PROOF, LAST_VERIFY_RESTORE};
@@ -12,7 +12,10 @@ use crate::command::tikv_pitr;
 use crate::stores::always_answering;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
-const DAY_MS: u64 = 24 * 3600 * 1000;
+const HOUR_MS: u64 = 3600 * 1000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+/// How long a simulated hour takes while a test waits for a job.
+const SIMULATED_HOUR: Duration = Duration::from_secs(5);
 
 fn serve(cluster: &Cluster, archive: &Storage, flags: &[&str]) -> Sidecar {
     Sidecar::start_with_args(cluster, "", &[&["-s", &archive.url()], flags].concat())
@@ -69,17 +72,32 @@ impl Calendar {
         self.days.push(self.client.now());
         self.delay_ms.fetch_sub(DAY_MS, Ordering::Relaxed);
     }
+
+    /// Lets hours pass until the condition holds. A job that ran before the checkpoint had followed a jump of the clock runs next in an hour.
+    #[track_caller]
+    fn wait_for_job(&self, what: &str, mut holds: impl FnMut() -> bool) {
+        let mut hour_began = Instant::now();
+        wait_until(what, || {
+            let is_done = holds();
+            if !is_done && hour_began.elapsed() >= SIMULATED_HOUR {
+                self.delay_ms.fetch_sub(HOUR_MS, Ordering::Relaxed);
+                hour_began = Instant::now();
+            }
+            is_done
+        });
+    }
 }
 
 #[test]
 fn in_thirty_days_the_archive_stops_growing_and_the_last_seven_can_always_be_restored() {
-    let (mut calendar, archive) = (Calendar::with_days_left(30), Storage::new());
+    // Each of the 33 waits for a job adds at most a day.
+    let (mut calendar, archive) = (Calendar::with_days_left(30 + 33), Storage::new());
     let _serve = serve(&calendar.cluster, &archive, &["--retention", "7d"]);
     wait_until("the first snapshot", || snapshots(&archive).len() == 1);
     for day in 0..30_usize {
         calendar.write_and_pass_a_day();
         let yesterday = calendar.days[day];
-        wait_until("the snapshot of the day, and the retention", || {
+        calendar.wait_for_job("the snapshot of the day, and the retention", || {
             let found = snapshots(&archive);
             found.last() > Some(&yesterday) && found.len() <= 9
         });
@@ -96,12 +114,14 @@ fn in_thirty_days_the_archive_stops_growing_and_the_last_seven_can_always_be_res
     calendar.cluster.wait_checkpoint(calendar.client.now());
     // Before the restores below, which record a result too.
     for (object, result) in [(LAST_PROOF, "proven"), (LAST_VERIFY_RESTORE, "passed")] {
-        wait_until(&format!("a job has recorded {object}"), || {
+        calendar.wait_for_job(&format!("a job has recorded {object}"), || {
             std::fs::read_to_string(archive.dir().join(object))
                 .is_ok_and(|text| text.contains(result))
         });
     }
-    for day in 24..30 {
+    let start = calendar.client.now().earlier(7 * DAY_MS - HOUR_MS / 2);
+    let first_day = calendar.days.iter().position(|at| *at >= start).unwrap();
+    for day in first_day..30 {
         let at = calendar.days[day];
         let target = Cluster::start();
         let restored = target.run(&[
@@ -116,7 +136,7 @@ fn in_thirty_days_the_archive_stops_growing_and_the_last_seven_can_always_be_res
         assert_eq!(target.scan_digest(at), calendar.cluster.scan_digest(at));
     }
     assert_eq!(value_at(&archive, "day", calendar.days[19]), None);
-    wait_until("the log of expired days is gone", || {
+    calendar.wait_for_job("the log of expired days is gone", || {
         log_files(archive.dir()) <= 10
     });
 }

@@ -705,6 +705,12 @@ impl Drop for Sidecar {
         // It has ended already in most tests.
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if std::thread::panicking() {
+            let log = std::fs::read_to_string(self.dir.path().join(LOG)).unwrap_or_default();
+            let lines: Vec<_> = log.lines().collect();
+            let last = &lines[lines.len().saturating_sub(30)..];
+            eprintln!("the end of the sidecar's log:\n{}", last.join("\n"));
+        }
     }
 }
 
