@@ -1,7 +1,7 @@
 //! Which files of a JuiceFS volume could be read as they were at a point in time. The metadata comes from the archive, and the contents
 //! have to be in the bucket still.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
@@ -22,8 +22,9 @@ use crate::model::tree::{Node, Tree, Walk};
 
 /// Folders of the bucket that are listed at a time.
 const LISTED_AT_ONCE: usize = 8;
-/// A batch has one file or block for so many bytes of the memory limit. Each takes about a tenth of that.
-const MEMORY_PER_FILE: u64 = 8 << 10;
+/// A batch has one file or block for so many bytes of the memory limit. Each takes about a third of that. The larger a
+/// batch is, the more of its inodes share a block of the temporary database.
+const MEMORY_PER_FILE: u64 = 2 << 10;
 /// The cache of listings has one object for so many bytes of the memory limit. Each takes about an eighth of that.
 const MEMORY_PER_OBJECT: u64 = 384;
 /// An object is uploaded before the metadata refers to it, but the clock of the bucket is not that of PD.
@@ -136,6 +137,7 @@ impl<'a> Contents<'a> {
         ContentCheck {
             contents: self,
             walk: self.tree.walk(self.top.clone()),
+            unchecked: VecDeque::new(),
             listings: HashMap::new(),
             listed_objects: 0,
         }
@@ -190,6 +192,8 @@ type Findings = HashMap<u64, (State, Vec<HiddenObject>)>;
 pub struct ContentCheck<'a> {
     contents: &'a Contents<'a>,
     walk: Walk<'a>,
+    /// Files that the walk has passed.
+    unchecked: VecDeque<Node>,
     listings: HashMap<String, Rc<Listing>>,
     listed_objects: u64,
 }
@@ -204,27 +208,27 @@ impl ContentCheck<'_> {
             memory,
             ..
         } = self.contents;
+        let limit = memory / MEMORY_PER_FILE;
+        self.read_ahead(limit).await?;
         let block_bytes = u64::from(bucket.setting.layout().block_bytes.max(1));
         let (mut files, mut lengths, mut weight) = (Vec::new(), HashMap::new(), 0);
-        while weight <= memory / MEMORY_PER_FILE
-            && let Some(nodes) = self.walk.next().await?
+        while weight <= limit
+            && let Some(node) = self.unchecked.pop_front()
         {
-            for node in nodes.into_iter().filter(|node| node.kind == Kind::File) {
-                let bytes = node.attributes.map_or(0, |attributes| attributes.length);
-                weight += 1 + bytes / block_bytes;
-                lengths.insert(node.inode, bytes);
-                files.push(CheckedFile {
-                    path: node.path,
-                    inode: node.inode,
-                    bytes,
-                    state: if node.attributes.is_some() {
-                        State::Intact
-                    } else {
-                        State::Lost
-                    },
-                    hidden: Vec::new(),
-                });
-            }
+            let bytes = node.attributes.map_or(0, |attributes| attributes.length);
+            weight += 1 + bytes / block_bytes;
+            lengths.insert(node.inode, bytes);
+            files.push(CheckedFile {
+                path: node.path,
+                inode: node.inode,
+                bytes,
+                state: if node.attributes.is_some() {
+                    State::Intact
+                } else {
+                    State::Lost
+                },
+                hidden: Vec::new(),
+            });
         }
         if files.is_empty() {
             return Ok(None);
@@ -257,6 +261,19 @@ impl ContentCheck<'_> {
             }
         }
         Ok(Some(files))
+    }
+
+    /// Walks on until more than `count` files are waiting, or the tree ends.
+    async fn read_ahead(&mut self, count: u64) -> Result<(), Failure> {
+        let mut files = Vec::new();
+        while (self.unchecked.len() + files.len()) as u64 <= count
+            && let Some(nodes) = self.walk.next_names().await?
+        {
+            files.extend(nodes.into_iter().filter(|node| node.kind == Kind::File));
+        }
+        self.contents.tree.fill_attributes(&mut files).await?;
+        self.unchecked.extend(files);
+        Ok(())
     }
 
     /// Looks for the objects of extents, and returns the inodes that lack some. Each folder is listed once.

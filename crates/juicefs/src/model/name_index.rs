@@ -81,6 +81,7 @@ impl NameIndex {
     }
 }
 
+/// Inodes sort as in the keys of JuiceFS, so that a scan of the volume reads the index in order.
 fn prefix(inode: u64, folder: u64) -> Vec<u8> {
-    [inode.to_be_bytes(), folder.to_be_bytes()].concat()
+    [inode.to_le_bytes(), folder.to_be_bytes()].concat()
 }

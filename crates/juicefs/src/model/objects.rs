@@ -11,6 +11,9 @@ use pitr_volume::slices::{self, Extent, Slice};
 use super::damaged;
 use super::tree::{Tree, into_pair};
 
+/// The attributes and chunks of a file are adjacent. For this many files, the chunks are still cached after the attributes were read.
+const INODES_PER_READ: usize = 1_000;
+
 /// A part of a file that a reader needs.
 #[derive(Clone, Copy, Debug)]
 pub struct NeededExtent {
@@ -43,16 +46,29 @@ impl Tree<'_> {
         files: &HashMap<u64, u64>,
         later: Ts,
     ) -> Result<Vec<NeededExtent>, Failure> {
-        let inodes: Vec<_> = files.keys().copied().collect();
-        let linked = self.at(later).linked(&inodes).await?;
+        let mut inodes: Vec<_> = files.keys().copied().collect();
+        // The order of their keys.
+        inodes.sort_unstable_by_key(|inode| inode.to_le_bytes());
+        let mut needed = Vec::new();
+        for inodes in inodes.chunks(INODES_PER_READ) {
+            self.read_extents(inodes, files, later, &mut needed).await?;
+        }
+        Ok(needed)
+    }
+
+    async fn read_extents(
+        &self,
+        inodes: &[u64],
+        files: &HashMap<u64, u64>,
+        later: Ts,
+        needed: &mut Vec<NeededExtent>,
+    ) -> Result<(), Failure> {
+        let linked = self.at(later).linked(inodes).await?;
         let ranges: Vec<_> = inodes
             .iter()
             .map(|inode| keys::chunk_range(&self.volume, *inode))
             .collect();
-        let (mut scan, mut needed) = (
-            self.data.scan_with_later(&ranges, [self.at, later]),
-            Vec::new(),
-        );
+        let mut scan = self.data.scan_with_later(&ranges, [self.at, later]);
         while let Some(entries) = scan.next().await? {
             for entry in entries {
                 let [then, now] = entry
@@ -74,7 +90,7 @@ impl Tree<'_> {
                 }));
             }
         }
-        Ok(needed)
+        Ok(())
     }
 
     /// Which of these slices a clone uses that is not in the trash.

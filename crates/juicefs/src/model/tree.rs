@@ -116,6 +116,15 @@ impl<'a> Tree<'a> {
         values.zip(inodes).map(parse).collect()
     }
 
+    /// Reads the attributes of nodes. The inodes of a folder are scattered, so many nodes at once take less time each.
+    pub(crate) async fn fill_attributes(&self, nodes: &mut [Node]) -> Result<(), Failure> {
+        let inodes: Vec<_> = nodes.iter().map(|node| node.inode).collect();
+        for (node, attributes) in nodes.iter_mut().zip(self.attributes(&inodes).await?) {
+            node.attributes = attributes;
+        }
+        Ok(())
+    }
+
     /// The folders that have names of an inode, and how many each has.
     pub(super) async fn parents(
         &self,
@@ -210,7 +219,7 @@ impl<'a> Tree<'a> {
             return Ok(0);
         };
         let (mut walk, mut count) = (self.walk(top), 0);
-        while let Some(nodes) = walk.next().await? {
+        while let Some(nodes) = walk.next_names().await? {
             count += nodes.len() as u64;
         }
         Ok(count)
@@ -334,6 +343,15 @@ struct OpenFolder<'a> {
 impl Walk<'_> {
     /// The next nodes, of which there may be none yet; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Vec<Node>>, Failure> {
+        let mut nodes = self.next_names().await?;
+        if let Some(nodes) = &mut nodes {
+            self.tree.fill_attributes(nodes).await?;
+        }
+        Ok(nodes)
+    }
+
+    /// Like [`Walk::next`], but leaves the attributes to [`Tree::fill_attributes`].
+    pub(crate) async fn next_names(&mut self) -> Result<Option<Vec<Node>>, Failure> {
         if let Some(top) = self.top.take() {
             if top.kind == Kind::Folder {
                 self.enter(top.path.clone(), top.inode)?;
@@ -349,16 +367,14 @@ impl Walk<'_> {
                 self.open.pop();
                 continue;
             };
-            let inodes: Vec<_> = names.iter().map(|(_, _, inode)| *inode).collect();
-            let attributes = self.tree.attributes(&inodes).await?;
-            let node = |((name, kind, inode), attributes): ((Vec<u8>, _, _), _)| Node {
+            let node = |(name, kind, inode): (Vec<u8>, _, _)| Node {
                 path: open.path.join(&name),
                 kind,
                 inode,
                 folder: open.listing.folder,
-                attributes,
+                attributes: None,
             };
-            let nodes: Vec<_> = names.into_iter().zip(attributes).map(node).collect();
+            let nodes: Vec<_> = names.into_iter().map(node).collect();
             let folders = nodes.iter().filter(|node| node.kind == Kind::Folder);
             open.folders = folders
                 .map(|node| (node.path.clone(), node.inode))
