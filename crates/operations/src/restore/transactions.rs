@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use crate::cluster::Cluster;
 use crate::failure::{Failure, chain};
 use crate::preflight::tikv_version::has_unsafe_ingest;
+use crate::preflight::tikv_version::table::UNSAFE_INGEST;
 
 /// Limits of one transaction, which is one Raft entry. A larger pair is written alone.
 const TRANSACTION_BYTES: usize = 512 << 10;
@@ -26,8 +27,9 @@ pub async fn are_needed(cluster: &Cluster, versions: Versions) -> Result<bool, F
     let is_unsafe = cluster.tikv_stores().await?.iter().any(has_unsafe_ingest);
     if is_unsafe && versions == Versions::All {
         tracing::warn!(
-            "`--versions all` has to ingest files, which on TiKV 7.5.7 and 8.5.3 to 8.5.7 can damage transactions that other \
-             clients write at the same time; omit it, or stop the clients"
+            "`--versions all` has to ingest files. On TiKV {}, {}; omit the flag, or stop the clients",
+            UNSAFE_INGEST.versions(),
+            UNSAFE_INGEST.what
         );
     }
     Ok(is_unsafe && versions == Versions::Newest)
