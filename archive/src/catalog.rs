@@ -3,21 +3,22 @@
 //! Each generation is stored twice, and readers take the newer of both. So the loss of either object, an older version in its place, or a
 //! listing that lags loses no change. A change is committed by the conditional write of its generation. In a copy, where nothing may be
 //! overwritten, the second object is the [twin](catalog::twin_path) of the generation.
+//!
+//! The updates of one process run one at a time, so they do not depend on the condition. Those of different processes do.
+
+mod generations;
 
 use pitr_env::{Clock, back_off};
-use pitr_format::catalog::{
-    self, CATALOG_DIR, CURRENT, Catalog, CatalogError, GENERATIONS_DIR, generation_of,
-};
+use pitr_format::catalog::{self, CATALOG_DIR, CURRENT, Catalog, CatalogError};
 use pitr_storage::{Storage, StorageError, StorageErrorKind};
 
+use self::generations::{Generations, newest};
 use crate::damage::Damage;
 use crate::fetch::{ATTEMPTS, get};
 use crate::open::ArchiveError;
 
 /// Attempts of a read or a change that other writers get in the way of.
 const CONTENDED_ATTEMPTS: u32 = 16;
-/// Generations that stay. A slow writer could otherwise create one again that was removed, and take that for a commit.
-const RETAINED_GENERATIONS: u64 = 4;
 
 /// The catalog as it was found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,10 +31,14 @@ pub struct StoredCatalog {
 
 /// Reads the catalog in two requests. Fails if its newest generation is known to exist, and neither copy can be read.
 pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<StoredCatalog, ArchiveError> {
+    let generations = Generations::of(storage);
     for _ in 0..CONTENDED_ATTEMPTS {
         // In this order, because writers use the other one.
         let current = read_copy(storage, clock, CURRENT).await?;
-        let listed = list(storage).await?;
+        let intact = current.as_ref().and_then(|current| current.as_ref().ok());
+        let listed = generations
+            .list(intact.map(|catalog| catalog.generation))
+            .await?;
         let newest = newest(&listed);
         let has_twin = newest.is_some_and(|newest| listed.contains(&catalog::twin_path(newest)));
         let failed = match (current, newest) {
@@ -84,6 +89,8 @@ pub async fn update(
     clock: &dyn Clock,
     change: impl Fn(&mut Catalog),
 ) -> Result<Catalog, ArchiveError> {
+    let generations = Generations::of(storage);
+    let _writer = generations.lock(clock).await?;
     for attempt in 0..CONTENDED_ATTEMPTS {
         let stored = read(storage, clock).await?;
         let mut next = stored.catalog.clone();
@@ -101,7 +108,7 @@ pub async fn update(
             }
             written => written?,
         }
-        let listed = list(storage).await?;
+        let listed = generations.list(Some(next.generation)).await?;
         if newest(&listed) > Some(next.generation) {
             continue;
         }
@@ -112,15 +119,7 @@ pub async fn update(
         } else {
             storage.put(CURRENT, bytes.into()).await?;
         }
-        let is_old = |path: &&String| {
-            generation_of(path).is_some_and(|old| old + RETAINED_GENERATIONS <= next.generation)
-        };
-        for old in listed.iter().filter(is_old) {
-            if let Err(error) = storage.delete(old).await {
-                tracing::debug!(%error, "cannot delete an old generation of the catalog");
-                break;
-            }
-        }
+        generations.delete_old(listed, next.generation).await;
         return Ok(next);
     }
     Err(contended(storage, "write").into())
@@ -141,18 +140,6 @@ async fn read_copy(
         Err(error @ CatalogError::Newer) => Err(Damage::new(path, error).into()),
         decoded => Ok(Some(decoded.map_err(|error| Damage::new(path, error)))),
     }
-}
-
-/// The paths of the generations and their twins, ascending.
-async fn list(storage: &dyn Storage) -> Result<Vec<String>, StorageError> {
-    match storage.list(GENERATIONS_DIR).await {
-        Err(error) if error.is_not_found() => Ok(Vec::new()),
-        listed => Ok(listed?.into_iter().map(|object| object.path).collect()),
-    }
-}
-
-fn newest(paths: &[String]) -> Option<u64> {
-    paths.iter().filter_map(|path| generation_of(path)).max()
 }
 
 pub(crate) fn contended(storage: &dyn Storage, action: &'static str) -> StorageError {

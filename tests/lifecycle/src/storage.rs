@@ -49,6 +49,14 @@ pub struct Contents {
     pub unlisted: BTreeSet<String>,
     /// Requests so far.
     pub requests: usize,
+    /// Names that listings have returned so far.
+    pub listed_names: usize,
+    /// A listing cannot start at a name, as on Azure.
+    pub lists_from_start: bool,
+    /// A conditional write replaces an existing object.
+    pub ignores_conditions: bool,
+    /// Deletions are denied.
+    pub denies_deletions: bool,
     /// Other tasks run before each request is answered.
     pub yields: bool,
     /// Where the current process is killed.
@@ -104,7 +112,7 @@ impl Contents {
 /// See the module.
 pub struct ModelStorage {
     name: u64,
-    contents: Mutex<Contents>,
+    contents: Arc<Mutex<Contents>>,
     killed: Notify,
     revived: Notify,
 }
@@ -118,7 +126,7 @@ impl ModelStorage {
     fn with(name: u64, contents: Contents) -> Arc<Self> {
         Arc::new(ModelStorage {
             name,
-            contents: Mutex::new(contents),
+            contents: Arc::new(Mutex::new(contents)),
             killed: Notify::new(),
             revived: Notify::new(),
         })
@@ -127,6 +135,16 @@ impl ModelStorage {
     /// A copy under the same URL, for checks that must leave no trace.
     pub fn fork(&self) -> Arc<Self> {
         Self::with(self.name, self.contents().clone())
+    }
+
+    /// The same objects under another URL, so that its user shares no lock or cache with users of this one.
+    pub fn in_other_process(&self) -> Self {
+        ModelStorage {
+            name: NEXT_VERSION.fetch_add(1, Relaxed),
+            contents: self.contents.clone(),
+            killed: Notify::new(),
+            revived: Notify::new(),
+        }
     }
 
     /// What it holds.
@@ -172,7 +190,7 @@ impl ModelStorage {
         self.receive().await;
         self.survive(true).await;
         let mut contents = self.contents();
-        if is_new && contents.objects.contains_key(path) {
+        if is_new && !contents.ignores_conditions && contents.objects.contains_key(path) {
             return Err(self.error(StorageErrorKind::AlreadyExists, "write", path));
         }
         if !(contents.drops_catalog && path.starts_with(CATALOG_DIR)) {
@@ -248,8 +266,17 @@ impl Storage for ModelStorage {
     }
 
     async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
+        self.list_after(prefix, "", usize::MAX).await
+    }
+
+    async fn list_after(
+        &self,
+        prefix: &str,
+        after: &str,
+        _most: usize,
+    ) -> Result<Vec<ObjectVersion>> {
         self.receive().await;
-        let contents = self.contents();
+        let mut contents = self.contents();
         let objects = contents.objects.range(prefix.to_owned()..);
         let listed = objects
             .take_while(|(path, _)| path.starts_with(prefix))
@@ -261,13 +288,24 @@ impl Storage for ModelStorage {
                 },
                 version: Some(object.version.to_string()),
             });
-        Ok(listed.collect())
+        let mut listed: Vec<_> = listed.collect();
+        let all = listed.len();
+        listed.retain(|listed| listed.object.path.as_str() > after);
+        contents.listed_names += if contents.lists_from_start {
+            all
+        } else {
+            listed.len()
+        };
+        Ok(listed)
     }
 
     async fn delete(&self, path: &str) -> Result<()> {
         self.receive().await;
         self.survive(true).await;
         let mut contents = self.contents();
+        if contents.denies_deletions {
+            return Err(self.error(StorageErrorKind::PermissionDenied, "delete", path));
+        }
         contents.objects.remove(path);
         contents.harmed.remove(path);
         contents.record_state();

@@ -1,5 +1,7 @@
 //! The catalog survives the loss of either copy, loses no concurrent change, and is made for archives that have none.
 
+use std::sync::Arc;
+
 use pitr_archive::catalog::{read, update};
 use pitr_archive::{Archive, Env};
 use pitr_format::Ts;
@@ -95,10 +97,10 @@ async fn concurrent_writers_lose_no_change_and_leave_few_generations() {
     let storage = ModelStorage::new();
     storage.contents().yields = true;
     let writer = |first: u64| {
-        let storage = &storage;
+        let storage = storage.in_other_process();
         async move {
             for number in first..first + 20 {
-                add_hold(storage, number).await;
+                add_hold(&storage, number).await;
             }
         }
     };
@@ -107,6 +109,93 @@ async fn concurrent_writers_lose_no_change_and_leave_few_generations() {
     holds.sort_unstable();
     assert_eq!(holds, Vec::from_iter(0..60));
     assert!(objects_below(&storage, GENERATIONS_DIR) <= 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn writers_of_one_process_lose_no_change_without_conditional_writes() {
+    let storage = ModelStorage::new();
+    storage.contents().yields = true;
+    storage.contents().ignores_conditions = true;
+    futures::future::join_all((0..20).map(|number| add_hold(&storage, number))).await;
+    let mut holds = holds_of(&storage).await;
+    holds.sort_unstable();
+    assert_eq!(holds, Vec::from_iter(0..20));
+}
+
+/// A catalog whose writers were never allowed to delete.
+fn with_old_generations(newest: u64) -> Arc<ModelStorage> {
+    let storage = ModelStorage::new();
+    storage.contents().denies_deletions = true;
+    for generation in 1..=newest {
+        let mut catalog = Catalog::default();
+        catalog.generation += generation;
+        let bytes = catalog.encode();
+        storage.contents().set(&path(generation), bytes.clone());
+        storage.contents().set(CURRENT, bytes);
+    }
+    storage
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_generations_are_not_listed_for_each_read_or_update() {
+    // A second copy has no `current`.
+    for (lists_from_start, has_current) in [(false, true), (true, true), (true, false)] {
+        let storage = with_old_generations(4_990);
+        assert!(holds_of(&storage).await.is_empty());
+        assert!(storage.contents().listed_names < 10);
+        storage.contents().lists_from_start = lists_from_start;
+        add_hold(&storage, 0).await;
+        for number in 1..30 {
+            if !has_current {
+                storage.contents().objects.remove(CURRENT);
+            }
+            storage.contents().listed_names = 0;
+            add_hold(&storage, number).await;
+            let listed = storage.contents().listed_names;
+            assert!(listed < 250, "{listed}");
+        }
+        assert_eq!(holds_of(&storage).await, Vec::from_iter(0..30));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outdated_known_generation_hides_no_change() {
+    for denies_deletions in [true, false] {
+        for changes in [1, 5, 9, 130] {
+            let reader = with_old_generations(191);
+            assert!(holds_of(&reader).await.is_empty());
+            let outdated = reader.contents().objects[CURRENT].bytes.clone();
+            reader.contents().denies_deletions = denies_deletions;
+            let writer = reader.in_other_process();
+            for number in 0..changes {
+                add_hold(&writer, number).await;
+            }
+            reader.contents().set(CURRENT, outdated);
+            assert_eq!(holds_of(&reader).await, Vec::from_iter(0..changes));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_catalog_at_the_same_url_is_found_below_the_known_generation() {
+    let storage = with_old_generations(200);
+    add_hold(&storage, 1).await;
+    storage.contents().objects.clear();
+    add_hold(&storage.in_other_process(), 2).await;
+    storage.contents().objects.remove(CURRENT);
+    assert_eq!(holds_of(&storage).await, [2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_generations_are_deleted_a_few_at_a_time_once_that_is_allowed() {
+    let storage = with_old_generations(200);
+    storage.contents().denies_deletions = false;
+    for number in 0..20 {
+        storage.contents().requests = 0;
+        add_hold(&storage, number).await;
+        assert!(storage.contents().requests < 30);
+    }
+    assert_eq!(objects_below(&storage, GENERATIONS_DIR), 4);
 }
 
 /// An archive as a released version leaves it, with a hold, a gap and snapshots.

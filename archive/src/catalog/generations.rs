@@ -1,0 +1,181 @@
+//! Lists and deletes the generations of a catalog, at a cost that does not grow where old ones cannot be deleted.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use pitr_env::{Clock, within};
+use pitr_format::catalog::{GENERATIONS_DIR, generation_of, path};
+use pitr_storage::{Storage, StorageError};
+
+/// Generations that stay. A slow writer could otherwise create one again that was removed, and take that for a commit.
+const RETAINED: u64 = 4;
+/// A listing starts this many generations before the known one. If they all exist, there is a backlog.
+const WINDOW: u64 = 2 * RETAINED;
+/// Old objects that one update deletes at most.
+const MAX_DELETIONS: usize = 16;
+/// After a failure to reduce a backlog, the next attempt is this many generations later.
+const DELETION_RETRY: u64 = 1_000;
+/// Generations whose names differ only in this many digits are listed together.
+const BLOCK_DIGITS: usize = 2;
+/// How long an update waits for the others of this process.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// By the URI of the storage, because each job of a process opens the archive by itself. Only archives that are in use or have a backlog.
+static ARCHIVES: Mutex<BTreeMap<String, Arc<Shared>>> = Mutex::new(BTreeMap::new());
+
+#[derive(Default)]
+struct Shared {
+    writer: tokio::sync::Mutex<()>,
+    backlog: Mutex<Option<Backlog>>,
+}
+
+/// A hint that old generations accumulate. It only selects the cheapest listing, whose result is checked.
+#[derive(Clone, Copy, Default)]
+struct Backlog {
+    newest: u64,
+    /// The generation from which deletions are attempted again.
+    retry_at: u64,
+}
+
+impl Shared {
+    fn backlog(&self) -> MutexGuard<'_, Option<Backlog>> {
+        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The generations of one archive.
+pub(super) struct Generations<'a> {
+    storage: &'a dyn Storage,
+    shared: Arc<Shared>,
+}
+
+impl<'a> Generations<'a> {
+    pub fn of(storage: &'a dyn Storage) -> Self {
+        let uri = storage.uri();
+        let mut archives = ARCHIVES.lock().unwrap_or_else(PoisonError::into_inner);
+        archives.retain(|_, shared| Arc::strong_count(shared) > 1 || shared.backlog().is_some());
+        let shared = Arc::clone(archives.entry(uri).or_default());
+        Generations { storage, shared }
+    }
+
+    /// Excludes the other writers of this process. On a storage that ignores the condition of a write, two of them could otherwise both
+    /// commit the same generation.
+    pub async fn lock(
+        &self,
+        clock: &dyn Clock,
+    ) -> Result<tokio::sync::MutexGuard<'_, ()>, StorageError> {
+        if let Ok(guard) = self.shared.writer.try_lock() {
+            return Ok(guard);
+        }
+        let locked = within(clock, LOCK_TIMEOUT, self.shared.writer.lock()).await;
+        locked.ok_or_else(|| StorageError {
+            detail: "an earlier update of the catalog is still waiting for the storage".to_owned(),
+            ..super::contended(self.storage, "write")
+        })
+    }
+
+    /// The paths of the newest generations and their twins, ascending. `known` is a generation that has existed.
+    pub async fn list(&self, known: Option<u64>) -> Result<Vec<String>, StorageError> {
+        let cached = self.shared.backlog().map(|backlog| backlog.newest);
+        let known = known.max(cached).unwrap_or_default();
+        let mut listed = Vec::new();
+        if known > WINDOW {
+            if cached.is_some() {
+                listed = self.list_around(known).await?;
+            }
+            if listed.is_empty() {
+                listed = self.list_after(&path(known - WINDOW), usize::MAX).await?;
+            }
+        }
+        if listed.is_empty() {
+            listed = self.list_prefix(GENERATIONS_DIR).await?;
+        }
+        let mut backlog = self.shared.backlog();
+        let before = backlog.unwrap_or_default();
+        *backlog = newest(&listed)
+            .filter(|newest| has_window(&listed, *newest))
+            .map(|newest| Backlog { newest, ..before });
+        Ok(listed)
+    }
+
+    /// Lists by prefix, because Azure cannot start a listing at a name. Empty unless the result shows where the generations end: they
+    /// are deleted oldest first, so none is missing after those that still exist.
+    async fn list_around(&self, known: u64) -> Result<Vec<String>, StorageError> {
+        let [first, last] = [known - WINDOW, known.saturating_add(WINDOW)].map(|generation| {
+            let mut prefix = path(generation);
+            prefix.truncate(prefix.len() - BLOCK_DIGITS);
+            prefix
+        });
+        // In this order, so that a deletion in between is noticed.
+        let mut listed = self.list_prefix(&last).await?;
+        if first != last {
+            listed = [self.list_prefix(&first).await?, listed].concat();
+        }
+        if !has_window(&listed, known) || newest(&listed) > known.checked_add(RETAINED) {
+            listed.clear();
+        }
+        Ok(listed)
+    }
+
+    /// Deletes generations that are too old now that `newest` is committed, oldest first. A failure only leaves objects behind.
+    pub async fn delete_old(&self, listed: Vec<String>, newest: u64) {
+        if self
+            .shared
+            .backlog()
+            .is_some_and(|backlog| newest < backlog.retry_at)
+        {
+            return;
+        }
+        if let Err(error) = self
+            .delete_up_to(listed, newest.saturating_sub(RETAINED))
+            .await
+        {
+            tracing::debug!(%error, "cannot delete an old generation of the catalog");
+            if let Some(backlog) = self.shared.backlog().as_mut() {
+                backlog.retry_at = newest.saturating_add(DELETION_RETRY);
+            }
+        }
+    }
+
+    async fn delete_up_to(&self, mut listed: Vec<String>, last: u64) -> Result<(), StorageError> {
+        // An earlier update has left one behind, so there may be more before the start of the listing.
+        if listed
+            .iter()
+            .filter_map(|path| generation_of(path))
+            .any(|old| old < last)
+        {
+            listed = self.list_after(GENERATIONS_DIR, MAX_DELETIONS).await?;
+        }
+        listed.retain(|path| generation_of(path).is_some_and(|old| old <= last));
+        for old in listed.iter().take(MAX_DELETIONS) {
+            self.storage.delete(old).await?;
+        }
+        Ok(())
+    }
+
+    async fn list_prefix(&self, prefix: &str) -> Result<Vec<String>, StorageError> {
+        match self.storage.list(prefix).await {
+            Err(error) if error.is_not_found() => Ok(Vec::new()),
+            listed => Ok(listed?.into_iter().map(|object| object.path).collect()),
+        }
+    }
+
+    async fn list_after(&self, after: &str, most: usize) -> Result<Vec<String>, StorageError> {
+        let listed = match self.storage.list_after(GENERATIONS_DIR, after, most).await {
+            Err(error) if error.is_not_found() => Vec::new(),
+            listed => listed?,
+        };
+        let paths = listed.into_iter().map(|listed| listed.object.path);
+        Ok(paths.filter(|path| generation_of(path).is_some()).collect())
+    }
+}
+
+pub(super) fn newest(paths: &[String]) -> Option<u64> {
+    paths.iter().filter_map(|path| generation_of(path)).max()
+}
+
+/// Whether the [`WINDOW`] generations up to `last` are all listed.
+fn has_window(listed: &[String], last: u64) -> bool {
+    last >= WINDOW && (0..WINDOW).all(|back| listed.binary_search(&path(last - back)).is_ok())
+}
