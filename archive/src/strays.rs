@@ -31,7 +31,7 @@ pub async fn flush_beyond_checkpoint(archive: &Archive) -> Result<Option<Ts>, St
         let has_records =
             |name: &MetaName| name.generation < Generation::G2 || checkpoint < name.max_ts;
         if let Some(name) = MetaName::parse(&path).ok().filter(has_records) {
-            newest = newest.max(name.flush_ts);
+            newest = newest.max(name.date().unwrap_or_default());
             *flushes.entry(name.store_id).or_default() += 1;
         }
     }

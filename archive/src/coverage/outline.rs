@@ -197,6 +197,15 @@ impl Outline {
         )
     }
 
+    /// The [date](MetaName::date) in its name, or else its newest record.
+    pub fn date(&self) -> Ts {
+        let named = MetaName::parse(&self.path)
+            .ok()
+            .and_then(|name| name.date());
+        let newest = || self.logs.iter().map(|log| Ts::new(log.max_ts)).max();
+        named.or_else(newest).unwrap_or_default()
+    }
+
     pub fn has_records(&self) -> bool {
         !self.logs.is_empty()
     }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use pitr_format::object_name::{META_DIR, MetaName};
+use pitr_format::object_name::META_DIR;
 use pitr_format::seal::{Loss, SealedMeta, UPLOAD_MS, find_run};
 use pitr_format::{EncodedRange, Ts};
 use pitr_storage::StorageError;
@@ -61,7 +61,7 @@ impl SealCheck {
         if losses.is_empty() {
             return;
         }
-        let flush_ts = MetaName::parse(outline.path()).map_or(Ts::ZERO, |name| name.flush_ts);
+        let flush_ts = outline.date();
         let (store, sizes) = outline.files();
         if losses.iter().any(|loss| is_near(loss, store, flush_ts)) {
             self.near_losses.push(NearLoss {
@@ -102,6 +102,8 @@ impl SealCheck {
         let is_needed = |min_ts: Ts, max_ts: Ts| after < max_ts && min_ts <= until;
         let is_open = |loss: &&Loss| after < loss.to && loss.from < until;
         let losses: Vec<_> = seals.losses.iter().filter(is_open).collect();
+        // Undated metas may have been added before older ones.
+        self.near_losses.sort_by_key(|meta| meta.flush_ts);
         let near_losses = self.near_losses.iter().enumerate();
         let near_losses: HashMap<_, _> = near_losses.map(|(at, meta)| (meta.name, at)).collect();
         let mut findings = SealFindings::default();

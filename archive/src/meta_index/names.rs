@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use pitr_format::Ts;
 use pitr_format::chain::ChainLink;
 use pitr_format::meta_index::position;
-use pitr_format::object_name::{META_DIR, META_SUFFIX, MetaName};
+use pitr_format::object_name::{META_DIR, META_SUFFIX, MetaName, UNDATED_PREFIXES};
 use pitr_storage::{ObjectVersion, SharedStorage, StorageError};
 
 /// Names that are asked for at first: as many as a page of a cloud has.
@@ -13,26 +13,45 @@ const FIRST_PAGE: usize = 1000;
 /// Most that are asked for later. A directory looks at all of its files for each page.
 const LARGEST_PAGE: usize = 64_000;
 
-/// The paths of the metas whose names have this ts or a later one, in the order of these.
+/// The [undated](UNDATED_PREFIXES) metas that may be from `since` or later, by name. No listing that starts at a time includes them.
+pub async fn undated_metas(
+    storage: &SharedStorage,
+    since: Ts,
+) -> Result<Vec<ObjectVersion>, StorageError> {
+    let [decimal, hex] = UNDATED_PREFIXES.map(|prefix| format!("{META_DIR}{prefix}"));
+    let (mut listed, hex) =
+        tokio::try_join!(storage.list_versions(&decimal), storage.list_versions(&hex))?;
+    listed.extend(hex);
+    listed.retain(|listed| {
+        MetaName::parse(&listed.object.path)
+            .is_ok_and(|name| name.date().is_none_or(|date| date >= since))
+    });
+    Ok(listed)
+}
+
+/// The paths of the metas with this [date](MetaName::date) or a later one, in that order. Those without a date come first.
 pub(crate) async fn flushed_since(
     storage: &SharedStorage,
     since: Ts,
 ) -> Result<Vec<String>, StorageError> {
     // Names begin with the ts in hex, which has a leading zero; those of TiKV 8.5.2 and older with the decimal one, which has none.
     let decimal = format!("{META_DIR}1");
-    let (newer, older) = tokio::try_join!(
+    let (undated, newer, older) = tokio::try_join!(
+        undated_metas(storage, since),
         Names::between(storage, position(since), Some(decimal.clone())).collect(),
         Names::between(storage, decimal.max(format!("{META_DIR}{since}")), None).collect(),
     )?;
     let paths = newer
         .into_iter()
         .chain(older)
+        .chain(undated)
         .map(|listed| listed.object.path);
     let mut named: Vec<_> = paths
-        .filter_map(|path| Some((MetaName::parse(&path).ok()?.flush_ts, path)))
+        .filter_map(|path| Some((MetaName::parse(&path).ok()?.date(), path)))
         .collect();
-    named.retain(|(flush_ts, _)| *flush_ts >= since);
+    named.retain(|(date, _)| date.is_none_or(|date| date >= since));
     named.sort();
+    named.dedup();
     Ok(named.into_iter().map(|(_, path)| path).collect())
 }
 
@@ -58,6 +77,14 @@ impl<'a> Names<'a> {
             page: VecDeque::new(),
             is_last: false,
         }
+    }
+
+    /// All undated names, and then those from a time on.
+    pub async fn since(storage: &'a SharedStorage, since: Ts) -> Result<Self, StorageError> {
+        Ok(Names {
+            page: undated_metas(storage, Ts::ZERO).await?.into(),
+            ..Names::between(storage, position(since.max(Ts::new(1))), None)
+        })
     }
 
     /// The next one, which stays.

@@ -11,7 +11,7 @@ use pitr_format::object_name::{Generation, META_DIR, META_SUFFIX, MOVED_OUT_DIR,
 use pitr_format::{Ts, meta};
 use pitr_storage::{ObjectInfo, ObjectVersion, StorageError};
 
-use super::names::Names;
+use super::names::{Names, undated_metas};
 use super::{Chosen, choose, list};
 use crate::fetch::{ATTEMPTS, get};
 use crate::open::Archive;
@@ -72,8 +72,8 @@ impl Metas {
             metas.parts.clear();
             listed.sort_by_cached_key(|listed| {
                 let path = &listed.object.path;
-                let name = MetaName::parse(path);
-                (name.map_or(Ts::ZERO, |name| name.flush_ts), path.clone())
+                let name = MetaName::parse(path).ok();
+                (name.and_then(|name| name.date()), path.clone())
             });
         }
         metas.listed = listed.into();
@@ -87,7 +87,13 @@ impl Metas {
         is_sealed: bool,
     ) -> Result<Option<Metas>, StorageError> {
         let mut metas = Metas::open(archive).await;
-        Ok(metas.trust(Ts::ZERO, is_sealed).await?.then_some(metas))
+        if !metas.trust(Ts::ZERO, is_sealed).await? {
+            return Ok(None);
+        }
+        if is_sealed {
+            metas.add_listed(undated_metas(archive.storage(), Ts::ZERO).await?);
+        }
+        Ok(Some(metas))
     }
 
     /// The metas that were flushed at `first` or later. The caller has to find out whether it needs others. `None` if it could not:
@@ -112,7 +118,17 @@ impl Metas {
             };
             metas.listed = listed.into();
         }
+        if is_sealed {
+            metas.add_listed(undated_metas(archive.storage(), first).await?);
+        }
         Ok(Some(metas))
+    }
+
+    fn add_listed(&mut self, mut listed: Vec<ObjectVersion>) {
+        listed.extend(std::mem::take(&mut self.listed));
+        listed.sort();
+        listed.dedup_by(|next, last| next.object.path == last.object.path);
+        self.listed = listed.into();
     }
 
     /// Takes the names from `first` on from the index, and lists only those that it cannot know. Changes nothing, and returns false,
@@ -368,11 +384,8 @@ impl Metas {
         let until = names.end.min(self.trusted.end.clone());
         if from < until {
             let names = Names::between(self.archive.storage(), from, Some(until));
-            let mut listed = names.collect().await?;
-            listed.extend(std::mem::take(&mut self.listed));
-            listed.sort();
-            listed.dedup();
-            self.listed = listed.into();
+            let listed = names.collect().await?;
+            self.add_listed(listed);
         }
         Ok(())
     }

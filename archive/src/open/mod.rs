@@ -21,7 +21,7 @@ use pitr_storage::{SharedStorage, Storage, StorageError};
 
 use crate::damage::Damage;
 use crate::env::Env;
-pub use crate::meta_index::names::Names as MetaNames;
+pub use crate::meta_index::names::{Names as MetaNames, undated_metas};
 pub use claim::StandingClaim;
 pub use info::{ArchiveInfo, Recoverable};
 pub use metas::{MetaContent, MetaObject};

@@ -8,7 +8,7 @@
 pub(crate) mod parts;
 mod tally;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
@@ -16,7 +16,7 @@ use pitr_format::Ts;
 use pitr_format::chain::ChainLink;
 use pitr_format::key::{decode_prefix, prefix_end};
 use pitr_format::meta::{decode_metadata, file_groups};
-use pitr_format::object_name::{META_DIR, MetaName};
+use pitr_format::object_name::{FLAG_EMPTY, META_DIR, MetaName};
 use pitr_format::seal::{self, Loss, PendingFile, Round, SealedMeta, Seals, UPLOAD_MS};
 use pitr_proto::backup::DataFileInfo;
 use pitr_storage::{SharedStorage, StorageError};
@@ -43,6 +43,8 @@ pub struct Sealer {
     storage: SharedStorage,
     env: Env,
     cache: PartCache,
+    /// The newest record of each meta whose name has no date, by [`name_hash`]. Every listing includes these metas, however old they are.
+    dates: HashMap<u64, Ts>,
     /// See [`RECENT_METAS`].
     pub recent_metas: usize,
 }
@@ -54,6 +56,7 @@ impl Sealer {
             storage,
             env,
             cache: PartCache::default(),
+            dates: HashMap::new(),
             recent_metas: RECENT_METAS,
         }
     }
@@ -126,7 +129,15 @@ impl Sealer {
         let mut known: HashSet<_> = self.cache.names_since(storage, clock, seals, since).await?;
         known.extend(seals.recent.iter().map(|meta| name_hash(&meta.name)));
         let mut paths = flushed_since(storage, since).await?;
-        paths.retain(|path| ChainLink::of(path).is_none() && !known.contains(&name_hash(path)));
+        let listed: HashSet<_> = paths.iter().map(|path| name_hash(path)).collect();
+        self.dates.retain(|name, _| listed.contains(name));
+        known.extend(
+            self.dates
+                .iter()
+                .filter(|(_, date)| **date < since)
+                .map(|(name, _)| *name),
+        );
+        paths.retain(|path| needs_seal(path) && !known.contains(&name_hash(path)));
         let mut reads = futures::stream::iter(paths)
             .map(|path| async move {
                 let bytes = read_bytes(storage.as_ref(), clock, &path).await?;
@@ -137,12 +148,25 @@ impl Sealer {
         while let Some(described) = reads.try_next().await? {
             // A damaged meta counts as missing.
             if let Some((meta, store, files)) = described {
+                let name = MetaName::parse(&format!("{META_DIR}{}", meta.name));
+                if name.is_ok_and(|name| name.date().is_none()) {
+                    self.dates.insert(name_hash(&meta.name), meta.max_ts);
+                    if meta.max_ts < since {
+                        continue;
+                    }
+                }
                 metas.push(meta);
                 flushed.entry(store).or_default().extend(files);
             }
         }
         Ok((metas, flushed))
     }
+}
+
+/// A sidecar's meta has its chain, and an empty one has no log file that a store could count.
+fn needs_seal(path: &str) -> bool {
+    let flags = MetaName::parse(path).ok().and_then(|name| name.flags);
+    ChainLink::of(path).is_none() && flags.unwrap_or_default() & FLAG_EMPTY == 0
 }
 
 /// What stands for the path of a meta in large sets.
@@ -152,24 +176,25 @@ pub(crate) fn name_hash(path: &str) -> u64 {
 
 /// The entry of a meta, its store and its log files; `None` if it is damaged.
 fn describe(path: String, bytes: Bytes, now: Ts) -> Option<(SealedMeta, u64, Vec<PendingFile>)> {
-    let flush_ts = MetaName::parse(&path).ok()?.flush_ts;
+    let date = MetaName::parse(&path).ok()?.date();
     let content = MetaObject::of(path.clone(), Ok(bytes.clone()))
         .content
         .ok()?;
     let groups = file_groups(decode_metadata(&bytes).ok()?);
+    let slices = || content.slices.iter().map(|slice| &slice.info);
+    let max_ts = slices().map(|slice| Ts::new(slice.max_ts)).max()?;
     let files = groups.iter().map(|group| PendingFile {
-        flush_ts,
+        flush_ts: date.unwrap_or(max_ts),
         listed: now,
         bytes: group.length,
         is_doubtful: false,
     });
-    let slices = || content.slices.iter().map(|slice| &slice.info);
     let meta = SealedMeta {
         name: path.strip_prefix(META_DIR)?.to_owned(),
         size: bytes.len() as u64,
         checksum: seal::checksum(&bytes),
         min_ts: slices().map(|slice| Ts::new(slice.min_ts)).min()?,
-        max_ts: slices().map(|slice| Ts::new(slice.max_ts)).max()?,
+        max_ts,
         keys: keys_of(slices()).unwrap_or_default(),
         listed: now,
     };

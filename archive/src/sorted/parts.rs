@@ -22,9 +22,12 @@ const CONCURRENT_READS: usize = 16;
 /// Last bytes of a part that are read at once; nearly all indexes are shorter.
 const TAIL: u64 = 128 << 10;
 
-/// The store and the ts of a flush as parts count them. Older names have no store, and belong to store 0.
+/// The store and the ts of a flush as parts count them. Older names have no store, and belong to store 0. An undated meta belongs to no
+/// part, and is always read from the log.
 pub(super) fn flush_of(path: &str) -> Option<(u64, Ts)> {
-    let name = MetaName::parse(path).ok()?;
+    let name = MetaName::parse(path)
+        .ok()
+        .filter(|name| !name.flush_ts.is_zero())?;
     Some((name.store_id.unwrap_or_default(), name.flush_ts))
 }
 
@@ -149,6 +152,22 @@ impl Candidates {
             }
         }
         candidates
+    }
+
+    /// Gives up all parts unless the keys of the storage open them. Release f2dccb1b encrypted a part only for the master key of its sorter,
+    /// and the log has the same records.
+    pub(crate) async fn drop_if_locked(&mut self, storage: &dyn Storage) {
+        let Some(keys) = storage.keys() else { return };
+        for content in &self.contents {
+            if let Content::Known(slices, _) = content
+                && let Some(slice) = slices.first()
+                && let Some(info) = &slice.info.file_encryption_info
+                && let Err(error) = keys.of_slice(&slice.object, info).await
+            {
+                tracing::info!(%error, "the log is read instead of its sorted parts");
+                return self.contents.fill_with(|| Content::Unreadable);
+            }
+        }
     }
 
     async fn read(storage: &dyn Storage, parts: Vec<(SortedPartName, ObjectInfo)>) -> Self {
@@ -286,6 +305,24 @@ async fn read(storage: &dyn Storage, object: &ObjectInfo) -> Content {
             Content::Unreadable
         }
     }
+}
+
+/// The first slice of each intact part. All slices of a part have the same key.
+pub async fn first_slices(storage: &dyn Storage) -> Result<Vec<Slice>, StorageError> {
+    let mut found = Vec::new();
+    for (_, object) in list(storage).await? {
+        match read_slices(storage, &object).await {
+            // Copied, or the whole index would stay in memory with it.
+            Ok((slices, _)) => found.extend(
+                slices
+                    .first()
+                    .and_then(|slice| Slice::decode(&slice.encode())),
+            ),
+            Err(FetchError::Damage(_)) => {}
+            Err(FetchError::Storage(error)) => return Err(error),
+        }
+    }
+    Ok(found)
 }
 
 /// What a part says that it has, and the metas whose records these are.

@@ -8,10 +8,10 @@ use pitr_archive::compacted::CompactedLog;
 use pitr_archive::open::{MetaNames, MetaObject, truncated_to};
 use pitr_archive::stored::StoredObject;
 use pitr_format::chain::{ChainLink, ChainNote};
-use pitr_format::meta_index::position;
 use pitr_format::object_name::{Generation, META_DIR, MetaName};
 use pitr_format::{Ts, meta, seal};
 use pitr_operations::failure::Failure;
+use pitr_storage::{SharedStorage, StorageError};
 
 use crate::destination::Pair;
 use crate::report::MAX_NAMED;
@@ -75,21 +75,24 @@ pub(crate) async fn copy_metas(
     is_full: bool,
 ) -> Result<LogPass, Failure> {
     let copied = pair.copy.info.log_max;
-    let after = match copied.filter(|_| !is_full) {
-        Some(copied) => position(copied.earlier(OVERLAP_MS)),
-        None => META_DIR.to_owned(),
-    };
+    let since = copied
+        .filter(|_| !is_full)
+        .map(|copied| copied.earlier(OVERLAP_MS));
     let clock = transfer.options.env.clock.as_ref();
     let compacted = &CompactedLog::read(transfer.from.as_ref(), clock, |_| false).await?;
     let chains = &Mutex::new(None);
     let names = (
-        MetaNames::between(&transfer.from, after.clone(), None),
-        MetaNames::between(&transfer.to, after, None),
+        names_since(&transfer.from, since).await?,
+        names_since(&transfer.to, since).await?,
     );
     let missing = futures::stream::try_unfold(names, |(mut source, mut copy)| async move {
         while let Some(listed) = source.next().await? {
             let path = listed.object.path;
-            *chains.lock().get_or_insert(false) |= ChainLink::of(&path).is_some();
+            // An undated meta may be from long before a partial pass, when another program wrote the log.
+            if since.is_none() || !MetaName::parse(&path).is_ok_and(|name| name.flush_ts.is_zero())
+            {
+                *chains.lock().get_or_insert(false) |= ChainLink::of(&path).is_some();
+            }
             while copy.peek().await?.is_some_and(|own| own.object.path < path) {
                 copy.next().await?;
             }
@@ -131,6 +134,16 @@ pub(crate) async fn copy_metas(
     }
     pass.is_unchained = *chains.lock() == Some(false);
     Ok(pass)
+}
+
+async fn names_since(
+    storage: &SharedStorage,
+    since: Option<Ts>,
+) -> Result<MetaNames<'_>, StorageError> {
+    match since {
+        Some(since) => MetaNames::since(storage, since).await,
+        None => Ok(MetaNames::between(storage, META_DIR.to_owned(), None)),
+    }
 }
 
 impl LogPass {

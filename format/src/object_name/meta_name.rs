@@ -19,6 +19,10 @@ use crate::{Class, Ts};
 
 /// Suffix of the objects in [`META_DIR`].
 pub const META_SUFFIX: &str = ".meta";
+/// How the names begin that have the time zero, in listing order. They sort before all others, however new they are.
+///
+/// TiKV up to 8.5.2 writes the first form if it has no resolved ts. 8.5.3 and 8.5.4 write the second if PD gives them no timestamp.
+pub const UNDATED_PREFIXES: [&str; 2] = ["0-", "0000000000000000-"];
 /// Flag of [`MetaName::flags`]: no schema (`m…`) slice is referenced.
 pub const FLAG_NO_META_KV: u64 = 1;
 /// Flag of [`MetaName::flags`]: no slice at all is referenced.
@@ -60,7 +64,7 @@ pub enum Generation {
 /// The facts in the name of a `.meta` object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetaName {
-    /// Ts of the flush, rising per store. G0 and G1 carry the smallest resolved ts instead.
+    /// Ts of the flush, rising per store. G0 and G1 carry the smallest resolved ts instead. It can be zero: see [`MetaName::date`].
     pub flush_ts: Ts,
     /// The store; G3 and later.
     pub store_id: Option<u64>,
@@ -139,6 +143,13 @@ impl MetaName {
             _ => decimal(head, tail).ok_or("neither hex fields nor a decimal ts and a UUID"),
         };
         name.map_err(refuse)
+    }
+
+    /// The time of the flush, or that of the newest record if the name is [undated](UNDATED_PREFIXES). `None` if only the content has it.
+    pub fn date(&self) -> Option<Ts> {
+        [self.flush_ts, self.max_ts]
+            .into_iter()
+            .find(|ts| !ts.is_zero())
     }
 
     /// Whether a reader of records with `left <= ts <= right` may leave the object unread: BR's

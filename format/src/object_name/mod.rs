@@ -8,6 +8,7 @@ mod meta_name;
 
 pub use meta_name::{
     FLAG_EMPTY, FLAG_NO_META_KV, Generation, META_SUFFIX, MetaName, ObjectNameError,
+    UNDATED_PREFIXES,
 };
 
 use jiff::Timestamp;

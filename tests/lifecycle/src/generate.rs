@@ -5,7 +5,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::steps::{
     Change, Command, CopyPass, Harm, Reader, Request, RequestedTime, Sealing, Sequence, Setup,
-    Step, Time,
+    Step, Time, UndatedName,
 };
 
 /// One of so many seeds restores into a cluster, which costs as much as many other sequences.
@@ -41,6 +41,14 @@ impl Sequence {
         steps.extend(trouble(rng, last));
         if setup.is_encrypted && rng.random() {
             steps.insert(rng.random_range(0..steps.len()), Step::RotateKey);
+        }
+        if setup.is_encrypted
+            && let Some(flush) = steps
+                .iter_mut()
+                .filter(|step| matches!(step, Step::Flush))
+                .nth(1)
+        {
+            *flush = Step::UseSecondKey;
         }
         if seed.is_multiple_of(3) {
             add_second_copy(rng, &mut steps);
@@ -183,6 +191,7 @@ fn grow(rng: &mut StdRng) -> Step {
         16 => Step::Run(Command::Keep(rng.random_range(0..2), time(rng))),
         17 => Step::FlushSealed([Sealing::Later, Sealing::AfterLoss][rng.random_range(0..2)]),
         18 if rng.random_bool(0.3) => Step::DeleteRange,
+        18 => Step::FlushSealed(Sealing::Undated(UndatedName::Hex)),
         _ => Step::Write(rng.random()),
     }
 }

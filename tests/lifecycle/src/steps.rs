@@ -113,6 +113,17 @@ pub enum Sealing {
     Later,
     /// After its meta was lost.
     AfterLoss,
+    /// Before the checkpoint rises, but the name of its meta has the time zero.
+    Undated(UndatedName),
+}
+
+/// How TiKV names a meta if it has no time for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UndatedName {
+    /// Up to 8.5.2: without the times of the records.
+    Decimal,
+    /// 8.5.3 and 8.5.4.
+    Hex,
 }
 
 /// How a pass of `archive copy` goes.
@@ -197,6 +208,8 @@ pub enum Step {
     RepairFromCopy,
     /// `key add` and `key remove`, unless the archive is not encrypted. The old key is then no longer used for the archive.
     RotateKey,
+    /// `key add`, and a flush with the added key, unless the archive is not encrypted. Later steps use the first key again.
+    UseSecondKey,
     /// A standby follows up to a time, which stands for its delay. If set, the follower is killed after so many keys of a step.
     Follow(Time, Option<u8>),
     /// It is promoted at a time, and an empty cluster becomes the next standby.

@@ -10,7 +10,7 @@ use pitr_format::object_name::{META_DIR, MetaName};
 use pitr_format::seal::{Counters, Round, SEALS_DIR, StoreReading};
 
 use crate::World;
-use crate::steps::Sealing;
+use crate::steps::{Sealing, UndatedName};
 
 /// So few that most sequences have parts, and some merge them.
 const RECENT_METAS: usize = 2;
@@ -48,7 +48,7 @@ impl World {
         let first = (self.now_ms as i64, self.checkpoint, self.tikv.counters);
         let (registration, begin, baseline) = *self.tikv.registration.get_or_insert(first);
         let may_lose = self.tikv.unsealed.is_empty() && !self.is_harmed(SEALS_DIR);
-        let written = self.remove_chain();
+        let written = self.remove_chain(sealing);
         self.tikv.unsealed.extend(written.clone());
         if sealing == Sealing::Later || !self.catch_up().await {
             return;
@@ -104,7 +104,7 @@ impl World {
     }
 
     /// Takes the tags and the note out of the observer's meta, and counts its log files. Returns its path, unless it was empty.
-    fn remove_chain(&mut self) -> Option<String> {
+    fn remove_chain(&mut self, sealing: Sealing) -> Option<String> {
         let mut contents = self.storage.contents();
         let is_chained =
             |path: &&String| path.starts_with(META_DIR) && ChainLink::of(path).is_some();
@@ -117,7 +117,21 @@ impl World {
             self.tikv.counters.files += 1;
             self.tikv.counters.bytes += group.length;
         }
-        let path = MetaName::parse(&chained).unwrap().write();
+        let name = MetaName::parse(&chained).unwrap();
+        let path = match sealing {
+            Sealing::Undated(UndatedName::Decimal) => format!(
+                "{META_DIR}0-{}.meta",
+                uuid::Uuid::from_u64_pair(0, name.flush_ts.get())
+            ),
+            Sealing::Undated(UndatedName::Hex) => {
+                let times = [Ts::ZERO, name.min_begin_ts, name.min_ts, name.max_ts];
+                format!(
+                    "{META_DIR}{}.meta",
+                    times.map(|ts| format!("{:016X}", ts.get())).join("-")
+                )
+            }
+            _ => name.write(),
+        };
         contents.set(&path, encode_metadata(&metadata));
         Some(path)
     }

@@ -82,7 +82,9 @@ pub async fn move_out_or_close(
 /// The metas that may have been written after the archive had reached `begin`: a flush is later than all that was durable before it.
 async fn metas_since(archive: &SharedStorage, begin: Ts) -> Result<Vec<String>, StorageError> {
     let mut paths = meta_paths(archive).await?;
-    paths.retain(|path| MetaName::parse(path).map_or(true, |name| name.flush_ts >= begin));
+    paths.retain(|path| {
+        MetaName::parse(path).map_or(true, |name| name.date().is_none_or(|date| date >= begin))
+    });
     Ok(paths)
 }
 

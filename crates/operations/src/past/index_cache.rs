@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use pitr_archive::coverage::PastLog;
+use pitr_archive::open::undated_metas;
 use pitr_format::Ts;
 use pitr_format::chain::ChainLink;
 use pitr_format::object_name::{META_DIR, MetaName, log_folder};
@@ -27,7 +28,7 @@ use crate::timeline::completeness::Verdict;
 /// Entries for each archive.
 const MAX_ENTRIES: usize = 4;
 /// A newer form has another number.
-const FORM: u32 = 4;
+const FORM: u32 = 5;
 /// Metas, and log objects, whose names are compared if the log proves that it is complete.
 const MAX_COMPARED: usize = 5_000;
 /// What the paths of log objects begin with: their folders are named after days.
@@ -49,12 +50,13 @@ impl IndexCache {
         let (info, storage, until) = (&archive.info, archive.storage(), window.restored);
         let from = window.start.unwrap_or(info.log_min());
         let (first_meta, first_log) = (format!("{META_DIR}{:016X}", from.get()), log_folder(from));
-        let (metas, logs, past_log) = tokio::join!(
+        let (undated, metas, logs, past_log) = tokio::join!(
+            undated_metas(storage, from),
             storage.list_after(META_DIR, &first_meta, MAX_COMPARED),
             storage.list_after(LOG_PREFIX, &first_log, MAX_COMPARED),
             PastLog::of(archive),
         );
-        let (metas, logs, past_log) = (metas?, logs?, past_log?);
+        let (metas, logs, past_log) = ([undated?, metas?].concat(), logs?, past_log?);
         let mut names_all_objects = metas.len().max(logs.len()) < MAX_COMPARED;
         let is_unchained = metas
             .iter()

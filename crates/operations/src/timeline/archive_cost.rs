@@ -265,7 +265,7 @@ impl Written {
         }
         if path.ends_with(META_SUFFIX) {
             let name = MetaName::parse(path);
-            if name.is_ok_and(|name| name.flush_ts > since) {
+            if name.is_ok_and(|name| name.date() > Some(since)) {
                 self.bytes += size;
                 // The checkpoint of the store is written after each flush.
                 self.requests += 2;

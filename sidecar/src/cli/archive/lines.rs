@@ -101,7 +101,7 @@ impl Meta {
         Meta {
             object: object.to_owned(),
             store: content.store_id,
-            flush: name.map(|name| time::show(name.flush_ts)),
+            flush: name.and_then(|name| name.date()).map(time::show),
             earliest: time::show(content.min_ts),
             latest: time::show(content.max_ts),
             slices: content.slices.len() as u64,

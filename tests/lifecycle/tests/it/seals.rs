@@ -1,12 +1,13 @@
 //! The proof of a log that TiKV writes.
 
 use pitr_archive::seals::Sealer;
-use pitr_archive::{Archive, Env, meta_index};
+use pitr_archive::{Archive, Env, Window, meta_index, plan};
+use pitr_copy::{Copier, Options};
 use pitr_format::meta::{decode_metadata, encode_metadata};
 use pitr_format::object_name::{META_DIR, MetaName, checkpoint_path};
 use pitr_format::seal::{Counters, Round, SEALS_DIR, StoreReading};
 use pitr_format::{Ts, checkpoint_ts};
-use pitr_lifecycle::steps::{Command, Reader, Sealing, Time};
+use pitr_lifecycle::steps::{Command, Reader, Sealing, Time, UndatedName};
 use pitr_lifecycle::{Setup, Step, World};
 use pitr_operations::failure::Failure;
 use pitr_operations::timeline::completeness::{CompletenessReport, Verdict, find_gaps};
@@ -84,6 +85,165 @@ fn a_meta_that_is_lost_before_its_seal_is_a_gap_until_it_is_back() {
         assert_eq!(gaps(&world).completeness, Verdict::Proven);
         world.run(&[Step::Write(70), Step::Flush]).unwrap();
         assert_eq!(open(&world).unwrap(), "");
+    }
+}
+
+const UNDATED: [Sealing; 2] = [
+    Sealing::Undated(UndatedName::Decimal),
+    Sealing::Undated(UndatedName::Hex),
+];
+
+#[test]
+fn an_undated_meta_is_sealed_and_restored_and_its_loss_is_reported() {
+    for undated in UNDATED {
+        let mut world = log(&[Sealing::AtOnce, undated, undated, Sealing::AtOnce, undated]);
+        assert_eq!(timeline(&world).archive().catalog().seals.losses, []);
+        assert_eq!(gaps(&world).completeness, Verdict::Proven);
+        assert_eq!(open(&world).unwrap(), "");
+        world
+            .run(&[Step::Read(Reader::Restore, Time::End)])
+            .unwrap();
+        let meta = paths(&world, META_DIR).remove(0);
+        world.storage.contents().harm(&meta, None);
+        assert!(open(&world).unwrap_err().what.contains(&meta));
+    }
+}
+
+#[test]
+fn a_gap_recorded_for_an_overlooked_undated_meta_closes_only_with_the_counted_files() {
+    for undated in UNDATED {
+        // Earlier versions did not list the meta. The same steps give it the same name.
+        let meta = paths(&log(&[Sealing::AtOnce, undated]), META_DIR).remove(0);
+        let mut world = log(&[Sealing::AtOnce]);
+        world.storage.contents().unlisted.insert(meta.clone());
+        world
+            .run(&[Step::Write(65), Step::FlushSealed(undated)])
+            .unwrap();
+        assert_eq!(timeline(&world).archive().catalog().seals.losses.len(), 1);
+        world.storage.contents().unlisted.clear();
+        assert_eq!(gaps(&world).completeness, Verdict::Proven);
+
+        let mut other = decode_metadata(&world.storage.contents().objects[&meta].bytes).unwrap();
+        other.store_id += 1;
+        for wrong in [None, Some(encode_metadata(&other))] {
+            world.storage.contents().harm(&meta, wrong);
+            assert_eq!(gaps(&world).completeness, Verdict::Gaps);
+            world.storage.contents().repair();
+        }
+        world.run(&[Step::Write(66), Step::Flush]).unwrap();
+        assert_eq!(open(&world).unwrap(), "");
+    }
+}
+
+/// A standby plans each step like this.
+#[test]
+fn a_plan_of_the_last_flush_finds_an_undated_meta_without_reading_the_whole_log() {
+    let requests = |last| {
+        let mut world = log(&[Sealing::AtOnce; 9]);
+        let start = Some(world.checkpoint);
+        world
+            .run(&[Step::Write(65), Step::FlushSealed(last)])
+            .unwrap();
+        let window = Window {
+            start,
+            restored: world.checkpoint,
+            ranges: Vec::new(),
+            log_only: true,
+        };
+        let timeline = timeline(&world);
+        world.storage.contents().requests = 0;
+        world
+            .block_on(plan::plan_with_scope(timeline.archive(), &window, None))
+            .unwrap();
+        world.storage.contents().requests
+    };
+    assert_eq!(UNDATED.map(requests), [requests(Sealing::AtOnce); 2]);
+}
+
+#[test]
+fn a_running_copy_includes_undated_metas() {
+    for undated in UNDATED {
+        let (mut world, temp) = (log(&[Sealing::AtOnce]), tempfile::tempdir().unwrap());
+        let options = Options {
+            env: Env::default(),
+            temp_dir: temp.path().to_owned(),
+            concurrency: 2,
+            bytes_per_second: 0,
+        };
+        let copier = Copier::new(world.shared(), world.second_copy.clone(), options);
+        world.block_on(copier.run()).unwrap();
+        world
+            .run(&[Step::Write(65), Step::FlushSealed(undated)])
+            .unwrap();
+        world.block_on(copier.run()).unwrap();
+        let meta = paths(&world, META_DIR).remove(0);
+        assert!(world.second_copy.contents().objects.contains_key(&meta));
+        let copy = world
+            .block_on(Archive::open(world.second_copy.clone(), Env::default()))
+            .unwrap();
+        assert_eq!(copy.info.log_max, Some(world.checkpoint));
+    }
+}
+
+#[test]
+fn truncation_retains_an_undated_meta_until_its_records_are_old() {
+    let truncate = [
+        Step::Run(Command::TruncateUntil(Time::End)),
+        Step::Read(Reader::Restore, Time::End),
+    ];
+    for undated in UNDATED {
+        let mut world = log(&[Sealing::AtOnce]);
+        world
+            .run(&[Step::Snapshot, Step::Write(65), Step::FlushSealed(undated)])
+            .unwrap();
+        let meta = paths(&world, META_DIR).remove(0);
+        world.run(&truncate).unwrap();
+        assert_eq!(paths(&world, META_DIR), std::slice::from_ref(&meta));
+        world
+            .run(&[Step::Snapshot, Step::Write(66), Step::Flush])
+            .unwrap();
+        world.run(&truncate).unwrap();
+        assert!(!paths(&world, META_DIR).contains(&meta));
+    }
+}
+
+#[test]
+fn idle_rounds_read_neither_empty_metas_nor_old_undated_ones_again() {
+    let requests_of_last_round = |sealing, has_empty_meta: bool| {
+        let world = log(&[sealing; 2]);
+        let seals = timeline(&world).archive().catalog().seals.clone();
+        let mut sealer = Sealer::new(world.shared(), Env::default());
+        for hour in 1..=3 {
+            let now = Ts::compose(seals.until.physical_ms() + hour * 3_600_000, 0);
+            if has_empty_meta {
+                let empty = pitr_format::meta::build_metadata(1, now, Vec::new());
+                world.storage.contents().set(
+                    &MetaName::of_flush(now, &empty).write(),
+                    encode_metadata(&empty),
+                );
+            }
+            let stores = vec![StoreReading {
+                store: 1,
+                counters: seals.stores[0].counters,
+                ..StoreReading::default()
+            }];
+            let round = Round {
+                registration: seals.registration,
+                candidate: now,
+                now,
+                stores,
+                ..Round::default()
+            };
+            world.storage.contents().requests = 0;
+            assert_eq!(world.block_on(sealer.seal(&round)).unwrap(), []);
+        }
+        let requests = world.storage.contents().requests;
+        assert_eq!(timeline(&world).archive().catalog().seals.recent, []);
+        requests
+    };
+    let usual = requests_of_last_round(Sealing::AtOnce, false);
+    for undated in UNDATED {
+        assert_eq!(requests_of_last_round(undated, true), usual);
     }
 }
 
