@@ -32,7 +32,7 @@ use super::object_history::{AzureContainer, Connected, GoogleBucket, S3Bucket};
 use super::sendable::{aws_keys, check_url, header_text};
 use super::sts::{Proof, Role, Sts};
 use super::temporary::end_of_sas;
-use super::{CloudLocation, CloudOptions, Secret, profile, regions};
+use super::{CloudLocation, CloudOptions, Secret, object_lock, profile, regions};
 
 type Store = Arc<dyn ObjectStore>;
 
@@ -310,7 +310,7 @@ fn aws_builder(
     }
     // Buckets with object lock refuse writes without a checksum. It is the one that is signed anyway; other servers
     // than Amazon's get it only when asked to, because some take no header that they do not know.
-    if s3.endpoint.is_empty() || s3.object_lock_enabled {
+    if object_lock::is_amazon(s3) || s3.object_lock_enabled {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
     let encryption = [

@@ -37,6 +37,7 @@ mod listing;
 mod network;
 #[cfg(feature = "cloud")]
 mod object_history;
+mod object_lock;
 mod params;
 mod profile;
 #[cfg(feature = "cloud")]
@@ -66,6 +67,7 @@ pub use kms::{Kms, KmsError};
 pub use network::{Network, Proxies};
 #[cfg(feature = "cloud")]
 pub use object_history::{ListedObject, ObjectHistory, Retention, Visibility};
+pub use object_lock::with_write_checksums;
 pub use temporary::TemporaryKeys;
 pub(crate) use url::parse;
 

@@ -7,6 +7,7 @@ use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
 use pitr_format::place::is_same_place;
 use pitr_proto::backup::StorageBackend;
+use pitr_storage::cloud::with_write_checksums;
 use pitr_storage::{Location, SharedStorage};
 
 use super::notes::Note;
@@ -118,6 +119,12 @@ pub async fn find_with_same_keys(
     }))
 }
 
+/// Whether the task was registered with these credentials and options, by this version or an earlier one.
+pub(super) fn has_backend(task: &Task, backend: &StorageBackend) -> bool {
+    task.info.storage.clone().map(with_write_checksums)
+        == Some(with_write_checksums(backend.clone()))
+}
+
 /// What differs in where the log goes and in what it covers.
 fn compare_place(task: &Task, request: &Request, backend: &StorageBackend) -> Option<String> {
     let registered = task.info.storage.as_ref();
@@ -129,7 +136,7 @@ fn compare_place(task: &Task, request: &Request, backend: &StorageBackend) -> Op
         );
         return Some(format!("it writes to {uri}, not to {asked}"));
     }
-    if registered != Some(backend) {
+    if !has_backend(task, backend) {
         return Some("it accesses its storage with different credentials or options".to_owned());
     }
     (task.ranges != request.ranges).then(|| {
@@ -161,4 +168,53 @@ fn compare_end(task: &Task, request: &Request, now: Ts) -> Result<Option<String>
 fn refuse(task: &Task, difference: String) -> Failure {
     let what = format!("task {:?} is already registered: {difference}", task.name);
     Failure::new(Code::TaskExists, what)
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_proto::backup::StreamBackupTaskInfo;
+    use pitr_storage::backend_of_url;
+
+    use super::*;
+    use crate::log::start::Destination;
+
+    #[tokio::test]
+    async fn a_task_on_amazon_gets_checksums_and_one_without_them_still_matches_its_url() {
+        // With a region, opening it sends no request.
+        let url = "s3://bucket/log?region=eu-west-1&access-key=id&secret-access-key=secret";
+        let request = Request {
+            task: "t".to_owned(),
+            storage_url: url.to_owned(),
+            clouds: Default::default(),
+            start: None,
+            end: None,
+            ranges: vec![ranges::everything()],
+            source: Source::Builtin,
+            exceptions: Vec::new(),
+            take_over: false,
+            same_history: false,
+            sends_credentials: false,
+            metadata_urls: Default::default(),
+            keys: Default::default(),
+        };
+        let backend = Destination::open(&request).await.unwrap().backend;
+        let with_checksums = format!("{url}&object-lock-enabled=true");
+        assert_eq!(backend, backend_of_url(&with_checksums).unwrap());
+        let difference = |registered: &str| {
+            let info = StreamBackupTaskInfo {
+                storage: backend_of_url(registered).ok(),
+                ..Default::default()
+            };
+            let task = Task {
+                name: request.task.clone(),
+                info,
+                ranges: request.ranges.clone(),
+                paused: false,
+            };
+            compare_place(&task, &request, &backend)
+        };
+        assert_eq!(difference(url), None);
+        assert_eq!(difference(&with_checksums), None);
+        assert!(difference(&format!("{url}&sse=AES256")).is_some());
+    }
 }

@@ -11,12 +11,12 @@ use pitr_format::Ts;
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
 use pitr_storage::SharedStorage;
 
-use super::already_running;
 use super::notes::Note;
 use super::start::{Request, Started, hold_gc};
+use super::{already_running, require_safe_change};
 use crate::cluster::Cluster;
 use crate::failure::Failure;
-use crate::preflight::{Command, Preflight, storage_rights};
+use crate::preflight::{Command, Preflight, STABLE_TIKV, hazards, storage_rights};
 use crate::source::Source;
 
 /// The task as it will be, if that is all that is asked for.
@@ -46,8 +46,17 @@ pub(super) async fn asked_for(
         ranges: request.ranges.clone(),
         ..task.clone()
     };
-    let is_new = renewed.info != task.info;
-    Ok((is_new && renewed.continues(&task)).then_some((renewed, registered)))
+    let is_unchanged = already_running::has_backend(&task, storage)
+        && renewed.info.security_config == task.info.security_config;
+    if is_unchanged || !renewed.continues(&task) {
+        return Ok(None);
+    }
+    // Whatever `--source` says, a TiKV with its own log backup unloads the old registration and loads the new one.
+    require_safe_change(cluster, &task, &request.exceptions).await?;
+    let key = renewed.info.security_config.as_ref();
+    let safe = hazards::refuse_unsafe_key(cluster, request.source, key).await;
+    Preflight::new(Command::LogStart, request.exceptions.clone()).require(&STABLE_TIKV, safe)?;
+    Ok(Some((renewed, registered)))
 }
 
 /// Gives the task its new credentials, once they were seen to do what the log needs.

@@ -20,25 +20,26 @@ use pitr_proto::backup::{
     CompressionType, StorageBackend, StreamBackupTaskInfo, StreamBackupTaskSecurityConfig,
 };
 use pitr_proto::metapb;
-use pitr_storage::cloud::CloudAccess;
+use pitr_storage::cloud::{CloudAccess, with_write_checksums};
 use pitr_storage::{Location, SharedStorage};
 
 use super::notes::Note;
 use super::status::{holds_keys, note_of_no_keys};
-use super::{already_running, continued_archive, new_archive, new_credentials};
+use super::uncaptured_keys;
+use super::{already_running, continued_archive, new_archive, new_credentials, plaintext};
 use crate::cluster::raw_keys::{self, RawKeys};
 use crate::cluster::reachability;
 use crate::cluster::{Cluster, tidb};
-use crate::cluster::{advancer, gc_holds, scan};
+use crate::cluster::{advancer, gc_holds};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::juicefs::{self, MetadataUrls};
-use crate::preflight::own_log_backup;
 use crate::preflight::{
     CAPTURED_KEYS, Command, Exception, HARMLESS_RAW_KEYS, KEPT_HISTORY, ONE_WRITER_PER_STORE,
     Preflight, STABLE_TIKV, SUPPORTED_TIKV, tikv_version,
 };
-use crate::ranges::{self, RawRange};
+use crate::preflight::{hazards, own_log_backup};
+use crate::ranges::RawRange;
 use crate::restore::last::LastRestore;
 use crate::restore::registration;
 use crate::source::Source;
@@ -130,7 +131,7 @@ impl Destination {
             notes = Note::of_storage(cloud, request.source);
         }
         let storage = request.clouds.open(&place)?;
-        let mut backend = place.to_backend()?;
+        let mut backend = with_write_checksums(place.to_backend()?);
         if request.sends_credentials {
             send_credentials(&request.clouds, &mut backend)?;
         }
@@ -215,6 +216,7 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
                 && catalog::open(storage).await?.catalog().key_ring.is_none()
             {
                 started.notes.push(Note::EncryptedFromNow);
+                plaintext::expect_none_after(cluster, backend, inspection.now).await?;
             }
         }
         Found::Nothing { locked } => {
@@ -222,10 +224,16 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
             let begun =
                 new_archive::begin(cluster, &request, storage, inspection, locked, &mut started);
             probe = Some(begun.await?);
+            if !request.keys.is_empty() {
+                plaintext::expect_none_after(cluster, backend, Ts::ZERO).await?;
+            }
         }
     }
     if !request.keys.is_empty() {
         rotation::enroll(storage, &request.keys).await?;
+        if request.source == Source::Builtin {
+            pitr_encryption::sharing::share_key_files(storage, &request.keys).await?;
+        }
     }
     if let Some(raw_keys) = &started.raw_keys {
         raw_keys::keep(storage, raw_keys).await?;
@@ -279,6 +287,9 @@ pub(super) async fn inspect(
         preflight.require(&HARMLESS_RAW_KEYS, raw_keys.refuse_short())?;
     }
     let mut notes = inspect_source(cluster, request, &stores, now, &mut preflight).await?;
+    let key = request.security_config()?;
+    let safe = hazards::refuse_unsafe_key(cluster, request.source, key.as_ref()).await;
+    preflight.require(&STABLE_TIKV, safe)?;
     notes.extend(destination.notes.iter().cloned());
     notes.extend(
         raw_keys
@@ -348,13 +359,10 @@ async fn inspect_source(
         let notes = own_log_backup::check(cluster, stores, &request.ranges, now, preflight).await?;
         return Ok(notes.into_iter().map(Note::OwnLogBackup).collect());
     }
-    let unproven = ranges::unproven(&request.ranges);
-    if !scan::is_empty(cluster, &unproven, now).await? {
-        let shown: Vec<_> = unproven.iter().map(ranges::show).collect();
-        let what = "there are keys that begin with `r`, whose changes TiKV's change stream loses";
-        let failure = Failure::new(Code::KeysNotCaptured, what).at(shown.join(" "));
-        preflight.require(&CAPTURED_KEYS, Err(failure))?;
-    }
+    preflight.require(
+        &CAPTURED_KEYS,
+        uncaptured_keys::refuse_older_sidecars(cluster, &request.ranges, now).await,
+    )?;
     let alone = own_log_backup::refuse_second_writer(cluster, stores).await;
     preflight.require(&ONE_WRITER_PER_STORE, alone)?;
     Ok(Vec::new())

@@ -40,7 +40,7 @@ use pitr_proto::backup::backup_client::BackupClient;
 use pitr_proto::backup::error::Detail;
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{BackupRequest, BackupResponse, CompressionType, File, StorageBackend};
-use pitr_storage::cloud::CloudAccess;
+use pitr_storage::cloud::{CloudAccess, with_write_checksums};
 use pitr_storage::{Location, ObjectInfo, SharedStorage, StorageErrorKind};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -583,7 +583,7 @@ impl Taking<'_> {
                 .load(Relaxed)
                 .div_ceil(REQUESTS_PER_STORE as u64),
             concurrency: 1,
-            storage_backend: Some(self.request.storage.clone()),
+            storage_backend: Some(with_write_checksums(self.request.storage.clone())),
             compression_type: CompressionType::Zstd as i32,
             cipher_info: self.key.map(DataKey::info),
             ..BackupRequest::default()
