@@ -9,6 +9,7 @@ pub mod pause_key;
 pub mod raw_keys;
 pub mod reachability;
 pub mod scan;
+pub mod store_metrics;
 pub mod task_state;
 pub mod tidb;
 
@@ -24,6 +25,7 @@ use pitr_format::{Class, EncodedRange, Ts};
 use pitr_proto::metapb;
 use tokio::time::timeout;
 
+use self::store_metrics::StoreMetrics;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::time;
@@ -42,6 +44,8 @@ pub struct Cluster {
     pub etcd: Arc<EtcdClient>,
     /// The tasks that are registered there.
     pub tasks: TaskRegistry,
+    /// The metrics of its stores.
+    pub metrics: StoreMetrics,
 }
 
 impl Cluster {
@@ -54,7 +58,13 @@ impl Cluster {
         let pd = PdClient::connect_with(endpoints, options).await?;
         let etcd = EtcdClient::of(&pd)?;
         let tasks = TaskRegistry::new(etcd.clone());
-        Ok(Cluster { pd, etcd, tasks })
+        let metrics = StoreMetrics::new(pd.security().clone());
+        Ok(Cluster {
+            pd,
+            etcd,
+            tasks,
+            metrics,
+        })
     }
 
     /// Whether no member of PD has answered for longer than one that works ever takes. A PD that

@@ -4,12 +4,14 @@
 //! Whatever answers at the address may be anything: time and size are bounded, and what is not the
 //! page that was asked for is a failure.
 
+use std::io::Read;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes, to_bytes};
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::uri::InvalidUri;
 use axum::http::{Request, StatusCode};
+use flate2::bufread::MultiGzDecoder;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use pitr_cluster::net::normalize;
@@ -92,7 +94,9 @@ async fn get_up_to(
     if address.is_empty() {
         return Err("it advertises no status address, or only a local one".to_owned());
     }
-    let request = Request::get(path).body(Body::empty());
+    let request = Request::get(path)
+        .header(ACCEPT_ENCODING, "gzip")
+        .body(Body::empty());
     limited(limit, exchange(largest, security, address, request)).await
 }
 
@@ -120,8 +124,33 @@ async fn exchange(
     if answer.status() != StatusCode::OK {
         return Err(format!("status {}", answer.status()));
     }
+    let encoding = answer
+        .headers()
+        .get(CONTENT_ENCODING)
+        .map(|name| name.as_bytes().to_ascii_lowercase());
     let body = to_bytes(Body::new(answer.into_body()), largest).await;
-    body.map_err(|error| failure::chain(&error))
+    let body = body.map_err(|error| failure::chain(&error))?;
+    match encoding.as_deref() {
+        None | Some(b"" | b"identity") => Ok(body),
+        Some(b"gzip" | b"x-gzip") => gunzip(&body, largest),
+        // Read as text, it would look like a page whose counters are all zero.
+        Some(other) => Err(format!(
+            "the response has the unsupported encoding {}",
+            other.escape_ascii()
+        )),
+    }
+}
+
+fn gunzip(body: &[u8], largest: usize) -> Result<Bytes, String> {
+    let mut page = Vec::new();
+    MultiGzDecoder::new(body)
+        .take(largest as u64 + 1)
+        .read_to_end(&mut page)
+        .map_err(|error| format!("cannot decompress the response: {error}"))?;
+    if page.len() > largest {
+        return Err(format!("the decompressed response exceeds {largest} bytes"));
+    }
+    Ok(page.into())
 }
 
 fn parse<T: DeserializeOwned>(page: &[u8]) -> Result<T, String> {
@@ -178,6 +207,38 @@ mod tests {
         let endless = [b"HTTP/1.1 200 OK\r\n\r\n".to_vec(), vec![b' '; LARGEST + 1]].concat();
         assert!(told(endless).await.is_err());
         assert!(parse::<SidecarStatus>(b"\xFF\xFE").is_err());
+    }
+
+    #[tokio::test]
+    async fn a_compressed_page_must_be_complete_and_within_the_limit() {
+        let gzip = |page: &[u8]| {
+            let mut compressed = Vec::new();
+            flate2::read::GzEncoder::new(page, flate2::Compression::fast())
+                .read_to_end(&mut compressed)
+                .unwrap();
+            compressed
+        };
+        let served = |encoding: &str, body: &[u8]| {
+            let head = format!("HTTP/1.1 200 OK\r\ncontent-encoding: {encoding}\r\n\r\n");
+            told([head.as_bytes(), body].concat())
+        };
+        let mut page = serde_json::to_vec(&SidecarStatus::default()).unwrap();
+        page.resize(LARGEST, b' ');
+        let whole = gzip(&page);
+        assert_eq!(
+            served("GZIP", &whole).await.unwrap(),
+            SidecarStatus::default()
+        );
+        page.push(b' ');
+        for (encoding, body, cause) in [
+            ("gzip", &gzip(&page)[..], "exceeds"),
+            ("gzip", &whole[..whole.len() - 1], "cannot decompress"),
+            ("gzip", &[], "cannot decompress"),
+            ("br", &whole[..], "unsupported encoding br"),
+        ] {
+            let failure = served(encoding, body).await.unwrap_err();
+            assert!(failure.what.contains(cause), "{failure}");
+        }
     }
 
     #[tokio::test]

@@ -18,6 +18,7 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 use crate::cluster::members::{self, StoreStatus};
 use crate::cluster::pages;
+use crate::cluster::store_metrics::of_log_backup;
 use crate::cluster::task_state::{StateOnStore, TaskOnStore};
 use crate::codes::Code;
 use crate::failure::Failure;
@@ -200,13 +201,6 @@ impl OwnLogs {
             (state, _) => state.clone(),
         }
     }
-}
-
-/// The lines that are read later; a page of a TiKV has megabytes.
-fn of_log_backup(page: &[u8]) -> Bytes {
-    let lines = page.split_inclusive(|byte| *byte == b'\n');
-    let wanted = lines.filter(|line| line.starts_with(b"tikv_log_backup"));
-    wanted.collect::<Vec<_>>().concat().into()
 }
 
 fn shown(store: &Store) -> String {

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::stream::{self, StreamExt};
 use pitr_cluster::net::status_address;
 use pitr_cluster::tasks::Task;
 use pitr_coordinator::own_log::{FlushCounts, OwnLog, read_metrics};
 use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
-use pitr_operations::cluster::pages;
+use pitr_operations::cluster::store_metrics;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::preflight::own_log_backup;
@@ -52,6 +52,8 @@ pub(super) struct FlushMonitor {
     open_storage: OpenStorage,
     task: Task,
     polled: Option<Instant>,
+    /// When the last readings had arrived. An older one could have lower counts, which would look like a restart.
+    read_at: Option<Instant>,
     stores: BTreeMap<u64, WatchedStore>,
     probe: Option<(Instant, Result<(), Failure>)>,
 }
@@ -71,6 +73,7 @@ impl FlushMonitor {
             open_storage,
             task,
             polled: None,
+            read_at: None,
             stores: BTreeMap::new(),
             probe: None,
         }
@@ -78,7 +81,7 @@ impl FlushMonitor {
 
     /// Forgets what was seen. A paused task is not flushed.
     pub fn reset(&mut self) {
-        (self.polled, self.probe) = (None, None);
+        (self.polled, self.read_at, self.probe) = (None, None, None);
         self.stores.clear();
     }
 
@@ -91,14 +94,23 @@ impl FlushMonitor {
         let stores = self.cluster.tikv_stores().await?;
         self.stores
             .retain(|id, _| stores.iter().any(|store| store.id == *id));
-        let security = self.cluster.pd.security();
+        let (metrics, after) = (
+            &self.cluster.metrics,
+            self.read_at.unwrap_or_else(Instant::now),
+        );
         let read = |store: Store| async move {
             let address = status_address(&store).await;
-            let page = pages::store_metrics(security, &address).await;
+            let page = metrics.log_backup_after(&address, after).await;
             (store, address, page)
         };
+        let readings: Vec<_> = stream::iter(stores)
+            .map(read)
+            .buffer_unordered(store_metrics::CONCURRENCY)
+            .collect()
+            .await;
+        self.read_at = Some(Instant::now());
         let mut report = FlushReport::default();
-        for (store, address, page) in join_all(stores.into_iter().map(read)).await {
+        for (store, address, page) in readings {
             let Ok(page) = page else {
                 continue;
             };

@@ -16,7 +16,6 @@ use pitr_coordinator::own_log::MetricsPage;
 use pitr_coordinator::{Coordinator, GcDriver, Options, Policy};
 use pitr_operations::Source;
 use pitr_operations::cluster::Cluster;
-use pitr_operations::cluster::pages;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -150,10 +149,10 @@ fn with_jobs(cluster: &Cluster, config: &Config, jobs: JobRunner, others: Beside
 
 /// Reads the metrics of the store at a status address.
 fn metrics_page(cluster: &Cluster) -> MetricsPage {
-    let pd = cluster.pd.clone();
+    let metrics = cluster.metrics.clone();
     Arc::new(move |address| {
-        let pd = pd.clone();
-        Box::pin(async move { pages::store_metrics(pd.security(), &address).await })
+        let metrics = metrics.clone();
+        Box::pin(async move { metrics.read(&address).await })
     })
 }
 

@@ -16,7 +16,7 @@ use pitr_coordinator::leadership::Beside;
 use pitr_coordinator::store_counts::{COUNTERS, Counts, Readings, changes};
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::{Ts, tidb_keys};
-use pitr_operations::cluster::{Cluster, pages, tidb};
+use pitr_operations::cluster::{Cluster, store_metrics, tidb};
 use pitr_operations::failure::Failure;
 use pitr_operations::log::lost_history::{self, REPEATED_SNAPSHOT_INTERVAL, SnapshotDue};
 use pitr_operations::storage::uri_of_task;
@@ -40,7 +40,6 @@ const STORE_INTERVAL: Duration = Duration::from_secs(300);
 const COUNTER_DELAY: Duration = Duration::from_secs(10);
 /// An import explains what was counted only if the reading before is at most that much older than usual.
 const MAX_EXPLAINED: Duration = Duration::from_secs(600);
-const PAGES_AT_ONCE: usize = 8;
 /// The schema of TiDB is read like the counts of a store with this id, which none has.
 const SCHEMA: u64 = 0;
 
@@ -219,14 +218,14 @@ impl Watcher {
             .map(|store| store.id)
             .chain([SCHEMA])
             .collect();
-        let security = self.cluster.pd.security();
+        let metrics = &self.cluster.metrics;
         let read = |store: Store| async move {
-            let page = pages::store_metrics(security, &status_address(&store).await).await;
+            let page = metrics.read(&status_address(&store).await).await;
             Some((store.id, (at.get(), Counts::read(&page.ok()?))))
         };
         let reads = futures::stream::iter(stores)
             .map(read)
-            .buffer_unordered(PAGES_AT_ONCE);
+            .buffer_unordered(store_metrics::CONCURRENCY);
         let mut readings: Vec<_> = reads.collect().await;
         if ranges::overlap(
             &self.task.ranges,
