@@ -8,6 +8,7 @@ use pitr_proto::encryptionpb::FileEncryptionInfo;
 use pitr_proto::encryptionpb::file_encryption_info::Mode;
 use pitr_proto::import_sstpb::ApplyRequest;
 use pitr_storage::SharedKeys;
+use pitr_storage::cloud::CloudAccess;
 use sha2::{Digest, Sha256};
 
 use super::error::ImportError;
@@ -50,14 +51,23 @@ impl CipherKey {
 }
 
 /// The master keys of the last request, so that a restore asks its KMS once.
-#[derive(Default)]
-pub(super) struct MasterKeyCache(Mutex<Option<(StorageId, Vec<MasterKey>, SharedKeys)>>);
+pub(super) struct MasterKeyCache {
+    clouds: CloudAccess,
+    last: Mutex<Option<(StorageId, Vec<MasterKey>, SharedKeys)>>,
+}
 
 impl MasterKeyCache {
+    pub fn new(clouds: CloudAccess) -> Self {
+        MasterKeyCache {
+            clouds,
+            last: Mutex::default(),
+        }
+    }
+
     /// `None` if the request names no master key.
     pub fn get(&self, request: &ApplyRequest, opened: &Opened) -> Option<SharedKeys> {
         let masters: Vec<_> = request.master_keys.iter().map(MasterKey::of).collect();
-        let mut last = self.0.lock();
+        let mut last = self.last.lock();
         if let Some((_, _, keys)) = last
             .as_ref()
             .filter(|(id, known, _)| *id == opened.id && *known == masters)
@@ -66,6 +76,7 @@ impl MasterKeyCache {
         }
         let keys = Keys {
             masters: masters.clone(),
+            clouds: self.clouds.clone(),
             ..Keys::default()
         }
         .open(opened.storage.clone())

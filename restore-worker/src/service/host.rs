@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use pitr_proto::{errorpb, kvrpcpb::Context, metapb};
+use pitr_storage::cloud::CloudAccess;
 
 use super::import_dir::ImportDir;
 use crate::engine::{Engine, EngineError, EngineOp};
@@ -48,6 +49,11 @@ pub trait ImportHost: Send + Sync + 'static {
 
     /// How the engine's SST files are read and written.
     fn tables(&self) -> Tables;
+
+    /// The identity for a storage or a KMS for which a request has no credentials. By default that of the machine, as in TiKV.
+    fn cloud_identity(&self) -> CloudAccess {
+        CloudAccess::default()
+    }
 
     /// A driver asked for import mode or ended it, or it ended by itself. A host that tunes its
     /// engine for many ingests does it here.

@@ -103,13 +103,14 @@ impl<H: ImportHost> ImportService<H> {
         limits: ImportLimits,
         env: Env,
     ) -> Result<Self, ImportDirError> {
+        let clouds = host.cloud_identity();
         Ok(ImportService {
             shared: Arc::new(Shared {
                 host,
                 dir: Arc::new(ImportDir::open(import_dir, Arc::clone(&env.random))?),
                 cache: SliceCache::new(&env, limits.cache_bytes),
-                storages: Storages::new(Arc::clone(&env.clock)),
-                master_keys: Default::default(),
+                storages: Storages::new(Arc::clone(&env.clock), clouds.clone()),
+                master_keys: cipher::MasterKeyCache::new(clouds),
                 speed: SpeedLimits::new(Arc::clone(&env.clock)),
                 mode: Mode::new(Arc::clone(&env.clock)),
                 limits,

@@ -8,7 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pitr_env::Clock;
 use pitr_proto::backup::StorageBackend;
-use pitr_storage::{SharedStorage, open_backend};
+use pitr_storage::cloud::CloudAccess;
+use pitr_storage::{Location, SharedStorage};
 use prost::Message;
 use sha2::{Digest, Sha256};
 
@@ -38,14 +39,19 @@ struct Kept {
 
 pub(super) struct Storages {
     clock: Arc<dyn Clock>,
+    clouds: CloudAccess,
     kept: Mutex<HashMap<(String, StorageId), Kept>>,
 }
 
 impl Storages {
     /// None is open.
-    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(clock: Arc<dyn Clock>, clouds: CloudAccess) -> Self {
         let kept = Mutex::default();
-        Storages { clock, kept }
+        Storages {
+            clock,
+            clouds,
+            kept,
+        }
     }
 
     pub(super) fn open(
@@ -61,7 +67,11 @@ impl Storages {
             }
         };
         let id: StorageId = Sha256::digest(backend.encode_to_vec()).into();
-        let open = || open_backend(backend).map_err(|e| ImportError::Storage(e.to_string()));
+        let open = || {
+            Location::from_backend(backend)
+                .and_then(|place| self.clouds.open(&place))
+                .map_err(|e| ImportError::Storage(e.to_string()))
+        };
         if cache_id.is_empty() {
             return open().map(|storage| Opened { storage, id });
         }
@@ -111,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_client_is_shared_only_by_those_with_the_same_id_and_the_same_backend() {
-        let storages = Storages::new(Arc::new(SystemClock::new()));
+        let storages = Storages::new(Arc::new(SystemClock::new()), CloudAccess::default());
         let open = |path: &str, id: &str| storages.open(Some(&local(path)), id).unwrap();
         let (a, again) = (open("/a", "x"), open("/a", "x"));
         assert!(Arc::ptr_eq(&a.storage, &again.storage));
@@ -126,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_request_without_a_storage_is_refused() {
-        let storages = Storages::new(Arc::new(SystemClock::new()));
+        let storages = Storages::new(Arc::new(SystemClock::new()), CloudAccess::default());
         for backend in [None, Some(StorageBackend { backend: None })] {
             let error = storages.open(backend.as_ref(), "x").err().unwrap();
             assert!(error.to_string().contains("no storage backend"), "{error}");

@@ -20,7 +20,7 @@ use pitr_proto::kvrpcpb::{KeyError, LockInfo};
 use pitr_proto::metapb::Region;
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
 use pitr_restore_worker::sst::{SstError, SstWriter};
-use pitr_storage::{CloudOptions, Location, SharedStorage};
+use pitr_storage::{Location, SharedStorage};
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc::{self, Sender};
 use tokio_stream::wrappers::ReceiverStream;
@@ -28,7 +28,7 @@ use tonic::{Request, Response, Status};
 
 use crate::pd::clock::Clock;
 use crate::store::Store;
-use crate::store::snapshot_scan::{ScanError, Version, scan};
+use crate::store::snapshot_scan::{ScanError, Version, count_changed, scan};
 
 /// Keys and values of the files of one slice: small, so that tests see regions of several.
 const SLICE: u64 = 4 << 20;
@@ -68,6 +68,10 @@ struct Gone;
 
 impl BackupService {
     async fn run(self, request: &BackupRequest, answers: &Answers) {
+        if request.start_version != 0 {
+            let _ = self.incremental(request, answers).await;
+            return;
+        }
         let storage = match open(request.storage_backend.as_ref()) {
             Ok(storage) => storage,
             Err(msg) => {
@@ -94,6 +98,59 @@ impl BackupService {
                 return;
             }
         }
+    }
+
+    /// An incremental backup, as far as polling uses it: of sub-ranges, and without writing files.
+    async fn incremental(&self, request: &BackupRequest, answers: &Answers) -> Result<(), Gone> {
+        let backend = request
+            .storage_backend
+            .as_ref()
+            .and_then(|storage| storage.backend.as_ref());
+        if !matches!(backend, Some(Backend::Noop(_))) || request.sub_ranges.is_empty() {
+            let unsupported = "the playground supports incremental backups only of sub-ranges, to the noop storage";
+            return tell(answers, failed(unsupported.to_owned())).await;
+        }
+        let (after, until) = (Ts::new(request.start_version), Ts::new(request.end_version));
+        let asked: Vec<_> = request
+            .sub_ranges
+            .iter()
+            .map(|range| (range.start_key.clone(), range.end_key.clone()))
+            .collect();
+        let (regions, mut parts) = (self.store.regions(), Vec::new());
+        for range in EncodedRange::of_user_keys(&asked) {
+            for region in regions.overlapping(&range) {
+                if self.store.leads(region.id).is_ok() {
+                    parts.extend(range.intersect(&EncodedRange::new(
+                        region.start_key.clone(),
+                        region.end_key.clone(),
+                    )));
+                }
+            }
+        }
+        for part in parts {
+            let (start_key, end_key) = part.user_keys().unwrap_or_default();
+            let store = self.store.clone();
+            let counting = move || count_changed(&store, &part, after, until);
+            let answer = match tokio::task::spawn_blocking(counting).await {
+                Ok(Ok(total_kvs)) => {
+                    let file = (total_kvs > 0).then(|| File {
+                        total_kvs,
+                        ..File::default()
+                    });
+                    BackupResponse {
+                        start_key,
+                        end_key,
+                        files: file.into_iter().collect(),
+                        ..BackupResponse::default()
+                    }
+                }
+                Ok(Err(ScanError::Locked(lock))) => locked(*lock),
+                Ok(Err(ScanError::Other(msg))) => failed(msg),
+                Err(error) => failed(error.to_string()),
+            };
+            tell(answers, answer).await?;
+        }
+        Ok(())
     }
 
     /// The slices of one region; an error in one of them ends it.
@@ -227,8 +284,8 @@ fn open(backend: Option<&StorageBackend>) -> Result<SharedStorage, String> {
             "Io(Os { code: 2, kind: NotFound, message: \"No such file or directory\" })".to_owned(),
         );
     }
-    let opened =
-        Location::from_backend(backend).and_then(|place| place.open(&CloudOptions::default()));
+    let opened = Location::from_backend(backend)
+        .and_then(|place| crate::cloud_identity::none().open(&place));
     opened.map_err(|error| error.to_string())
 }
 

@@ -16,6 +16,7 @@ use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::engine::{EngineError, EngineOp};
 use pitr_restore_worker::service::{ImportDir, ImportHost, RegionError, Replica, WriteFailure};
 use pitr_restore_worker::sst::Tables;
+use pitr_storage::cloud::CloudAccess;
 
 use crate::store::Store;
 use crate::store::change::Modify;
@@ -56,6 +57,10 @@ impl ImportHost for StoreImport {
 
     fn store_id(&self) -> u64 {
         self.store.store_id()
+    }
+
+    fn cloud_identity(&self) -> CloudAccess {
+        crate::cloud_identity::none()
     }
 
     fn engine(&self) -> Arc<RocksEngine> {

@@ -8,6 +8,7 @@ mod backup;
 mod beginning;
 pub mod cdc;
 pub mod certificates;
+mod cloud_identity;
 mod config;
 mod coordinator;
 mod import_host;

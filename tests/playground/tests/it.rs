@@ -8,6 +8,7 @@ mod it {
     mod bank;
     mod batch_commands;
     mod change_data_transcript;
+    mod cloud_identity;
     mod cluster;
     mod etcd_rules;
     mod feed;
