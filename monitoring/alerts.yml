@@ -265,6 +265,23 @@ groups:
             No tikv-pitr process{{ with $labels.cluster_id }} of cluster {{ . }}{{ end }} responds, so the cluster is probably not
             backed up. Check that `serve` is running and that Prometheus scrapes the right addresses.
           runbook_url: docs/alerts.md#tikvpitrnobody
+      - alert: TikvPitrUnsafeVersion
+        expr: max by (job, task) (tikv_pitr_version_hazards) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            Task {{ $labels.task }} can crash a store or write plaintext on this TiKV version. Run `tikv-pitr status -u PD:2379`
+            before you pause or stop it.
+          runbook_url: docs/alerts.md#tikvpitrunsafeversion
+      - alert: TikvPitrPlaintext
+        expr: max by (job, task) (tikv_pitr_plaintext_written) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            Plaintext was written to the encrypted archive of task {{ $labels.task }}. Run `tikv-pitr status -u PD:2379` for the
+            file and the cause.
+          runbook_url: docs/alerts.md#tikvpitrplaintext
       - alert: TikvPitrGcStuck
         expr: max by (job) (tikv_pitr_gc_driver_stuck) == 1
         for: 1h

@@ -30,7 +30,7 @@ SECTIONS = {
             "tikv_pitr_upkeep_failures", "gauge", "attempts", ("task", "work"),
             "consecutive failures of a background job: `index` (indexing metadata files), `snapshots` (creating snapshots from the archive, "
             "`base-make-after`), `sorting` (`log-sorting.enable`), `retention` (deleting data outside the retention period), `verification` (test "
-            "restores)",
+            "restores), `plaintext` (checking that new flushes are encrypted), `key_ring` (letting every master key open the log)",
         ),
         Metric(
             "tikv_pitr_copy_lag_seconds", "gauge", "seconds", ("copy",),
@@ -66,6 +66,11 @@ SECTIONS = {
             "missing or damaged parts of the archive that are not needed to restore the latest state: gaps before the latest snapshot, and damaged "
             "snapshots",
         ),
+        Metric(
+            "tikv_pitr_version_hazards", "gauge", "limitations", ("task",),
+            "[limitations](tikv-versions.md) of the stores' versions by which the task can crash a store or write plaintext",
+        ),
+        Metric("tikv_pitr_plaintext_written", "gauge", "0 or 1", ("task",), "1 if plaintext was written to the encrypted archive in the last day"),
         Metric("tikv_log_backup_task_status", "gauge", "state", ("task",), "0 running, 1 paused, 2 error"),
         Metric("tikv_log_backup_store_checkpoint_ts", "gauge", "TSO", ("task",), "the global checkpoint"),
         Metric(

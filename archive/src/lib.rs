@@ -41,6 +41,7 @@ pub mod merge;
 pub mod meta_index;
 pub mod migrations;
 pub mod open;
+pub mod plaintext;
 pub mod plan;
 pub mod records;
 pub mod scratch;

@@ -18,6 +18,7 @@ use crate::damage::Damage;
 use crate::fetch::{FetchError, fetch, open_slice};
 use crate::meta_index::compare::Copies;
 use crate::open::{Archive, MetaWalk};
+use crate::plaintext;
 use crate::plan::{Read, ReadLimits, Slice, coalesce};
 use crate::sorted::parts;
 
@@ -126,11 +127,13 @@ pub async fn verify(
             ..VerifyReport::default()
         },
     };
+    let mut newest_plaintext = None;
     let mut running = FuturesUnordered::new();
     loop {
         while running.len() < options.fetches.max(1)
             && let Some(read) = check.next_read().await?
         {
+            newest_plaintext = newest_plaintext.max(plaintext::newest(&read.slices));
             running.push(check_read(archive, read, options));
         }
         match running.try_next().await? {
@@ -139,6 +142,13 @@ pub async fn verify(
         }
     }
     drop(running);
+    if let Some(file) = newest_plaintext.filter(|_| archive.catalog().key_ring.is_some()) {
+        check.report.warnings.push(format!(
+            "the archive is encrypted, but its log contains plaintext up to TSO {}, most recently in {}. Unless encryption was \
+             enabled after that, a writer ignored the key: run `tikv-pitr check -u PD:2379`",
+            file.max_ts, file.object
+        ));
+    }
     let lists = lists.into_iter().map(|(damage, _)| damage);
     check.report.problems.extend(lists);
     check_tables(archive, tables, options, &mut check.report).await?;

@@ -88,6 +88,8 @@ mod pd_servers;
 mod phantoms;
 #[path = "../../tests/harness/ports.rs"]
 mod ports;
+#[path = "it/r_keys.rs"]
+mod r_keys;
 #[path = "it/raw_keys.rs"]
 mod raw_keys;
 #[path = "it/reader_hazards.rs"]
@@ -172,6 +174,8 @@ mod unlogged_changes;
 mod unmounted;
 #[path = "it/unread_log.rs"]
 mod unread_log;
+#[path = "it/unsafe_keys.rs"]
+mod unsafe_keys;
 #[path = "it/verifications.rs"]
 mod verifications;
 #[path = "it/views.rs"]

@@ -52,6 +52,9 @@ pub trait TaskRecovery: Send + Sync {
     /// Reads from the value of a pause key why the task is paused.
     fn pause_cause(&self, value: &[u8]) -> PauseCause;
 
+    /// Fails, with the reason, if a store could abort when it unloads the task, or loads it without its archive.
+    fn check_safe_change<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, Result<(), String>>;
+
     /// Returns whether the archive of the task can be written now.
     fn is_archive_writable<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, bool>;
 

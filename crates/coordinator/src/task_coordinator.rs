@@ -102,6 +102,8 @@ pub(crate) struct TaskCoordinator {
     retry: Option<Retry>,
     /// Why the log could not continue after lost history when that was tried last.
     skip_trouble: String,
+    /// When a pause was last found to be unsafe.
+    pause_refused_at: Option<Instant>,
     /// Why the checkpoint must not rise now; empty if it may.
     hold: watch::Receiver<String>,
     /// Where the stores write the log themselves.
@@ -180,6 +182,7 @@ impl TaskCoordinator {
             heard: mpsc::channel(QUEUE),
             retry: None,
             skip_trouble: String::new(),
+            pause_refused_at: None,
             hold: held,
             witness,
             is_poll_outdated: false,
@@ -574,8 +577,10 @@ impl TaskCoordinator {
         if !is_allowed {
             return;
         }
-        if cause == PauseCause::Lag && !shared.recovery.is_archive_writable(&self.task).await {
-            // It would only hold GC again.
+        // Without its archive, the task would only hold GC again, or abort the stores.
+        let needs_archive = cause == PauseCause::Lag
+            || shared.recovery.check_safe_change(&self.task).await.is_err();
+        if needs_archive && !shared.recovery.is_archive_writable(&self.task).await {
             return self.checkpoint.resume_attempted();
         }
         if !self.is_history_there(true).await {
@@ -670,10 +675,28 @@ impl TaskCoordinator {
     }
 
     async fn pause(&mut self, seconds: u64) {
+        const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+        if self
+            .pause_refused_at
+            .is_some_and(|at| at.elapsed() < RECHECK_INTERVAL)
+        {
+            return;
+        }
         if self.refresh_checkpoint().await.is_ok_and(|risen| risen) {
             return;
         }
         let task = &self.task.name;
+        if let Err(reason) = self.shared.recovery.check_safe_change(&self.task).await {
+            // The coordinator releases GC at the limit whether or not the task is paused.
+            tracing::error!(
+                task,
+                seconds,
+                reason,
+                "the task is over its lag limit, but is not paused"
+            );
+            self.pause_refused_at = Some(Instant::now());
+            return;
+        }
         let why = format!("{LAG_MESSAGE}{seconds} s, the limit is reached");
         let value = self.shared.recovery.pause_value(&why);
         match self.shared.tasks.pause(task, value).await {

@@ -56,6 +56,8 @@ pub struct Metrics {
     monthly_requests: IntGaugeVec,
     sorted_log: IntCounter,
     archive_losses: IntGaugeVec,
+    version_hazards: IntGaugeVec,
+    plaintext_written: IntGaugeVec,
     coordinator: CoordinatorMetrics,
     certificate: Option<CertificateMetrics>,
 }
@@ -201,6 +203,16 @@ impl Metrics {
             "Missing or damaged parts of the archive of a task that are not needed to restore its latest state.",
             &["task"],
         )?;
+        let version_hazards = gauges(
+            "tikv_pitr_version_hazards",
+            "Limitations of the stores' versions by which a task can crash a store or write plaintext.",
+            &["task"],
+        )?;
+        let plaintext_written = gauges(
+            "tikv_pitr_plaintext_written",
+            "1 if plaintext was written to the encrypted archive of a task in the last day.",
+            &["task"],
+        )?;
         let observer = pitr_observer::Metrics::new(&registry)?;
         for code in [GAP_CODE, FORK_CODE] {
             observer.fatal_errors.with_label_values(&[code]);
@@ -240,6 +252,8 @@ impl Metrics {
             monthly_requests,
             sorted_log,
             archive_losses,
+            version_hazards,
+            plaintext_written,
             tasks,
             ends,
             regions,
@@ -442,6 +456,22 @@ impl Metrics {
         }
     }
 
+    /// The series of a task in `tikv_pitr_version_hazards`.
+    pub fn version_hazards(&self, task: &str) -> TaskGauge {
+        TaskGauge {
+            gauges: self.version_hazards.clone(),
+            task: task.to_owned(),
+        }
+    }
+
+    /// The series of a task in `tikv_pitr_plaintext_written`.
+    pub fn plaintext_written(&self, task: &str) -> TaskGauge {
+        TaskGauge {
+            gauges: self.plaintext_written.clone(),
+            task: task.to_owned(),
+        }
+    }
+
     /// Shows the coordinator, as far as it is this process.
     pub fn show_coordinator(&self, status: &CoordinatorStatus) {
         self.coordinator.show(status);
@@ -564,6 +594,10 @@ pub enum Upkeep {
     Retention,
     /// Test restores.
     Verification,
+    /// The wrapping keys in the key ring.
+    KeyRing,
+    /// The search for plaintext in an encrypted archive.
+    Plaintext,
 }
 
 impl Upkeep {
@@ -574,7 +608,28 @@ impl Upkeep {
             Upkeep::Sorting => "sorting",
             Upkeep::Retention => "retention",
             Upkeep::Verification => "verification",
+            Upkeep::KeyRing => "key_ring",
+            Upkeep::Plaintext => "plaintext",
         }
+    }
+}
+
+/// A series that exists from its first value until it is dropped, so that a former coordinator reports nothing outdated.
+pub struct TaskGauge {
+    gauges: IntGaugeVec,
+    task: String,
+}
+
+impl TaskGauge {
+    /// Sets the value.
+    pub fn set(&self, value: i64) {
+        self.gauges.with_label_values(&[&self.task]).set(value);
+    }
+}
+
+impl Drop for TaskGauge {
+    fn drop(&mut self) {
+        forget(&self.gauges, &self.task);
     }
 }
 

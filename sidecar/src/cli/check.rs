@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use pitr_cluster::tls::Security;
+use pitr_operations::Source;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::preflight::report::{Report, Verdict};
-use pitr_operations::status::check::{self, Request};
+use pitr_operations::status::check::{self, ConfiguredKey, Request};
 use pitr_storage::Location;
 
 use super::Outcome;
@@ -44,6 +45,7 @@ pub async fn run(args: Args) -> Outcome {
         security: args.pd.security()?,
         storage: args.storage.as_deref().map(Location::parse).transpose()?,
         clouds: environment(),
+        key: None,
     };
     let mut seen = Report::default();
     if let Some(file) = &args.config {
@@ -53,6 +55,10 @@ pub async fn run(args: Args) -> Outcome {
                 request.clouds = environment_of(&config.storage);
                 if let (None, Some(url)) = (&request.storage, &config.storage.url) {
                     request.storage = Some(Location::parse(url.with_credentials())?);
+                }
+                match configured_key(&config) {
+                    Ok(key) => request.key = key,
+                    Err(failure) => seen.failed("encryption", &failure),
                 }
                 if !args.pd.is_given() {
                     (request.endpoints, request.security) = (config.pd_endpoints, security);
@@ -67,6 +73,19 @@ pub async fn run(args: Args) -> Outcome {
         return Ok(of_nagios(&report));
     }
     report.judge().map(|()| Exit::Ok)
+}
+
+fn configured_key(config: &Config) -> Result<Option<ConfiguredKey>, Failure> {
+    if config.storage.url.is_none() {
+        return Ok(None);
+    }
+    let keys = config.encryption.load(environment_of(&config.storage))?;
+    let registered = keys.security_config(config.source == Source::Builtin)?;
+    Ok(registered.map(|key| ConfiguredKey {
+        config: key,
+        source: config.source,
+        allow_unsafe_version: config.allow_unsafe_version,
+    }))
 }
 
 fn read(file: &Path) -> Result<(Config, Security), Failure> {

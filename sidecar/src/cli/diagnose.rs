@@ -52,6 +52,7 @@ pub async fn run(args: Args) -> Outcome {
         security: args.pd.security()?,
         storage: None,
         clouds: environment(),
+        key: None,
     };
     let version = env!("CARGO_PKG_VERSION");
     let bundle = collect(version, &request, args.sidecar.as_deref()).await;

@@ -10,6 +10,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, TaskArgs};
+use super::unsafe_version_args::UnsafeVersionArgs;
 use super::{Outcome, output};
 
 const EXAMPLES: &str = "\
@@ -24,11 +25,13 @@ pub struct Args {
     #[command(flatten)]
     task: TaskArgs,
     /// How long to block GC for the paused task. Resume the task within this time.
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = crate::cli::args::duration)]
     gc_ttl: Duration,
     /// Reason for the pause, shown by `status`.
     #[arg(long, value_name = "TEXT")]
     message: Option<String>,
+    #[command(flatten)]
+    unsafe_version: UnsafeVersionArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -52,7 +55,14 @@ pub(super) struct Report {
 pub async fn run(args: Args) -> Outcome {
     let cluster = args.task.pd.connect().await?;
     let name = &args.task.task_name;
-    let paused = log::pause::pause(&cluster, name, args.gc_ttl, args.message.as_deref()).await?;
+    let paused = log::pause::pause(
+        &cluster,
+        name,
+        args.gc_ttl,
+        args.message.as_deref(),
+        args.unsafe_version.exceptions(),
+    )
+    .await?;
     if let Some(min) = paused.kept_after {
         output::say(&format!(
             "note: GC may have passed the checkpoint already: PD retains only versions after {}",

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::Outcome;
 use super::args::{OutputArgs, TaskArgs};
+use super::unsafe_version_args::UnsafeVersionArgs;
 use crate::storage::environment;
 
 const EXAMPLES: &str = "\
@@ -26,6 +27,8 @@ pub struct Args {
     /// snapshot. Points in time in the gap cannot be restored.
     #[arg(long)]
     accept_gap: bool,
+    #[command(flatten)]
+    unsafe_version: UnsafeVersionArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -48,7 +51,13 @@ pub(super) struct Report {
 pub async fn run(args: Args) -> Outcome {
     let cluster = args.task.pd.connect().await?;
     let clouds = args.accept_gap.then(environment);
-    let resumed = log::resume::resume(&cluster, &args.task.task_name, clouds.as_ref()).await?;
+    let resumed = log::resume::resume(
+        &cluster,
+        &args.task.task_name,
+        clouds.as_ref(),
+        args.unsafe_version.exceptions(),
+    )
+    .await?;
     let report = Report {
         task: args.task.task_name,
         checkpoint: time::show(resumed.checkpoint),

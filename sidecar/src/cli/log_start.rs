@@ -64,10 +64,10 @@ pub struct Args {
     /// Who writes the log. Default: `builtin` if the log backup of TiKV is enabled, otherwise `cdc`.
     #[arg(long, value_enum, value_name = "SOURCE", hide_short_help = true)]
     source: Option<Source>,
-    /// Start on a TiKV version (7.5.5, 8.4.0 to 8.5.3, betas of 9.0) that can abort while sidecars read its changes.
+    /// Start a task that can crash this TiKV version, or whose key it ignores (`PITR1107`).
     #[arg(long, hide_short_help = true)]
     allow_unsafe_version: bool,
-    /// Start although there are keys that begin with `r`, whose changes sidecars cannot log.
+    /// Start although sidecars of an older version run, which do not log the keys that begin with `r`. Otherwise it has no effect.
     #[arg(long, hide_short_help = true)]
     allow_r: bool,
     /// Start although there are RawKV keys shorter than 8 bytes. A write to such a key crashes TiKV while a log runs. The search for them

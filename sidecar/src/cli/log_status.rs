@@ -8,7 +8,6 @@ use pitr_operations::cluster::{advancer, gc_holds, members, task_state};
 use pitr_operations::failure::Exit;
 use pitr_operations::log::lost_history;
 use pitr_operations::log::status::{self, TaskReport};
-use pitr_operations::preflight::tikv_version;
 use pitr_operations::restore::last;
 use pitr_operations::status::protection::Protection;
 use pitr_operations::time;
@@ -34,7 +33,7 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     task_name: Option<String>,
     /// Exit with code 21 if a task lags by more than this duration.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::cli::args::duration)]
     max_lag: Option<Duration>,
     #[command(flatten)]
     output: OutputArgs,
@@ -63,8 +62,7 @@ pub async fn run(args: Args) -> Outcome {
     notes.extend(last::note(&cluster).await?);
     let (now, safe_point) = (cluster.now().await?, cluster.pd.gc_safe_point().await?);
     notes.extend(gc_holds::note_of_future(now, safe_point));
-    let tikvs = cluster.tikv_stores().await?;
-    notes.extend(tikv_version::note_of_unsafe(&tikvs, &stores));
+    notes.extend(tasks.iter().flat_map(TaskReport::hazard_notes));
     notes.extend(lost_history::notes(&cluster, &cluster.tasks.list().await?.0).await?);
     let report = Report {
         protection: Protection::of(&tasks, args.max_lag),

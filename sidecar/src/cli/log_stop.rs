@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::Outcome;
 use super::args::{OutputArgs, TaskArgs};
+use super::unsafe_version_args::UnsafeVersionArgs;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -20,6 +21,8 @@ Later changes are not logged. To suspend the log without losing changes, use `lo
 pub struct Args {
     #[command(flatten)]
     task: TaskArgs,
+    #[command(flatten)]
+    unsafe_version: UnsafeVersionArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -36,7 +39,12 @@ pub(super) struct Report {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let cluster = args.task.pd.connect().await?;
-    let released = log::stop::stop(&cluster, &args.task.task_name).await?;
+    let released = log::stop::stop(
+        &cluster,
+        &args.task.task_name,
+        args.unsafe_version.exceptions(),
+    )
+    .await?;
     let report = Report {
         task: args.task.task_name,
         released,

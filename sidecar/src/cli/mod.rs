@@ -60,6 +60,7 @@ mod snapshot_list;
 mod speed_test;
 mod standby;
 mod status;
+mod unsafe_version_args;
 mod verify_data;
 mod verify_restore;
 mod verify_scan;

@@ -71,6 +71,9 @@ pub struct Args {
     /// Who writes the log. Default: `cdc` with a store address, otherwise `builtin`.
     #[arg(long, value_name = "SOURCE", value_parser = ["builtin", "cdc"], hide_short_help = true)]
     source: Option<String>,
+    /// Start a task that can crash this TiKV version, or whose key it ignores (`PITR1107`).
+    #[arg(long, hide_short_help = true)]
+    allow_unsafe_version: bool,
     /// Directory for temporary files, used by this process only.
     #[arg(long, value_name = "DIR", hide_short_help = true)]
     temp_dir: Option<String>,
@@ -108,6 +111,10 @@ impl Args {
         flags.set(
             "storage.send-credentials-to-tikv",
             self.send_credentials_to_tikv.then_some(true),
+        );
+        flags.set(
+            "allow-unsafe-version",
+            self.allow_unsafe_version.then_some(true),
         );
         for (key, value) in [
             ("storage.url", self.storage),

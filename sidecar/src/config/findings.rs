@@ -5,15 +5,14 @@ use std::path::Path;
 use pitr_cluster::tls::{Security, Standing};
 use pitr_operations::Source;
 use pitr_operations::preflight::report::{Report, Verdict};
-use pitr_operations::time::{self, Schedule};
+use pitr_operations::time::{self, DurationScale, Schedule};
 use rustix::fs::statvfs;
 
 use super::effective::{self, Source as Origin};
-use super::{ByteSize, Config};
+use super::{ByteSize, Config, KEYS};
 
 /// Keys that only the sidecar of a store uses.
 const SIDECAR_KEYS: &[&str] = &[
-    "allow-unsafe-version",
     "front-status-addr",
     "store-status-addr",
     "log-backup-addr",
@@ -82,6 +81,12 @@ fn warnings_of_keys(config: &Config, security: &Security) -> Vec<(String, &'stat
             "name all members of PD",
         ));
     }
+    found.extend(
+        config
+            .duration_warnings
+            .iter()
+            .map(|warning| (warning.clone(), "correct the unit")),
+    );
     let remove = |warning| (warning, "remove the setting");
     found.extend(without_effect(config).into_iter().map(remove));
     let frequent = config
@@ -90,6 +95,29 @@ fn warnings_of_keys(config: &Config, security: &Security) -> Vec<(String, &'stat
         .and_then(Schedule::warning);
     found.extend(frequent.map(|warning| (warning, "correct `snapshot-schedule`")));
     found
+}
+
+/// Describes the durations that seem to confuse minutes and months.
+pub(super) fn duration_warnings(given: &toml::Table) -> Vec<String> {
+    let warning = |key: &str| {
+        let (value, name) = match key.split_once('.') {
+            Some((table, name)) => (given.get(table)?.get(name)?, name),
+            None => (given.get(key)?, key),
+        };
+        let scale = if name == "retention" {
+            DurationScale::Long
+        } else {
+            DurationScale::Short
+        };
+        Some(format!(
+            "`{key}` = {}",
+            time::duration_warning(value.as_str()?, scale)?
+        ))
+    };
+    KEYS.iter()
+        .filter(|doc| doc.unit == "duration")
+        .filter_map(|doc| warning(doc.key))
+        .collect()
 }
 
 /// Describes the settings that differ from their default and change nothing.

@@ -100,7 +100,7 @@ pub const KEYS: &[KeyDoc] = &[
         key: "allow-unsafe-version",
         unit: "boolean",
         default: Some("false"),
-        doc: "Start the task in `storage.url`, or one that another tool registered, on a TiKV version that can abort while its changes are read (`PITR1107`). `log start` has its own flag. A log that has run before continues in any case, with a warning.",
+        doc: "Start the task in `storage.url`, or one that another tool registered, although it can crash this TiKV version, or TiKV ignores its key (`--allow-unsafe-version`, `PITR1107`). A running task continues in any case, with a warning.",
     },
     KeyDoc {
         key: "store-id",

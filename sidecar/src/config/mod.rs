@@ -44,7 +44,7 @@ const MAX_DEFAULT_SNAPSHOT_INTERVAL_SECS: u64 = 7 * DAY_SECS;
 
 /// What a retention period must be.
 pub const RETENTION_RULE: &str =
-    "at least 1h (`m` is minutes; a week is `7d`). Omit it to delete nothing";
+    "at least 1h (`m` is minutes, and `M` is months; a week is `7d`). Omit it to delete nothing";
 
 /// What `serve` needs to know. Keys, units and defaults: [`KEYS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -61,7 +61,7 @@ pub struct Config {
     /// How far back the archive in `storage.url` can be restored; `None`: nothing is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Span>,
-    /// Whether tasks of other tools begin although a TiKV can abort while its changes are tailed.
+    /// Whether a task starts although it is unsafe on the version of a store.
     #[serde(default)]
     pub allow_unsafe_version: bool,
     /// The store to tail, by id.
@@ -156,6 +156,9 @@ pub struct Config {
     pub copy: CopyConfig,
     #[serde(skip)]
     derived: DerivedIntervals,
+    /// Collected while parsing, because they depend on how a duration was written.
+    #[serde(skip)]
+    duration_warnings: Vec<String>,
 }
 
 /// Which intervals follow from `storage.url`. They apply only to its task: no retention cleans up after them elsewhere.
@@ -443,6 +446,7 @@ impl Config {
             given.clone().try_into().map_err(invalid)?
         };
         config.derive_defaults(&given);
+        config.duration_warnings = findings::duration_warnings(&given);
         config.check()?;
         for endpoint in &mut config.pd_endpoints {
             *endpoint = pd_address(endpoint);

@@ -1,9 +1,12 @@
 //! Starts or continues the log in `storage.url`, once per process: a log that is stopped later stays stopped. Its snapshots, retention and
 //! verification are [jobs](super::jobs).
 
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
 use pitr_cluster::tasks::Task;
 use pitr_cluster::tls::Security;
-use pitr_encryption::{Keys, rotation};
+use pitr_encryption::{KeyError, Keys, rotation};
 use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
@@ -16,7 +19,7 @@ use pitr_operations::{juicefs, time};
 use pitr_storage::Location;
 
 use super::reporting::Reports;
-use super::startup::startup_retry::retry_startup;
+use super::startup::startup_retry::{StepError, retry_step};
 use crate::config::{Config, StorageUrl};
 use crate::storage;
 
@@ -24,23 +27,23 @@ use crate::storage;
 const DEFAULT_TASK: &str = "pitr";
 /// What the status page waits for meanwhile.
 const STEP: &str = "the start of the log";
+/// How long a new log waits for access to its key and its storage. Nothing shows yet that its settings are right.
+const NEW_LOG_WAIT: Duration = Duration::from_secs(60);
 
-/// Returns once the log is registered, or at once without `storage.url`. Waits for a cluster or a storage that is unavailable.
+/// Returns once the log is registered, or without `storage.url` once the keys are readable. Waits for a cluster, a storage or a key that is
+/// unavailable.
 pub(super) async fn start_log(
     config: &Config,
     security: &Security,
     reports: &Reports,
 ) -> Result<(), Failure> {
-    let Some(url) = &config.storage.url else {
+    let first_denial = OnceLock::new();
+    let show = |reason: &str| reports.board.set_log_start(reason);
+    retry_step(STEP, show, || attempt(config, security, &first_denial)).await?;
+    show("");
+    if config.storage.url.is_none() {
         return Ok(());
-    };
-    let attempt = || register(config, url, security);
-    retry_startup(STEP, &reports.board, attempt).await?;
-    reports.board.update(|page| {
-        if page.waiting_for.starts_with(STEP) {
-            page.waiting_for.clear();
-        }
-    });
+    }
     match config.retention {
         Some(period) => tracing::info!("data is retained for {period}"),
         None => tracing::info!("nothing is deleted, because `--retention` is not set"),
@@ -48,11 +51,71 @@ pub(super) async fn start_log(
     Ok(())
 }
 
-async fn register(config: &Config, url: &StorageUrl, security: &Security) -> Result<(), Failure> {
-    let cluster = &Cluster::connect(&config.pd_endpoints, security).await?;
+async fn attempt(
+    config: &Config,
+    security: &Security,
+    first_denial: &OnceLock<Instant>,
+) -> Result<(), StepError> {
+    let Some(url) = &config.storage.url else {
+        return load_keys(config).map(drop);
+    };
+    let cluster = Cluster::connect(&config.pd_endpoints, security).await?;
     let (tasks, _) = cluster.tasks.list().await?;
+    let running = tasks.into_iter().find(|task| config.protects(task));
+    let is_running = running.is_some();
+    let denied_for = || first_denial.get_or_init(Instant::now).elapsed();
+    register(config, url, &cluster, running)
+        .await
+        .map_err(|error| classify(error, is_running, denied_for))
+}
+
+/// Decides whether to wait for access. A running log always does: without this process its checkpoint stops, and a service manager does not
+/// restart after such an exit.
+fn classify(
+    error: StepError,
+    is_running: bool,
+    denied_for: impl FnOnce() -> Duration,
+) -> StepError {
+    let denial = match error {
+        StepError::Temporary(failure) if failure.code == Code::BadKeyFile => failure,
+        StepError::Fatal(failure)
+            if matches!(failure.code, Code::StorageDenied | Code::ObjectNotFound) =>
+        {
+            failure
+        }
+        // The URL has worked before, so a file with credentials is probably missing.
+        StepError::Fatal(failure) if is_running && failure.code == Code::BadStorageUrl => failure,
+        other => return other,
+    };
+    if is_running || denied_for() < NEW_LOG_WAIT {
+        StepError::Temporary(denial)
+    } else {
+        StepError::Fatal(denial)
+    }
+}
+
+fn load_keys(config: &Config) -> Result<Keys, StepError> {
+    config
+        .encryption
+        .load(storage::environment_of(&config.storage))
+        .map_err(key_error)
+}
+
+fn key_error(error: KeyError) -> StepError {
+    match error {
+        KeyError::Unavailable(_) => StepError::Temporary(error.into()),
+        _ => error.into(),
+    }
+}
+
+async fn register(
+    config: &Config,
+    url: &StorageUrl,
+    cluster: &Cluster,
+    running: Option<Task>,
+) -> Result<(), StepError> {
     let mut request = new_log(config, url)?;
-    let Some(running) = tasks.into_iter().find(|task| config.protects(task)) else {
+    let Some(running) = running else {
         let archive = request
             .clouds
             .open(&Location::parse(&request.storage_url)?)?;
@@ -62,7 +125,16 @@ async fn register(config: &Config, url: &StorageUrl, security: &Security) -> Res
             request.ranges = ranges;
         }
         let name = request.task.clone();
-        let started = start::start(cluster, request).await.map_err(advise)?;
+        let keys = request.keys.clone();
+        let started = start::start(cluster, request).await;
+        // The failure does not distinguish a wrong key from a KMS that denies access.
+        if started
+            .as_ref()
+            .is_err_and(|failure| failure.code == Code::BadKeyFile)
+        {
+            rotation::check(&archive, &keys).await.map_err(key_error)?;
+        }
+        let started = started.map_err(advise)?;
         warn_of_ranges(&name, &started.ranges);
         report(&name, &started);
         return Ok(());
@@ -79,7 +151,8 @@ async fn register(config: &Config, url: &StorageUrl, security: &Security) -> Res
             .action(format!(
                 "run `tikv-pitr log stop -u PD:2379 --task-name {}`, then start `serve` again",
                 running.name
-            )));
+            ))
+            .into());
     }
     if !request.keys.is_empty() {
         check_keys(config, &running, &request.keys).await?;
@@ -110,16 +183,18 @@ async fn register(config: &Config, url: &StorageUrl, security: &Security) -> Res
 }
 
 /// Fails unless the configured keys protect what a running task writes: the user would rely on a key that opens nothing.
-async fn check_keys(config: &Config, task: &Task, keys: &Keys) -> Result<(), Failure> {
+async fn check_keys(config: &Config, task: &Task, keys: &Keys) -> Result<(), StepError> {
     if !task.is_encrypted() {
         return Err(Failure::new(Code::TaskExists, format!("task {:?} writes to this storage without encryption", task.name))
             .effect("`serve` does not run, because it was configured to encrypt")
             .action(format!(
                 "run `tikv-pitr log stop -u PD:2379 --task-name {}`, then start `serve` again, which continues the archive with encryption",
                 task.name
-            )));
+            )).into());
     }
-    Ok(rotation::check(&storage::opener(config)(&task.info)?, keys).await?)
+    rotation::check(&storage::opener(config)(&task.info)?, keys)
+        .await
+        .map_err(key_error)
 }
 
 fn warn_of_ranges(task: &str, logged: &[RawRange]) {
@@ -132,7 +207,7 @@ fn warn_of_ranges(task: &str, logged: &[RawRange]) {
     }
 }
 
-fn new_log(config: &Config, url: &StorageUrl) -> Result<Request, Failure> {
+fn new_log(config: &Config, url: &StorageUrl) -> Result<Request, StepError> {
     let security = &config.security;
     let certificates = [&security.ca_path, &security.cert_path, &security.key_path];
     let parameters = ["ca", "cert", "key"]
@@ -147,7 +222,7 @@ fn new_log(config: &Config, url: &StorageUrl) -> Result<Request, Failure> {
             .unwrap_or(DEFAULT_TASK)
             .to_owned(),
         storage_url: url.with_credentials().to_owned(),
-        keys: config.encryption.load(clouds.clone())?,
+        keys: load_keys(config)?,
         clouds,
         start: None,
         end: None,
@@ -163,7 +238,9 @@ fn new_log(config: &Config, url: &StorageUrl) -> Result<Request, Failure> {
 
 /// The advice of a refused start may name flags that only `log start` has.
 fn advise(failure: Failure) -> Failure {
-    if !failure.action.contains("`--") || failure.code == Code::NoOwnLogBackup {
+    if !failure.action.contains("`--")
+        || matches!(failure.code, Code::NoOwnLogBackup | Code::UnsafeTikvVersion)
+    {
         return failure;
     }
     let action = format!(
@@ -189,5 +266,43 @@ fn report(task: &str, started: &Started) {
     let is_useful = |note: &&Note| !matches!(note, Note::OlderData | Note::AlreadyRunning);
     for note in started.notes.iter().filter(is_useful) {
         tracing::info!(task, "note: {note}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_running_log_waits_for_access_without_a_limit() {
+        let waits = |error: fn() -> StepError| {
+            [
+                (true, NEW_LOG_WAIT),
+                (false, Duration::ZERO),
+                (false, NEW_LOG_WAIT),
+            ]
+            .map(|(is_running, waited)| {
+                matches!(
+                    classify(error(), is_running, || waited),
+                    StepError::Temporary(_)
+                )
+            })
+        };
+        assert_eq!(
+            waits(|| Failure::new(Code::StorageDenied, "").into()),
+            [true, true, false]
+        );
+        assert_eq!(
+            waits(|| key_error(KeyError::Unavailable(String::new()))),
+            [true, true, false]
+        );
+        assert_eq!(
+            waits(|| key_error(KeyError::Wrong(String::new()))),
+            [false; 3]
+        );
+        assert_eq!(
+            waits(|| Failure::new(Code::StorageUnreachable, "").into()),
+            [true; 3]
+        );
     }
 }

@@ -39,7 +39,11 @@ const READS: [&str; 19] = [
 ];
 
 /// Lines of the source that belong to another condition than those that are made here.
-const ELSEWHERE: [(&str, &str); 8] = [
+const ELSEWHERE: [(&str, &str); 9] = [
+    (
+        "/tikv-pitr/v1/plaintext/",
+        "an encrypted archive (`unsafe_keys`)",
+    ),
     ("/tikv-pitr/v1/copy/", "a second copy (`second_copies`)"),
     (
         "/tikv-pitr/v1/store-counters/",

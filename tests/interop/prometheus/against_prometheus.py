@@ -114,6 +114,8 @@ CASES = {
         {'tikv_pitr_cluster{cluster_id="1"}': "1x30", 'tikv_pitr_cluster{cluster_id="2"}': "1"},
         {'tikv_pitr_cluster{cluster_id="1"}': "1", 'tikv_pitr_cluster{cluster_id="2"}': "1"},
     ),
+    ("TikvPitrUnsafeVersion", "warning"): ({'tikv_pitr_version_hazards{task="t"}': "1"}, {'tikv_pitr_version_hazards{task="t"}': "0"}),
+    ("TikvPitrPlaintext", "critical"): ({'tikv_pitr_plaintext_written{task="t"}': "1"}, {'tikv_pitr_plaintext_written{task="t"}': "0"}),
     ("TikvPitrGcStuck", "warning"): ({"tikv_pitr_gc_driver_stuck": "1"}, {"tikv_pitr_gc_driver_stuck": "0"}),
 }
 

@@ -66,14 +66,14 @@ class WithKeys(WithTikv):
 
 
 class WrittenByTikv(WithKeys):
-    def protects(self, *keys: object) -> None:
+    def protects(self, *keys: object, flags: tuple[str, ...] = ()) -> None:
         self.start(1, own_log_backup=True)
         for sidecar in self.fleet.sidecars:
             end(sidecar, signal.SIGTERM)
         self.write("older")
         url, copy = self.archive("archive"), self.archive("copy")
         settings = "--set", "copy.interval=1s", "--set", "verify-restore-interval=8s", "--status-addr", self.fleet.status[0]
-        self.place.spawn("serve", TARGET / "tikv-pitr", "serve", "-u", self.fleet.pd, "-s", url, "--copy-to", copy, *settings, *keys)
+        self.place.spawn("serve", TARGET / "tikv-pitr", "serve", "-u", self.fleet.pd, "-s", url, "--copy-to", copy, *settings, *keys, *flags)
         wait_until("the first snapshot", 120, lambda: list(self.place.path("archive/bases").glob("*/backupmeta")))
         self.write("newer")
         first = self.wait_logged("pitr", seconds=300)
@@ -105,7 +105,7 @@ class WrittenByTikv(WithKeys):
         self.protects("--log.crypter.method", "aes256-ctr", "--log.crypter.key-file", self.key_file("data"))
 
     def test_with_a_master_key_in_a_kms(self) -> None:
-        self.protects("--master-key", Kms(self.place).new_key())
+        self.protects("--master-key", Kms(self.place).new_key(), flags=("--allow-unsafe-version",))
 
 
 class WrittenBySidecars(WithKeys):

@@ -148,10 +148,10 @@ codes! {
         action: "Set `store-address` (`--store-address`) to the address that is registered in PD, or set `store-id`."
     }
     UnsafeTikvVersion = 1107 {
-        title: "This TiKV version can crash during change capture",
-        cause: "TiKV 7.5.5, 8.4.0 to 8.5.3 and the 9.0 betas contain assertions that ordinary transactions can trigger while a sidecar captures changes.",
-        effect: "Nothing was changed. Capturing changes could crash TiKV.",
-        action: "Upgrade TiKV to 8.5.6 or later (7.5.6 or later in the 7.5 series). Or let TiKV write the log: set `log-backup.enable = true` in TiKV, and run `serve` without `store-address` and `store-id`. To start anyway, for example with a build of TiKV's main branch, which has the fix but reports 9.0.0-beta.2, add `--allow-unsafe-version` to `log start`. For tasks that `serve` or another tool starts, set `allow-unsafe-version = true` for every `serve`."
+        title: "The task is unsafe on this TiKV version",
+        cause: "Some TiKV versions can abort while a sidecar captures changes. TiKV's own log backup ignores an encryption key in older versions, and can abort with a KMS key in newer ones; the message then names the alternatives. docs/tikv-versions.md lists the versions.",
+        effect: "Nothing was changed.",
+        action: "Upgrade TiKV to 8.5.6 or later (7.5.6 or later in the 7.5 series). Or let TiKV write the log: set `log-backup.enable = true` in TiKV, and run `serve` without `store-address` and `store-id`. To start anyway, for example with a build of TiKV's main branch, which has the fix but reports 9.0.0-beta.2, add `--allow-unsafe-version` to `log start`, or to every `serve`."
     }
     ClockBehind = 1108 {
         title: "PD's clock is behind the checkpoint",
@@ -352,10 +352,10 @@ codes! {
         action: "No action is needed: the sidecar recovers automatically."
     }
     KeysNotCaptured = 1315 {
-        title: "The ranges contain keys that sidecars cannot capture",
-        cause: "Some keys start with `r`. TiKV treats such keys as RawKV keys and omits their transactions from change streams. The keys of a JuiceFS volume start with the path of its metadata URL (`tikv://PD:2379/reports`), regardless of the volume's name.",
+        title: "The ranges contain keys that an older sidecar cannot capture",
+        cause: "Some keys start with `r`, and a running sidecar has a version that does not log such keys.",
         effect: "Nothing was changed. Changes to those keys would be missing from the log.",
-        action: "Let TiKV write the log, which captures all keys: set `log-backup.enable = true` in TiKV, and run one `tikv-pitr serve -u PD:2379 -s URL` without `store-address` and `store-id`. Or move the JuiceFS volume to a path with another first letter (`juicefs dump`, then `juicefs load`). Or start the log with `log start`, and either exclude the keys with `--range` or `--prefix`, or accept with `--allow-r` that they are not logged."
+        action: "Upgrade all sidecars. Or start the log with `log start`, and either exclude the keys with `--range` or `--prefix`, or accept with `--allow-r` that they are not logged until the upgrade."
     }
     FlushesTooRare = 1316 {
         title: "The flush interval is too long for the GC interval",
@@ -557,7 +557,7 @@ codes! {
     }
     RestoredAroundGaps = 1512 {
         title: "Restored, but changes are missing from the archive",
-        cause: "The archive has gaps, and `--accept-gaps` was specified. Or, since the last snapshot, a range was deleted, files were ingested or the TiDB schema changed, none of which is logged.",
+        cause: "The archive has gaps, and `--accept-gaps` was specified. Or, since the last snapshot, a range was deleted, files were ingested or the TiDB schema changed, none of which is logged. Or the data has keys that begin with `r`, which older sidecars did not log.",
         effect: "The target matches the archive. Keys in a gap may have old values or be missing.",
         action: "List the gaps with `tikv-pitr gaps -s URL`, and compare the affected data with another source before you use the target."
     }

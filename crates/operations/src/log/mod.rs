@@ -9,12 +9,14 @@ mod new_archive;
 mod new_credentials;
 pub mod notes;
 pub mod pause;
+pub mod plaintext;
 pub mod restart;
 pub mod resume;
 pub mod start;
 pub mod status;
 pub mod stop;
 mod take_over;
+pub mod uncaptured_keys;
 
 use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
@@ -24,7 +26,7 @@ use crate::cluster::Cluster;
 use crate::cluster::pause_key::Pause;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::preflight::storage_rights;
+use crate::preflight::{Exception, hazards, storage_rights};
 
 /// Returns whether a log can be written into an archive now.
 pub async fn can_write(archive: &SharedStorage) -> bool {
@@ -37,6 +39,18 @@ pub async fn find_task(cluster: &Cluster, name: &str) -> Result<Task, Failure> {
     let (tasks, _) = cluster.tasks.list().await?;
     let found = tasks.into_iter().find(|task| task.name == name);
     found.ok_or_else(|| not_registered(name))
+}
+
+/// Fails if pausing, resuming or stopping the task could abort a store, unless `exceptions` accept that.
+async fn require_safe_change(
+    cluster: &Cluster,
+    task: &Task,
+    exceptions: &[Exception],
+) -> Result<(), Failure> {
+    if exceptions.contains(&Exception::UnsafeVersion) {
+        return Ok(());
+    }
+    hazards::refuse_unsafe_change(cluster, task).await
 }
 
 fn not_registered(task: &str) -> Failure {

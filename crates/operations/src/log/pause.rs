@@ -7,12 +7,13 @@ use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::keys;
 use pitr_format::Ts;
 
-use super::Standing;
+use super::{Standing, find_task, require_safe_change};
 use crate::cluster::Cluster;
 use crate::cluster::gc_holds;
 use crate::cluster::pause_key::Pause;
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::preflight::Exception;
 
 /// A task that is paused.
 #[derive(Clone, Debug)]
@@ -33,9 +34,13 @@ pub async fn pause(
     task: &str,
     gc_ttl: Duration,
     message: Option<&str>,
+    exceptions: &[Exception],
 ) -> Result<Paused, Failure> {
     keys::check_name(task)?;
     let standing = Standing::of(cluster, task).await?;
+    if standing.pause.is_none() {
+        require_safe_change(cluster, &find_task(cluster, task).await?, exceptions).await?;
+    }
     let checkpoint = standing.checkpoint;
     let id = gc_holds::pause_service(task);
     let reached = gc_holds::hold_after(&cluster.pd, &id, gc_ttl, checkpoint).await?;

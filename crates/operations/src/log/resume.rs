@@ -9,14 +9,14 @@ use pitr_cluster::tasks::keys;
 use pitr_format::Ts;
 use pitr_storage::cloud::CloudAccess;
 
-use super::{Standing, not_registered};
+use super::{Standing, find_task, not_registered, require_safe_change};
 use crate::cluster::Cluster;
 use crate::cluster::gc_holds;
 use crate::cluster::pause_key::Pause;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::log::lost_history;
-use crate::preflight::own_log_backup;
+use crate::preflight::{Exception, own_log_backup};
 use crate::{storage, time};
 
 /// GC stays held for so long, until the sidecars hold it themselves.
@@ -39,6 +39,7 @@ pub async fn resume(
     cluster: &Cluster,
     task: &str,
     accept_gap: Option<&CloudAccess>,
+    exceptions: &[Exception],
 ) -> Result<Resumed, Failure> {
     keys::check_name(task)?;
     let standing = Standing::of(cluster, task).await?;
@@ -51,6 +52,7 @@ pub async fn resume(
     if resumed.pause.is_none() {
         return Ok(resumed);
     }
+    require_safe_change(cluster, &find_task(cluster, task).await?, exceptions).await?;
     let gc = cluster.pd.gc_safe_point().await?;
     if is_history_lost(checkpoint, gc) {
         let Some(clouds) = accept_gap else {

@@ -23,6 +23,7 @@ use crate::cluster::reachability;
 use crate::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
 use crate::codes::Code;
 use crate::failure::Failure;
+use crate::preflight::hazards::{self, Hazard};
 use crate::preflight::own_log_backup::OwnLogs;
 use crate::ranges::{self, RawRange};
 use crate::timeline::Timeline;
@@ -63,8 +64,7 @@ pub struct TaskReport {
     /// What to say if there are none and some are to be expected.
     #[serde(skip)]
     pub note_of_no_keys: Option<String>,
-    /// The parts of them in which the change stream proves nothing (keys that begin with `r`), hex. TiKV's own
-    /// log backup has them.
+    /// The parts of them that are not captured, hex: keys that begin with `r`, while a sidecar of an older version runs.
     pub unproven_ranges: Vec<String>,
     /// Whether there are keys in these parts now; null if that could not be seen.
     pub has_unproven_keys: Option<bool>,
@@ -108,6 +108,9 @@ pub struct TaskReport {
     /// Why the coordinator cannot take a snapshot that is due; absent if it can.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot_problem: Option<String>,
+    /// How the task can crash a store or expose data; absent if nothing is known.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hazards: Vec<Hazard>,
 }
 
 impl TaskReport {
@@ -129,6 +132,13 @@ impl TaskReport {
             "note: the snapshot of {} cannot be used for a restore: {what}",
             at.local
         ))
+    }
+
+    /// One note for each hazard, with its remedy.
+    pub fn hazard_notes(&self) -> impl Iterator<Item = String> {
+        self.hazards
+            .iter()
+            .map(|hazard| format!("task {}: {hazard}", self.name))
     }
 
     /// Whether the log is not written now.
@@ -175,24 +185,10 @@ impl TaskReport {
         })
     }
 
-    /// A line about what the log may lack; none where TiKV writes the log. Keys that are gone may have been there
-    /// since the log began.
+    /// A line about keys that would not be captured.
     pub fn note_of_unproven(&self) -> Option<String> {
-        let tailed = |store: &TaskOnStore| store.state != StateOnStore::LoggedByTikv;
-        let concerned = self.stores.is_empty() || self.stores.iter().any(tailed);
-        if self.unproven_ranges.is_empty() || !concerned {
-            return None;
-        }
-        Some(match self.has_unproven_keys {
-            Some(false) => {
-                "keys that begin with `r`, whose changes sidecars lose: none now".to_owned()
-            }
-            None => "keys that begin with `r`, whose changes sidecars lose: unknown, because no store responds"
-                .to_owned(),
-            Some(true) => format!(
-                "note: not proven in {}: there are keys that begin with `r`, whose changes TiKV's change stream loses",
-                self.unproven_ranges.join(" ")
-            ),
+        (!self.unproven_ranges.is_empty()).then(|| {
+            "note: sidecars of an older version lose changes to keys that begin with `r`; upgrade all sidecars".to_owned()
         })
     }
 }
@@ -248,6 +244,7 @@ pub async fn tasks(
         true => None,
         false => Some(OwnLogs::read(cluster, stores).await?),
     };
+    let omits_r_keys = stores.iter().any(StoreStatus::omits_r_keys);
     let describe = |task: Task| {
         let start_ts = Ts::new(task.info.start_ts);
         let snapshot_problem = members::snapshot_problem(stores, &coordinators, &task.name);
@@ -263,6 +260,7 @@ pub async fn tasks(
             task,
             (stores, snapshot_problem),
             (now, safe_point),
+            omits_r_keys,
             clouds,
         )
     };
@@ -328,6 +326,7 @@ async fn describe(
     task: Task,
     (stores, snapshot_problem): (Vec<TaskOnStore>, Option<String>),
     (now, safe_point): (Ts, Ts),
+    omits_r_keys: bool,
     clouds: &CloudAccess,
 ) -> Result<TaskReport, Failure> {
     let progress = cluster.tasks.storage_checkpoints(&task.name).await?;
@@ -335,7 +334,11 @@ async fn describe(
     let central = cluster.tasks.global_checkpoint(&task.name).await?;
     let pause = cluster.tasks.pause_value(&task.name).await?;
     let pause = pause.map(|value| Pause::decode(&value));
-    let unproven = ranges::unproven(&task.ranges);
+    let unproven = if omits_r_keys {
+        ranges::unproven(&task.ranges)
+    } else {
+        Vec::new()
+    };
     let (has_keys, has_unproven_keys) = tokio::join!(
         holds_keys(cluster, &task.ranges, now),
         holds_keys(cluster, &unproven, now),
@@ -349,10 +352,13 @@ async fn describe(
         let facts = ArchiveFacts::read(&timeline).await.ok()?;
         Some((timeline.info().clone(), facts))
     };
-    let (looked, raw_keys) = tokio::join!(
+    let (hazards, looked, raw_keys) = tokio::join!(
+        hazards::of_task(cluster, &task),
         timeout(ARCHIVE_TIMEOUT, look),
         raw_keys::kept_of_task(opened.as_ref()),
     );
+    let mut hazards = hazards?;
+    hazards.extend(super::plaintext::hazard(cluster, &task).await?);
     let (info, facts) = looked.ok().flatten().unzip();
     let facts: ArchiveFacts = facts.unwrap_or_default();
     let needs_full_copy = info
@@ -416,6 +422,7 @@ async fn describe(
         lost_history: pause.is_some() && is_unfinished && is_history_lost(checkpoint, safe_point),
         extra_pause_information: pause,
         snapshot_problem,
+        hazards,
     })
 }
 

@@ -4,14 +4,24 @@ use pitr_authority::history;
 use pitr_coordinator::coordinator::SERVICE as COORDINATOR_SERVICE;
 use pitr_format::Ts;
 
+use super::require_safe_change;
 use crate::cluster::Cluster;
 use crate::cluster::gc_holds;
 use crate::failure::Failure;
+use crate::preflight::Exception;
 
 /// Removes a task; the service safepoints that do not hold GC any more.
-pub async fn stop(cluster: &Cluster, name: &str) -> Result<Vec<String>, Failure> {
+pub async fn stop(
+    cluster: &Cluster,
+    name: &str,
+    exceptions: &[Exception],
+) -> Result<Vec<String>, Failure> {
     let (tasks, _) = cluster.tasks.list().await?;
     let task = tasks.iter().find(|task| task.name == name);
+    // No store has a paused task loaded.
+    if let Some(running) = task.filter(|task| !task.paused) {
+        require_safe_change(cluster, running, exceptions).await?;
+    }
     let start_ts = task.map(|task| Ts::new(task.info.start_ts));
     history::stop(&cluster.tasks, name).await?;
     // The sidecars remove theirs when they see the task go; those that do not run cannot.

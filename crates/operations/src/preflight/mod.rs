@@ -8,6 +8,7 @@
 //! preflight.require(&STABLE_TIKV, tikv_version::refuse_unsafe(&stores))?;   // fails, or keeps a warning, or nothing
 //! ```
 
+pub mod hazards;
 pub mod own_log_backup;
 pub mod prefix_overlap;
 pub mod report;
@@ -46,7 +47,7 @@ pub enum Consequence {
 /// A flag of `log start` that accepts a requirement which is not met.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exception {
-    /// A TiKV that can abort while its changes are captured.
+    /// A TiKV that the task can crash, or that ignores its key.
     UnsafeVersion,
     /// Keys whose changes are not captured.
     UncapturedKeys,
@@ -97,9 +98,9 @@ pub static SUPPORTED_TIKV: Requirement = Requirement {
     exception: None,
 };
 
-/// Versions without assertions that a change stream can break.
+/// Versions on which the task has no [hazard](hazards).
 pub static STABLE_TIKV: Requirement = Requirement {
-    what: "no TiKV can abort while its changes are captured",
+    what: "no TiKV can abort because of the task, or ignores its key",
     code: Code::UnsafeTikvVersion,
     log_start: Refuse,
     serve: RefuseNewLog,
@@ -117,9 +118,9 @@ pub static ONE_WRITER_PER_STORE: Requirement = Requirement {
     exception: None,
 };
 
-/// TiKV's change stream takes keys that begin with `r` for RawKV.
+/// Older sidecars lose changes to keys that begin with `r`.
 pub static CAPTURED_KEYS: Requirement = Requirement {
-    what: "the change stream has the changes of all keys",
+    what: "the running sidecars capture all keys",
     code: Code::KeysNotCaptured,
     log_start: Refuse,
     serve: Ignore,

@@ -5,7 +5,6 @@ pub mod table;
 
 use pitr_proto::metapb::Store;
 
-use crate::cluster::members::StoreStatus;
 use crate::codes::Code;
 use crate::failure::Failure;
 use table::{
@@ -20,16 +19,6 @@ pub fn refuse_too_old(stores: &[Store]) -> Result<(), Failure> {
 /// Refuses stores that can abort while their changes are tailed.
 pub fn refuse_unsafe(stores: &[Store]) -> Result<(), Failure> {
     refuse(stores, &CAPTURE_ABORTS, Code::UnsafeTikvVersion)
-}
-
-/// What an operator should know of a log whose sidecars tail stores that can abort.
-pub fn note_of_unsafe(stores: &[Store], members: &[StoreStatus]) -> Option<String> {
-    let is_tailed = members.iter().any(|store| store.sidecar.is_some());
-    let failure = refuse_unsafe(stores).err().filter(|_| is_tailed)?;
-    Some(format!(
-        "{}: {}. {}",
-        failure.place, failure.what, failure.action
-    ))
 }
 
 /// Refuses stores whose own log backup is not supported.

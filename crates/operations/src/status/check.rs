@@ -11,7 +11,7 @@ use pitr_cluster::tasks::imports;
 use pitr_cluster::tls::Security;
 use pitr_format::Ts;
 use pitr_format::object_name::LOCK_PROBE;
-use pitr_proto::backup::StreamBackupTaskInfo;
+use pitr_proto::backup::{StreamBackupTaskInfo, StreamBackupTaskSecurityConfig};
 use pitr_proto::metapb::Store;
 use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{Location, SharedStorage, StorageErrorKind};
@@ -27,11 +27,11 @@ use crate::failure::Failure;
 use crate::juicefs::volumes;
 use crate::log::lost_history;
 use crate::log::status::{self, TaskReport};
-use crate::preflight::own_log_backup;
 use crate::preflight::report::{Report, Verdict};
 use crate::preflight::{
     KEPT_HISTORY, REPLACEABLE_OBJECTS, STABLE_TIKV, SUPPORTED_TIKV, storage_rights, tikv_version,
 };
+use crate::preflight::{hazards, own_log_backup};
 use crate::source::Source;
 use crate::status::protection::Protection;
 use crate::timeline::recovery_window::DamagedSnapshot;
@@ -59,6 +59,18 @@ pub struct Request {
     pub storage: Option<Location>,
     /// Credentials for storages.
     pub clouds: CloudAccess,
+    /// The key with which `serve` would start a task.
+    pub key: Option<ConfiguredKey>,
+}
+
+/// The encryption settings of a configuration file.
+pub struct ConfiguredKey {
+    /// The key as it would be registered.
+    pub config: StreamBackupTaskSecurityConfig,
+    /// Who would write the log.
+    pub source: Source,
+    /// The setting `allow-unsafe-version`.
+    pub allow_unsafe_version: bool,
 }
 
 /// What to do if the bucket of a volume forgets what the archive remembers.
@@ -74,7 +86,7 @@ pub async fn look(mut report: Report, request: &Request) -> Report {
                 "PD",
                 format!("reachable, cluster {}", cluster.pd.cluster_id()),
             );
-            if let Err(failure) = of_cluster(&mut report, &cluster, &request.clouds).await {
+            if let Err(failure) = of_cluster(&mut report, &cluster, request).await {
                 report.failed("cluster", &failure);
             } else if tidb::schema(&cluster).await.is_some() {
                 report.add("TiDB", tidb::COVERAGE);
@@ -150,8 +162,9 @@ fn certificate(report: &mut Report, security: &Security) {
 async fn of_cluster(
     report: &mut Report,
     cluster: &Cluster,
-    clouds: &CloudAccess,
+    request: &Request,
 ) -> Result<(), Failure> {
+    let clouds = &request.clouds;
     of_clock_and_versions(report, cluster).await?;
     let members = members::stores(cluster).await?;
     let tasks = Tasks::read(cluster, &members, clouds).await?;
@@ -170,6 +183,23 @@ async fn of_cluster(
     match protection.judge() {
         Ok(()) => report.add("log", protection.to_string()),
         Err(failure) => report.failed("log", &failure),
+    }
+    for task in &tasks.reports {
+        for hazard in &task.hazards {
+            report.mend(
+                format!("safety of {}", task.name),
+                Verdict::Warn,
+                &hazard.what,
+                &hazard.action,
+            );
+        }
+    }
+    if let Some(key) = &request.key
+        && let Err(failure) =
+            hazards::refuse_unsafe_key(cluster, key.source, Some(&key.config)).await
+    {
+        let is_refused = tasks.reports.is_empty() && !key.allow_unsafe_version;
+        report.unmet("encryption", &STABLE_TIKV, is_refused, &failure);
     }
     of_imports(report, cluster).await?;
     for note in members::temp_disk_notes(&members) {

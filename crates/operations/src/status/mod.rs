@@ -26,7 +26,6 @@ use crate::failure::Failure;
 use crate::juicefs::volumes;
 use crate::log::lost_history;
 use crate::log::status::{self, TaskReport};
-use crate::preflight::tikv_version;
 use crate::process::host_name;
 use crate::restore::last;
 use crate::status::protection::Protection;
@@ -150,7 +149,7 @@ pub async fn look(
         timeout(CONTENTS_LIMIT, contents),
     );
     let tasks = tasks?;
-    let unsafe_version = tikv_version::note_of_unsafe(&cluster.tikv_stores().await?, &stores);
+    let hazards: Vec<_> = tasks.iter().flat_map(TaskReport::hazard_notes).collect();
     let unlogged = volumes::without_log(cluster, &registered, now).await?;
     // Where no store answers, no volume is known. The tasks say what is wrong then.
     let volumes = contents.ok().and_then(Result::ok).unwrap_or_default();
@@ -176,7 +175,7 @@ pub async fn look(
         restore: last::note(cluster).await?,
         notes: gc_holds::note_of_future(now, safe_point)
             .into_iter()
-            .chain(unsafe_version)
+            .chain(hazards)
             .chain(temp_disks)
             .chain(contents)
             .chain(lost_history::notes(cluster, &registered).await?)

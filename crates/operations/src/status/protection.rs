@@ -74,7 +74,10 @@ impl Protection {
         let remarks = open
             .iter()
             .filter_map(|task| Some(named(task, &remark(task)?)));
-        let remarks: Vec<_> = remarks.collect();
+        let hazards = open
+            .iter()
+            .flat_map(|task| task.hazards.iter().map(|hazard| named(task, &hazard.what)));
+        let remarks: Vec<_> = hazards.chain(remarks).collect();
         Protection {
             protected: true,
             because: (!remarks.is_empty()).then(|| remarks.join("; ")),
@@ -238,6 +241,14 @@ fn trouble(task: &TaskReport, lag_limit: Duration) -> Option<Trouble> {
         return Some(Trouble {
             what: format!("it fails at {}, {what}", list(&[store])),
             action: parts.nth(1).unwrap_or("fix the reported cause").to_owned(),
+        });
+    }
+    if task.has_unproven_keys == Some(true) {
+        return Some(Trouble {
+            what:
+                "it has keys that begin with `r`, whose changes sidecars of an older version lose"
+                    .to_owned(),
+            action: "upgrade all sidecars; they then take a snapshot".to_owned(),
         });
     }
     let lag = task.lag_seconds;

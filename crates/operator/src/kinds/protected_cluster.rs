@@ -76,12 +76,12 @@ pub struct ProtectedClusterSpec {
     pub storage: String,
     /// The retention period, such as `7d`. Snapshots and log files outside it are deleted automatically. Default: nothing is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[hdw]$"))]
+    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}([hdwyHDWMY]|mo)$"))]
     pub retention: Option<String>,
     /// Interval between snapshots. A restore reads one snapshot and the log after it, so frequent snapshots make restores faster. Default:
     /// `1d`, unless `snapshotSchedule` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[mhdw]$"))]
+    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}([mhdwHDW]|min|mo)$"))]
     pub snapshot_interval: Option<String>,
     /// Snapshot schedule in CronJob format, such as `0 3 * * *`. After missed runs, one snapshot is taken to catch up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -100,15 +100,18 @@ pub struct ProtectedClusterSpec {
     /// Sorts the log in the background, so that restores read a long history faster. The log then needs up to twice the storage space.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sort_log: bool,
+    /// Starts the log although it can crash this TiKV version, or TiKV ignores its key. It does not permit an unsafe pause or stop.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_unsafe_version: bool,
     /// Interval between test restores, such as `1d`. Each restores a random point in time into a temporary directory and verifies it.
     /// Default: never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[mhdw]$"))]
+    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}([mhdwHDW]|min|mo)$"))]
     pub verification_interval: Option<String>,
     /// Maximum time between log flushes, which determines how much recent data is lost if the cluster is lost. Applies only if sidecars
     /// write the log; TiKV uses its own setting `log-backup.max-flush-interval`. Default: `3m`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[smh]$"))]
+    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}([smhSH]|min)$"))]
     pub flush_interval: Option<String>,
     /// Maintains a second copy of the archive. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -128,7 +131,7 @@ pub struct SecondCopy {
     pub storage: String,
     /// The retention period of the copy, such as `30d`. Default: nothing is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[hdw]$"))]
+    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}([hdwyHDWMY]|mo)$"))]
     pub retention: Option<String>,
     /// Limit on the bytes that are copied per second, such as `50MiB`. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -241,6 +241,9 @@ impl Objects<'_> {
         if self.storage.access.credentials.is_some() {
             args.push("--send-credentials-to-tikv");
         }
+        if self.spec.allow_unsafe_version {
+            args.push("--allow-unsafe-version");
+        }
         let name = start_job(self.owner, self.storage);
         self.command(&args, true)
             .job(self.owner, &name, Some(START_JOB_STAYS))
@@ -432,6 +435,7 @@ impl Plan {
         status.estimated_restore_time = takes.map(|seconds| rounded(seconds as f64));
         status.last_snapshot = log.and_then(|log| log.last_snapshot.clone());
         status.last_verification = log.and_then(|log| log.last_verification.clone());
+        let problem = problem.or_else(|| log?.hazard.clone());
         status.problem = problem.as_ref().map(|problem| problem.what.clone());
         status.next_step = problem.map(|problem| problem.next_step);
     }

@@ -100,6 +100,8 @@ pub struct LogFacts {
     pub restore_seconds: Option<u64>,
     /// Why what is written now is not logged; nothing if it is.
     pub trouble: Option<Problem>,
+    /// How the log can crash a store or expose data.
+    pub hazard: Option<Problem>,
 }
 
 impl ClusterFacts {
@@ -190,6 +192,10 @@ impl LogFacts {
             last_snapshot: task.archive.snapshots.last().map(|at| at.utc.clone()),
             last_verification: last.map(|run| format!("{}, {}", run.at.utc, run.outcome.as_str())),
             restore_seconds: task.archive.restore_seconds,
+            hazard: task
+                .hazards
+                .first()
+                .map(|hazard| Problem::new(&hazard.what, &hazard.action)),
             trouble: protection.judge().err().map(Problem::from),
         })
     }

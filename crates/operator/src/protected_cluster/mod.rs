@@ -284,10 +284,10 @@ async fn change_log(
 ) -> Result<(), Failure> {
     match change {
         LogChange::Pause => {
-            log::pause::pause(cluster, task, PAUSE_TTL, Some(PAUSED_BY_SPEC)).await?;
+            log::pause::pause(cluster, task, PAUSE_TTL, Some(PAUSED_BY_SPEC), &[]).await?;
         }
         LogChange::Resume => {
-            log::resume::resume(cluster, task, None).await?;
+            log::resume::resume(cluster, task, None, &[]).await?;
         }
         LogChange::Stop => {
             let checking = async {
@@ -351,7 +351,7 @@ async fn delete(object: &ProtectedCluster, context: &Context) -> Result<Action, 
 }
 
 async fn stop_log(cluster: &Cluster, task: &str) -> Result<(), Failure> {
-    match log::stop::stop(cluster, task).await {
+    match log::stop::stop(cluster, task, &[]).await {
         Err(failure) if failure.code != Code::TaskNotFound => Err(failure),
         _ => Ok(()),
     }
@@ -380,7 +380,8 @@ fn cannot_stop(
         ),
         problem: Some(what),
         next_step: Some(format!(
-            "if the cluster no longer exists: `kubectl annotate protectedcluster {} {FORCE_DELETE}=true`",
+            "{}; if the cluster no longer exists: `kubectl annotate protectedcluster {} {FORCE_DELETE}=true`",
+            problem.next_step.trim_end_matches('.'),
             object.name_any()
         )),
         ..before

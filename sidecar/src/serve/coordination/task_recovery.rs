@@ -10,6 +10,7 @@ use pitr_operations::cluster::pause_key::Pause;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::status::GAP_CODE;
 use pitr_operations::log::{self, lost_history};
+use pitr_operations::preflight::hazards;
 
 use crate::serve::OpenStorage;
 
@@ -46,6 +47,13 @@ impl TaskRecovery for SidecarRecovery {
 
     fn pause_cause(&self, value: &[u8]) -> PauseCause {
         Pause::decode(value).cause()
+    }
+
+    fn check_safe_change<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let safe = hazards::refuse_unsafe_change(&self.cluster, task).await;
+            safe.map_err(|failure| failure.one_line())
+        })
     }
 
     fn is_archive_writable<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, bool> {

@@ -3,13 +3,15 @@
 //!
 //! | Job | Runs in |
 //! |---|---|
-//! | [`snapshots`], [`derived_snapshots`], [`retention`], [`verifications`], [`completeness`], [`index`], [`copy`] | the process that coordinates the task |
+//! | [`snapshots`], [`derived_snapshots`], [`retention`], [`verifications`], [`completeness`], [`index`], [`key_ring`], [`copy`], [`hazards`] | the process that coordinates the task |
 //! | [`log_sorting`] | the sidecar of each store, and the coordinator for what they left |
 
 mod completeness;
 mod copy;
 mod derived_snapshots;
+mod hazards;
 mod index;
+mod key_ring;
 mod log_sorting;
 mod memory;
 mod retention;
@@ -31,7 +33,9 @@ use crate::storage;
 use completeness::Completeness;
 use copy::CopyJob;
 use derived_snapshots::DerivedSnapshots;
+use hazards::{PlaintextCheck, VersionCheck};
 use index::Index;
+use key_ring::KeyRingJob;
 use log_sorting::{Flushes, LogSorting};
 use memory::JobMemory;
 use retention::RetentionJob;
@@ -80,7 +84,10 @@ impl JobRunner {
             self.repeat(&task, Verifications::new(config, &task)),
             self.repeat(&task, Completeness::new(config, &task)),
             self.repeat(&task, Some(Index::default())),
+            self.repeat(&task, KeyRingJob::new(&task)),
             self.repeat(&task, sorting),
+            self.repeat(&task, Some(VersionCheck::new(&self, &task))),
+            self.repeat(&task, Some(PlaintextCheck::new(&self, &task))),
             self.repeat(&task, CopyJob::new(config, &task)),
         );
     }

@@ -19,6 +19,7 @@ fn object(change: impl FnOnce(&mut ProtectedCluster)) -> ProtectedCluster {
         snapshot_interval: None,
         base_make_after: None,
         sort_log: false,
+        allow_unsafe_version: false,
         snapshot_schedule: None,
         time_zone: None,
         verification_interval: None,
@@ -46,6 +47,7 @@ fn log() -> LogFacts {
         last_verification: None,
         restore_seconds: Some(250),
         trouble: None,
+        hazard: None,
     }
 }
 
@@ -518,5 +520,28 @@ fn the_copy_gets_its_own_credentials_and_no_master_key_and_its_lag_is_a_conditio
             behind.status.next_step.as_deref(),
             Some("see `kubectl logs deployment/main-copy`")
         );
+    }
+}
+
+#[test]
+fn an_unsafe_log_is_reported_and_keeps_running() {
+    let log = LogFacts {
+        hazard: Some(Problem::new("it can abort", "use sidecars")),
+        ..log()
+    };
+    let found = facts(LogWriter::TiKV, Some(log), JobState::Succeeded(json!({})));
+    let plan = planned(&object(|_| {}), &found);
+    assert_eq!(plan.log, None);
+    assert_eq!(plan.status.problem.as_deref(), Some("it can abort"));
+    assert_eq!(plan.status.next_step.as_deref(), Some("use sidecars"));
+}
+
+#[test]
+fn only_the_spec_allows_an_unsafe_start() {
+    for is_allowed in [false, true] {
+        let object = object(|object| object.spec.allow_unsafe_version = is_allowed);
+        let plan = planned(&object, &facts(LogWriter::TiKV, None, JobState::Absent));
+        let manifests = json!(plan.apply).to_string();
+        assert_eq!(manifests.contains("--allow-unsafe-version"), is_allowed);
     }
 }
