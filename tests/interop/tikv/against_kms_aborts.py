@@ -16,6 +16,7 @@ from interop.tikv.against_encryption import WithKeys
 
 REFUSED = 11
 PANIC = "Cannot drop a runtime"
+RAFT_STOPPED = "batch system raftstore-1 is stopped"
 TASK = "--task-name", "pitr"
 
 
@@ -42,12 +43,23 @@ class RunningKmsTask(WithKeys):
     def hazards(self) -> list[str]:
         return [hazard["name"] for hazard in self.fleet.task("pitr").get("hazards", [])]
 
+    def change(self, command: str) -> None:
+        """Retries, because the command is also refused while a busy store does not show its configuration in time."""
+        arguments = "log", command, *TASK, "-u", self.fleet.pd
+        wait_until(f"log {command} succeeds", 120, lambda: self.place.tikv_pitr(*arguments, ends=(0, REFUSED)))
+
     def store_log(self) -> str:
         return str(self.place.path(f"{self.tikv.name}.log").read_text(errors="replace"))
 
     def restart_store(self, own_log_backup: bool) -> None:
+        self.tikv.must_live()
         self.tikv.process.terminate()
-        self.assertEqual(self.tikv.process.wait(120), 0, self.store_log()[-3000:])
+        code = self.tikv.process.wait(120)
+        # A store that has the task loaded also panics at the end of an orderly shutdown.
+        serving, stopped, after = self.store_log().rpartition(RAFT_STOPPED)
+        self.assertTrue(stopped and PANIC not in serving)
+        self.assertTrue(code == 0 or (not own_log_backup and PANIC in after), code)
+        self.place.path(f"{self.tikv.name}.log").rename(self.place.path(f"stopped-{self.tikv.process.pid}.log"))
         old, new = (f"[log-backup]\nenable = {str(value).lower()}" for value in (not own_log_backup, own_log_backup))
         self.tikv.config.write_text(self.tikv.config.read_text().replace(old, new))
         self.tikv.start()
@@ -97,15 +109,15 @@ class RunningKmsTask(WithKeys):
             self.serve(*self.key, "--store-address", self.tikv.store, "--set", "log-backup.max-flush-interval=3s")
             for _ in range(5):
                 self.fleet.wait_running("pitr")
-                self.fleet.verb("log", "pause", *TASK)
-                self.fleet.verb("log", "resume", *TASK)
+                self.change("pause")
+                self.change("resume")
         self.assert_unharmed(*self.key)
 
     def test_tikv_continues_its_archive_with_a_key_file(self) -> None:
         file = f"local://{self.key_file('master')}"
         with self.load():
             self.restart_store(own_log_backup=False)
-            self.fleet.verb("log", "pause", *TASK)
+            self.change("pause")
             self.restart_store(own_log_backup=True)
             self.place.tikv_pitr("key", "add", "-s", self.archive("archive"), *self.key, "--new-key", file)
             end(self.coordinator, signal.SIGTERM)
