@@ -2,7 +2,7 @@
 include scripts/env.mk
 SHELL := bash
 
-.PHONY: setup build package test embedded lint demo playground soak bench bench-history bench-volume bench-standby sim fuzz interop interop-build
+.PHONY: setup build package test embedded lint demo playground soak bench bench-history bench-volume bench-standby bench-polling sim fuzz interop interop-build chaos
 
 setup:
 	@scripts/setup
@@ -36,6 +36,11 @@ interop-build:
 interop: build
 	@scripts/interop build; built=$$?; $(TESTS) interop --peer $(PEER) $(SELECTION) && exit $$built
 
+# A black-box test under faults, on the tikv-server in TIKV_SERVER or on the playground; FLAGS=--help lists the options.
+chaos: build
+	scripts/interop build pd minio client-go moto
+	PYTHONPATH=tests $(PITR_VENV)/bin/python -m chaos $(FLAGS)
+
 # What an engine fork links: both libraries without RocksDB, gRPC and the clouds' HTTP client, and the example engine.
 embedded: setup
 	cargo check --locked -p pitr-observer -p pitr-restore-worker --no-default-features
@@ -50,7 +55,8 @@ lint: setup
 	else echo 'lint: cargo-deny is not installed; licences and sources are not checked'; fi
 	@$(PITR_VENV)/bin/pip install --quiet --disable-pip-version-check --only-binary :all: ruff==0.17.7 mypy==2.4.1
 	$(PITR_VENV)/bin/ruff check --no-cache
-	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/rocksdb scripts/tests tests/runner
+	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/rocksdb scripts/tests tests/runner \
+	tests/chaos --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers
 
 # `make demo PD=real` runs it on a real PD; `make demo SHOW=failover` promotes a standby instead of restoring.
 demo: build
@@ -86,6 +92,11 @@ bench-volume: build
 bench-standby: build
 	scripts/interop build pd
 	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.standby $(FLAGS)
+
+# Lag and store CPU time for keys that sidecars poll, on the tikv-server in TIKV_SERVER; FLAGS=--help lists the options.
+bench-polling: build
+	scripts/interop build pd
+	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.polled_volume $(FLAGS)
 
 # What each path costs against what the machine allows; BENCH=capture-grpc runs what begins so.
 # Seconds per bench: BENCH_SECONDS.

@@ -16,6 +16,7 @@ from interop.launchers.pd import RealPd
 class Cluster:
     """A playground: PD and TiKV in one process, or TiKV alone at a real PD."""
 
+    program = TARGET / "tikv-pitr-playground"
     log_start_flags = ()
 
     def __init__(self, place, name, real_pd=False):
@@ -29,11 +30,11 @@ class Cluster:
         if self.real_pd:
             self.real_pd.start()
         self.process = self.place.spawn(
-            self.name, TARGET / "tikv-pitr-playground", "--data-dir", self.data,
+            self.name, self.program, "--data-dir", self.data,
             *(["--pd", f"http://{self.pd}"] if self.real_pd else ["--pd-addr", self.pd]),
             "--store-addr", self.store,
         )
-        wait_until(f"playground {self.name} serves", 30, self.answers)
+        wait_until(f"playground {self.name} serves", ANSWER_SECONDS, self.answers)
         kind = "real PD" if self.real_pd else "PD"
         say(f"playground {self.name}: {kind} {self.pd}, store {self.store}")
         return self

@@ -70,7 +70,7 @@ class GoClient(Reads, unittest.TestCase):
     peer = "client-go"
 
     def client(self) -> tuple[list[str], dict[str, str]]:
-        return [program(self.peer)], dict(os.environ)
+        return [program(self.peer), "read"], dict(os.environ)
 
 
 class RustClient(Reads, unittest.TestCase):

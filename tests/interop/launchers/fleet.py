@@ -30,6 +30,8 @@ def regions_of(pd):
 class Fleet:
     """PD, stores and sidecars; `sidecars` by position, as the stores."""
 
+    playground_program = TARGET / "tikv-pitr-playground"
+
     def __init__(self, place, stores=3, flush="1s", fronts=True, lines="", security=Plain):
         self.place, self.count, self.flush, self.lines = place, stores, flush, lines
         self.security = security
@@ -57,7 +59,7 @@ class Fleet:
         log = self.place.path("stores.log")
         seen = log.stat().st_size if log.exists() else 0
         self.playground = self.place.spawn(
-            "stores", TARGET / "tikv-pitr-playground", "--data-dir", self.data,
+            "stores", self.playground_program, "--data-dir", self.data,
             "--pd", f"{self.security.scheme}://{self.pd}", "--stores", self.count, "--store-addr", "127.0.0.1:0",
             "--status-addr", "127.0.0.1:0", "--admin-addr", "127.0.0.1:0", *advertised,
             *self.security.playground_flags,
@@ -90,9 +92,6 @@ class Fleet:
         self.sidecars[at] = self.place.spawn(
             f"sidecar-{at}", TARGET / "tikv-pitr", "serve", "--config", config
         )
-
-    def kill_sidecar(self, at):
-        end(self.sidecars[at], signal.SIGKILL)
 
     def stop(self):
         """Ends everything in an order in which each can end in peace: PD last."""

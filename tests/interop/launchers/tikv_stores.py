@@ -11,7 +11,7 @@ import urllib.request
 
 from harness.parts import Cluster
 from harness.ports import free_port
-from harness.workplace import ANSWER_SECONDS, Failure, end, wait_until
+from harness.workplace import ANSWER_SECONDS, Failure, Workplace, end, wait_until
 from interop.launchers.fleet import Fleet, http
 from interop.launchers.pd import RealPd
 
@@ -71,7 +71,9 @@ def version():
 class TikvServer:
     """One process; `own_log_backup` as TiKV's option `log-backup.enable`."""
 
-    def __init__(self, place, name, pd, own_log_backup=False, lines=""):
+    start_seconds = 60
+
+    def __init__(self, place: Workplace, name: str, pd: str, own_log_backup: bool = False, lines: str = "") -> None:
         self.place, self.name, self.pd = place, name, pd
         self.store, self.status = (f"127.0.0.1:{free_port()}" for _ in range(2))
         self.data = place.path(name)
@@ -81,9 +83,9 @@ class TikvServer:
             own_log_backup=str(own_log_backup).lower(),
         ) + lines)
 
-    def start(self):
+    def start(self) -> "TikvServer":
         self.process = self.place.spawn(self.name, server(), "--config", self.config, "--pd", self.pd)
-        wait_until(f"{self.name} serves", 60, self.answers)
+        wait_until(f"{self.name} serves", self.start_seconds, self.answers)
         return self
 
     def answers(self):

@@ -1,6 +1,4 @@
-"""Three stores at a real PD, a sidecar beside each, JuiceFS as the client, and an operator's worst day:
-leaders move every second, regions split and merge, a sidecar is killed every ten seconds. After each
-round what the archive says can be restored is restored, and equals what the stores show at that ts."""
+"""Three stores at a real PD, with a sidecar each and JuiceFS as the client: interrupted snapshots, live volumes, and outages of PD."""
 
 import json
 import os
@@ -19,75 +17,11 @@ from interop.launchers.programs import program
 from interop.tikv.living_volume import LivingVolumes
 
 ROUNDS = int(os.environ.get("PITR_ROUNDS") or 3)
-ROUND_SECONDS = 22
 FLUSH_SECONDS = 2
 # What the lag must be below again, and within which time.
 LAG_BACK, WITHIN = FLUSH_SECONDS + 10, 60
 # How long PD is away: two minutes in the long rounds.
 PD_AWAY = 120 if ROUNDS > 3 else 15
-
-
-class Chaos(threading.Thread):
-    """Moves leaders, splits, merges and kills until told to stop; remembers what it did."""
-
-    def __init__(self, fleet, seed):
-        super().__init__(daemon=True)
-        self.fleet, self.random = fleet, random.Random(seed)
-        self.over = threading.Event()
-        self.done = {"leader": 0, "split": 0, "merge": 0, "kill": 0}
-        self.broke = None
-
-    def run(self):
-        try:
-            second = 0
-            while not self.over.wait(1.0):
-                second += 1
-                self.move_a_leader()
-                if second % 3 == 0:
-                    self.split_one()
-                if second % 5 == 0:
-                    self.merge_two()
-                if second % 10 == 0:
-                    self.kill_one()
-        except Exception as e:  # told by the test, which must not go on as if nothing were
-            self.broke = e
-
-    def stop(self):
-        self.over.set()
-        self.join()
-        if self.broke:
-            raise self.broke
-
-    def command(self, kind, path):
-        self.done[kind] += self.fleet.command(path)
-
-    def move_a_leader(self):
-        region = self.random.choice(self.fleet.regions())
-        others = [s["id"] for s in self.fleet.stores if s["id"] != region["leader"]]
-        self.command("leader", f"/regions/{region['id']}/leader/{self.random.choice(others)}")
-
-    def split_one(self):
-        """Splits between two keys of the volume, as chance has it."""
-        prefix = b"vol\xfdA" + self.random.randbytes(2)
-        key = encode(prefix).hex()
-        inside = [
-            r for r in self.fleet.regions()
-            if r["start_key"] < key and (not r["end_key"] or key < r["end_key"])
-        ]
-        self.command("split", f"/regions/{inside[0]['id']}/split?key={key}")
-
-    def merge_two(self):
-        regions = sorted(self.fleet.regions(), key=lambda r: r["start_key"])
-        if len(regions) > 3:
-            at = self.random.randrange(len(regions) - 1)
-            left, right = regions[at], regions[at + 1]
-            self.command("merge", f"/regions/{left['id']}/merge/{right['id']}")
-
-    def kill_one(self):
-        at = self.random.randrange(self.fleet.count)
-        self.fleet.kill_sidecar(at)
-        self.fleet.start_sidecar(at)
-        self.done["kill"] += 1
 
 
 def encode(key):
@@ -154,27 +88,10 @@ class WithFleet(unittest.TestCase):
         self.assertGreater(int(found.split(" ")[2]), 100, found)
 
 
-class WorstDay(WithFleet):
-    def test_every_round_of_an_operators_worst_day_restores_what_the_stores_show(self):
-        load = Load(self.volume)
-        load.start()
-        for round_ in range(ROUNDS):
-            chaos = Chaos(self.fleet, seed=round_)
-            chaos.start()
-            time.sleep(ROUND_SECONDS)
-            chaos.stop()
-            self.assertTrue(all(chaos.done.values()), chaos.done)
-            self.lag_is_back()
-            self.restores_equal(f"round-{round_}", chaos.done)
-        load.over.set()
-        load.join()
-        self.assertGreater(load.rounds, load.failures, getattr(load, "last_failure", ""))
-
-
 class Snapshots(WithFleet):
     def test_a_snapshot_outlives_whoever_dies_while_it_is_taken(self):
         """Its driver, a store and PD are killed in turn, and what they had done is not done again, nor left out."""
-        chance, chaos = random.Random(19), Chaos(self.fleet, seed=19)
+        chance, moves = random.Random(19), random.Random(19)
         client = TxnClient(self.fleet.pd)
         for number in range(64):
             key, txn = b"blob-%02d" % number, client.begin()
@@ -183,7 +100,9 @@ class Snapshots(WithFleet):
             at = encode(key)
             region = next(r for r in self.fleet.regions() if bytes.fromhex(r["start_key"]) < at < (bytes.fromhex(r["end_key"]) or b"\xff"))
             self.fleet.command(f"/regions/{region['id']}/split?key={at.hex()}")
-            chaos.move_a_leader()
+            moved = moves.choice(self.fleet.regions())
+            followers = [store["id"] for store in self.fleet.stores if store["id"] != moved["leader"]]
+            self.fleet.command(f"/regions/{moved['id']}/leader/{moves.choice(followers)}")
         load = Load(self.volume)
         load.start()
         snapshot = f"local://{self.place.path('snapshot')}"

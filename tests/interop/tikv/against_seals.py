@@ -3,7 +3,6 @@
 import json
 import os
 import pathlib
-import random
 import re
 import signal
 import threading
@@ -13,7 +12,6 @@ from typing import Any
 
 from harness.import_client import new
 from harness.parts import Volume
-from harness.txn_client import Mixture, Refused
 from harness.workplace import end, wait_until
 from interop.launchers.fleet import http
 from interop.launchers.tikv_stores import version
@@ -21,7 +19,6 @@ from interop.tikv.against_tikv import WithOwnLog
 
 # A flush interval, which is 10 s here, and a minute.
 LIMIT = 70
-RESTART_SECONDS = int(os.environ.get("PITR_RESTART_SECONDS") or 600)
 
 
 class Sealed(WithOwnLog):
@@ -104,37 +101,6 @@ class Losses(Sealed):
 def meta_end(meta: pathlib.Path) -> int:
     """The newest record of a meta, by its name."""
     return int(re.findall(r"u([0-9A-F]{16})", meta.name)[0], 16)
-
-
-class Restarts(Sealed):
-    def test_restarts_of_stores_and_of_the_coordinator_under_load_cause_no_gap(self) -> None:
-        self.begin(3)
-        mixture, stop = Mixture(self.client, b"mixture/", seed=3), threading.Event()
-
-        def load() -> None:
-            while not stop.wait(0.2):
-                try:
-                    mixture.step()
-                except Refused:
-                    continue
-
-        writer = threading.Thread(target=load)
-        writer.start()
-        self.addCleanup(stop.set)
-        began, choice, restarts = time.monotonic(), random.Random(1), [0, 0]
-        while time.monotonic() - began < RESTART_SECONDS:
-            time.sleep(choice.uniform(5, 25))
-            how, store = choice.choice([signal.SIGKILL, signal.SIGTERM]), choice.choice([None, None, *self.fleet.servers])
-            end(store.process if store else self.coordinator, how)
-            store.start() if store else self.start_coordinator()
-            restarts[store is None] += 1
-        stop.set()
-        writer.join()
-        ts = self.wait_logged(seconds=400)
-        report = self.gaps()
-        print(f"  {restarts[0]} restarts of stores, {restarts[1]} of the coordinator, {report['metas']} metas", flush=True)
-        self.assertEqual((report["completeness"], report["gaps"], report.get("warnings")), ("proven", [], None), report)
-        self.restores_equal("archive", ts)
 
 
 class Snapshots(Sealed):

@@ -1,5 +1,4 @@
-"""What only a real tikv-server can judge: the demo, three stores under every kind of transaction and an
-operator's worst minute, TiKV's own log backup, and what a log must not do to the cluster that it tails.
+"""What only a real tikv-server can judge: the demo, TiKV's own log backup, and what a log must not do to the cluster that it tails.
 
 `make interop PEER=tikv TIKV_SERVER=/path/to/tikv-server`; without the variable each test is `absent`, which is no
 failure for this peer."""
@@ -19,13 +18,12 @@ import unittest
 
 from harness.import_client import apply_request, at_ts, new
 from harness.parts import View, Volume
-from harness.txn_client import Mixture, Refused, TxnClient, encode_key
+from harness.txn_client import Mixture, TxnClient, encode_key
 from harness.workplace import ROOT, TARGET, Workplace, end, wait_until
 from interop.launchers.br import Br
 from interop.launchers.fleet import http
 from interop.launchers.programs import program
 from interop.launchers.tikv_stores import LOG_START_FLAGS, TikvCluster, TikvFleet, processor_seconds, server, version
-from interop.pd.against_fleet import Chaos
 from interop.pd.against_pd_members import MEMBERS, replace_members
 from interop.tikv.living_volume import LivingVolumes
 
@@ -35,7 +33,6 @@ import demo  # noqa: E402
 FLUSH_SECONDS = 5
 # Rounds of archive A, B, A again.
 TURNS = int(os.environ.get("PITR_TURNS") or 10)
-CHAOS_SECONDS = 60
 
 
 class WithTikv(unittest.TestCase):
@@ -105,60 +102,6 @@ class MainJob(WithTikv):
         args = argparse.Namespace(real_pd=True, files=20, rounds=2)
         equal, _, _ = demo.run(self.place, args, TikvCluster)
         self.assertTrue(equal)
-
-
-class WorstMinute(WithTikv):
-    def test_three_stores_lose_nothing_while_leaders_move_regions_split_and_processes_are_killed(self):
-        self.start(3)
-        self.log_start("archive")
-        self.fleet.wait_running("t")
-        volume = Volume(self.place, self.fleet, "vol")
-        volume.format()
-        mixture = Mixture(self.client, b"vol-mixture/", seed=1)
-        chaos = Moves(self.fleet, seed=1)
-        chaos.start()
-        began, failures, killed = time.monotonic(), [], False
-        while time.monotonic() - began < CHAOS_SECONDS:
-            try:
-                mixture.step()
-            except Refused as refused:  # a client gives up when its store is away for too long
-                failures.append(refused)
-            if not killed and time.monotonic() - began > CHAOS_SECONDS / 2:
-                killed = True
-                end(self.fleet.servers[1].process, signal.SIGKILL)
-                self.fleet.kill_sidecar(2)
-                self.fleet.servers[1].start()
-                self.fleet.start_sidecar(2)
-        chaos.stop()
-        volume.mdtest("after", 5)
-        self.assertTrue(all(mixture.done.values()), mixture.done)
-        self.assertLess(len(failures), sum(mixture.done.values()) / 10, failures[:3])
-        tree, ts = volume.tree("source"), self.wait_logged()
-        self.restores_equal("archive", ts)
-        self.assertTrue(tree)
-
-
-class Moves(Chaos):
-    """Leaders and splits only; the test kills by itself."""
-
-    def merge_two(self):
-        pass
-
-    def kill_one(self):
-        pass
-
-    def split_one(self):
-        key = b"vol-mixture/%06d" % self.random.randrange(3000)
-        encoded = encoded_hex(key)
-        inside = [
-            r for r in self.fleet.regions()
-            if r["start_key"] < encoded and (not r["end_key"] or encoded < r["end_key"])
-        ]
-        self.command("split", f"/regions/{inside[0]['id']}/split?key={encoded}")
-
-
-def encoded_hex(key):
-    return encode_key(key).hex()
 
 
 class WithOwnLog(WithTikv):

@@ -1,56 +1,36 @@
-// Reads a cluster with client-go. Each line of standard input is a command, and is answered by one line: "ok" and the number of
-// pairs, or "error" and the reason.
+// A client of TiKV that shares no code with tikv-pitr: client-go COMMAND PD [ARGUMENTS].
 package main
 
 import (
-	"bufio"
-	"context"
 	"fmt"
 	"os"
-	"strings"
 
 	"github.com/pingcap/log"
 	"github.com/tikv/client-go/v2/txnkv"
 	"go.uber.org/zap"
 )
 
-func read(client *txnkv.Client, words []string) (int, error) {
-	txn, err := client.Begin()
+var commands = map[string]func(*txnkv.Client, []string) error{
+	"read":         answerReads,
+	"workload":     runWorkload,
+	"dump":         dump,
+	"commit-times": commitTimes,
+}
+
+func exitOnError(err error) {
 	if err != nil {
-		return 0, err
+		fmt.Fprintln(os.Stderr, "error", err)
+		os.Exit(1)
 	}
-	var keys [][]byte
-	for _, word := range words[1:] {
-		keys = append(keys, []byte(word))
-	}
-	switch words[0] {
-	case "get":
-		_, err := txn.Get(context.Background(), keys[0])
-		return 1, err
-	case "batch_get":
-		found, err := txn.BatchGet(context.Background(), keys)
-		return len(found), err
-	}
-	pairs, err := txn.Iter(keys[0], keys[1])
-	count := 0
-	for ; err == nil && pairs.Valid(); err = pairs.Next() {
-		count++
-	}
-	return count, err
 }
 
 func main() {
+	if len(os.Args) < 3 || commands[os.Args[1]] == nil {
+		fmt.Fprintln(os.Stderr, "usage: client-go read|workload|dump|commit-times PD [ARGUMENTS]")
+		os.Exit(2)
+	}
 	log.ReplaceGlobals(zap.NewNop(), &log.ZapProperties{Level: zap.NewAtomicLevel()})
-	client, err := txnkv.NewClient(os.Args[1:])
-	if err != nil {
-		fmt.Println("error", err)
-		os.Exit(1)
-	}
-	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		if count, err := read(client, strings.Fields(lines.Text())); err != nil {
-			fmt.Println("error", strings.ReplaceAll(err.Error(), "\n", " "))
-		} else {
-			fmt.Println("ok", count)
-		}
-	}
+	client, err := txnkv.NewClient(os.Args[2:3])
+	exitOnError(err)
+	exitOnError(commands[os.Args[1]](client, os.Args[3:]))
 }

@@ -1,0 +1,1 @@
+"""A black-box test of the program under faults; see "The chaos test" in docs/developing.md."""

@@ -1,0 +1,54 @@
+"""Runs client-go: the workload, and the reads that the oracle needs."""
+
+import json
+import signal
+import subprocess
+
+from chaos.journal import Journal
+from chaos.oracle import State
+from chaos.settings import Settings
+from harness.workplace import Failure, Workplace, end
+from interop.launchers.programs import program
+
+
+class Client:
+    def __init__(self, place: Workplace, pd: str, settings: Settings) -> None:
+        self.place, self.pd, self.settings = place, pd, settings
+        self.program = program("client-go")
+        self.journal = Journal(place.folder)
+        self.process: subprocess.Popen[bytes] | None = None
+        self.starts = 0
+
+    def start(self, first_bytes: int = 256) -> None:
+        self.starts += 1
+        self.process = self.place.spawn(
+            "client", self.program, "workload", self.pd, "-journal", self.place.path(f"journal-{self.starts}.jsonl"),
+            "-seed", self.settings.seed * 1000 + self.starts, "-rate", self.settings.rate,
+            "-first-bytes", first_bytes, "-protocols", ",".join(self.settings.protocols),
+        )
+
+    def stop(self, how: signal.Signals = signal.SIGTERM) -> None:
+        self.check_alive()
+        end(self.process, how)
+        self.process = None
+
+    def check_alive(self) -> None:
+        if self.process and self.process.poll() is not None:
+            raise Failure(f"the client exited with {self.process.returncode}; see client.log")
+
+    def commits(self) -> list[int]:
+        """The known commit timestamps, ascending."""
+        return sorted(txn.commit for txn in self.journal.read() if txn.commit)
+
+    def dump(self, pd: str, ts: int | None = None) -> State:
+        state: State = json.loads(self.place.run(self.program, "dump", pd, ts or "now"))
+        return state
+
+    def commit_times(self, until: int, markers: list[str]) -> list[int]:
+        command = self.program, "commit-times", self.pd, until, *markers
+        try:
+            output = self.place.run(*command)
+        except Failure:
+            # client-go gives up on a region without a leader sooner than a busy machine may elect one.
+            output = self.place.run(*command)
+        return [int(line) for line in output.split()]

@@ -1,0 +1,123 @@
+"""One run: rounds of faults, each followed by progress of the log and by restores."""
+
+import contextlib
+import random
+import time
+
+from chaos import regions, schedule
+from chaos.deployment import Deployment
+from chaos.faults import FAULTS, Target
+from chaos.oracle import Oracle
+from chaos.restores import Restored, restore
+from chaos.tally import Tally
+from harness.workplace import Failure, say
+
+INITIAL_SPLITS = 4
+# A real target takes much longer to start than a playground.
+ROUNDS_PER_TIKV_TARGET = 8
+ROUNDS_PER_TRUNCATION = 6
+# A run goes on after its duration while it lacks something, but not beyond this round.
+LAST_EXTRA_ROUND = 30
+
+
+class Run:
+    def __init__(self, deployment: Deployment) -> None:
+        self.deployment, self.settings = deployment, deployment.settings
+        self.client, self.product, self.offers = deployment.client, deployment.product, deployment.offers
+        self.oracle = Oracle(self.client.journal, self.client.commit_times)
+        self.chance = random.Random(f"restores {self.settings.seed}")
+        self.tally = Tally()
+
+    def execute(self) -> None:
+        self.start()
+        log_start, deadline = self.offers.latest, time.monotonic() + self.settings.seconds
+        for number, faults in enumerate(schedule.rounds(self.settings.seed, self.settings.faults), 1):
+            self.round(number, faults)
+            if time.monotonic() >= deadline:
+                omissions = self.tally.omissions(self.settings, [txn for txn in self.client.journal.read() if txn.start > log_start])
+                if not omissions:
+                    break
+                if number >= LAST_EXTRA_ROUND:
+                    raise Failure(f"the run proves too little; it lacks {', '.join(omissions)}")
+        self.finish()
+
+    def start(self) -> None:
+        self.deployment.start_cluster()
+        for change in [regions.split, regions.move_leader] * INITIAL_SPLITS:
+            regions.apply(self.deployment, change, self.chance)
+        say(f"the cluster runs: PD {self.deployment.source.pd}, stores {sorted(self.deployment.source.stores)}")
+        self.deployment.start_log()
+        self.client.start()
+        self.deployment.wait_progress()
+
+    def round(self, number: int, faults: list[str]) -> None:
+        before = self.offers.latest
+        during = self.inject(number, faults)
+        healed = time.monotonic()
+        self.deployment.wait_progress()
+        say(f"  the log has advanced, {time.monotonic() - healed:.0f} s after the fault")
+        if during:
+            self.compare(during)
+        into_tikv = self.settings.real_tikv and number % ROUNDS_PER_TIKV_TARGET == 0
+        self.compare(restore(self.deployment, self.offers.pick(self.chance, self.client.commits(), before), into_tikv=into_tikv))
+        if number % 3 == 0:
+            self.compare(restore(self.deployment, self.offers.pick(self.chance, self.client.commits())))
+        if number % 3 == 2 and self.deployment.copy_offers.spans:
+            self.compare(restore(self.deployment, self.deployment.copy_offers.pick(self.chance, self.client.commits()), from_copy=True))
+        if self.settings.retention == "on":
+            self.shorten_history(number)
+
+    def inject(self, number: int, faults: list[str]) -> Restored | None:
+        """Also restores the latest offered time during the faults, before a later flush can make up for a premature offer."""
+        chance = random.Random(f"round {self.settings.seed} {number}")
+        seconds = chance.uniform(0.5, 25 if self.settings.real_tikv else 6)
+        say(f"round {number}: {' and '.join(faults)} for {seconds:.0f} s")
+        with contextlib.ExitStack() as active:
+            for name in faults:
+                active.enter_context(contextlib.contextmanager(FAULTS[name].inject)(self.deployment, chance))
+                self.tally.faults[name] += 1
+            time.sleep(seconds)
+            if {Target.PD, Target.STORAGE} & set(map(schedule.target, faults)):
+                return None
+            self.deployment.read_status()
+            return restore(self.deployment, self.offers.latest)
+
+    def compare(self, restored: Restored) -> None:
+        self.oracle.check(f"the restore of the {restored.kind}", restored.ts, restored.state)
+        self.tally.restores[restored.kind] += 1
+        self.tally.compared_keys += len(restored.state)
+        say(f"  exact at {restored.ts}: {len(restored.state)} keys, {restored.kind}")
+
+    def shorten_history(self, number: int) -> None:
+        """The shortest retention period is longer than most runs, so the test also truncates by command."""
+        if number == 1:
+            self.product.report("snapshot", "create", "-u", self.product.pd, *self.product.key_flags, attempts=5)
+        if number % ROUNDS_PER_TRUNCATION:
+            return
+        first = self.offers.spans[0][0]
+        # What is deleted before it was copied would be a gap in the copy.
+        last = min(self.offers.latest, self.deployment.copy_offers.latest) if self.product.copy else self.offers.latest
+        if first < last:
+            until = first + (last - first) * 2 // 3
+            report = self.product.report("log", "truncate", "-s", self.product.archive, "--until", until, "--yes", *self.product.key_flags)
+            say(f"  truncated until {until}: {report['log_files']} log files deleted")
+            self.tally.truncated_files += report["log_files"]
+            self.offers.release_before(until)
+            self.deployment.read_status()
+            self.compare(restore(self.deployment, self.offers.spans[0][0]))
+
+    def finish(self) -> None:
+        deployment, after_faults = self.deployment, self.offers.latest
+        self.client.stop()
+        last = self.client.commits()[-1]
+        deployment.wait_logged(last)
+        self.oracle.check("the source cluster", last, self.client.dump(self.product.pd, last))
+        self.compare(restore(deployment, last, into_tikv=self.settings.real_tikv))
+        if self.product.copy:
+            deployment.wait("the copy advances", lambda: deployment.read_status() and deployment.copy_offers.latest >= after_faults, 3)
+            self.compare(restore(deployment, deployment.copy_offers.latest, from_copy=True))
+        # Without this, a product could pass by never offering the times around a fault.
+        gaps = self.product.report("gaps", "-s", self.product.archive)["gaps"]
+        if gaps or self.offers.spans[0][1] < last:
+            raise Failure(f"the faults have left gaps: `status` offered {self.offers.spans}, and `gaps` reports {gaps}")
+        deployment.check_alive()

@@ -1,0 +1,44 @@
+"""The settings of one run."""
+
+import dataclasses
+import pathlib
+
+SIDECARS, BUILTIN = MODES = "sidecars", "builtin"
+# What the seed decides, unless an option does.
+VARIED = {
+    "encryption": ("none", "key-file", "kms", "data-key"),
+    "retention": ("off", "on"),
+    "copy": ("off", "on"),
+    "existing_keys": ("none", "some", "all"),
+}
+# Only ends a wait that would never end: a busy machine must not reach it.
+PROGRESS_SECONDS = 420
+
+
+@dataclasses.dataclass(frozen=True)
+class Settings:
+    seed: int
+    seconds: float
+    mode: str
+    real_tikv: bool
+    program: pathlib.Path
+    playground: pathlib.Path
+    rate: float
+    faults: list[str]
+    encryption: str
+    retention: str
+    copy: str
+    existing_keys: str
+
+    @property
+    def flush_seconds(self) -> int:
+        # TiKV accepts no shorter interval for its own log.
+        return 10 if self.mode == BUILTIN else 5 if self.real_tikv else 2
+
+    @property
+    def protocols(self) -> list[str]:
+        classic = [f"{locking}/{commit}" for locking in ("optimistic", "pessimistic") for commit in ("2pc", "async_commit", "1pc")]
+        return [*classic, "pipelined"] if self.real_tikv else classic
+
+    def __str__(self) -> str:
+        return " ".join(f"--{name.replace('_', '-')} {getattr(self, name)}" for name in ("mode", "seed", *VARIED))
