@@ -3,7 +3,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use pitr_env::Random;
@@ -33,6 +33,8 @@ impl Scratch {
                 .prefix(PREFIX)
                 .suffix(&random.uuid().to_string())
                 .rand_bytes(0)
+                // The files that RocksDB reads and writes here are not encrypted.
+                .permissions(fs::Permissions::from_mode(0o700))
                 .tempdir_in(parent)?;
             let path = dir.path().join(LOCK);
             let lock = File::create_new(&path)?;
@@ -114,6 +116,7 @@ mod tests {
         }
         assert!(running.path().join("write-0.run").exists());
         let path = next.path().to_owned();
+        assert_eq!(path.metadata().unwrap().mode() & 0o077, 0);
         drop(next);
         assert!(!path.exists());
     }

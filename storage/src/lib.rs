@@ -41,7 +41,7 @@ pub use cloud::CloudOptions;
 pub use error::{StorageError, StorageErrorKind};
 pub use keys::{ArchiveKeys, SharedKeys, WriteKeys};
 pub use location::{Location, backend_of_url, open_backend, open_existing_url, open_url};
-pub use payload::{MAX_BUFFERED, MAX_PIECE, Payload, Pieces, Segment};
+pub use payload::{MAX_BUFFERED, MAX_PIECE, Payload, PayloadPart, Pieces, Segment};
 pub use shared_folder::create_directory;
 
 /// The answer of every storage call.

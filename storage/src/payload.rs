@@ -12,6 +12,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
@@ -72,6 +73,63 @@ impl fmt::Debug for Segment {
     }
 }
 
+/// Fills a buffer with the bytes at an offset.
+type ReadAt = dyn Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync + RefUnwindSafe;
+
+/// A [`Segment`], or bytes that only their owner can read, such as those of an encrypted file. Parts are collected into a [`Payload`].
+#[derive(Clone)]
+pub struct PayloadPart(Source);
+
+#[derive(Clone)]
+enum Source {
+    Segment(Segment),
+    Reader { len: u64, read_at: Arc<ReadAt> },
+}
+
+impl PayloadPart {
+    /// `len` bytes that do not change. `read_at` fills a buffer with those at an offset, and may block.
+    pub fn from_reader(
+        len: u64,
+        read_at: impl Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync + RefUnwindSafe + 'static,
+    ) -> Self {
+        let read_at = Arc::new(read_at);
+        Self(Source::Reader { len, read_at })
+    }
+
+    fn len(&self) -> u64 {
+        match &self.0 {
+            Source::Segment(segment) => segment.len(),
+            Source::Reader { len, .. } => *len,
+        }
+    }
+
+    fn read(&self, within: Range<u64>) -> io::Result<Bytes> {
+        match &self.0 {
+            Source::Segment(segment) => segment.read(within),
+            Source::Reader { read_at, .. } => {
+                let mut buffer = BytesMut::zeroed((within.end - within.start) as usize);
+                read_at(&mut buffer, within.start)?;
+                Ok(buffer.freeze())
+            }
+        }
+    }
+}
+
+impl From<Segment> for PayloadPart {
+    fn from(segment: Segment) -> Self {
+        Self(Source::Segment(segment))
+    }
+}
+
+impl fmt::Debug for PayloadPart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Source::Segment(segment) => segment.fmt(f),
+            Source::Reader { len, .. } => write!(f, "reader({len} bytes)"),
+        }
+    }
+}
+
 /// Whether a write may still take effect.
 #[derive(Clone)]
 struct Permit(Arc<dyn Fn() -> bool + Send + Sync>);
@@ -85,7 +143,7 @@ impl fmt::Debug for Permit {
 /// The bytes of an object, in order. Cheap to clone: the bytes are shared.
 #[derive(Clone, Debug, Default)]
 pub struct Payload {
-    segments: Arc<[Segment]>,
+    segments: Arc<[PayloadPart]>,
     len: u64,
     permit: Option<Permit>,
 }
@@ -93,9 +151,14 @@ pub struct Payload {
 impl Payload {
     /// Joins segments, in order.
     pub fn new(segments: Vec<Segment>) -> Self {
-        let len = segments.iter().map(Segment::len).sum();
+        Self::from_parts(segments.into_iter().map(PayloadPart::from).collect())
+    }
+
+    /// Joins parts, in order.
+    pub fn from_parts(parts: Vec<PayloadPart>) -> Self {
+        let len = parts.iter().map(PayloadPart::len).sum();
         Self {
-            segments: segments.into(),
+            segments: parts.into(),
             len,
             permit: None,
         }
@@ -142,8 +205,8 @@ impl Payload {
     pub fn file_bytes(&self) -> u64 {
         let files = self.segments.iter();
         files
-            .filter(|segment| matches!(segment, Segment::File { .. }))
-            .map(Segment::len)
+            .filter(|part| !matches!(part.0, Source::Segment(Segment::Memory(_))))
+            .map(PayloadPart::len)
             .sum()
     }
 
@@ -161,7 +224,7 @@ impl Payload {
     /// The whole object in one buffer: for backends that keep it in memory anyway. Blocks where
     /// it reads a file.
     pub fn collect(&self) -> io::Result<Bytes> {
-        if let [Segment::Memory(only)] = &self.segments[..] {
+        if let [PayloadPart(Source::Segment(Segment::Memory(only)))] = &self.segments[..] {
             return Ok(only.clone());
         }
         let mut all = BytesMut::with_capacity(self.len as usize);
@@ -174,7 +237,7 @@ impl Payload {
 
 /// See [`Payload::pieces`].
 pub struct Pieces<'a> {
-    segments: &'a [Segment],
+    segments: &'a [PayloadPart],
     /// Where the first of `segments` begins in the payload.
     begin: u64,
     next: u64,

@@ -3,11 +3,11 @@
 //! File layout, private to one restore and never kept: per entry
 //! `key length u32 LE, tag u8, value length u32 LE, key, value`.
 
-use std::fs::File;
-use std::io::{BufReader, BufWriter, Read, Seek, SeekFrom, Write};
-use std::path::PathBuf;
+use std::io::{BufReader, Read};
+use std::path::{Path, PathBuf};
 
 use pitr_budget::Reservation;
+use pitr_budget::spill::{SequentialFile, SequentialReader, SequentialWriter};
 
 use super::{Buffer, EntryRef, SortError, Tag};
 
@@ -21,7 +21,7 @@ pub(super) enum Run {
         buffer: Buffer,
         _held: Reservation,
     },
-    File(PathBuf),
+    File(SequentialFile),
 }
 
 impl Run {
@@ -40,15 +40,15 @@ impl Run {
                 at: from,
                 head: buffer.get(from as usize),
             }),
-            Run::File(path) => Ok(RunReader::File(FileReader::open(path, from)?)),
+            Run::File(file) => Ok(RunReader::File(FileReader::open(file, from)?)),
         }
     }
 
     pub(super) fn remove(self) -> Result<(), SortError> {
         match self {
             Run::Memory { .. } => Ok(()),
-            Run::File(path) => std::fs::remove_file(&path).map_err(|source| SortError::Run {
-                path,
+            Run::File(file) => std::fs::remove_file(file.path()).map_err(|source| SortError::Run {
+                path: file.path().to_owned(),
                 action: "remove",
                 source,
             }),
@@ -97,8 +97,8 @@ impl RunReader<'_> {
 
 /// A run file, one entry of which is in memory.
 pub(super) struct FileReader<'a> {
-    file: BufReader<File>,
-    path: &'a PathBuf,
+    file: BufReader<SequentialReader<'a>>,
+    path: &'a Path,
     /// Offset of the entry in memory.
     at: u64,
     /// Tag and key length of the entry; `None` behind the last.
@@ -108,16 +108,16 @@ pub(super) struct FileReader<'a> {
 }
 
 impl<'a> FileReader<'a> {
-    fn open(path: &'a PathBuf, from: u64) -> Result<Self, SortError> {
+    fn open(run: &'a SequentialFile, from: u64) -> Result<Self, SortError> {
+        let path = run.path();
         let failed = |action| {
             move |source| SortError::Run {
-                path: path.clone(),
+                path: path.to_owned(),
                 action,
                 source,
             }
         };
-        let mut file = File::open(path).map_err(failed("open"))?;
-        file.seek(SeekFrom::Start(from)).map_err(failed("seek"))?;
+        let file = run.open(from).map_err(failed("open"))?;
         let mut reader = FileReader {
             file: BufReader::with_capacity(IO_BUFFER, file),
             path,
@@ -140,7 +140,7 @@ impl<'a> FileReader<'a> {
             self.at += (HEADER + self.bytes.len()) as u64;
         }
         self.read().map_err(|source| SortError::Run {
-            path: self.path.clone(),
+            path: self.path.to_owned(),
             action: "read",
             source,
         })
@@ -169,17 +169,14 @@ impl<'a> FileReader<'a> {
 }
 
 pub(super) struct RunWriter {
-    file: BufWriter<File>,
+    file: SequentialWriter,
     path: PathBuf,
 }
 
 impl RunWriter {
     pub(super) fn create(path: PathBuf) -> Result<Self, SortError> {
-        match File::create_new(&path) {
-            Ok(file) => Ok(RunWriter {
-                file: BufWriter::with_capacity(IO_BUFFER, file),
-                path,
-            }),
+        match SequentialWriter::create(path.clone()) {
+            Ok(file) => Ok(RunWriter { file, path }),
             Err(source) => Err(SortError::Run {
                 path,
                 action: "create",
@@ -205,9 +202,9 @@ impl RunWriter {
         self.file.write_all(value)
     }
 
-    pub(super) fn finish(mut self) -> Result<Run, SortError> {
-        match self.file.flush() {
-            Ok(()) => Ok(Run::File(self.path)),
+    pub(super) fn finish(self) -> Result<Run, SortError> {
+        match self.file.finish() {
+            Ok(file) => Ok(Run::File(file)),
             Err(source) => Err(SortError::Run {
                 path: self.path,
                 action: "flush",

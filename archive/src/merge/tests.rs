@@ -118,6 +118,7 @@ fn a_run_that_was_cut_is_an_error_not_an_early_end() {
     let sorted = sorter.finish().unwrap();
     let path = dir.path().join("test-0.run");
     let bytes = std::fs::read(&path).unwrap();
+    assert!(!bytes.ends_with(b"value"), "a run is encrypted");
     std::fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
     let error = sorted.stream().err().unwrap();
     assert!(error.to_string().contains("test-0.run"), "{error}");

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{FlockOperation, flock};
 
+use super::cipher::FileKey;
 use super::{SpillError, SpillFile};
 
 /// Name of the file whose lock says that the directory is in use.
@@ -53,6 +54,7 @@ impl SpillDir {
     pub fn create(self: &Arc<Self>) -> Result<SpillFile, SpillError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let path = self.path.join(format!("{number:010}{SUFFIX}"));
+        let key = FileKey::generate().map_err(|error| SpillError::io("create", &path, error))?;
         let file = File::options()
             .read(true)
             .write(true)
@@ -60,7 +62,7 @@ impl SpillDir {
             .mode(0o600)
             .open(&path)
             .map_err(|error| self.refused("create", &path, 0, error))?;
-        Ok(SpillFile::new(Arc::clone(self), path, file))
+        Ok(SpillFile::new(Arc::clone(self), path, file, key))
     }
 
     /// Where it is.

@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
+use super::cipher::FileKey;
+use super::writer::EncryptingWriter;
 use super::{SpillDir, SpillError};
 
 /// Bytes read at a time where no caller needs them at once.
@@ -21,6 +23,7 @@ struct Shared {
     dir: Arc<SpillDir>,
     path: PathBuf,
     file: Arc<File>,
+    key: FileKey,
     /// Bytes taken from the quota.
     taken: AtomicU64,
 }
@@ -40,18 +43,22 @@ impl Drop for Shared {
 pub struct SpillFile {
     shared: Arc<Shared>,
     len: u64,
+    /// Appends so far. Each has its own key stream, because a failed one is overwritten.
+    appends: u64,
 }
 
 impl SpillFile {
-    pub(super) fn new(dir: Arc<SpillDir>, path: PathBuf, file: File) -> Self {
+    pub(super) fn new(dir: Arc<SpillDir>, path: PathBuf, file: File, key: FileKey) -> Self {
         SpillFile {
             shared: Arc::new(Shared {
                 dir,
                 path,
                 file: Arc::new(file),
+                key,
                 taken: AtomicU64::new(0),
             }),
             len: 0,
+            appends: 0,
         }
     }
 
@@ -66,24 +73,28 @@ impl SpillFile {
         &mut self,
         parts: impl IntoIterator<Item = &'a [u8], IntoIter: Clone>,
     ) -> Result<Extent, SpillError> {
-        let parts = parts.into_iter();
+        let mut parts = parts.into_iter();
         let len = parts.clone().map(|part| part.len() as u64).sum();
         let shared = &self.shared;
         shared.dir.take(len)?;
         let mut crc = crc64fast::Digest::new();
-        let mut at = self.len;
-        for part in parts {
+        self.appends += 1;
+        let mut writer =
+            EncryptingWriter::new(&*shared.file, self.len, shared.key.clone(), self.appends);
+        let written = parts.try_for_each(|part| {
             crc.write(part);
-            if let Err(error) = shared.file.write_all_at(part, at) {
-                shared.dir.give_back(len);
-                return Err(shared.dir.refused("write", &shared.path, len, error));
-            }
-            at += part.len() as u64;
+            writer.write_all(part)
+        });
+        if let Err(error) = written.and_then(|()| writer.flush()) {
+            shared.dir.give_back(len);
+            return Err(shared.dir.refused("write", &shared.path, len, error));
         }
         shared.taken.fetch_add(len, Ordering::AcqRel);
-        let offset = std::mem::replace(&mut self.len, at);
+        let offset = self.len;
+        self.len += len;
         Ok(Extent {
             shared: Arc::clone(shared),
+            stream: self.appends,
             offset,
             len,
             crc64: crc.sum64(),
@@ -105,6 +116,7 @@ impl SpillFile {
 #[derive(Clone, Debug)]
 pub struct Extent {
     shared: Arc<Shared>,
+    stream: u64,
     offset: u64,
     len: u64,
     crc64: u64,
@@ -121,8 +133,8 @@ impl Extent {
         self.len == 0
     }
 
-    /// The open file, for readers of their own; they keep the extent for as long as they read,
-    /// since the quota counts the file no longer once it is gone.
+    /// The open file, which contains ciphertext.
+    #[deprecated(note = "the file is encrypted; use `Extent::read_exact_at`")]
     pub fn file(&self) -> &Arc<File> {
         &self.shared.file
     }
@@ -140,7 +152,7 @@ impl Extent {
     /// The bytes, proven. Blocks on the disk; the caller has room for [`Extent::len`] bytes.
     pub fn read(&self) -> Result<Bytes, SpillError> {
         let mut bytes = vec![0; self.len as usize];
-        self.fill(&mut bytes, self.offset)?;
+        self.fill(&mut bytes, 0)?;
         let mut crc = crc64fast::Digest::new();
         crc.write(&bytes);
         self.proven(&crc)?;
@@ -151,7 +163,7 @@ impl Extent {
     pub fn verify(&self) -> Result<(), SpillError> {
         let mut piece = vec![0; PIECE.min(self.len as usize)];
         let mut crc = crc64fast::Digest::new();
-        let mut range = self.range();
+        let mut range = 0..self.len;
         while range.start < range.end {
             let len = piece.len().min((range.end - range.start) as usize);
             self.fill(&mut piece[..len], range.start)?;
@@ -161,8 +173,20 @@ impl Extent {
         self.proven(&crc)
     }
 
+    /// Fills `bytes` from `offset` within the extent. Blocks. Only [`Extent::verify`] detects damage of bytes that are read this way.
+    pub fn read_exact_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+        if offset.saturating_add(bytes.len() as u64) > self.len {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.shared
+            .file
+            .read_exact_at(bytes, self.offset + offset)?;
+        self.shared.key.apply(self.stream, offset, bytes);
+        Ok(())
+    }
+
     fn fill(&self, bytes: &mut [u8], at: u64) -> Result<(), SpillError> {
-        let read = self.shared.file.read_exact_at(bytes, at);
+        let read = self.read_exact_at(bytes, at);
         read.map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => self.damaged(),
             _ => SpillError::io("read", &self.shared.path, error),

@@ -9,12 +9,19 @@
 //! Nothing here is durable and nothing is synced: after a crash the rows are read again from
 //! their source. But what is read back is what was written: an extent remembers the CRC-64 of its
 //! bytes and refuses others.
+//!
+//! Every file is encrypted with a key of its own that is never stored, so no caller can leave
+//! plaintext on the disk, and what a killed process leaves behind is unreadable.
 
+mod cipher;
 mod dir;
 mod file;
+mod sequential;
+mod writer;
 
 pub use dir::SpillDir;
 pub use file::{Extent, SpillFile};
+pub use sequential::{SequentialFile, SequentialReader, SequentialWriter};
 
 use std::io;
 use std::path::{Path, PathBuf};

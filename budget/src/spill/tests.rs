@@ -1,6 +1,8 @@
 //! Spill files: round trip, quota, damage, owners.
 
+use std::collections::HashSet;
 use std::fs;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -145,4 +147,37 @@ fn files_of_several_owners_share_the_quota() {
     assert_eq!((kept.len(), dir.used()), (100, 99_900));
     drop(kept);
     assert_eq!((dir.used(), files(dir.path()).len()), (0, 0));
+}
+
+#[test]
+fn no_file_contains_plaintext_or_repeats_a_key_stream() {
+    const BLOCK: &[u8; 16] = b"a secret value. ";
+    let temp = tempfile::tempdir().unwrap();
+    let dir = SpillDir::open(temp.path(), 1 << 20).unwrap();
+    let plain = BLOCK.repeat(5000);
+    let (mut first, mut second) = (dir.create().unwrap(), dir.create().unwrap());
+    for extent in [
+        first.append(&plain),
+        first.append_parts(plain.chunks(999)),
+        second.append(&plain),
+    ] {
+        let (extent, mut part) = (extent.unwrap(), [0; 100]);
+        assert_eq!(extent.read().unwrap(), plain);
+        extent.read_exact_at(&mut part, 65_501).unwrap();
+        assert_eq!(part, plain[65_501..65_601]);
+        extent.read_exact_at(&mut part, 79_901).unwrap_err();
+    }
+    let mut writer = SequentialWriter::create(temp.path().join("run.spill")).unwrap();
+    writer.write_all(&plain).unwrap();
+    let (run, mut rest) = (writer.finish().unwrap(), Vec::new());
+    run.open(7).unwrap().read_to_end(&mut rest).unwrap();
+    assert_eq!(rest, plain[7..]);
+
+    let stored: Vec<u8> = files(dir.path())
+        .iter()
+        .flat_map(|path| fs::read(path).unwrap())
+        .collect();
+    let blocks: HashSet<_> = stored.chunks(BLOCK.len()).collect();
+    assert_eq!(blocks.len(), 4 * 5000);
+    assert!(!blocks.contains(&BLOCK[..]));
 }

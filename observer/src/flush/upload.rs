@@ -15,7 +15,7 @@ use pitr_env::{Random, unblock};
 use pitr_format::Ts;
 use pitr_format::meta::build_group;
 use pitr_format::object_name::log_path;
-use pitr_storage::{Payload, Segment, Storage, StorageError, StorageErrorKind};
+use pitr_storage::{Payload, PayloadPart, Segment, Storage, StorageError, StorageErrorKind};
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::encode::{Pieces, Place, StoredSlice};
@@ -214,26 +214,28 @@ struct MergedBody {
 
 impl MergedBody {
     fn of(members: &[StoredSlice]) -> Self {
-        let mut segments = Vec::new();
+        let mut parts = Vec::new();
         let mut extents = Vec::new();
         let mut held = Vec::new();
         for member in members {
             match member.body.place() {
                 Place::Memory(pieces) => {
-                    segments.extend(pieces.pieces.iter().cloned().map(Segment::Memory));
+                    let segments = pieces.pieces.iter().cloned().map(Segment::Memory);
+                    parts.extend(segments.map(PayloadPart::from));
                     held.push(pieces);
                 }
                 Place::Disk(extent) => {
-                    segments.push(Segment::File {
-                        file: extent.file().clone(),
-                        range: extent.range(),
-                    });
+                    let source = extent.clone();
+                    parts.push(PayloadPart::from_reader(
+                        extent.len(),
+                        move |bytes, offset| source.read_exact_at(bytes, offset),
+                    ));
                     extents.push(extent);
                 }
             }
         }
         MergedBody {
-            payload: Payload::new(segments),
+            payload: Payload::from_parts(parts),
             extents,
             _pieces: held,
         }

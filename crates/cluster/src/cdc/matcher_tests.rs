@@ -480,6 +480,10 @@ fn damage_on_disk_ends_the_subscription_instead_of_reaching_the_log() {
         .filter(|f| f.extension().is_some_and(|e| e == "spill"))
         .collect();
     let mut bytes = std::fs::read(&spilled[0]).unwrap();
+    assert!(
+        !bytes.windows(16).any(|window| window == [7; 16]),
+        "the values of an open transaction are encrypted"
+    );
     bytes[5000] ^= 1;
     std::fs::write(&spilled[0], bytes).unwrap();
     let outcomes: Vec<_> = (0..60)
