@@ -1,11 +1,13 @@
-//! Parses points in time, time zones and schedules as people write them.
+//! Parses points in time, durations, time zones and schedules as people write them.
 
 mod abbreviations;
+mod duration;
 mod point;
 mod schedule;
 mod wall_clock;
 mod zone;
 
+pub use duration::{DurationError, DurationScale, duration_warning, parse_duration};
 pub use point::{Point, TimeError};
 pub use schedule::{Schedule, ScheduleError};
 pub use zone::{UnknownZone, local_clock, local_zone, shown_zone};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use pitr_format::Ts;
 
+use crate::duration::{DurationScale, duration_warning, parse_duration};
 use crate::wall_clock::{self, Here, to_paste};
 use crate::zone::{UnknownZone, local_clock};
 
@@ -118,6 +119,11 @@ pub enum TimeError {
 }
 
 impl Point {
+    /// The [warning](duration_warning) for the duration of a relative time.
+    pub fn warning(text: &str, scale: DurationScale) -> Option<String> {
+        duration_warning(relative_part(&wall_clock::as_typed(text))?, scale)
+    }
+
     /// Reads any of the forms.
     pub fn parse(text: &str) -> Result<Self, TimeError> {
         Ok(Self::read(text)?.0)
@@ -148,6 +154,11 @@ impl Point {
     }
 }
 
+/// The duration in `-1h` or `1h ago`.
+fn relative_part(text: &str) -> Option<&str> {
+    text.strip_prefix('-').or_else(|| text.strip_suffix(" ago"))
+}
+
 fn read_ahead_at(text: &str, here: &Here) -> Result<(Point, bool), TimeError> {
     // The last time until then is the next one from now on.
     let in_a_day = here.in_a_day().ok_or_else(|| unknown(text))?;
@@ -159,10 +170,10 @@ fn read_at(text: &str, here: &Here) -> Result<(Point, bool), TimeError> {
     if text == "latest" {
         return Ok((Point::Latest, false));
     }
-    if let Some(span) = text.strip_prefix('-').or_else(|| text.strip_suffix(" ago")) {
+    if let Some(span) = relative_part(text) {
         // `-10M` is ten months, and often meant as minutes.
         let is_open = span.contains('M');
-        let span = humantime::parse_duration(span).map_err(|_| unknown(text))?;
+        let span = parse_duration(span).map_err(|_| unknown(text))?;
         return Ok((Point::Ago(span), is_open));
     }
     // `date -d` and systemd write Unix time with an `@`.

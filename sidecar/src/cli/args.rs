@@ -177,22 +177,57 @@ impl OutputArgs {
     }
 }
 
+/// Reads an interval, a limit or a timeout.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    read_duration(text, time::DurationScale::Short)
+}
+
+fn read_duration(text: &str, scale: time::DurationScale) -> Result<Duration, String> {
+    warn(time::duration_warning(text, scale));
+    time::parse_duration(text).map_err(|error| error.to_string())
+}
+
+fn warn(warning: Option<String>) {
+    if let Some(warning) = warning {
+        output::say(&format!("warning: {warning}"));
+    }
+}
+
 /// Reads a duration of at least `min`. The error is `rule` for a shorter one.
-pub fn duration_from(text: &str, min: Duration, rule: &str) -> Result<Duration, String> {
-    let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    Some(duration)
+pub fn duration_from(
+    text: &str,
+    scale: time::DurationScale,
+    min: Duration,
+    rule: &str,
+) -> Result<Duration, String> {
+    Some(read_duration(text, scale)?)
         .filter(|duration| *duration >= min)
         .ok_or_else(|| rule.to_owned())
 }
 
 /// Reads the pause of a command that runs until it is interrupted.
 pub fn interval(text: &str) -> Result<Duration, String> {
-    duration_from(text, Duration::from_secs(1), "at least 1s")
+    duration_from(
+        text,
+        time::DurationScale::Short,
+        Duration::from_secs(1),
+        "at least 1s",
+    )
 }
 
 /// Reads a point in time. How one was understood that leaves something open is said on stderr, so that an hour too much is
 /// seen before anything is restored.
 pub fn point(text: &str) -> Result<Point, Failure> {
+    read_point(text, time::DurationScale::Any)
+}
+
+/// Reads the [`point`] before which data is deleted.
+pub fn retention_point(text: &str) -> Result<Point, Failure> {
+    read_point(text, time::DurationScale::Long)
+}
+
+fn read_point(text: &str, scale: time::DurationScale) -> Result<Point, Failure> {
+    warn(Point::warning(text, scale));
     match printed_tso(text) {
         Some(ts) => Ok(Point::Tso(ts)),
         None => understood(text, Point::read(text)),

@@ -6,7 +6,7 @@ use pitr_operations::time;
 use pitr_operations::time::local_now;
 use pitr_operations::timeline::checkpoint_or;
 
-use super::args::{OutputArgs, StorageArgs, point};
+use super::args::{OutputArgs, StorageArgs, retention_point};
 use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
@@ -49,7 +49,7 @@ pub struct Args {
 
 /// Runs the verb. Given again after it was ended, it goes on.
 pub async fn run(args: Args) -> Outcome {
-    let until = args.until.as_deref().map(point).transpose()?;
+    let until = args.until.as_deref().map(retention_point).transpose()?;
     let archive = args.keys.open_existing(&args.storage.storage)?;
     let timeline = storage::timeline(archive, args.room.env(), args.room.temp_dir()).await?;
     // Not from now: a log that was stopped would lose one more day each night.

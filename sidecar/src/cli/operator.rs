@@ -47,7 +47,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
     /// Interval at which unchanged objects are reconciled.
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = humantime::parse_duration, hide_short_help = true)]
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = crate::cli::args::duration, hide_short_help = true)]
     interval: Duration,
     /// Address on which to serve `/metrics` and `/healthz`. Default: disabled.
     #[arg(long, value_name = "IP:PORT")]

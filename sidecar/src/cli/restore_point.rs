@@ -105,7 +105,7 @@ pub struct Args {
     #[arg(long = "as", value_name = "NAME", requires = "volume")]
     new_name: Option<String>,
     /// Wait up to this long for another import or restore to finish. One that was killed counts as running for 3 more minutes.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "0s", hide_short_help = true)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::cli::args::duration, default_value = "0s", hide_short_help = true)]
     wait_for_imports: Duration,
     /// Delete the complete or partial copy that a restore with `--volume` created. Files in the bucket are not deleted. Without `--yes`,
     /// only print the plan.

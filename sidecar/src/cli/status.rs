@@ -41,16 +41,16 @@ pub struct Args {
     task_name: Option<String>,
     /// Refresh the status at this interval until interrupted. Default interval: 2s.
     #[arg(long, value_name = "INTERVAL", num_args = 0..=1, default_missing_value = "2s",
-        value_parser = humantime::parse_duration)]
+        value_parser = crate::cli::args::duration)]
     watch: Option<Duration>,
     /// Exit with code 21 if a task lags by more than this duration.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::cli::args::duration)]
     max_lag: Option<Duration>,
     /// Also read the second copy at this URL. A copy that `serve` maintains is always shown. May be repeated.
     #[arg(long = "copy", value_name = "URL", hide_short_help = true)]
     copies: Vec<String>,
     /// Exit with code 21 if a second copy lags by more than this duration, or if there is none.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, hide_short_help = true)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::cli::args::duration, hide_short_help = true)]
     max_copy_lag: Option<Duration>,
     #[command(flatten)]
     output: OutputArgs,

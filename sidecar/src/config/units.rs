@@ -214,9 +214,11 @@ impl TryFrom<String> for Span {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        humantime::parse_duration(&text).map(Span).map_err(|error| {
-            format!("`{text}` is not a duration ({error}): write for example `3m`")
-        })
+        pitr_operations::time::parse_duration(&text)
+            .map(Span)
+            .map_err(|error| {
+                format!("`{text}` is not a duration ({error}): write for example `3m`")
+            })
     }
 }
 

@@ -256,3 +256,42 @@ fn what_works_but_may_not_be_meant_is_warned_of() {
         "{checked}"
     );
 }
+
+#[test]
+fn a_duration_that_confuses_minutes_and_months_gets_a_warning_in_settings_and_flags() {
+    let file = File::of(
+        "pd-endpoints = [\"127.0.0.1:1\", \"127.0.0.1:2\"]\nstore-id = 1\nretention = \"1y6m\"\nsnapshot-interval = \"1W\"\n\
+         storage.url = \"local:///archive\"\nlog-backup.max-flush-interval = \"3M\"\n",
+    );
+    let checked = tikv_pitr(&["config", "check", "--config", file.path()]);
+    let warned: Vec<_> = checked
+        .stdout
+        .lines()
+        .filter(|line| line.contains("`M` is months"))
+        .filter_map(|line| line.split('`').nth(1))
+        .collect();
+    assert_eq!(
+        warned,
+        ["retention", "log-backup.max-flush-interval"],
+        "{}",
+        checked.stderr
+    );
+
+    let missing = format!("local://{}.missing", file.path());
+    for (command, warns) in [
+        (&["log", "truncate", "--until=-6m"][..], true),
+        (&["log", "truncate", "--until=-6mo"], false),
+        (
+            &["archive", "copy", "--to", &missing, "--retention", "1y6m"],
+            true,
+        ),
+        (
+            &["archive", "copy", "--to", &missing, "--retention", "7D"],
+            false,
+        ),
+    ] {
+        let ran = tikv_pitr(&[command, &["-s", &missing]].concat());
+        assert!(ran.stderr.contains(".missing"), "{}", ran.stderr);
+        assert_eq!(ran.stderr.contains("`M` is months"), warns, "{command:?}");
+    }
+}

@@ -13,7 +13,8 @@ use crate::codes::Code;
 use crate::failure::Failure;
 
 pub use pitr_time::{
-    Point, Schedule, ScheduleError, TimeError, UnknownZone, local_clock, local_zone, shown_zone,
+    DurationScale, Point, Schedule, ScheduleError, TimeError, UnknownZone, duration_warning,
+    local_clock, local_zone, parse_duration, shown_zone,
 };
 
 impl From<TimeError> for Failure {

@@ -44,7 +44,7 @@ pub struct StandbySpec {
     pub storage: String,
     /// How far the standby stays behind, such as `1h`. Default: no delay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}[smhd]$"))]
+    #[schemars(regex(pattern = r"^[1-9][0-9]{0,4}([smhdwSHDW]|min)$"))]
     pub delay: Option<String>,
     /// Does not pin the position in the archive, for example because the archive is read-only.
     #[serde(default)]

@@ -85,7 +85,12 @@ impl LimitArgs {
 }
 
 fn retention(text: &str) -> Result<Duration, String> {
-    duration_from(text, MIN_PERIOD, RETENTION_RULE)
+    duration_from(
+        text,
+        pitr_operations::time::DurationScale::Long,
+        MIN_PERIOD,
+        RETENTION_RULE,
+    )
 }
 
 impl Args {

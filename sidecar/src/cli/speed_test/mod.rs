@@ -43,7 +43,7 @@ pub struct Args {
     #[arg(short = 's', long, value_name = "URL")]
     storage: Option<String>,
     /// Duration of each CPU and memory measurement.
-    #[arg(long, value_name = "DURATION", default_value = "500ms", value_parser = humantime::parse_duration, hide_short_help = true)]
+    #[arg(long, value_name = "DURATION", default_value = "500ms", value_parser = crate::cli::args::duration, hide_short_help = true)]
     time: Duration,
     /// Number of small objects for measuring latency.
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=1_000_000), hide_short_help = true)]

@@ -36,7 +36,7 @@ pub struct Args {
     #[command(flatten)]
     storage: StorageArgs,
     /// Stay this far behind the source, so that an accident can be kept out. Default: the delay that the standby has, at first none.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::cli::args::duration)]
     delay: Option<Duration>,
     /// Serve `/metrics` and `/healthz` at this address.
     #[arg(long, value_name = "IP:PORT")]

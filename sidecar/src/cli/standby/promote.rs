@@ -62,7 +62,7 @@ pub struct Args {
     )]
     source_key: Option<PathBuf>,
     /// How long a planned switch waits for the last write.
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = humantime::parse_duration, hide_short_help = true)]
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::cli::args::duration, hide_short_help = true)]
     timeout: Duration,
     /// Promote the standby at its position, because the archive is lost too.
     #[arg(long, conflicts_with_all = ["at", "source_pd", "storage"])]

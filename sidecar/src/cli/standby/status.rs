@@ -30,7 +30,7 @@ pub struct Args {
     #[command(flatten)]
     pd: PdArgs,
     /// Exit with code 21 if the lag exceeds the delay by more than this. Default: 10m.
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::cli::args::duration)]
     max_lag: Option<Duration>,
     #[command(flatten)]
     output: OutputArgs,
