@@ -10,6 +10,7 @@
 
 mod clock;
 mod random;
+pub mod secret_file;
 mod spawn;
 mod wait;
 

@@ -40,7 +40,7 @@ pub struct KeyRing {
 /// The data key for one master key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrappedKey {
-    /// The URL of the master key without credentials. It is only displayed.
+    /// The URL of the master key without credentials. An alias of AWS KMS is replaced by the ARN of its key.
     pub name: String,
     /// `EncryptedContent` in hex.
     pub content: String,

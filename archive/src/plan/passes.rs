@@ -104,7 +104,10 @@ impl Planner<'_> {
         let choice = Choice::new(self.archive, self.window, self.start, None);
         let is_near = |part: &SortedPartName| choice.meets(part);
         let is_wanted = |slices: &[Slice]| choice.wants_most_of(slices);
-        Candidates::find(self.archive.storage(), is_near, is_wanted).await
+        let storage = self.archive.storage();
+        let mut candidates = Candidates::find(storage, is_near, is_wanted).await;
+        candidates.drop_if_locked(storage.as_ref()).await;
+        candidates
     }
 
     /// Chooses from the metas that were flushed since `first`, or without it from those of the index. `None` unless their chain

@@ -58,11 +58,6 @@ impl Unlocker {
         self.ring().await?.ok_or_else(unlisted)
     }
 
-    /// The wrapping keys that were needed so far.
-    pub fn wrapping_keys(&self) -> Vec<WrappingKey> {
-        self.wrapping_keys.lock().clone()
-    }
-
     pub async fn slice_key(&self, info: &FileEncryptionInfo) -> Result<DataKey, KeyError> {
         match &info.mode {
             Some(Mode::MasterKeyBased(wrapped)) => {
@@ -92,15 +87,17 @@ impl Unlocker {
         }
         let open = OpenRing::open(&self.keys, &rings).await?;
         let mut known = self.wrapping_keys.lock();
-        known.extend(open.wrapping_key.clone());
-        for ring in rings {
-            known.extend(
-                OpenRing {
-                    ring,
-                    ..open.clone()
-                }
-                .retired_keys(),
-            );
+        let shared = rings.into_iter().flat_map(|ring| {
+            OpenRing {
+                ring,
+                ..open.clone()
+            }
+            .shared_keys()
+        });
+        for key in shared.chain(open.wrapping_key.clone()) {
+            if known.iter().all(|other| other.bytes != key.bytes) {
+                known.push(key);
+            }
         }
         Ok(Some(open))
     }
@@ -145,11 +142,12 @@ impl Unlocker {
                 Err(error) => failures.push(error),
             }
         }
-        if ring.is_none() {
-            *ring = self.open_ring().await?;
+        // Also if it is cached: the key may have been shared since.
+        if let Some(newest) = self.open_ring().await? {
+            *ring = Some(newest);
         }
         self.open_cached(contents).ok_or_else(|| {
-            let what = format!("its data key is not opened by {}: another master key wrote it, or its meta is damaged", self.keys.describe());
+            let what = format!("its data key is not opened by {}: another master key wrote it, or its meta is damaged. To let every key open it, repeat `tikv-pitr key add` with the key that wrote it as `--master-key`", self.keys.describe());
             wrong_key(what, failures)
         })
     }
@@ -172,17 +170,14 @@ impl Unlocker {
     }
 
     async fn write_keys(&self) -> Result<WriteKeys, KeyError> {
-        let OpenRing {
-            data_key,
-            wrapping_key,
-            ..
-        } = self.ring_or_new().await?;
-        let slices = match wrapping_key {
+        let open = self.ring_or_new().await?;
+        let data_key = open.data_key.clone();
+        let slices = match &open.wrapping_key {
             // A key of its own, so that a removed master key does not lead to the key of the snapshots.
             Some(wrapping_key) => {
                 let key = rings::random_key(self.keys.method.unwrap_or(data_key.method()))?;
                 let wrapped = MasterKeyBased {
-                    data_key_encrypted_content: vec![wrapping_key.wrap(key.reveal())?],
+                    data_key_encrypted_content: open.wrap_for_all(wrapping_key, &key)?,
                 };
                 SliceCipher::new(key, Mode::MasterKeyBased(wrapped))
             }

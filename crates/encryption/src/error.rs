@@ -18,6 +18,9 @@ pub enum KeyError {
         /// Whether another attempt may succeed.
         class: Class,
     },
+    /// A key file cannot be read, or a KMS denies access. Only time shows whether that is a mistake or an outage.
+    #[error("{0}")]
+    Unavailable(String),
     /// The keys are not those of the archive, or do not fit the request.
     #[error("{0}")]
     Wrong(String),
@@ -38,12 +41,16 @@ impl KeyError {
         }
     }
 
+    pub(crate) fn unavailable(name: impl ToString, what: impl ToString) -> Self {
+        KeyError::Unavailable(KeyError::unusable(name, what).to_string())
+    }
+
     /// Whether another attempt may succeed.
     pub fn class(&self) -> Class {
         match self {
             KeyError::Unusable { class, .. } => *class,
             KeyError::Storage(error) => error.class(),
-            KeyError::Wrong(_) | KeyError::Damage(_) => Class::Permanent,
+            KeyError::Unavailable(_) | KeyError::Wrong(_) | KeyError::Damage(_) => Class::Permanent,
         }
     }
 

@@ -1,9 +1,10 @@
 //! The keys that a user or a task provides.
 
-use std::io::Read as _;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use pitr_env::secret_file;
 use pitr_format::cipher::{DataKey, key_len, parse_method};
 use pitr_proto::backup::stream_backup_task_security_config::Encryption;
 use pitr_proto::backup::{MasterKeyConfig, StreamBackupTaskInfo, StreamBackupTaskSecurityConfig};
@@ -14,9 +15,6 @@ use pitr_storage::cloud::CloudAccess;
 use crate::archive_keys::Unlocker;
 use crate::keyed_storage::KeyedStorage;
 use crate::{KeyError, MasterKey};
-
-/// Bytes of a key file that are read. A device or a large file may be named by mistake.
-const MAX_FILE_LEN: u64 = 4096;
 
 /// Keys for one archive. `Debug` shows no secret.
 #[derive(Clone, Debug, Default)]
@@ -158,19 +156,35 @@ pub fn read_data_key(method: &str, file: &Path) -> Result<Option<DataKey>, KeyEr
     else {
         return Ok(None);
     };
-    DataKey::new(method, &read_hex(file)?)
+    DataKey::new(method, &read_own_hex(file)?)
         .map(Some)
         .map_err(|error| KeyError::unusable(file.display(), error))
 }
 
-/// Reads hex digits, with any white space around them.
+/// Reads a key file that the user has passed to this process. It may be a pipe.
+pub(crate) fn read_own_hex(file: &Path) -> Result<Vec<u8>, KeyError> {
+    decode_hex(file, secret_file::read(file))
+}
+
+/// Reads a key file that a task may have named. A pipe must have been [read before](read_own_hex): it may be that of another process.
 pub(crate) fn read_hex(file: &Path) -> Result<Vec<u8>, KeyError> {
-    let mut bytes = Vec::new();
-    let read = std::fs::File::open(file)
-        .and_then(|opened| opened.take(MAX_FILE_LEN).read_to_end(&mut bytes));
-    let text = read
-        .and_then(|_| pitr_format::text::decode(bytes))
-        .map_err(|error| KeyError::unusable(file.display(), error))?;
+    decode_hex(file, secret_file::read_without_waiting(file))
+}
+
+/// Decodes hex digits, with any white space around them.
+fn decode_hex(file: &Path, content: io::Result<Vec<u8>>) -> Result<Vec<u8>, KeyError> {
+    let text = content
+        .and_then(pitr_format::text::decode)
+        .map_err(|error| match error.kind() {
+            ErrorKind::InvalidData | ErrorKind::FileTooLarge | ErrorKind::IsADirectory => {
+                KeyError::unusable(file.display(), error)
+            }
+            _ => KeyError::unavailable(file.display(), error),
+        })?;
+    // An agent may have created the file and not written it yet.
+    if text.is_empty() && file.is_file() {
+        return Err(KeyError::unavailable(file.display(), "the file is empty"));
+    }
     hex::decode(text.trim())
         .map_err(|_| KeyError::unusable(file.display(), "it must contain only pairs of hex digits"))
 }

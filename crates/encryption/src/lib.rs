@@ -7,6 +7,8 @@
 //!
 //! A file is its own wrapping key; a KMS generates one for each writer. A plain data key replaces all of this and encrypts everything.
 //!
+//! Each key of the ring opens every slice: the ring wraps the data key of a writer for all of them, or [stores its wrapping key](sharing).
+//!
 //! [`Keys::open`] attaches keys to a storage. Nothing is read or requested until something encrypted is met.
 
 mod archive_keys;
@@ -18,6 +20,8 @@ mod rings;
 pub mod rotation;
 #[cfg(test)]
 mod rotation_tests;
+pub mod sharing;
+mod slice_walk;
 mod wrapping_key;
 
 pub use error::KeyError;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
-use pitr_env::{SystemClock, back_off};
+use pitr_env::{SystemClock, back_off, secret_file};
 use pitr_format::Class;
 use pitr_proto::encryptionpb::master_key::Backend;
 use pitr_proto::encryptionpb::{
@@ -15,7 +15,8 @@ use pitr_proto::encryptionpb::{
 use pitr_storage::cloud::{CloudAccess, Kms, KmsError};
 
 use crate::KeyError;
-use crate::keys::read_hex;
+use crate::keys::{read_hex, read_own_hex};
+use crate::rings::wrong_key;
 use crate::wrapping_key::{KEY_LEN, KmsOrigin, WrappingKey, random};
 
 const FORMS: &str = "`local:///FILE`, `aws-kms:///KEY_ID?REGION=REGION` or \
@@ -170,9 +171,11 @@ impl MasterKey {
             || content(self).is_some_and(|bytes| Some(bytes) == content(other))
     }
 
-    /// Fails if the key is in a file that cannot be used. A KMS is not asked.
+    /// Fails if the key is in a file that cannot be used. A KMS is not asked. A key in a pipe is usable only after this call.
     pub fn check_file(&self) -> Result<(), KeyError> {
-        self.file().map_or(Ok(()), |file| self.read(file).map(drop))
+        self.file().map_or(Ok(()), |file| {
+            self.wrapping_key(&read_own_hex(file)?, None).map(drop)
+        })
     }
 
     /// Fails if TiKV would refuse the file, which it accepts in one form only.
@@ -181,6 +184,12 @@ impl MasterKey {
             return Ok(());
         };
         let expected = format!("{}\n", hex::encode(self.read(file)?.bytes));
+        if !secret_file::is_shareable(file) {
+            return Err(KeyError::unusable(
+                self,
+                "TiKV cannot read a pipe or the standard input of this process; store the key in a regular file at the same path on every TiKV host",
+            ));
+        }
         let found = std::fs::read(file).map_err(|error| KeyError::unusable(self, error))?;
         if found.eq_ignore_ascii_case(expected.as_bytes()) {
             return Ok(());
@@ -204,7 +213,10 @@ impl MasterKey {
         let (client, proposed) = (self.connect(kms, clouds)?, random()?);
         let (bytes, ciphertext) = self.retry(|| client.generate_key(proposed)).await?;
         // Nothing may be encrypted with a key that the same credentials cannot get back.
-        if self.retry(|| client.decrypt(&ciphertext)).await? != bytes {
+        let (decrypted, arn) = self
+            .retry(|| client.decrypt_and_identify(&ciphertext))
+            .await?;
+        if decrypted != bytes {
             return Err(KeyError::unusable(
                 self,
                 "the KMS decrypts a new key to a different one",
@@ -215,12 +227,46 @@ impl MasterKey {
             Some(KmsOrigin {
                 vendor: vendor_of(kms),
                 ciphertext: ciphertext.into(),
+                arn,
             }),
         )
     }
 
-    /// The wrapping key that may open `content`; `None` if another kind of master key wrapped it.
+    /// Whether it is an alias of AWS KMS, which can be moved to another key.
+    pub(crate) fn is_alias(&self) -> bool {
+        matches!(&self.0, Backend::Kms(kms) if is_aws(kms) && (kms.key_id.starts_with("alias/") || kms.key_id.contains(":alias/")))
+    }
+
+    /// Another key of the same KMS, with the same endpoint and credentials.
+    pub(crate) fn with_key_id(&self, key_id: &str) -> MasterKey {
+        let mut backend = self.0.clone();
+        if let Backend::Kms(kms) = &mut backend {
+            key_id.clone_into(&mut kms.key_id);
+        }
+        MasterKey(backend)
+    }
+
+    /// The wrapping key that may open `content`; `None` if another kind of master key wrapped it. An alias may have moved since, and TiKV
+    /// records no ARN, so the KMS is then left to find the key.
     pub(crate) async fn wrapping_key_of(
+        &self,
+        content: &EncryptedContent,
+        clouds: &CloudAccess,
+    ) -> Result<Option<WrappingKey>, KeyError> {
+        match self.own_wrapping_key_of(content, clouds).await {
+            Err(refusal) if self.is_alias() && refusal.class() != Class::Retry => {
+                let found = self
+                    .with_key_id("")
+                    .own_wrapping_key_of(content, clouds)
+                    .await;
+                found.map_err(|error| wrong_key(refusal.to_string(), vec![error]))
+            }
+            result => result,
+        }
+    }
+
+    /// Like [`MasterKey::wrapping_key_of`], but an alias stands only for its current key.
+    pub(crate) async fn own_wrapping_key_of(
         &self,
         content: &EncryptedContent,
         clouds: &CloudAccess,
@@ -229,8 +275,11 @@ impl MasterKey {
             (Backend::File(file), None) => self.read(Path::new(&file.path)).map(Some),
             (Backend::Kms(kms), Some(origin)) if origin.vendor == vendor_of(kms) => {
                 let client = self.connect(kms, clouds)?;
-                let bytes = self.retry(|| client.decrypt(&origin.ciphertext)).await?;
-                self.wrapping_key(&bytes, Some(origin)).map(Some)
+                let (bytes, arn) = self
+                    .retry(|| client.decrypt_and_identify(&origin.ciphertext))
+                    .await?;
+                self.wrapping_key(&bytes, Some(KmsOrigin { arn, ..origin }))
+                    .map(Some)
             }
             _ => Ok(None),
         }
@@ -281,6 +330,9 @@ impl MasterKey {
     }
 
     fn failed(&self, error: &KmsError) -> KeyError {
+        if error.class != Class::Retry && !error.is_other_key() {
+            return KeyError::unavailable(self, error);
+        }
         KeyError::Unusable {
             name: self.to_string(),
             what: error.to_string(),

@@ -6,6 +6,7 @@ use pitr_format::Class;
 use pitr_format::cipher::{DataKey, key_len, method_name, parse_method};
 use pitr_format::key_ring::{KeyRing, WrappedKey};
 use pitr_proto::encryptionpb::{EncryptedContent, EncryptionMethod};
+use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{SharedStorage, StorageErrorKind};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
@@ -13,6 +14,10 @@ use sha2::{Digest as _, Sha256};
 use crate::keys::read_hex;
 use crate::wrapping_key::{KEY_LEN, WrappingKey, random};
 use crate::{KeyError, Keys, MasterKey};
+
+/// Metadata of an entry that was added by an alias of AWS KMS: the URL of the alias, and the ARN of its key at that time.
+const KMS_ALIAS: &str = "kms_alias";
+const KMS_ARN: &str = "kms_key_arn";
 
 /// A key ring that a key has opened.
 #[derive(Clone)]
@@ -71,12 +76,11 @@ impl OpenRing {
                 if let Some(key) = master.file().and_then(|file| key_of(&read_hex(file).ok()?)) {
                     return opened(key, None);
                 }
-                for content in ring
-                    .wrapped
-                    .iter()
-                    .filter_map(|wrapped| decode(&wrapped.content))
-                {
-                    match master.wrapping_key_of(&content, &keys.clouds).await {
+                for entry in &ring.wrapped {
+                    let Some(content) = decode(&entry.content) else {
+                        continue;
+                    };
+                    match wrapping_key_of_entry(master, &entry.name, &content, &keys.clouds).await {
                         Ok(Some(wrapping_key)) => {
                             if let Some(key) =
                                 wrapping_key.open(&content).and_then(|bytes| key_of(&bytes))
@@ -109,10 +113,34 @@ impl OpenRing {
         ))
     }
 
-    /// The wrapping keys of older slices.
-    pub fn retired_keys(&self) -> Vec<WrappingKey> {
+    /// Whether another key of the ring could not open what only this one wraps. The first generation has a single key, which is shared when
+    /// the second key is added.
+    pub fn needs_sharing(&self, key: &WrappingKey) -> bool {
+        self.ring.generation > 1
+            && self
+                .shared_keys()
+                .iter()
+                .all(|shared| shared.bytes != key.bytes)
+    }
+
+    /// Wraps the data key of new slices so that each key of the ring opens it. TiKV and BR read only the first entry, which is for the master
+    /// key of the writer. Storing that master key in the ring instead would reveal it to the holders of the others.
+    pub fn wrap_for_all(
+        &self,
+        own: &WrappingKey,
+        key: &DataKey,
+    ) -> Result<Vec<EncryptedContent>, KeyError> {
+        let mut contents = vec![own.wrap(key.reveal())?];
+        if self.needs_sharing(own) {
+            contents.push(self.ring_key().wrap(key.reveal())?);
+        }
+        Ok(contents)
+    }
+
+    /// The wrapping keys that every key of the ring can obtain.
+    pub fn shared_keys(&self) -> Vec<WrappingKey> {
         let (key, contents) = (
-            self.retirement_key(),
+            self.ring_key(),
             self.ring.retired.iter().filter_map(|text| decode(text)),
         );
         contents
@@ -122,25 +150,26 @@ impl OpenRing {
                     origin: None,
                 })
             })
+            .chain([self.ring_key()])
             .collect()
     }
 
     /// Lets every key of the ring open what these keys have wrapped.
-    pub fn retire(&mut self, keys: &[WrappingKey]) -> Result<(), KeyError> {
-        let mut known: Vec<_> = self.retired_keys().iter().map(|key| key.bytes).collect();
+    pub fn share(&mut self, keys: &[WrappingKey]) -> Result<(), KeyError> {
+        let mut known: Vec<_> = self.shared_keys().iter().map(|key| key.bytes).collect();
         for key in keys {
             if !known.contains(&key.bytes) {
                 known.push(key.bytes);
                 self.ring
                     .retired
-                    .push(encode(&self.retirement_key().wrap(&key.bytes)?));
+                    .push(encode(&self.ring_key().wrap(&key.bytes)?));
             }
         }
         Ok(())
     }
 
-    /// Derived, so that no key is used with both CTR and GCM.
-    fn retirement_key(&self) -> WrappingKey {
+    /// The wrapping key of the ring itself. Derived, so that no key is used with both CTR and GCM.
+    fn ring_key(&self) -> WrappingKey {
         let hash = Sha256::new()
             .chain_update(b"tikv-pitr retired keys")
             .chain_update(self.data_key.reveal());
@@ -148,6 +177,34 @@ impl OpenRing {
             bytes: hash.finalize().into(),
             origin: None,
         }
+    }
+}
+
+/// An alias opens the entries that were added by it, wherever it points now, and those of its current key.
+async fn wrapping_key_of_entry(
+    master: &MasterKey,
+    name: &str,
+    content: &EncryptedContent,
+    clouds: &CloudAccess,
+) -> Result<Option<WrappingKey>, KeyError> {
+    let url = master.to_string();
+    let field = |name| str::from_utf8(content.metadata.get(name)?).ok();
+    match (field(KMS_ALIAS), field(KMS_ARN)) {
+        (Some(alias), Some(arn)) if alias == url => match master
+            .with_key_id(arn)
+            .own_wrapping_key_of(content, clouds)
+            .await
+        {
+            // A policy may grant access only to requests that name the alias.
+            Err(denied @ KeyError::Unavailable(_)) => master
+                .own_wrapping_key_of(content, clouds)
+                .await
+                .or(Err(denied)),
+            result => result,
+        },
+        // Release f2dccb1b recorded only the alias.
+        _ if name == url => master.wrapping_key_of(content, clouds).await,
+        _ => master.own_wrapping_key_of(content, clouds).await,
     }
 }
 
@@ -172,6 +229,12 @@ pub(crate) fn describe(ring: &KeyRing) -> String {
 pub(crate) fn wrong_key(what: String, failures: Vec<KeyError>) -> KeyError {
     if let Some(transient) = failures.iter().find(|error| error.class() == Class::Retry) {
         return transient.clone();
+    }
+    if let Some(unavailable) = failures
+        .iter()
+        .find(|error| matches!(error, KeyError::Unavailable(_)))
+    {
+        return KeyError::Unavailable(format!("{what} ({unavailable})"));
     }
     KeyError::Wrong(
         failures
@@ -198,9 +261,17 @@ pub(crate) fn wrap_for(
     wrapping_key: &WrappingKey,
     key: &DataKey,
 ) -> Result<WrappedKey, KeyError> {
+    let (mut name, mut content) = (master.to_string(), wrapping_key.wrap(key.reveal())?);
+    if let Some(arn) = wrapping_key.arn().filter(|_| master.is_alias()) {
+        let alias = std::mem::replace(&mut name, master.with_key_id(arn).to_string());
+        content.metadata.extend([
+            (KMS_ALIAS.to_owned(), alias.into()),
+            (KMS_ARN.to_owned(), arn.to_owned().into()),
+        ]);
+    }
     Ok(WrappedKey {
-        name: master.to_string(),
-        content: encode(&wrapping_key.wrap(key.reveal())?),
+        name,
+        content: encode(&content),
     })
 }
 

@@ -1,21 +1,19 @@
 //! Changes which master keys open an archive. Only its key ring is written: no data and no meta.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use pitr_archive::encryption::{key_rings, stored_key_rings};
 use pitr_archive::open::{MetaWalk, meta_paths};
 use pitr_env::SystemClock;
-use pitr_format::Class;
-use pitr_format::key_ring::{KEYS_DIR, KeyRing};
+use pitr_format::key_ring::{KEYS_DIR, KeyRing, WrappedKey};
 use pitr_format::object_name::{FLAG_EMPTY, MetaName};
 use pitr_proto::encryptionpb::FileEncryptionInfo;
-use pitr_proto::encryptionpb::file_encryption_info::Mode;
 use pitr_storage::{SharedStorage, StorageError};
 
 use crate::archive_keys::Unlocker;
 use crate::rings::{self, OpenRing};
-use crate::wrapping_key::{KmsOrigin, WrappingKey};
+use crate::sharing::{file_keys, unless_other_key, unshared_keys};
+use crate::slice_walk::SliceWalk;
 use crate::{KeyError, Keys, MasterKey};
 
 /// The newest metas that are searched for a slice, to see how a log without a key ring is encrypted.
@@ -49,29 +47,16 @@ pub async fn check(storage: &SharedStorage, keys: &Keys) -> Result<(), KeyError>
     Ok(())
 }
 
-/// [`check`], and the same for every slice of the log. This reads all metas.
+/// [`check`], and the same for every slice of the log and of its sorted parts. This reads all metas.
 pub async fn check_all(storage: &SharedStorage, keys: &Keys) -> Result<(), KeyError> {
     check(storage, keys).await?;
     let unlocker = Unlocker::new(keys.clone(), storage.clone());
-    let mut metas = MetaWalk::over(
-        storage.clone(),
-        Arc::new(SystemClock::new()),
-        meta_paths(storage).await?,
-    );
-    while let Some(meta) = metas.next().await? {
-        let mut infos: Vec<_> = meta
-            .content
-            .iter()
-            .flat_map(|content| &content.slices)
-            .filter_map(|slice| slice.info.file_encryption_info.as_ref())
-            .collect();
-        infos.dedup_by(|next, last| next.mode == last.mode);
-        for info in infos {
-            unlocker
-                .slice_key(info)
-                .await
-                .map_err(|error| error.of_object(storage.as_ref(), &meta.path))?;
-        }
+    let mut slices = SliceWalk::new(storage, None).await?;
+    while let Some((object, info)) = slices.next().await? {
+        unlocker
+            .slice_key(&info)
+            .await
+            .map_err(|error| error.of_object(storage.as_ref(), &object))?;
     }
     Ok(())
 }
@@ -95,9 +80,34 @@ pub async fn enroll(storage: &SharedStorage, keys: &Keys) -> Result<(), KeyError
         .await?;
     for master in &keys.masters {
         let rings = key_rings(storage.as_ref(), &SystemClock::new()).await?;
-        match OpenRing::open(&only(master, keys), &rings).await {
-            Err(KeyError::Wrong(_)) => drop(add(storage, keys, master).await?),
-            opened => drop(opened?),
+        if unless_other_key(OpenRing::open(&only(master, keys), &rings).await)?.is_none() {
+            add(storage, keys, master).await?;
+        }
+    }
+    record_arns(storage, keys).await
+}
+
+/// Records the ARN in the entries in which release f2dccb1b recorded only an alias.
+pub async fn record_arns(storage: &SharedStorage, keys: &Keys) -> Result<(), KeyError> {
+    for master in &keys.masters {
+        if !master.is_alias() {
+            continue;
+        }
+        let rings = key_rings(storage.as_ref(), &SystemClock::new()).await?;
+        let Some(before) = rings.first() else { break };
+        if let Some(index) = before
+            .wrapped
+            .iter()
+            .position(|entry| entry.name == master.to_string())
+            && let Some(mut open) =
+                open_entry(&only(master, keys), before, &before.wrapped[index]).await?
+            && let Some(wrapping_key) = open.wrapping_key.take().filter(|key| key.arn().is_some())
+        {
+            open.ring.wrapped[index] = rings::wrap_for(master, &wrapping_key, &open.data_key)?;
+            open.share(&[wrapping_key])?;
+            open.ring.generation += 1;
+            // If another process was first, the next call records what is still missing.
+            rings::store(storage, &open.ring).await?;
         }
     }
     Ok(())
@@ -115,31 +125,35 @@ pub async fn add(
         ));
     }
     check(storage, keys).await?;
+    new.check_file()?;
+    let both = keys.clone().or(&only(new, keys));
+    record_arns(storage, &both).await?;
     let wrapping_key = new.new_wrapping_key(&keys.clouds).await?;
+    // An alias that has moved is a new key, although it still opens the entry of its previous one.
+    let resolved = match wrapping_key.arn() {
+        Some(arn) if new.is_alias() => new.with_key_id(arn),
+        _ => new.clone(),
+    };
     let old = Keys {
         masters: keys
             .masters
             .iter()
-            .filter(|master| *master != new)
+            .filter(|master| **master != resolved)
             .cloned()
             .collect(),
         ..keys.clone()
     };
     let mut open = open_newest(storage, keys).await?;
     let before = open.ring.clone();
-    let retired = wrapping_keys_of(storage, &old, &before).await?;
-    open.retire(&retired)?;
-    match OpenRing::open(&only(new, keys), std::slice::from_ref(&before)).await {
-        Err(KeyError::Wrong(_)) => {
-            open.ring
-                .wrapped
-                .push(rings::wrap_for(new, &wrapping_key, &open.data_key)?)
-        }
-        opened => drop(opened?),
-    }
-    // A third key, kept offline for example, has to open what the log writes with the new one.
-    if open.ring.wrapped.len() > 2 {
-        open.retire(&wrapping_keys_of(storage, &only(new, keys), &open.ring).await?)?;
+    share_all(storage, &old, &mut open).await?;
+    let as_member = OpenRing::open(&only(&resolved, keys), std::slice::from_ref(&before)).await;
+    if unless_other_key(as_member)?.is_some() {
+        let used = unshared_keys(storage, &only(new, keys), &open, None).await?;
+        open.share(&used)?;
+    } else {
+        open.ring
+            .wrapped
+            .push(rings::wrap_for(new, &wrapping_key, &open.data_key)?);
     }
     replace(storage, &before, open.ring).await
 }
@@ -150,22 +164,19 @@ pub async fn remove(
     keys: &Keys,
     old: &MasterKey,
 ) -> Result<KeyRing, KeyError> {
+    old.check_file()?;
     let mut open = open_newest(storage, keys).await?;
     let (before, old_keys) = (open.ring.clone(), only(old, keys));
     let mut remaining = Vec::new();
     for wrapped in &before.wrapped {
-        let alone = KeyRing {
-            wrapped: vec![wrapped.clone()],
-            ..before.clone()
-        };
-        match OpenRing::open(&old_keys, &[alone]).await {
-            Err(KeyError::Wrong(_)) => remaining.push(wrapped.clone()),
-            opened => drop(opened?),
+        if open_entry(&old_keys, &before, wrapped).await?.is_none() {
+            remaining.push(wrapped.clone());
         }
     }
     // An interrupted removal has left older generations that the key still opens.
     let rings = key_rings(storage.as_ref(), &SystemClock::new()).await?;
     OpenRing::open(&old_keys, &rings).await?;
+    share_all(storage, &old_keys, &mut open).await?;
     open.ring.wrapped = remaining;
     if open.ring.wrapped.is_empty()
         || OpenRing::open(keys, std::slice::from_ref(&open.ring))
@@ -176,10 +187,10 @@ pub async fn remove(
             "{old} can only be removed with another master key of the archive"
         )));
     }
-    open.retire(&wrapping_keys_of(storage, &old_keys, &before).await?)?;
-    // Each key that remains has to open what the log writes with these.
+    // Each key that remains has to open what TiKV has written with these.
     if open.ring.wrapped.len() > 1 {
-        open.retire(&wrapping_keys_of(storage, keys, &before).await?)?;
+        let used = unshared_keys(storage, keys, &open, None).await?;
+        open.share(&used)?;
     }
     let ring = replace(storage, &before, open.ring).await?;
     let (stored, _) = stored_key_rings(storage.as_ref(), &SystemClock::new()).await?;
@@ -200,8 +211,28 @@ fn only(master: &MasterKey, keys: &Keys) -> Keys {
     }
 }
 
+/// Opens a ring by one of its entries; `None` if that is for another key.
+async fn open_entry(
+    keys: &Keys,
+    ring: &KeyRing,
+    entry: &WrappedKey,
+) -> Result<Option<OpenRing>, KeyError> {
+    let alone = KeyRing {
+        wrapped: vec![entry.clone()],
+        ..ring.clone()
+    };
+    let open = unless_other_key(OpenRing::open(keys, &[alone]).await)?;
+    Ok(open.map(|open| OpenRing {
+        ring: ring.clone(),
+        ..open
+    }))
+}
+
 /// A change must build on the newest generation, which a removed key does not open.
-async fn open_newest(storage: &SharedStorage, keys: &Keys) -> Result<OpenRing, KeyError> {
+pub(crate) async fn open_newest(
+    storage: &SharedStorage,
+    keys: &Keys,
+) -> Result<OpenRing, KeyError> {
     let rings = key_rings(storage.as_ref(), &SystemClock::new()).await?;
     match rings.first() {
         Some(newest) => OpenRing::open(keys, std::slice::from_ref(newest)).await,
@@ -213,7 +244,7 @@ async fn open_newest(storage: &SharedStorage, keys: &Keys) -> Result<OpenRing, K
     }
 }
 
-async fn replace(
+pub(crate) async fn replace(
     storage: &SharedStorage,
     before: &KeyRing,
     mut ring: KeyRing,
@@ -231,73 +262,21 @@ async fn replace(
     )))
 }
 
-/// Every wrapping key of these master keys that the archive uses. With a KMS each writer has its own, so all metas are read.
-async fn wrapping_keys_of(
+/// Shares every wrapping key of these master keys that the archive or a running writer uses. With a KMS, this reads all metas.
+async fn share_all(
     storage: &SharedStorage,
     keys: &Keys,
-    ring: &KeyRing,
-) -> Result<Vec<WrappingKey>, KeyError> {
-    let mut found = Vec::new();
-    for master in &keys.masters {
-        if master.file().is_some() {
-            // A file that is no master key is that of a plain data key, which wraps nothing.
-            found.extend(master.new_wrapping_key(&keys.clouds).await.ok());
-            continue;
-        }
-        for content in ring
-            .wrapped
-            .iter()
-            .filter_map(|wrapped| rings::decode(&wrapped.content))
-        {
-            found.extend(
-                unless_other_key(master.wrapping_key_of(&content, &keys.clouds).await)?.flatten(),
-            );
+    open: &mut OpenRing,
+) -> Result<(), KeyError> {
+    open.share(&file_keys(keys).await)?;
+    let ring = open.ring.clone();
+    for entry in &ring.wrapped {
+        if let Some(opened) = open_entry(keys, &ring, entry).await? {
+            open.share(opened.wrapping_key.as_slice())?;
         }
     }
-    if keys.masters.iter().all(|master| master.file().is_some()) {
-        return Ok(found);
-    }
-    let unlocker = Unlocker::new(keys.clone(), storage.clone());
-    let mut seen = HashSet::new();
-    let mut metas = MetaWalk::over(
-        storage.clone(),
-        Arc::new(SystemClock::new()),
-        meta_paths(storage).await?,
-    );
-    while let Some(meta) = metas.next().await? {
-        for info in meta
-            .content
-            .iter()
-            .flat_map(|content| &content.slices)
-            .filter_map(|slice| slice.info.file_encryption_info.as_ref())
-            .collect::<Vec<_>>()
-        {
-            if kms_origin(info).is_some_and(|origin| seen.insert(origin)) {
-                unless_other_key(unlocker.slice_key(info).await)?;
-            }
-        }
-    }
-    found.extend(unlocker.wrapping_keys());
-    Ok(found)
-}
-
-fn kms_origin(info: &FileEncryptionInfo) -> Option<KmsOrigin> {
-    match info.mode.as_ref()? {
-        Mode::MasterKeyBased(wrapped) => KmsOrigin::of(wrapped.data_key_encrypted_content.first()?),
-        _ => None,
-    }
-}
-
-/// A KMS refuses what another of its keys has encrypted. A failure that may pass says nothing about that.
-fn unless_other_key<T>(result: Result<T, KeyError>) -> Result<Option<T>, KeyError> {
-    match result {
-        Err(error @ (KeyError::Wrong(_) | KeyError::Unusable { .. }))
-            if error.class() != Class::Retry =>
-        {
-            Ok(None)
-        }
-        result => result.map(Some),
-    }
+    let used = unshared_keys(storage, keys, open, None).await?;
+    open.share(&used)
 }
 
 /// How the newest slice of the log is encrypted, if it is.

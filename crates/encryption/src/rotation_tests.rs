@@ -4,10 +4,11 @@ use bytes::Bytes;
 use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::key_ring::KEYS_DIR;
 use pitr_proto::encryptionpb::FileEncryptionInfo;
+use pitr_proto::encryptionpb::file_encryption_info::Mode;
 use pitr_storage::{SharedStorage, StorageError, open_url};
 use tempfile::TempDir;
 
-use crate::{Keys, MasterKey, read_data_key, rotation};
+use crate::{Keys, MasterKey, read_data_key, rotation, sharing};
 
 struct Archive {
     dir: TempDir,
@@ -72,7 +73,7 @@ impl Archive {
 }
 
 #[tokio::test]
-async fn a_new_key_opens_older_data_and_the_old_key_no_newer_log() {
+async fn both_keys_open_everything_until_one_is_removed() {
     let archive = Archive::new();
     let (old, new) = (archive.keys(&[1]), archive.keys(&[2]));
     let before = archive.write(&old).await;
@@ -88,7 +89,7 @@ async fn a_new_key_opens_older_data_and_the_old_key_no_newer_log() {
     let after = archive.write(&new).await;
     archive.read(&new, &before).await.unwrap();
     archive.read(&old, &before).await.unwrap();
-    archive.read(&old, &after).await.unwrap_err();
+    archive.read(&old, &after).await.unwrap();
 
     rotation::remove(&archive.storage, &old, &archive.master(1))
         .await
@@ -98,6 +99,7 @@ async fn a_new_key_opens_older_data_and_the_old_key_no_newer_log() {
         .unwrap();
     assert_eq!(ring.wrapped.len(), 1);
     archive.read(&old, &before).await.unwrap_err();
+    archive.read(&old, &after).await.unwrap_err();
     archive.read(&new, &before).await.unwrap();
     archive.read(&new, &after).await.unwrap();
     rotation::remove(&archive.storage, &new, &archive.master(2))
@@ -149,4 +151,33 @@ async fn sidecars_find_a_plain_data_key_that_is_not_in_the_task() {
         .await
         .unwrap();
     archive.read(&archive.keys(&[1]), &written).await.unwrap();
+    let with_master = archive.write(&archive.keys(&[1])).await;
+    archive.read(&given, &with_master).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_master_key_is_stored_in_the_ring_only_for_a_writer_that_needs_it() {
+    let archive = Archive::new();
+    let (first, second) = (archive.keys(&[1]), archive.keys(&[2]));
+    rotation::enroll(&archive.storage, &archive.keys(&[1, 2]))
+        .await
+        .unwrap();
+    // TiKV writes only the first entry, and BR reads only that, without the ring.
+    let mut slice = archive.write(&second).await.slice;
+    let Some(Mode::MasterKeyBased(wrapped)) = &mut slice.mode else {
+        panic!("{slice:?}")
+    };
+    wrapped.data_key_encrypted_content.truncate(1);
+    let without_ring = second.open(Archive::new().storage).keys().unwrap();
+    let data_key = without_ring.of_slice("log", &slice).await.unwrap();
+
+    let running_reader = first.open(archive.storage.clone()).keys().unwrap();
+    running_reader.of_slice("log", &slice).await.unwrap_err();
+    sharing::share_key_files(&archive.storage, &second)
+        .await
+        .unwrap();
+    assert_eq!(
+        running_reader.of_slice("log", &slice).await.unwrap(),
+        data_key
+    );
 }

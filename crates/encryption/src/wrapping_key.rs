@@ -21,6 +21,8 @@ const KMS_CIPHERTEXT: &str = "kms_ciphertext_key";
 pub(crate) struct KmsOrigin {
     pub vendor: Bytes,
     pub ciphertext: Bytes,
+    /// The key of AWS KMS that has decrypted the ciphertext.
+    pub arn: Option<String>,
 }
 
 impl KmsOrigin {
@@ -35,6 +37,7 @@ impl KmsOrigin {
         Some(KmsOrigin {
             vendor: field(KMS_VENDOR)?,
             ciphertext: field(KMS_CIPHERTEXT)?,
+            arn: None,
         })
     }
 }
@@ -47,6 +50,10 @@ pub(crate) struct WrappingKey {
 }
 
 impl WrappingKey {
+    pub fn arn(&self) -> Option<&str> {
+        self.origin.as_ref()?.arn.as_deref()
+    }
+
     pub fn wrap(&self, key: &[u8]) -> Result<EncryptedContent, KeyError> {
         let (iv, mut content) = (random::<NONCE_LEN>()?, key.to_vec());
         let nonce = Nonce::assume_unique_for_key(iv);

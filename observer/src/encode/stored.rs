@@ -8,13 +8,14 @@ use pitr_budget::Reservation;
 use pitr_budget::spill::{Extent, SpillError, SpillFile};
 use pitr_format::slice::{EncodedSlice, SliceBuildError, SliceBuilder, SliceId};
 use pitr_proto::backup::DataFileInfo;
+use pitr_proto::encryptionpb::file_encryption_info::Mode;
 
 use super::tools::Tools;
 
 /// What the metadata of one stored slice takes in memory, until its generation is durable: the
 /// description in the slice and again in the meta, keys, and the bookkeeping around it.
 const FACTS_BYTES: u64 = 1536;
-/// What the wrapped key of an encrypted slice adds to that.
+/// What each wrapped key of an encrypted slice adds to that.
 const ENCRYPTION_BYTES: u64 = 1536;
 
 /// A slice that gets no more records.
@@ -52,7 +53,12 @@ impl StoredSlice {
             + info
                 .file_encryption_info
                 .as_ref()
-                .map_or(0, |_| ENCRYPTION_BYTES);
+                .map_or(0, |encryption| match &encryption.mode {
+                    Some(Mode::MasterKeyBased(keys)) => {
+                        ENCRYPTION_BYTES * keys.data_key_encrypted_content.len() as u64
+                    }
+                    _ => ENCRYPTION_BYTES,
+                });
         let facts = held.as_mut().map(|held| {
             held.shrink_to(info.range_length + facts_bytes);
             held.split(facts_bytes)

@@ -187,7 +187,9 @@ impl CloudAccess {
             }
             Some(Backend::Gcs(gcs)) if gcs.credentials_blob.is_empty() => {
                 gcs.credentials_blob = match (&options.gcs_credentials, &self.google) {
-                    (None, GoogleIdentity::File(file)) => std::fs::read_to_string(file)?,
+                    (None, GoogleIdentity::File(file)) => {
+                        pitr_env::secret_file::read(file).and_then(pitr_format::text::decode)?
+                    }
                     (given, _) => reveal(given),
                 };
             }

@@ -170,10 +170,12 @@ impl FromFile {
 }
 
 fn read(file: &Path) -> object_store::Result<String> {
-    std::fs::read(file).and_then(text::decode).map_err(|error| {
-        let why = format!("cannot read the Google credentials: {error}");
-        refused(&file.display().to_string(), why)
-    })
+    pitr_env::secret_file::read(file)
+        .and_then(text::decode)
+        .map_err(|error| {
+            let why = format!("cannot read the Google credentials: {error}");
+            refused(&file.display().to_string(), why)
+        })
 }
 
 #[async_trait]

@@ -168,7 +168,7 @@ fn trusting(
         store: "TLS",
         source: format!("cannot use the ca-path {}: {why}", path.display()).into(),
     };
-    let pem = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
+    let pem = pitr_env::secret_file::read(path).map_err(|error| unusable(error.to_string()))?;
     let found = Certificate::from_pem_bundle(&pem).map_err(|error| unusable(error.to_string()))?;
     if found.is_empty() {
         return Err(unusable("there is no certificate in it".to_owned()));
@@ -307,7 +307,7 @@ impl Service {
     /// New clients, if the company's authorities are others than those that the old ones trust.
     fn trust_anew(&self) -> Option<Arc<Clients>> {
         let path = self.connector.network.ca_path.as_ref()?;
-        if std::fs::read(path).ok()? == self.clients().authorities {
+        if pitr_env::secret_file::read(path).ok()? == self.clients().authorities {
             return None;
         }
         let clients = Arc::new(Clients::new(&self.connector, &self.options).ok()?);

@@ -37,6 +37,19 @@ pub struct KmsError {
     message: String,
 }
 
+impl KmsError {
+    /// Whether the service reports that another key encrypted the ciphertext.
+    pub fn is_other_key(&self) -> bool {
+        [
+            "IncorrectKeyException",
+            "InvalidCiphertextException",
+            "INVALID_ARGUMENT",
+        ]
+        .iter()
+        .any(|code| self.message.contains(code))
+    }
+}
+
 /// One key of a KMS.
 pub struct Kms {
     client: HttpClient,
@@ -162,8 +175,20 @@ impl Kms {
 
     /// Decrypts what [`Kms::generate_key`] or TiKV got for this key.
     pub async fn decrypt(&self, ciphertext: &[u8]) -> Result<Vec<u8>, KmsError> {
+        Ok(self.decrypt_and_identify(ciphertext).await?.0)
+    }
+
+    /// Like [`Kms::decrypt`], and also returns the ARN of the key if the service is AWS. With an empty key ID, AWS uses the key that the
+    /// ciphertext names.
+    pub async fn decrypt_and_identify(
+        &self,
+        ciphertext: &[u8],
+    ) -> Result<(Vec<u8>, Option<String>), KmsError> {
         let encoded = BASE64_STANDARD.encode(ciphertext);
         let (action, body, field) = match self.service {
+            Service::Aws { .. } if self.key_id.is_empty() => {
+                ("Decrypt", json!({"CiphertextBlob": encoded}), "Plaintext")
+            }
             Service::Aws { .. } => (
                 "Decrypt",
                 json!({"KeyId": self.key_id, "CiphertextBlob": encoded}),
@@ -171,7 +196,9 @@ impl Kms {
             ),
             Service::Google(_) => ("decrypt", json!({"ciphertext": encoded}), "plaintext"),
         };
-        self.field(&self.call(action, body).await?, field)
+        let answer = self.call(action, body).await?;
+        let arn = answer["KeyId"].as_str().map(str::to_owned);
+        Ok((self.field(&answer, field)?, arn))
     }
 
     async fn call(&self, action: &str, body: Value) -> Result<Value, KmsError> {

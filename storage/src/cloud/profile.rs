@@ -94,7 +94,7 @@ fn unsupported(profile: &str, kind: &str) -> String {
 impl Profile {
     /// `None` if the file does not have the profile.
     fn read(file: &Path, name: &str) -> io::Result<Option<Self>> {
-        let text = std::fs::read(file).and_then(text::decode)?;
+        let text = pitr_env::secret_file::read(file).and_then(text::decode)?;
         Ok(Self::parse(&text, name))
     }
 

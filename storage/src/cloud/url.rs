@@ -144,7 +144,7 @@ fn gcs(place: &str, options: &mut Options) -> Read<Backend> {
     let credentials_blob = if file.is_empty() {
         String::new()
     } else {
-        std::fs::read(&file)
+        pitr_env::secret_file::read(file.as_ref())
             .and_then(text::decode)
             .map_err(|error| format!("cannot read the credentials-file {file}: {error}"))?
     };

@@ -7,6 +7,7 @@ use pitr_operations::timeline::Begin;
 use pitr_storage::WriteKeys;
 
 use crate::readers::require_cause;
+use crate::steps::Sealing;
 use crate::{Invariant, Violation, World};
 
 /// Begins each value of an encrypted archive. Compression leaves it as it is, because nothing in it repeats.
@@ -84,6 +85,26 @@ impl World {
         match self.probe(self.checkpoint, Begin::Newest).await? {
             Err(refusal) if was_restorable => Invariant::NothingPromisedIsDeleted
                 .violated(format!("the new key does not open the archive: {refusal}")),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) async fn use_second_key(&mut self) -> Result<(), Violation> {
+        if self.keys.is_empty() {
+            return Ok(());
+        }
+        let (storage, first, second) = (self.shared(), self.keys.clone(), self.new_master_key());
+        if let Err(error) = rotation::add(&storage, &first, &second.masters[0]).await {
+            return require_cause(&error.into());
+        }
+        (self.keys, self.writer) = (second, None);
+        self.flush(Sealing::AtOnce).await;
+        let was_restorable = self.probe(self.checkpoint, Begin::Newest).await?.is_ok();
+        (self.keys, self.writer) = (first, None);
+        match self.probe(self.checkpoint, Begin::Newest).await? {
+            Err(refusal) if was_restorable => Invariant::NothingPromisedIsDeleted.violated(
+                format!("the first key does not open what the second has written: {refusal}"),
+            ),
             _ => Ok(()),
         }
     }

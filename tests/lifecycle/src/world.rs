@@ -304,6 +304,7 @@ impl World {
     pub(crate) async fn step(&mut self, step: Step) -> Result<(), Violation> {
         match step {
             Step::Flush
+            | Step::UseSecondKey
             | Step::Snapshot
             | Step::SnapshotDuringBypass
             | Step::SnapshotElsewhere
@@ -351,6 +352,7 @@ impl World {
             Step::RepairFromCopy => return Box::pin(self.repair_from_copy()).await,
             Step::Follow(time, keys) => return Box::pin(self.follow(time, keys)).await,
             Step::Promote(time) => return Box::pin(self.promote(time)).await,
+            Step::UseSecondKey => return Box::pin(self.use_second_key()).await,
             Step::RotateKey => return Box::pin(self.rotate_key()).await,
         }
         Ok(())

@@ -1,7 +1,6 @@
 //! The three files: read, parsed and checked against each other.
 
-use std::fs::File;
-use std::io::Read;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,9 +14,6 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use super::TlsConfig;
 use super::peer::{self, AllowedNames};
-
-/// Largest file that is read; a bundle of all public authorities has some hundred kilobytes.
-const LARGEST: u64 = 4 << 20;
 
 /// Why a triple cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -82,17 +78,13 @@ impl Files {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let unreadable = |error: std::io::Error| TlsError::Unreadable {
-        path: path.display().to_string(),
-        reason: error.to_string(),
-    };
-    let file = File::open(path).map_err(unreadable)?;
-    let mut bytes = Vec::new();
-    let read = file.take(LARGEST + 1).read_to_end(&mut bytes);
-    if read.map_err(unreadable)? as u64 > LARGEST {
-        return Err(unusable(path, format!("longer than {LARGEST} bytes")));
-    }
-    Ok(bytes)
+    pitr_env::secret_file::read(path).map_err(|error| match error.kind() {
+        ErrorKind::FileTooLarge => unusable(path, error.to_string()),
+        _ => TlsError::Unreadable {
+            path: path.display().to_string(),
+            reason: error.to_string(),
+        },
+    })
 }
 
 /// What connections are made with.
