@@ -84,14 +84,14 @@ pub fn opener(config: &Config) -> OpenStorage {
     })
 }
 
-/// The keys in the settings of `serve`. They were checked at its start; one that is unreadable now is missed where it is needed.
+/// The keys in the settings of `serve`. One that is unreadable is reported by the start of the log, and wherever it is needed.
 pub fn keys_of(config: &Config) -> Keys {
     let clouds = environment_of(&config.storage);
     config
         .encryption
         .load(clouds.clone())
         .unwrap_or_else(|error| {
-            tracing::warn!("the keys in `[encryption]` are not used: {error}");
+            tracing::debug!("the keys in `[encryption]` are not used: {error}");
             Keys {
                 clouds,
                 ..Keys::default()

@@ -15,6 +15,8 @@ use tokio::time::Instant;
 #[derive(Debug)]
 pub struct Board {
     page: Mutex<SidecarStatus>,
+    /// What delays the start of the log. Separate from the page, whose `waiting_for` is cleared whenever PD answers.
+    log_start: Mutex<String>,
     /// Since when tasks are being loaded.
     loading: Mutex<BTreeMap<String, Instant>>,
     /// Since when tasks fail, until something is written again. A retry that has just begun does not end an outage.
@@ -33,6 +35,7 @@ impl Board {
         };
         Board {
             page: Mutex::new(page),
+            log_start: Mutex::default(),
             loading: Mutex::default(),
             outages: Mutex::default(),
             lag_limit,
@@ -52,6 +55,9 @@ impl Board {
     /// A copy of everything.
     pub fn snapshot(&self) -> SidecarStatus {
         let mut page = self.page.lock().clone();
+        if page.waiting_for.is_empty() {
+            page.waiting_for.clone_from(&self.log_start.lock());
+        }
         let loading = self.loading.lock();
         for task in page.tasks.values_mut() {
             let since = loading.get(&task.name);
@@ -65,6 +71,11 @@ impl Board {
             }
         }
         page
+    }
+
+    /// Shows what delays the start of the log; empty if nothing does.
+    pub fn set_log_start(&self, waiting_for: &str) {
+        waiting_for.clone_into(&mut self.log_start.lock());
     }
 
     /// Changes the page.

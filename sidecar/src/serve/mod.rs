@@ -67,8 +67,10 @@ pub async fn serve_with(
     mut stop: watch::Receiver<bool>,
     open_storage: OpenStorage,
 ) -> Result<(), Failure> {
-    let security = config.security.load()?;
-    config.encryption.load(storage::environment())?;
+    let security = tokio::select! {
+        loaded = startup::secrets::load(&config) => loaded?,
+        () = stopped(&mut stop) => return Ok(()),
+    };
     let reports = Reports::new(&config, &security)?;
     let (end, ending) = watch::channel(*stop.borrow());
     let mut service = Box::pin(run_service(

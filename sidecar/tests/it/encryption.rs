@@ -1,15 +1,20 @@
 //! Encrypted archives, from the first command to a restore.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use pitr_format::Ts;
 use pitr_format::object_name::LAST_VERIFY_RESTORE;
 use pitr_format::sorted_part::SORTED_DIR;
+use pitr_proto::backup::Metadata;
+use pitr_proto::encryptionpb::file_encryption_info::Mode;
+use prost::Message as _;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tempfile::TempDir;
 
+use crate::bucket::Bucket;
 use crate::command::{Ran, tikv_pitr};
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
@@ -525,4 +530,170 @@ fn a_standalone_snapshot_is_encrypted_with_a_data_key_and_an_export_needs_a_deci
             .json();
         assert_eq!(restored["keys"], keys);
     }
+}
+
+/// An archive of the first key, to which the second was added.
+fn archive_with_two_keys(first: &str, second: &str) -> (Cluster, Storage) {
+    let (cluster, archive, _) = encrypted_archive(first);
+    on(
+        &archive,
+        &["key", "add", "--json"],
+        &["--master-key", first, "--new-key", second],
+    )
+    .json();
+    (cluster, archive)
+}
+
+#[test]
+fn each_key_opens_what_the_writers_of_the_other_have_written() {
+    let keys = [1, 2].map(KeyFile::new);
+    let [first, second] = keys.each_ref().map(KeyFile::url);
+    let ((cluster, archive), copy) = (archive_with_two_keys(&first, &second), Storage::new());
+    let at = log_for_a_while(&cluster, &archive, &["--master-key", &second]);
+    on(
+        &archive,
+        &["log", "compact", "--json"],
+        &["--master-key", &second],
+    )
+    .json();
+    assert!(!files_below(&archive.dir().join(SORTED_DIR)).is_empty());
+    on(
+        &archive,
+        &["archive", "copy", "--json"],
+        &["--to", &copy.url()],
+    )
+    .json();
+    for (storage, key) in [(&archive, &first), (&archive, &second), (&copy, &first)] {
+        on(
+            storage,
+            &["verify", "data", "--json"],
+            &["--master-key", key],
+        )
+        .json();
+        assert_restores(&cluster, &storage.url(), at, &["--master-key", key]);
+    }
+}
+
+#[test]
+fn key_add_and_serve_share_the_key_of_a_writer_that_encrypted_for_itself_only() {
+    let keys = [1, 2].map(KeyFile::new);
+    let [first, second] = keys.each_ref().map(KeyFile::url);
+    let (cluster, archive) = archive_with_two_keys(&first, &second);
+    log_for_a_while(&cluster, &archive, &["--master-key", &second]);
+    // As TiKV and release f2dccb1b write their metas.
+    for file in files_below(&archive.dir().join("v1/backupmeta")) {
+        let mut meta = Metadata::decode(&std::fs::read(&file).unwrap()[..]).unwrap();
+        for slice in meta
+            .file_groups
+            .iter_mut()
+            .flat_map(|group| &mut group.data_files_info)
+        {
+            if let Some(Mode::MasterKeyBased(wrapped)) =
+                &mut slice.file_encryption_info.as_mut().unwrap().mode
+            {
+                wrapped.data_key_encrypted_content.truncate(1);
+            }
+        }
+        std::fs::write(file, meta.encode_to_vec()).unwrap();
+    }
+    let check = |archive| on(archive, &["key", "list"], &["--master-key", &first]);
+    check(&archive).fails_with(2, &["tikv-pitr key add"]);
+
+    let twin = Storage::new();
+    crate::system::copy_dir(archive.dir(), twin.dir());
+    on(
+        &twin,
+        &["key", "add", "--json"],
+        &["--master-key", &first, "--new-key", &second],
+    )
+    .json();
+    assert_eq!(check(&twin).code, 0);
+
+    let _serve = Sidecar::start_with_args(
+        &cluster,
+        "",
+        &["-s", &archive.url(), "--master-key", &second],
+    );
+    wait_until("the first key opens everything", || {
+        check(&archive).code == 0
+    });
+}
+
+#[test]
+fn keys_are_read_from_standard_input_and_from_pipes() {
+    let (key, new) = (KeyFile::new(1), KeyFile::new(2));
+    let (_cluster, archive, _) = encrypted_archive(&key.url());
+    for script in [
+        r#"cat "$KEY" | "$0" verify restore -s "$URL" --master-key local:///dev/stdin"#,
+        r#"mkfifo "$KEY.pipe"; cat "$KEY" > "$KEY.pipe" & timeout 120 "$0" verify data -s "$URL" --master-key "local://$KEY.pipe""#,
+        r#""$0" key add -s "$URL" --master-key local://<(cat "$KEY") --new-key local://<(cat "$NEW")"#,
+        r#""$0" key remove --log-stopped -s "$URL" --master-key local://<(cat "$NEW") --old-key local://<(cat "$KEY")"#,
+    ] {
+        let ran = Command::new("bash")
+            .args(["-c", script, env!("CARGO_BIN_EXE_tikv-pitr")])
+            .envs([
+                ("KEY", key.path()),
+                ("NEW", new.path()),
+                ("URL", archive.url()),
+            ])
+            .env("XDG_CACHE_HOME", crate::command::cache_home())
+            .output()
+            .unwrap();
+        assert!(ran.status.success(), "{script}: {ran:?}");
+    }
+    let codes =
+        [key, new].map(|key| on(&archive, &["key", "list"], &["--master-key", &key.url()]).code);
+    assert_eq!(codes, [2, 0]);
+}
+
+#[test]
+fn serve_waits_for_a_key_file_that_is_not_mounted_yet() {
+    let (cluster, archive, key) = (Cluster::start(), Storage::new(), KeyFile::new(1));
+    let (client, url, unmounted) = (
+        Client::of(&cluster),
+        archive.url(),
+        key.dir.path().join("unmounted"),
+    );
+    cluster
+        .log_start_with(&url, &["--master-key", &key.url()])
+        .json();
+    std::fs::rename(key.path(), &unmounted).unwrap();
+    let serve = Sidecar::start_with_args(&cluster, "", &["-s", &url, "--master-key", &key.url()]);
+    wait_until("it reports the key", || {
+        let health = serve.page("/healthz");
+        ["503", "waiting for", &key.path()]
+            .iter()
+            .all(|text| health.contains(text))
+    });
+    serve.wait_status("failing");
+    client.put(b"meanwhile", b"1");
+    let at = client.now();
+    std::fs::rename(&unmounted, key.path()).unwrap();
+    cluster.wait_checkpoint(at);
+    wait_until("it is healthy", || {
+        serve.page("/healthz").contains("200 OK")
+    });
+    assert_restores(&cluster, &url, at, &["--master-key", &key.url()]);
+}
+
+#[test]
+fn serve_waits_while_the_bucket_denies_access() {
+    let (cluster, archive, key) = (Cluster::start(), Storage::new(), KeyFile::new(1));
+    let bucket = Bucket::of(archive.dir());
+    cluster
+        .log_start_with(&bucket.url(), &["--master-key", &key.url()])
+        .json();
+    bucket.fail("*", "", 403);
+    let serve = Sidecar::start_with_args(
+        &cluster,
+        "",
+        &["-s", &bucket.url(), "--master-key", &key.url()],
+    );
+    serve.wait_status("the start of the log: permission denied");
+    assert!(serve.page("/healthz").contains("503"));
+    bucket.mend();
+    cluster.wait_checkpoint(Client::of(&cluster).now());
+    wait_until("it is healthy", || {
+        serve.page("/healthz").contains("200 OK")
+    });
 }

@@ -281,3 +281,19 @@ fn certificates_that_cannot_be_used_are_refused_before_anything_is_dialled() {
     status(&["--ca", &ca, "--cert", &cert, "--key", &key])
         .fails_with(3, &["PITR1010", "no certificate"]);
 }
+
+#[test]
+fn serve_waits_for_a_private_key_that_is_not_mounted_yet() {
+    let site = Site::new(&Authority::new().unwrap());
+    let (mut cluster, archive) = (site.start(), Storage::new());
+    cluster.log_start(&archive.url()).json();
+    let [key, unmounted] = ["key.pem", "unmounted"].map(|file| site.path("sidecar", file));
+    std::fs::rename(&key, &unmounted).unwrap();
+    let sidecar = site.sidecar(&mut cluster);
+    wait_until("it waits", || {
+        sidecar.said().contains("waiting for the certificates")
+    });
+    assert!(sidecar.said().contains("key.pem"));
+    std::fs::rename(&unmounted, &key).unwrap();
+    cluster.wait_checkpoint(Client::of(&cluster).now());
+}

@@ -3,6 +3,7 @@
 mod addresses;
 pub(super) mod listeners;
 mod memory;
+pub(super) mod secrets;
 pub(super) mod startup_check;
 pub(super) mod startup_retry;
 pub(super) mod store;
@@ -118,5 +119,6 @@ fn introduce_at(address: String, log_backup_address: String) -> Member {
         process: ProcessName::own(),
         tasks: Vec::new(),
         temp_disk_problem: None,
+        logs_r_keys: true,
     }
 }

@@ -18,12 +18,45 @@ pub(in crate::serve) async fn retry_startup<T, F>(
 where
     F: Future<Output = Result<T, Failure>>,
 {
+    let show = |reason: &str| board.update(|page| reason.clone_into(&mut page.waiting_for));
+    retry_step(what, show, || async { Ok(attempt().await?) }).await
+}
+
+/// Why a step of the startup has failed.
+pub(in crate::serve) enum StepError {
+    /// The step is repeated.
+    Temporary(Failure),
+    /// The process ends.
+    Fatal(Failure),
+}
+
+impl<E: Into<Failure>> From<E> for StepError {
+    fn from(error: E) -> Self {
+        let failure = error.into();
+        if is_temporary(&failure) {
+            StepError::Temporary(failure)
+        } else {
+            StepError::Fatal(failure)
+        }
+    }
+}
+
+/// Like [`retry_startup`], for a step that decides by itself what is temporary. Each new reason is logged and passed to `show`.
+pub(in crate::serve) async fn retry_step<T, F>(
+    what: &str,
+    show: impl Fn(&str),
+    attempt: impl Fn() -> F,
+) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, StepError>>,
+{
     let mut backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5), 17);
     let mut reported = String::new();
     loop {
         let failure = match attempt().await {
-            Err(failure) if is_temporary(&failure) => failure,
-            ended => return ended,
+            Ok(result) => return Ok(result),
+            Err(StepError::Fatal(failure)) => return Err(failure),
+            Err(StepError::Temporary(failure)) => failure,
         };
         let mut reason = format!("{what}: {}", failure.what);
         if !failure.place.is_empty() {
@@ -31,7 +64,7 @@ where
         }
         if reported != reason {
             tracing::warn!("waiting for {reason}; {}", failure.action);
-            board.update(|page| page.waiting_for.clone_from(&reason));
+            show(&reason);
             reported = reason;
         }
         sleep(backoff.next_delay()).await;
