@@ -30,7 +30,7 @@ def parse(arguments: list[str], real_tikv: bool) -> argparse.Namespace:
     parser.add_argument("--mode", choices=MODES, help="who writes the log (default: one after the other)")
     parser.add_argument("--program", type=pathlib.Path, default=ROOT / "bin/tikv-pitr", help="the program under test (default: the one in bin)")
     parser.add_argument("--playground", type=pathlib.Path, default=ROOT / "bin/tikv-pitr-playground", help="default: the one in bin")
-    parser.add_argument("--rate", type=float, default=4, help="transactions per second, at most (default: 4)")
+    parser.add_argument("--rate", type=float, default=2, help="transactions per second, at most (default: 2)")
     parser.add_argument("--faults", nargs="+", choices=faults, default=faults, metavar="FAULT", help=f"only some of: {', '.join(faults)}")
     for name, choices in VARIED.items():
         parser.add_argument(f"--{name.replace('_', '-')}", choices=choices, help="default: decided by the seed")

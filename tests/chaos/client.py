@@ -19,12 +19,12 @@ class Client:
         self.process: subprocess.Popen[bytes] | None = None
         self.starts = 0
 
-    def start(self, first_bytes: int = 256) -> None:
+    def start(self, *flags: str) -> None:
         self.starts += 1
         self.process = self.place.spawn(
             "client", self.program, "workload", self.pd, "-journal", self.place.path(f"journal-{self.starts}.jsonl"),
             "-seed", self.settings.seed * 1000 + self.starts, "-rate", self.settings.rate,
-            "-first-bytes", first_bytes, "-protocols", ",".join(self.settings.protocols),
+            "-protocols", ",".join(self.settings.protocols), *flags,
         )
 
     def stop(self, how: signal.Signals = signal.SIGTERM) -> None:

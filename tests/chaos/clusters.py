@@ -106,7 +106,7 @@ class TikvSource(Source):
             if store not in self.stopped and server.process.poll() is not None:
                 lines = self.place.path(f"{server.name}.log").read_text(errors="replace").splitlines()
                 reason = next((line for line in reversed(lines) if "[FATAL]" in line), lines[-1])
-                raise Failure(f"store {store} ({server.name}) aborted with status {server.process.returncode}: {reason[:400]}")
+                raise Failure(f"store {store} ({server.name}) aborted with status {server.process.returncode}: {reason.partition(' [backtrace')[0][:400]}")
 
 
 class PlaygroundSource(Source):

@@ -31,9 +31,15 @@ class Deployment:
         self.source.start()
         self.wait("every region has three replicas", self.source.is_replicated)
         if first_bytes := EXISTING_FIRST_BYTES[self.settings.existing_keys]:
-            self.client.start(first_bytes)
-            self.wait("the client writes", lambda: len(self.client.commits()) >= 20)
-            self.client.stop()
+            self.write_briefly(f"-first-bytes={first_bytes}")
+
+    def write_briefly(self, *flags: str) -> int:
+        """Returns the timestamp of the last commit."""
+        enough = len(self.client.commits()) + 25
+        self.client.start(*flags)
+        self.wait("the client writes", lambda: len(self.client.commits()) >= enough)
+        self.client.stop()
+        return self.client.commits()[-1]
 
     def start_log(self) -> None:
         try:

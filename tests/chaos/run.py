@@ -47,8 +47,11 @@ class Run:
             regions.apply(self.deployment, change, self.chance)
         say(f"the cluster runs: PD {self.deployment.source.pd}, stores {sorted(self.deployment.source.stores)}")
         self.deployment.start_log()
+        # A fault makes the log read regions again, which can hide that it misses changes while all is well.
+        last = self.deployment.write_briefly("-quiet")
+        self.deployment.wait_logged(last)
         self.client.start()
-        self.deployment.wait_progress()
+        self.compare(restore(self.deployment, last))
 
     def round(self, number: int, faults: list[str]) -> None:
         before = self.offers.latest

@@ -5,7 +5,8 @@ from harness.workplace import Workplace
 from interop.launchers.tikv_stores import TikvServer
 
 OPTIONS = {
-    "server": ["grpc-concurrency = 1", "background-thread-count = 2"],
+    # Printing all metrics is the largest cost of an unoptimized build.
+    "server": ["grpc-concurrency = 1", "background-thread-count = 2", "simplify-metrics = true"],
     "storage": ["scheduler-worker-pool-size = 1", "scheduler-concurrency = 4096"],
     "readpool.unified": ["max-thread-count = 2"],
     "coprocessor": ['region-split-size = "4MB"', 'region-max-size = "6MB"', "region-split-keys = 4000", "region-max-keys = 6000"],

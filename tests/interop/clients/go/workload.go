@@ -43,6 +43,7 @@ func runWorkload(client *txnkv.Client, args []string) error {
 	seed := flags.Int64("seed", 0, "decides keys and values")
 	rate := flags.Float64("rate", 5, "transactions per second, at most")
 	firstBytes := flags.Int("first-bytes", 256, "keys begin with a byte below this one")
+	quiet := flags.Bool("quiet", false, "only insert single keys, without locks")
 	names := flags.String("protocols", "optimistic/2pc", "a list of optimistic|pessimistic/2pc|async_commit|1pc and pipelined, with commas")
 	if err := flags.Parse(args); err != nil {
 		return err
@@ -61,6 +62,10 @@ func runWorkload(client *txnkv.Client, args []string) error {
 		w := worker{generator{rand.New(rand.NewSource(*seed*workers + number)), *firstBytes}, client, journal{file}}
 		group.Go(func() {
 			for isFirst := number == 0; running.Err() == nil; <-ticks {
+				if *quiet {
+					w.insert()
+					continue
+				}
 				committed, err := w.transact(protocols[w.Intn(len(protocols))], isFirst)
 				if err != nil {
 					fmt.Fprintf(os.Stderr, "%s gave up before the commit: %.200s\n", time.Now().Format(time.TimeOnly), err)
@@ -73,6 +78,20 @@ func runWorkload(client *txnkv.Client, args []string) error {
 	// Secondary keys are committed in the background.
 	time.Sleep(2 * time.Second)
 	return nil
+}
+
+// insert writes one new key in one phase. Other writes can make TiKV end a change stream, and the scan that follows hides what it omitted.
+func (w worker) insert() {
+	const protocol = "optimistic/1pc"
+	txn, err := w.begin(protocol)
+	if err != nil {
+		return
+	}
+	key := marker(specialBytes[w.Intn(len(specialBytes))], txn.StartTS())
+	changes := writes{string(key): {0}}
+	exitOnError(stage(txn, changes, ""))
+	w.journal.append(intent{txn.StartTS(), protocol, hex.EncodeToString(key), fingerprints(changes)})
+	w.journal.append(commit(txn, protocol, false))
 }
 
 // transact runs one transaction. A wide one writes a key for every first byte, so that even a short run covers them all.
