@@ -25,7 +25,7 @@ pub struct SpillDir {
     used: AtomicU64,
     next: AtomicU64,
     /// Held for as long as the directory and any file of it are.
-    _lock: File,
+    pub(super) lock: Arc<File>,
 }
 
 impl SpillDir {
@@ -46,15 +46,21 @@ impl SpillDir {
             quota,
             used: AtomicU64::new(0),
             next: AtomicU64::new(1),
-            _lock: lock,
+            lock: Arc::new(lock),
         }))
     }
 
     /// A new empty file.
     pub fn create(self: &Arc<Self>) -> Result<SpillFile, SpillError> {
+        let key = FileKey::generate()
+            .map_err(|error| SpillError::io("create a file in", &self.path, error))?;
+        let (path, file) = self.create_file()?;
+        Ok(SpillFile::new(Arc::clone(self), path, file, key))
+    }
+
+    pub(super) fn create_file(&self) -> Result<(PathBuf, File), SpillError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let path = self.path.join(format!("{number:010}{SUFFIX}"));
-        let key = FileKey::generate().map_err(|error| SpillError::io("create", &path, error))?;
         let file = File::options()
             .read(true)
             .write(true)
@@ -62,7 +68,7 @@ impl SpillDir {
             .mode(0o600)
             .open(&path)
             .map_err(|error| self.refused("create", &path, 0, error))?;
-        Ok(SpillFile::new(Arc::clone(self), path, file, key))
+        Ok((path, file))
     }
 
     /// Where it is.

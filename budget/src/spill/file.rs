@@ -5,8 +5,8 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
@@ -22,7 +22,9 @@ const PIECE: usize = 256 << 10;
 struct Shared {
     dir: Arc<SpillDir>,
     path: PathBuf,
-    file: Arc<File>,
+    file: File,
+    /// Exists only after a call of [`Extent::file`].
+    decrypted: OnceLock<Arc<File>>,
     key: FileKey,
     /// Bytes taken from the quota.
     taken: AtomicU64,
@@ -53,7 +55,8 @@ impl SpillFile {
             shared: Arc::new(Shared {
                 dir,
                 path,
-                file: Arc::new(file),
+                file,
+                decrypted: OnceLock::new(),
                 key,
                 taken: AtomicU64::new(0),
             }),
@@ -80,7 +83,7 @@ impl SpillFile {
         let mut crc = crc64fast::Digest::new();
         self.appends += 1;
         let mut writer =
-            EncryptingWriter::new(&*shared.file, self.len, shared.key.clone(), self.appends);
+            EncryptingWriter::new(&shared.file, self.len, shared.key.clone(), self.appends);
         let written = parts.try_for_each(|part| {
             crc.write(part);
             writer.write_all(part)
@@ -133,10 +136,31 @@ impl Extent {
         self.len == 0
     }
 
-    /// The open file, which contains ciphertext.
-    #[deprecated(note = "the file is encrypted; use `Extent::read_exact_at`")]
+    /// Decrypts the bytes into an unnamed file, at [`Extent::range`]. The quota does not count that file. Blocks. If this fails, so do
+    /// all reads of the returned file.
+    #[deprecated(note = "writes plaintext to the disk; use `Extent::read_exact_at`")]
     pub fn file(&self) -> &Arc<File> {
-        &self.shared.file
+        self.decrypt_to_file().unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot decrypt a temporary file");
+            // The released signature has no error, and the lock file is not open for reading.
+            &self.shared.dir.lock
+        })
+    }
+
+    fn decrypt_to_file(&self) -> Result<&Arc<File>, SpillError> {
+        let shared = &self.shared;
+        let failed = |error| SpillError::io("decrypt", &shared.path, error);
+        let file = match shared.decrypted.get() {
+            Some(file) => file,
+            None => {
+                let (path, file) = shared.dir.create_file()?;
+                fs::remove_file(path).map_err(failed)?;
+                shared.decrypted.get_or_init(|| Arc::new(file))
+            }
+        };
+        file.write_all_at(&self.read()?, self.offset)
+            .map_err(failed)?;
+        Ok(file)
     }
 
     /// Where in the file the bytes are.
