@@ -113,10 +113,10 @@ impl OpenRing {
         ))
     }
 
-    /// Whether another key of the ring could not open what only this one wraps. The first generation has a single key, which is shared when
-    /// the second key is added.
+    /// Whether another key of the ring could not open what only this one wraps. A single key is not shared until a second one is
+    /// added: after a rotation, the removed key still opens older generations of the ring.
     pub fn needs_sharing(&self, key: &WrappingKey) -> bool {
-        self.ring.generation > 1
+        self.ring.wrapped.len() > 1
             && self
                 .shared_keys()
                 .iter()
