@@ -165,7 +165,7 @@ async fn affected_stores(
 struct Writers {
     tikv: Vec<Store>,
     sidecars: Vec<Store>,
-    /// They do not respond, and no sidecar is running in the cluster.
+    /// They do not respond, and have no running sidecar.
     unknown: Vec<Store>,
 }
 
@@ -176,14 +176,16 @@ impl Writers {
             return Ok(writers);
         }
         let answers = own_log_backup::read_all(cluster, &stores).await;
-        let has_sidecars = members::stores(cluster)
-            .await?
-            .iter()
-            .any(|store| store.sidecar.is_some());
+        let members = members::stores(cluster).await?;
+        let has_sidecar = |id| {
+            members
+                .iter()
+                .any(|store| store.store_id == id && store.sidecar.is_some())
+        };
         for (store, (_, answer)) in stores.into_iter().zip(answers) {
             match answer {
                 Ok(own) if own.enable => writers.tikv.push(store),
-                Err(_) if !has_sidecars => writers.unknown.push(store),
+                Err(_) if !has_sidecar(store.id) => writers.unknown.push(store),
                 _ => writers.sidecars.push(store),
             }
         }
