@@ -62,7 +62,7 @@ impl ChainError {
 /// The place of a meta among those of its writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChainLink {
-    /// A random number that a writer draws when it begins.
+    /// A random number that a writer draws when it begins, except for [its first two bits](crate::r_keys).
     pub writer: u64,
     /// 1, 2, 3…
     pub number: u64,

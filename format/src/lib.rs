@@ -29,6 +29,7 @@ pub mod migration;
 pub mod object_name;
 pub mod pd_value;
 pub mod place;
+pub mod r_keys;
 pub mod range;
 pub mod record;
 pub mod seal;

@@ -2,7 +2,8 @@
 //! its transactional and import services.
 //!
 //! Order of the data: [`tasks`] says what to observe, [`regions`] says where it is and keeps it
-//! subscribed through [`cdc`], which turns rows into the records that log backup stores.
+//! subscribed through [`cdc`], which turns rows into the records that log backup stores. `poll` reads
+//! the keys that the stream omits.
 //! [`kv`] and [`import`] are what probes, digests and the restore driver need of a store.
 //! [`tls`] is the one triple of certificates that all of them, and what listens, use.
 //! Nothing here reads the environment, prints or owns a runtime; tasks are
@@ -15,6 +16,7 @@ pub mod import;
 pub mod kv;
 pub mod net;
 pub mod pd;
+mod poll;
 pub mod regions;
 pub mod stores;
 pub mod tasks;

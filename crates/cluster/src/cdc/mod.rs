@@ -29,4 +29,5 @@ pub use feed::{Feed, Subscription};
 pub use matcher::MatchError;
 pub use options::{Address, CdcOptions};
 pub use pool::NoRoom;
+pub(crate) use records::{Batch, Commit};
 pub use wire::WireError;

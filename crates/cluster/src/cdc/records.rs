@@ -12,7 +12,7 @@ use pitr_format::write_cf::{SHORT_VALUE_MAX_LEN, append_delete, append_put};
 use pitr_format::{Cf, OpKind, RecordBatch, Ts};
 
 /// A version that is committed for sure.
-pub(super) struct Commit<'a> {
+pub(crate) struct Commit<'a> {
     /// User key.
     pub key: &'a [u8],
     pub start_ts: Ts,
@@ -23,7 +23,7 @@ pub(super) struct Commit<'a> {
 
 /// Records in the making.
 #[derive(Debug, Default)]
-pub(super) struct Batch {
+pub(crate) struct Batch {
     records: RecordBatch,
     /// Number and bytes of the last records: the next ones are probably as many.
     last: (usize, usize),

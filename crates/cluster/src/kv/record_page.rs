@@ -11,6 +11,7 @@ use pitr_proto::rawkv::tikv_client::TikvClient;
 use super::error::{KvError, refused};
 use super::scan::KvClient;
 use crate::pd::Region;
+use crate::stores::MAX_MESSAGE;
 
 const CALL: &str = "RawScan";
 
@@ -58,7 +59,12 @@ impl KvClient {
                 cf: page.cf.to_owned(),
                 ..Default::default()
             };
-            async move { TikvClient::new(channel).raw_scan(request).await }
+            async move {
+                TikvClient::new(channel)
+                    .max_decoding_message_size(MAX_MESSAGE)
+                    .raw_scan(request)
+                    .await
+            }
         };
         let (answer, region) = self.caller().call_over(CALL, key, run).await?;
         if let Some(error) = answer.kvs.iter().find_map(|pair| pair.error.as_ref()) {

@@ -25,7 +25,7 @@ const ATTEMPTS: u32 = 20;
 pub(super) type Stub = TikvClient<Channel>;
 
 /// Answers that may carry a region error.
-pub(super) trait RegionAnswer {
+pub(crate) trait RegionAnswer {
     fn region_error(&self) -> Option<&errorpb::Error>;
 }
 
@@ -45,6 +45,7 @@ region_answer!(
     CheckSecondaryLocksResponse,
     ResolveLockResponse,
     PessimisticRollbackResponse,
+    RawGetResponse,
     RawScanResponse,
     RawBatchPutResponse,
     BatchGetResponse,
@@ -178,7 +179,7 @@ impl RegionCaller {
 /// reaches beyond the region (`InvalidReqRange`). Raw keys; empty = no bound, which TiKV takes for the
 /// region's. A region that ends at a RawKV key has no raw key for its end: the encodings before the end
 /// have no last one, and those behind it lie in other regions.
-pub(super) fn end_at(region: &Region, end: &Bytes) -> Bytes {
+pub(crate) fn end_at(region: &Region, end: &Bytes) -> Bytes {
     let bound = &region.meta.end_key;
     let before = !end.is_empty() && EncodedKey::encode(end).as_bytes() <= &bound[..];
     match EncodedKey::from_encoded(bound.clone()).decode() {

@@ -231,7 +231,7 @@ impl LockReport {
 }
 
 /// Whether the change stream waits for the end of the transaction.
-fn holds_resolved_ts(lock: &LockInfo) -> bool {
+pub(crate) fn holds_resolved_ts(lock: &LockInfo) -> bool {
     matches!(lock.lock_type(), Op::Put | Op::Del)
 }
 

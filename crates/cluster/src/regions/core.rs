@@ -14,10 +14,12 @@ use super::hints::Hint;
 use super::index::RangeIndex;
 use super::penalty::Penalties;
 use super::scans::Scans;
+use super::sources::Sources;
 use super::stalls::{Looked, Stalls};
-use super::{FrontierFn, TrackerEvent, TrackerOptions, TrackerStats};
+use super::{FrontierFn, Holder, TrackerEvent, TrackerOptions, TrackerStats};
 use crate::cdc::{CdcEvent, EndKind, EndReason, SubId, Subscription, registered_range};
 use crate::pd::{Region, is_history_lost};
+use crate::poll::{PollEvent, PollRequest};
 
 /// Loads that may run at a time.
 const LOADS: usize = 4;
@@ -51,6 +53,11 @@ pub(super) enum Action {
     ReadSafePoint,
     Subscribe(Subscription),
     Unsubscribe(SubId),
+    /// Answer with `on_poll`.
+    StartPolling(PollRequest),
+    StopPolling(SubId),
+    /// Separate the streamed keys of a region from those that the stream omits.
+    Isolate(metapb::Region),
     /// See which locks hold back a region that stands at `resolved`; answer with `on_looked`.
     LookAtLocks {
         sub: SubId,
@@ -77,7 +84,7 @@ pub(super) struct LoadFailed {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Registered, INITIALIZED not seen.
+    /// Registered, INITIALIZED not seen. Without a stream: the first poll is not complete.
     Scanning,
     /// Scan complete; GC must be seen not to have passed checkpoint_ts.
     Verifying,
@@ -90,14 +97,14 @@ pub(super) struct Tracked {
     region_id: u64,
     range: EncodedRange,
     checkpoint_ts: Ts,
-    /// Every change up to here was handed over.
-    handed_over: Ts,
+    sources: Sources,
     state: State,
 }
 
 pub(super) struct Core {
     pub store_id: u64,
     pub wanted: Arc<[EncodedRange]>,
+    omitted: Option<EncodedRange>,
     pub frontier: FrontierFn,
     held: HeldRanges,
     audit_interval: Duration,
@@ -128,6 +135,8 @@ pub(super) struct Core {
     audit_due: Instant,
     pd_answered: Instant,
     pub stalls: Stalls,
+    /// What has blocked polls since they last advanced.
+    pub blocked_polls: BTreeMap<SubId, Holder>,
 
     pub safe_point: Ts,
     /// Scans that ended after the running read of the safe point began.
@@ -150,6 +159,7 @@ impl Core {
         Core {
             store_id: options.store_id,
             wanted: options.wanted.clone().into(),
+            omitted: options.omitted.clone(),
             frontier: options.frontier.clone(),
             held: HeldRanges::new(),
             audit_interval: options.audit_interval,
@@ -172,6 +182,7 @@ impl Core {
             audit_due: now,
             pd_answered: now,
             stalls: Stalls::new(now),
+            blocked_polls: BTreeMap::new(),
             safe_point: Ts::ZERO,
             unverified: BTreeSet::new(),
             verifying: BTreeSet::new(),
@@ -251,7 +262,7 @@ impl Core {
 
     pub fn stats(&self) -> TrackerStats {
         TrackerStats {
-            scanning: self.scans.len(),
+            scanning: self.count(State::Scanning),
             verifying: self.count(State::Verifying),
             live: self.count(State::Live),
             waiting: self.ready.len(),
@@ -318,12 +329,18 @@ impl Core {
         self.region_ids.insert(region.id);
         let version = region.region_epoch.as_ref().map_or(0, |e| e.version);
         self.tracked.insert(range.clone(), (id, version));
-        self.scans.begin(id, now);
+        let omitted = self
+            .omitted
+            .as_ref()
+            .and_then(|keys| keys.intersect(&range));
+        let (sources, polled) =
+            Sources::choose(&range, &self.wanted, omitted.as_ref(), checkpoint_ts);
+        let is_streamed = sources.streamed.is_some();
         let tracked = Tracked {
             region_id: region.id,
             range,
             checkpoint_ts,
-            handed_over: checkpoint_ts,
+            sources,
             state: State::Scanning,
         };
         self.subs.insert(id, tracked);
@@ -332,6 +349,22 @@ impl Core {
             region: region.clone(),
             checkpoint_ts,
         });
+        if !polled.is_empty() {
+            self.actions.push_back(Action::StartPolling(PollRequest {
+                sub: id,
+                region: region.clone(),
+                ranges: polled,
+                after: checkpoint_ts,
+            }));
+        }
+        if !is_streamed {
+            return;
+        }
+        if omitted.is_some() {
+            self.actions.push_back(Action::Isolate(region.clone()));
+        }
+        self.scans.begin(id, now);
+        // The polled keys are not excluded, because TiKV 7.5.5 can abort if a subscription covers only a part of a region.
         self.actions.push_back(Action::Subscribe(Subscription {
             id,
             alone: self.stalls.is_suspect(region.id),
@@ -386,8 +419,13 @@ impl Core {
                 }
                 subs.retain(|id| match self.subs.get_mut(id) {
                     Some(sub) if sub.state == State::Live => {
-                        sub.handed_over = ts.max(sub.handed_over);
-                        true
+                        sub.sources.streamed = sub.sources.streamed.max(Some(ts));
+                        let behind = sub.sources.polled.filter(|polled| *polled < ts);
+                        self.events.extend(behind.map(|ts| TrackerEvent::Resolved {
+                            subs: vec![*id],
+                            ts,
+                        }));
+                        behind.is_none()
                     }
                     _ => false,
                 });
@@ -414,6 +452,45 @@ impl Core {
         }
     }
 
+    pub fn on_poll(&mut self, sub: SubId, event: PollEvent, now: Instant) {
+        let Some(tracked) = self.subs.get_mut(&sub) else {
+            return;
+        };
+        let is_streamed = tracked.sources.streamed.is_some();
+        match event {
+            PollEvent::Records(records) => self
+                .events
+                .push_back(TrackerEvent::Records { sub, records }),
+            PollEvent::Resolved(ts) => {
+                if tracked.sources.polled.replace(ts) != Some(ts) {
+                    self.blocked_polls.remove(&sub);
+                }
+                if !is_streamed {
+                    tracked.state = State::Live;
+                }
+                if tracked.state == State::Live {
+                    let (subs, ts) = (vec![sub], tracked.sources.resolved());
+                    self.events.push_back(TrackerEvent::Resolved { subs, ts });
+                }
+            }
+            PollEvent::Blocked(holder) => {
+                self.blocked_polls.insert(sub, holder);
+            }
+            // The stream ends by itself if the region has changed. A failed request is no reason to repeat its initial scan.
+            PollEvent::Unavailable(reason) if is_streamed => {
+                self.blocked_polls.insert(sub, Holder::Poll(reason.text));
+            }
+            PollEvent::Unavailable(reason) => self.on_cdc(CdcEvent::Ended { sub, reason }, now),
+            // Whether this is a gap is decided when the region starts again: another sidecar may have logged it.
+            PollEvent::HistoryLost { safe_point } => {
+                self.safe_point = self.safe_point.max(safe_point);
+                self.actions.push_back(Action::Unsubscribe(sub));
+                let reason = EndReason::new(EndKind::Unknown, "GC passed its last poll");
+                self.on_cdc(CdcEvent::Ended { sub, reason }, now);
+            }
+        }
+    }
+
     /// Forgets a subscription and tells so; `None` if it was unknown.
     pub fn end(&mut self, sub: SubId, reason: EndReason) -> Option<Tracked> {
         let tracked = self.subs.remove(&sub)?;
@@ -424,9 +501,13 @@ impl Core {
         }
         self.stalls.end(sub);
         self.scans.end(sub);
-        if tracked.handed_over > tracked.checkpoint_ts {
-            self.held
-                .note(&tracked.range, tracked.handed_over, &self.frontier);
+        if tracked.sources.polled.is_some() {
+            self.actions.push_back(Action::StopPolling(sub));
+            self.blocked_polls.remove(&sub);
+        }
+        let handed_over = tracked.sources.resolved();
+        if handed_over > tracked.checkpoint_ts {
+            self.held.note(&tracked.range, handed_over, &self.frontier);
         }
         self.unverified.remove(&sub);
         self.verifying.remove(&sub);
@@ -648,3 +729,7 @@ mod stall_tests;
 #[cfg(test)]
 #[path = "error_tests.rs"]
 mod error_tests;
+
+#[cfg(test)]
+#[path = "poll_tests.rs"]
+mod poll_tests;

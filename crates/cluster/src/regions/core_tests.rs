@@ -51,6 +51,7 @@ impl Rig {
     pub fn new(window: usize) -> Self {
         let frontier: FrontierFn = Arc::new(|_| Ts::new(100));
         let mut options = TrackerOptions::new(OWN, "s", vec![EncodedRange::ALL], frontier);
+        options.omitted = None;
         options.scan_window = window;
         options.audit_interval = Duration::from_secs(10);
         options.audit_per_region = options.audit_interval;
@@ -77,6 +78,9 @@ impl Rig {
                 )
             }
             Action::Unsubscribe(sub) => format!("unsub {}", sub.0),
+            Action::StartPolling(poll) => format!("poll {} from {}", poll.sub.0, poll.after),
+            Action::StopPolling(sub) => format!("stop polling {}", sub.0),
+            Action::Isolate(region) => format!("isolate {}", region.id),
             Action::LookAtLocks { sub, resolved, .. } => format!("look {} at {resolved}", sub.0),
         });
         let events = self.core.events.drain(..).map(|event| match event {

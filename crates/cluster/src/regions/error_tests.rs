@@ -22,6 +22,7 @@ fn wait_for_load(rig: &mut Rig) -> Duration {
 
 fn rig_with(wanted: Vec<EncodedRange>, frontier: FrontierFn) -> Rig {
     let mut options = TrackerOptions::new(OWN, "s", wanted, frontier);
+    options.omitted = None;
     options.audit_interval = Duration::from_secs(10);
     options.audit_per_region = options.audit_interval;
     let now = Instant::now();

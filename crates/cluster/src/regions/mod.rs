@@ -14,6 +14,7 @@ mod hints;
 mod index;
 mod penalty;
 mod scans;
+mod sources;
 mod stalls;
 mod tracker;
 
@@ -21,10 +22,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_format::{EncodedRange, RecordBatch, Ts};
+use pitr_format::{EncodedRange, RecordBatch, Ts, r_keys};
 use pitr_proto::metapb;
 
 pub use hints::{Hint, Hints};
+pub(crate) use stalls::STALL;
 pub use tracker::RegionTracker;
 
 use crate::cdc::{CdcOptions, EndKind, EndReason, SubId};
@@ -55,6 +57,10 @@ pub struct TrackerOptions {
     pub scan_window: usize,
     /// Bounds of the stream.
     pub cdc: CdcOptions,
+    /// Keys that the store's change stream omits. They are polled.
+    pub omitted: Option<EncodedRange>,
+    /// Longest time between two polls of a region.
+    pub poll_interval: Duration,
     /// Name of the first subscription; the names count up from there. Trackers that share a user
     /// need ranges of names that do not meet.
     pub first_sub: u64,
@@ -78,6 +84,8 @@ impl TrackerOptions {
             audit_per_region: Duration::from_millis(20),
             scan_window: 32,
             cdc: CdcOptions::default(),
+            omitted: Some(r_keys::range()),
+            poll_interval: Duration::from_secs(1),
             first_sub: 1,
         }
     }
@@ -155,6 +163,8 @@ pub enum Holder {
     Store,
     /// Its locks could not be looked at.
     Unknown(String),
+    /// The last poll failed.
+    Poll(String),
 }
 
 impl fmt::Display for Holder {
@@ -179,6 +189,7 @@ impl fmt::Display for Holder {
             Holder::Store => f.write_str(
                 "the store does not advance its resolved ts, although no lock blocks it",
             ),
+            Holder::Poll(why) => write!(f, "its keys that begin with `r` cannot be read: {why}"),
             Holder::Unknown(why) => write!(f, "its locks could not be inspected: {why}"),
         }
     }

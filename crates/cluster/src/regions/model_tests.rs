@@ -193,6 +193,7 @@ impl World {
         });
         let wanted = WANTED.iter().map(|(from, to)| range(*from, *to));
         let mut options = TrackerOptions::new(OWN, "s", wanted.collect(), frontier);
+        options.omitted = None;
         options.scan_window = WINDOW;
         options.audit_interval = Duration::from_secs(10);
         options.audit_per_region = options.audit_interval;
@@ -541,6 +542,9 @@ impl World {
                 match action {
                     Action::Load(range) => self.loads.push_back(range),
                     Action::LoadRegion(id) => panic!("nobody gave a hint for region {id}"),
+                    Action::StartPolling(_) | Action::StopPolling(_) | Action::Isolate(_) => {
+                        panic!("this stream omits no keys")
+                    }
                     Action::ReadSafePoint => self.reads += 1,
                     Action::Unsubscribe(sub) => {
                         assert!(!self.claims.contains_key(&sub), "given up without an end");

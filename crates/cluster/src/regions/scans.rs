@@ -70,11 +70,6 @@ impl Scans {
         self.placed -= usize::from(ended.is_some_and(|scan| !scan.is_silent));
     }
 
-    /// Scans that run.
-    pub fn len(&self) -> usize {
-        self.running.len()
-    }
-
     /// Scans that take a place in the window. Silent ones take none, but at most `most` go on without one.
     pub fn placed(&self, most: usize) -> usize {
         self.placed.max(self.running.len().saturating_sub(most))

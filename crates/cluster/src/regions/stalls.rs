@@ -26,7 +26,7 @@ use crate::cdc::SubId;
 use crate::kv::{HeldLock, LockReport};
 
 /// Standing that long, and being that far behind PD's clock, is a stall.
-pub(super) const STALL: Duration = Duration::from_secs(4);
+pub(crate) const STALL: Duration = Duration::from_secs(4);
 /// A region of which the store says nothing for so long, while it tells of others, is registered anew.
 const SILENT: Duration = Duration::from_secs(60);
 /// The same if the store tells of no region: it may only have lost PD, without which it knows no ts.

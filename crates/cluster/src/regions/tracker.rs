@@ -17,6 +17,7 @@ use super::{Holder, TrackerEvent, TrackerOptions, TrackerStats};
 use crate::cdc::{Address, CdcClient, CdcError, CdcEvents, CdcStats, EndReason, SubId};
 use crate::kv::{KvError, LockMode, resolve_locks};
 use crate::pd::{PdClient, PdError};
+use crate::poll::Poller;
 use crate::stores::StoreChannels;
 
 /// How long PD may take to tell where the store is.
@@ -29,6 +30,7 @@ pub struct RegionTracker {
     stores: Arc<StoreChannels>,
     cdc: CdcClient,
     stream: CdcEvents,
+    poller: Poller,
     core: Core,
     answers: JoinSet<Answer>,
     /// Held so that the inbox stays open.
@@ -48,9 +50,11 @@ impl RegionTracker {
     pub fn new(pd: Arc<PdClient>, options: TrackerOptions) -> Self {
         let address = address(pd.clone(), &options);
         let (cdc, stream) = CdcClient::start(pd.cluster_id(), address, options.cdc.clone());
+        let stores = StoreChannels::new(pd.clone());
         RegionTracker {
             core: Core::new(&options, Instant::now()),
-            stores: StoreChannels::new(pd.clone()),
+            poller: Poller::new(stores.clone(), options.store_id, options.poll_interval),
+            stores,
             pd,
             cdc,
             stream,
@@ -74,6 +78,9 @@ impl RegionTracker {
             tokio::select! {
                 event = self.stream.next() => {
                     self.core.on_cdc(event?, Instant::now());
+                }
+                Some((sub, event)) = self.poller.next() => {
+                    self.core.on_poll(sub, event, Instant::now());
                 }
                 Some(answer) = self.answers.join_next() => match answer {
                     Ok(Answer::Loaded(range, answer)) => {
@@ -108,7 +115,12 @@ impl RegionTracker {
 
     /// What holds back which subscriptions, as far as it was looked.
     pub fn holds(&self) -> Vec<(SubId, Holder)> {
-        let holds = self.core.stalls.holds();
+        let polls = self
+            .core
+            .blocked_polls
+            .iter()
+            .map(|(sub, holder)| (*sub, holder));
+        let holds = polls.chain(self.core.stalls.holds());
         holds.map(|(sub, holder)| (sub, holder.clone())).collect()
     }
 
@@ -158,6 +170,9 @@ impl RegionTracker {
                         self.core.on_refused(id, error.to_string(), Instant::now());
                     }
                 }
+                Action::StartPolling(request) => self.poller.start(request),
+                Action::StopPolling(sub) => self.poller.stop(sub),
+                Action::Isolate(region) => self.poller.isolate(&region),
                 Action::Unsubscribe(sub) => {
                     // It must go out some time, or the store sends rows that nobody takes.
                     if let Err(CdcError::Busy) = self.cdc.unsubscribe(sub) {

@@ -71,6 +71,8 @@ impl World {
             Arc::new(|_: &EncodedRange| Ts::new(200)),
         );
         options.audit_interval = Duration::from_millis(300);
+        // The scripted store has only a change stream.
+        options.omitted = None;
         World {
             tracker: RegionTracker::new(client, options),
             pd,

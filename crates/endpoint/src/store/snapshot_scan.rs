@@ -2,9 +2,10 @@
 //! Source: tikv/tikv `src/storage/mvcc/reader/scanner/forward.rs`, `LatestEntryPolicy`.
 
 use bytes::Bytes;
+use pitr_format::write_cf::WriteType;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_proto::kvrpcpb::LockInfo;
-use pitr_restore_worker::engine::EngineCf;
+use pitr_restore_worker::engine::{EngineCf, EngineError};
 
 use super::error::TxnError;
 use super::kernel::Store;
@@ -57,23 +58,7 @@ pub fn scan(
     let Some(range) = range.into_iter().next() else {
         return Ok((Vec::new(), None));
     };
-    let view = {
-        let mut writes = store.lock_writes();
-        writes.raise_max_ts(ts);
-        let region = writes.regions().find(&range.start).cloned();
-        let region = region.ok_or_else(|| ScanError::Other("no region".to_owned()))?;
-        let snapshot = writes.snapshot();
-        View { region, snapshot }
-    };
-    let blocks = |lock: &super::lock::LockRecord| {
-        let changes = matches!(lock.kind, LockKind::Put | LockKind::Delete);
-        changes && lock.start_ts <= ts && lock.min_commit_ts <= ts
-    };
-    if let Some((key, lock)) = view.locks(&range, 1, blocks)?.pop() {
-        return Err(ScanError::Locked(Box::new(lock.to_info(raw_key(&key)?))));
-    }
-    let other =
-        |error: pitr_restore_worker::engine::EngineError| ScanError::Other(error.to_string());
+    let view = unlocked_view(store, ts, &range)?;
     let mut cursor = view
         .snapshot
         .cursor(EngineCf::Write, &range)
@@ -104,4 +89,57 @@ pub fn scan(
         more = cursor.seek(&behind).map_err(other)?;
     }
     Ok((found, None))
+}
+
+/// Counts the keys that an incremental backup of `(after, until]` contains: those that were set or deleted.
+pub fn count_changed(
+    store: &Store,
+    range: &EncodedRange,
+    after: Ts,
+    until: Ts,
+) -> Result<u64, ScanError> {
+    let view = unlocked_view(store, until, range)?;
+    let mut cursor = view
+        .snapshot
+        .cursor(EngineCf::Write, range)
+        .map_err(other)?;
+    let (mut count, mut last) = (0, Vec::new());
+    let mut more = cursor.seek(&range.start).map_err(other)?;
+    while let (true, Some(key), Some(value)) = (more, cursor.key(), cursor.value()) {
+        let (encoded, commit_ts, write) = parse_write(key, value)?;
+        let is_change = matches!(write.kind, WriteType::Put | WriteType::Delete);
+        if is_change && after < commit_ts && commit_ts <= until && last != encoded {
+            (count, last) = (count + 1, encoded.to_vec());
+        }
+        more = cursor.advance().map_err(other)?;
+    }
+    Ok(count)
+}
+
+/// Returns a view in which nothing of `range` can commit at or below `ts` any more.
+fn unlocked_view<'a>(
+    store: &'a Store,
+    ts: Ts,
+    range: &EncodedRange,
+) -> Result<View<'a>, ScanError> {
+    let view = {
+        let mut writes = store.lock_writes();
+        writes.raise_max_ts(ts);
+        let found = writes.regions().find(&range.start).cloned();
+        let region = found.ok_or_else(|| ScanError::Other("no region".to_owned()))?;
+        let snapshot = writes.snapshot();
+        View { region, snapshot }
+    };
+    let blocks = |lock: &super::lock::LockRecord| {
+        let changes = matches!(lock.kind, LockKind::Put | LockKind::Delete);
+        changes && lock.start_ts <= ts && lock.min_commit_ts <= ts
+    };
+    if let Some((key, lock)) = view.locks(range, 1, blocks)?.pop() {
+        return Err(ScanError::Locked(Box::new(lock.to_info(raw_key(&key)?))));
+    }
+    Ok(view)
+}
+
+fn other(error: EngineError) -> ScanError {
+    ScanError::Other(error.to_string())
 }

@@ -29,6 +29,8 @@ const ELECTION_LIMIT: Duration = Duration::from_secs(30);
 const FULL_LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 /// How often PD is asked who leads the region that holds the checkpoint back.
 const LOCATE_INTERVAL: Duration = Duration::from_secs(5);
+/// Polled keys delay the checkpoint by at most this fraction of the flush interval.
+const POLLS_PER_FLUSH: u32 = 4;
 /// Subscription ids of one tracker: more than it can use.
 const SUBSCRIPTION_IDS: u64 = 1 << 40;
 
@@ -113,6 +115,8 @@ impl CapturedStores {
                     self.capture.env.spill.clone(),
                 )
             },
+            poll_interval: self.capture.settings.log_backup.max_flush_interval.get()
+                / POLLS_PER_FLUSH,
             first_sub: self.begun * SUBSCRIPTION_IDS + 1,
             hints: self.capture.service.hints.clone(),
             ..TrackerOptions::new(

@@ -165,7 +165,7 @@ impl CheckpointBlockers {
 fn differs(old: &Holder, new: &Holder) -> bool {
     match (old, new) {
         (Holder::Lock(old), Holder::Lock(new)) => old.start_ts != new.start_ts,
-        (Holder::Unknown(_), Holder::Unknown(_)) => false,
+        (Holder::Unknown(_), Holder::Unknown(_)) | (Holder::Poll(_), Holder::Poll(_)) => false,
         (old, new) => old != new,
     }
 }

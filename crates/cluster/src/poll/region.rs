@@ -1,0 +1,327 @@
+//! The polling loop of one region.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use pitr_format::key::split_versioned;
+use pitr_format::write_cf::{WriteType, WriteView};
+use pitr_format::{EncodedKey, EncodedRange, Ts};
+use pitr_proto::kvrpcpb::KvPair;
+use tokio::time::{Instant, sleep_until};
+
+use super::reader::{PAGE_RECORDS, ReadError, RegionReader, successor};
+use super::segments::{self, Segment};
+use super::{PollEvent, PollRequest, Shared};
+use crate::cdc::{Batch, Commit, SubId};
+use crate::kv::{LockMode, resolve_locks};
+use crate::pd::is_history_lost;
+use crate::regions::{Holder, STALL};
+
+/// Records are handed over in batches of about this size.
+const BATCH_BYTES: usize = 256 << 10;
+/// Long values that are requested concurrently. Their sizes are unknown beforehand, and each can have several megabytes.
+const CONCURRENT_VALUES: usize = 4;
+/// A backup that timed out stays in the queue of the store, so the next one must not follow at once.
+const BACKUP_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+pub(super) struct RegionPoll {
+    shared: Arc<Shared>,
+    reader: RegionReader,
+    sub: SubId,
+    ranges: Vec<EncodedRange>,
+    /// Empty before the first poll.
+    segments: Vec<Segment>,
+    /// Every commit up to this timestamp was delivered.
+    resolved: Ts,
+    /// The last poll found no change, so the next one probably finds none either.
+    is_idle: bool,
+}
+
+/// A committed version of a key.
+struct Version {
+    key: Vec<u8>,
+    start_ts: Ts,
+    commit_ts: Ts,
+    txn_source: u64,
+    is_put: bool,
+    /// `None` for a deletion, and for a long value until it is fetched.
+    value: Option<Bytes>,
+}
+
+impl RegionPoll {
+    pub fn new(shared: Arc<Shared>, reader: RegionReader, request: PollRequest) -> Self {
+        RegionPoll {
+            shared,
+            reader,
+            sub: request.sub,
+            ranges: request.ranges,
+            segments: Vec::new(),
+            resolved: request.after,
+            is_idle: true,
+        }
+    }
+
+    /// Polls until the task is aborted.
+    pub async fn run(mut self) {
+        loop {
+            let started = Instant::now();
+            match self.poll().await {
+                Ok(()) => {}
+                Err(ReadError::Unavailable(reason)) => {
+                    self.send(PollEvent::Unavailable(reason)).await
+                }
+                Err(ReadError::Failed(text)) => {
+                    self.send(PollEvent::Blocked(Holder::Poll(text))).await
+                }
+            }
+            // A slow store gets a pause too.
+            let interval = self.interval();
+            sleep_until((started + interval).max(Instant::now() + interval / 2)).await;
+        }
+    }
+
+    fn interval(&self) -> Duration {
+        if self.is_large() {
+            self.shared.max_interval
+        } else {
+            self.shared.short_interval()
+        }
+    }
+
+    fn is_large(&self) -> bool {
+        self.segments
+            .iter()
+            .map(|segment| segment.records)
+            .sum::<usize>()
+            >= PAGE_RECORDS
+    }
+
+    async fn poll(&mut self) -> Result<(), ReadError> {
+        let (shared, pd) = (self.shared.clone(), self.reader.stores.pd().clone());
+        let permit = shared.permits.acquire().await;
+        let now = pd.tso().await.map_err(ReadError::failed)?;
+        let mut until = now;
+        for range in &self.ranges {
+            // A transaction commits after its start, so the start itself is resolved.
+            until = until.min(self.reader.oldest_lock(range, now).await?.unwrap_or(now));
+        }
+        let read = if until > self.resolved {
+            self.read_changes(until).await
+        } else {
+            Ok(())
+        };
+        drop(permit);
+        // GC may have removed versions during the scan, and may be the reason why that failed.
+        let safe_point = pd.gc_safe_point().await.map_err(ReadError::failed)?;
+        if is_history_lost(self.resolved, safe_point) {
+            self.send(PollEvent::HistoryLost { safe_point }).await;
+            return Ok(());
+        }
+        read?;
+        self.resolved = self.resolved.max(until);
+        self.send(PollEvent::Resolved(self.resolved)).await;
+        let stale = Ts::compose(
+            now.physical_ms().saturating_sub(STALL.as_millis() as u64),
+            0,
+        );
+        if until <= stale {
+            self.resolve_locks(stale).await?;
+        }
+        Ok(())
+    }
+
+    /// Resolves the locks of dead clients up to `max_start_ts`, and reports the oldest of the others.
+    async fn resolve_locks(&self, max_start_ts: Ts) -> Result<(), ReadError> {
+        let mut alive = Vec::new();
+        for range in &self.ranges {
+            let resolving = resolve_locks(
+                &self.reader.stores,
+                range.clone(),
+                max_start_ts,
+                LockMode::LeaveAlive,
+            );
+            alive.extend(resolving.await.map_err(ReadError::failed)?.oldest);
+        }
+        if let Some(lock) = alive.into_iter().min_by_key(|lock| lock.start_ts) {
+            self.send(PollEvent::Blocked(Holder::Lock(lock))).await;
+        }
+        Ok(())
+    }
+
+    /// Delivers every version in `(self.resolved, until]`.
+    async fn read_changes(&mut self, until: Ts) -> Result<(), ReadError> {
+        if self.segments.is_empty() {
+            self.segments = self.initial_segments().await?;
+        }
+        let unchanged = self.unchanged_segments(until).await;
+        let (mut segments, mut versions) = (Vec::new(), 0);
+        for segment in &self.segments {
+            if unchanged.contains(&segment.range) {
+                segments.push(segment.clone());
+            } else {
+                versions += self.scan(&segment.range, until, &mut segments).await?;
+            }
+        }
+        segments::merge(&mut segments);
+        (self.segments, self.is_idle) = (segments, versions == 0);
+        Ok(())
+    }
+
+    /// Only finds out whether the ranges are large, so that a restart does not scan the regions that have not changed.
+    async fn initial_segments(&self) -> Result<Vec<Segment>, ReadError> {
+        let mut segments = Vec::new();
+        for range in &self.ranges {
+            let records = self.reader.count("write", range, PAGE_RECORDS).await?;
+            segments.push(Segment {
+                range: range.clone(),
+                records,
+            });
+        }
+        Ok(segments)
+    }
+
+    async fn unchanged_segments(&self, until: Ts) -> HashSet<EncodedRange> {
+        if !self.is_large() {
+            return HashSet::new();
+        }
+        let segments: Vec<_> = self
+            .segments
+            .iter()
+            .map(|segment| segment.range.clone())
+            .collect();
+        if self.is_idle && segments.len() > self.ranges.len() {
+            let unchanged = self.unchanged(&self.ranges, until).await;
+            if self.ranges.iter().all(|range| unchanged.contains(range)) {
+                return segments.into_iter().collect();
+            }
+        }
+        self.unchanged(&segments, until).await
+    }
+
+    async fn unchanged(&self, ranges: &[EncodedRange], until: Ts) -> HashSet<EncodedRange> {
+        if Instant::now() < *self.shared.backups_resume.lock() {
+            return HashSet::new();
+        }
+        self.reader
+            .unchanged(ranges, self.resolved, until)
+            .await
+            .unwrap_or_else(|| {
+                *self.shared.backups_resume.lock() = Instant::now() + BACKUP_RETRY_DELAY;
+                HashSet::new()
+            })
+    }
+
+    /// Delivers the new versions in `range` and returns their number. Appends a segment for each page to `segments`.
+    async fn scan(
+        &self,
+        range: &EncodedRange,
+        until: Ts,
+        segments: &mut Vec<Segment>,
+    ) -> Result<usize, ReadError> {
+        let mut segment = Segment {
+            range: range.clone(),
+            records: 0,
+        };
+        let (mut rest, mut delivered) = (range.clone(), 0);
+        while !rest.is_empty() {
+            let page = self.reader.write_records(&rest).await?;
+            let mut versions = Vec::new();
+            for record in &page {
+                versions.extend(Version::parse(record, self.resolved, until)?);
+            }
+            delivered += versions.len();
+            self.deliver(versions).await?;
+            segment.records += page.len();
+            let Some(last) = page.get(PAGE_RECORDS - 1) else {
+                break;
+            };
+            rest.start = successor(&last.key);
+            segments.extend(user_key(&last.key).and_then(|key| segment.split_before(&key)));
+        }
+        segments.push(segment);
+        Ok(delivered)
+    }
+
+    async fn deliver(&self, versions: Vec<Version>) -> Result<(), ReadError> {
+        let with_value = |mut version: Version| async move {
+            if version.is_put && version.value.is_none() {
+                version.value = Some(
+                    self.reader
+                        .long_value(&version.key, version.start_ts)
+                        .await?,
+                );
+            }
+            Ok::<_, ReadError>(version)
+        };
+        let mut complete = stream::iter(versions)
+            .map(with_value)
+            .buffered(CONCURRENT_VALUES);
+        let mut batch = Batch::default();
+        while let Some(version) = complete.try_next().await? {
+            version.append_to(&mut batch)?;
+            if batch.bytes() >= BATCH_BYTES {
+                self.send(PollEvent::Records(batch.finish())).await;
+            }
+        }
+        if !batch.is_empty() {
+            self.send(PollEvent::Records(batch.finish())).await;
+        }
+        Ok(())
+    }
+
+    async fn send(&self, event: PollEvent) {
+        // The receiver is dropped only with the poller, which aborts this task.
+        let _ = self.shared.events.send((self.sub, event)).await;
+    }
+}
+
+impl Version {
+    /// Returns the version in a write record, if it changes its key in `(after, until]`. RawKV data is ignored.
+    fn parse(record: &KvPair, after: Ts, until: Ts) -> Result<Option<Version>, ReadError> {
+        let commit_ts = match split_versioned(&record.key) {
+            Ok((_, ts)) if after < ts && ts <= until => ts,
+            _ => return Ok(None),
+        };
+        let Some(key) = user_key(&record.key) else {
+            return Ok(None);
+        };
+        let write = WriteView::parse(&record.value).map_err(ReadError::failed)?;
+        let is_put = match write.kind {
+            WriteType::Put => true,
+            WriteType::Delete => false,
+            WriteType::Lock | WriteType::Rollback => return Ok(None),
+        };
+        Ok(Some(Version {
+            key,
+            start_ts: write.start_ts,
+            commit_ts,
+            txn_source: write.txn_source,
+            is_put,
+            value: write.short_value.map(|value| record.value.slice_ref(value)),
+        }))
+    }
+
+    fn append_to(&self, batch: &mut Batch) -> Result<(), ReadError> {
+        let commit = Commit {
+            key: &self.key,
+            start_ts: self.start_ts,
+            commit_ts: self.commit_ts,
+            txn_source: self.txn_source,
+        };
+        let appended = match &self.value {
+            Some(value) if self.is_put => batch.put(&commit, value),
+            _ => batch.delete(&commit),
+        };
+        appended.map_err(ReadError::failed)
+    }
+}
+
+fn user_key(versioned: &Bytes) -> Option<Vec<u8>> {
+    let (encoded, _) = split_versioned(versioned).ok()?;
+    EncodedKey::from_encoded(versioned.slice_ref(encoded))
+        .decode()
+        .ok()
+}
