@@ -14,6 +14,7 @@ use pitr_format::object_name::{META_DIR, MetaName};
 use pitr_format::{EncodedRange, Ts};
 
 use super::map::{CoverageMap, Stretch};
+use super::uncaptured::Uncaptured;
 
 /// What is known of a meta.
 pub(super) struct SeenMeta {
@@ -78,6 +79,7 @@ pub(super) struct Chains {
     stores: BTreeMap<i64, Store>,
     last_was_silent: bool,
     pub missing: Vec<MissingMetas>,
+    pub uncaptured: Uncaptured,
     /// The newest record of the metas that are gone, and had none after `start`.
     pub removed_until: Ts,
     /// Parts of the log that were taken out of it.
@@ -96,6 +98,7 @@ impl Chains {
             stores: BTreeMap::new(),
             last_was_silent: false,
             missing: Vec::new(),
+            uncaptured: Uncaptured::default(),
             removed_until: Ts::ZERO,
         }
     }
@@ -177,7 +180,7 @@ impl Chains {
         let store = meta.store_id;
         for old in note.inherited.iter().rev() {
             self.find_missing(old.link, &old.earlier, flush_ts, store);
-            self.cover(old.link.writer, &old.covered, map);
+            self.cover(old.link, &old.covered, map);
         }
         self.find_missing(link, &note.earlier, flush_ts, store);
         for (store, flush_ts) in std::mem::take(&mut self.compacted) {
@@ -187,7 +190,7 @@ impl Chains {
             let writer = self.writers.entry(link.writer).or_default();
             writer.lost_until = writer.lost_until.max(until);
         }
-        self.cover(link.writer, &note.covered, map);
+        self.cover(link, &note.covered, map);
     }
 
     /// Looks for the metas of a writer since the last that told of the ones before it.
@@ -248,10 +251,11 @@ impl Chains {
         writer.seen = BTreeSet::from([link.number.max(newest)]);
     }
 
-    fn cover(&mut self, writer: u64, covered: &[CoveredRange], map: &mut CoverageMap) {
+    fn cover(&mut self, link: ChainLink, covered: &[CoveredRange], map: &mut CoverageMap) {
+        self.uncaptured.add(link, covered);
         let lost_until = self
             .writers
-            .get(&writer)
+            .get(&link.writer)
             .map_or(Ts::ZERO, |writer| writer.lost_until);
         for line in covered {
             let from = line.from.max(lost_until);

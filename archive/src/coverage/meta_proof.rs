@@ -83,6 +83,7 @@ impl MetaProof {
 
     /// What is left to prove, if no meta is missing that has records after `needed`.
     pub async fn finish(mut self, needed: Ts) -> Result<Option<ProofScope>, StorageError> {
+        let uncaptured = self.chains.uncaptured;
         let holds = if let Some(seals) = self.seals {
             seals.proves(needed.max(self.first), self.until).await?
         } else {
@@ -92,6 +93,8 @@ impl MetaProof {
             missing.iter().all(|metas| metas.flush_ts <= needed)
                 && stretches.all(|stretch| stretch.to <= needed)
         };
-        Ok(holds.then(|| ProofScope::of_proven(self.start, self.until, self.metas, self.logs)))
+        Ok(holds.then(|| {
+            ProofScope::of_proven(self.start, self.until, self.metas, self.logs, uncaptured)
+        }))
     }
 }

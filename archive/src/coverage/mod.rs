@@ -19,6 +19,7 @@ mod outline;
 mod past_log;
 mod scope;
 mod seal_check;
+mod uncaptured;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -107,6 +108,16 @@ impl Coverage {
     }
 }
 
+/// The result of [`examine`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Proof {
+    /// Whether the archive has everything that its writers wrote.
+    pub objects: Coverage,
+    /// Keys and times whose changes the writers may not have received ([`pitr_format::r_keys`]).
+    pub uncaptured: Vec<Stretch>,
+}
+
 /// The ranges that a log covers, encoded, if the archive says it: one that `br log start` began does not.
 pub fn ranges_of(info: &ArchiveInfo) -> Option<Vec<EncodedRange>> {
     let probe = info.start_probe.as_ref()?;
@@ -129,6 +140,19 @@ pub async fn prove_scope(
     scope: &ProofScope,
     kept: Option<&Path>,
 ) -> Result<Coverage, ArchiveError> {
+    let proof = examine(archive, scope, kept).await?;
+    let mut coverage = proof.objects;
+    coverage.unproven.extend(proof.uncaptured);
+    coverage.unproven.sort_by_key(|stretch| stretch.from);
+    Ok(coverage)
+}
+
+/// [`prove_scope`], with the two causes of an unproven stretch reported separately.
+pub async fn examine(
+    archive: &Archive,
+    scope: &ProofScope,
+    kept: Option<&Path>,
+) -> Result<Proof, ArchiveError> {
     let mut archive = archive.clone();
     loop {
         let coverage = match scope.confirm(&archive).await? {
@@ -147,7 +171,7 @@ async fn look_twice(
     archive: &Archive,
     scope: &ProofScope,
     kept: Option<&Path>,
-) -> Result<Coverage, ArchiveError> {
+) -> Result<Proof, ArchiveError> {
     let seals = &archive.catalog().seals;
     let is_sealed = begin_of(&archive.info).is_some_and(|begin| seals.proves(begin, scope.until));
     // A plan has read the metas anew, and a changed one may still have its version.
@@ -174,7 +198,7 @@ async fn look(
     metas: Metas,
     until: Ts,
     kept: Option<&Path>,
-) -> Result<Option<Coverage>, ArchiveError> {
+) -> Result<Option<Proof>, ArchiveError> {
     let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
     let is_trusting = metas.is_trusting();
     let compacted = CompactedLog::read(storage, clock, |table| table.damage.is_some()).await?;
@@ -292,6 +316,7 @@ async fn look(
     }
     drop(metas);
     late.add_loss(chains.removed_until);
+    let uncaptured = chains.uncaptured.stretches(info, until);
     let missing = chains.finish(until, &mut map);
     // Stores that write the log themselves raise the checkpoint before there is a change, and write no meta then.
     if count == 0
@@ -358,7 +383,7 @@ async fn look(
     if let Some(file) = kept.filter(|_| read > 0) {
         save(archive, file, outlines).await;
     }
-    Ok(Some(Coverage {
+    let objects = Coverage {
         start,
         until,
         metas: count,
@@ -368,6 +393,10 @@ async fn look(
         damage,
         damage_times,
         ingested,
+    };
+    Ok(Some(Proof {
+        objects,
+        uncaptured,
     }))
 }
 

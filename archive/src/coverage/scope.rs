@@ -6,7 +6,8 @@ use pitr_format::Ts;
 use pitr_storage::ObjectInfo;
 
 use super::outline::{Logs, checksum};
-use super::{Coverage, PastLog, begin_of};
+use super::uncaptured::Uncaptured;
+use super::{Coverage, PastLog, Proof, begin_of};
 use crate::open::{Archive, ArchiveError};
 
 /// What has to be there for one restore. [`plan_with_scope`](crate::plan::plan_with_scope) returns it.
@@ -22,7 +23,12 @@ enum Planned {
     /// There is no plan.
     Nothing,
     /// So many metas, whose chain proves that they have every change after this ts, in these log objects.
-    Proven { after: Ts, metas: u64, logs: Logs },
+    Proven {
+        after: Ts,
+        metas: u64,
+        logs: Logs,
+        uncaptured: Uncaptured,
+    },
     /// Those with these checksums of their names, which may not be all.
     Listed(HashSet<u64>),
 }
@@ -38,13 +44,24 @@ impl ProofScope {
 
     /// No change at all: for a restore to the moment of a snapshot.
     pub fn of_snapshot(at: Ts) -> Self {
-        ProofScope::of_proven(at, at, 0, Logs::default())
+        ProofScope::of_proven(at, at, 0, Logs::default(), Uncaptured::default())
     }
 
-    pub(super) fn of_proven(after: Ts, until: Ts, metas: u64, logs: Logs) -> Self {
+    pub(super) fn of_proven(
+        after: Ts,
+        until: Ts,
+        metas: u64,
+        logs: Logs,
+        uncaptured: Uncaptured,
+    ) -> Self {
         ProofScope {
             until,
-            planned: Planned::Proven { after, metas, logs },
+            planned: Planned::Proven {
+                after,
+                metas,
+                logs,
+                uncaptured,
+            },
         }
     }
 
@@ -68,11 +85,14 @@ impl ProofScope {
 
     /// Completes the proof of a plan that has proven its metas: their log objects are there, and nothing went past the log. `None`
     /// if there is any doubt, which a look at all metas has to explain.
-    pub(super) async fn confirm(
-        &self,
-        archive: &Archive,
-    ) -> Result<Option<Coverage>, ArchiveError> {
-        let Planned::Proven { after, metas, logs } = &self.planned else {
+    pub(super) async fn confirm(&self, archive: &Archive) -> Result<Option<Proof>, ArchiveError> {
+        let Planned::Proven {
+            after,
+            metas,
+            logs,
+            uncaptured,
+        } = &self.planned
+        else {
             return Ok(None);
         };
         let storage = archive.storage().as_ref();
@@ -88,7 +108,7 @@ impl ProofScope {
         if is_bypassed || !past_log.compactions.is_empty() || !past_log.damage.is_empty() {
             return Ok(None);
         }
-        Ok(Some(Coverage {
+        let objects = Coverage {
             start: begin_of(&archive.info),
             until: self.until,
             metas: *metas,
@@ -98,6 +118,10 @@ impl ProofScope {
             damage: Vec::new(),
             damage_times: Vec::new(),
             ingested: past_log.ingested,
+        };
+        Ok(Some(Proof {
+            objects,
+            uncaptured: uncaptured.stretches(&archive.info, self.until),
         }))
     }
 }

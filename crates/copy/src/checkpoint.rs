@@ -195,7 +195,7 @@ async fn prove(
             Err(_) => {}
         }
     }
-    Ok(coverage::prove_scope(assumed, &scope, None).await?)
+    Ok(coverage::examine(assumed, &scope, None).await?.objects)
 }
 
 /// The times for which objects are missing. Those that the catalog already reports as gaps lack none.

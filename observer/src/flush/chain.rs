@@ -44,7 +44,7 @@ pub(super) struct Chain {
     /// Newest first.
     earlier: Vec<EarlierMetas>,
     /// What the writers before this one told, for the first metas.
-    inherited: Vec<InheritedNote>,
+    pub(super) inherited: Vec<InheritedNote>,
 }
 
 impl Chain {

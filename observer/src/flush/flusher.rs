@@ -3,7 +3,7 @@
 use pitr_budget::spill::SpillError;
 use pitr_format::chain::{ChainLink, ChainNote, EarlierMetas, InheritedNote};
 use pitr_format::object_name::{META_DIR, MetaName};
-use pitr_format::{Class, Ts};
+use pitr_format::{Class, Ts, r_keys};
 use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
 
 use crate::env::Env;
@@ -142,7 +142,10 @@ impl Flusher {
             last_flush_ts,
             due: 1,
             global_checkpoint: None,
-            chain: Chain::new(env.random.uuid().as_u64_pair().1, inherited),
+            chain: Chain::new(
+                r_keys::writer_id(env.random.uuid().as_u64_pair().1),
+                inherited,
+            ),
         })
     }
 
@@ -160,6 +163,11 @@ impl Flusher {
     /// The keys of the task. Metas tell about the others too until this is called.
     pub fn set_ranges(&mut self, ranges: TaskRanges) {
         self.chain.ranges = ranges;
+    }
+
+    /// Returns the place after the last meta of the store's previous writer. To be called before the first flush.
+    pub fn previous_writer(&self) -> Option<ChainLink> {
+        self.chain.inherited.first().map(|note| note.link)
     }
 
     /// Flush ts of the last meta, durable or attempted.

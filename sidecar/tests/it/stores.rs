@@ -1,5 +1,5 @@
 //! Several stores and what can hold a checkpoint: locks of clients that died or hang, stores whose
-//! sidecars are gone, keys that a change stream loses.
+//! sidecars are gone.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -208,53 +208,4 @@ fn a_store_whose_tikv_backs_up_by_itself_is_not_tailed() {
     assert!(reason.contains("log-backup.enable"), "{reason}");
     assert!(page(&sidecar)["tracking"].is_null());
     sidecar.stop();
-}
-
-#[test]
-fn keys_that_a_change_stream_loses_are_refused_or_told() {
-    let (cluster, archive) = (Cluster::start(), Storage::new());
-    let client = Client::of(&cluster);
-    client.write(&[("raft".to_owned(), Some(b"v".to_vec()))]);
-    let refused = cluster.log_start(&archive.url());
-    assert_eq!(
-        (refused.code, &refused.error()["code"]),
-        (11, &json!("PITR1315"))
-    );
-    let place = refused.error()["place"].to_string();
-    assert!(place.contains("[72, 73)"), "{place}");
-    let url = archive.url();
-    let start = ["log", "start", "--task-name", "t", "-s", &url, "--json"];
-    cluster.run(&[&start[..], &["--allow-r"]].concat()).json();
-    let status = cluster.log_status();
-    assert_eq!(status["tasks"][0]["unproven_ranges"], json!(["[72, 73)"]));
-    let text = cluster.run(&["log", "status"]).stdout;
-    assert!(text.contains("not proven in [72, 73)"), "{text}");
-    client.write(&[("raft".to_owned(), None)]);
-    let text = cluster.run(&["log", "status"]).stdout;
-    assert!(
-        !text.contains("not proven") && text.contains("none now"),
-        "{text}"
-    );
-    cluster
-        .run(&["log", "stop", "--task-name", "t", "--json"])
-        .json();
-
-    let other = Storage::new();
-    let url = other.url();
-    let elsewhere = [
-        "log",
-        "start",
-        "--task-name",
-        "t",
-        "-s",
-        &url,
-        "--prefix",
-        "demo/",
-        "--json",
-    ];
-    cluster.run(&elsewhere).json();
-    assert_eq!(
-        cluster.log_status()["tasks"][0]["unproven_ranges"],
-        json!([])
-    );
 }

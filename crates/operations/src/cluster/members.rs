@@ -53,6 +53,8 @@ pub struct Member {
     /// Why changes cannot wait on its disk for temporary files; absent if they can.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub temp_disk_problem: Option<String>,
+    /// Whether it logs keys that begin with `r`. Older versions do not.
+    pub logs_r_keys: bool,
 }
 
 /// A store of the cluster and who serves it.
@@ -103,6 +105,13 @@ impl fmt::Display for Member {
 }
 
 impl StoreStatus {
+    /// Whether its sidecar loses changes to keys that begin with `r`.
+    pub fn omits_r_keys(&self) -> bool {
+        self.sidecar
+            .as_ref()
+            .is_some_and(|sidecar| !sidecar.logs_r_keys)
+    }
+
     /// Where a task stands here.
     pub fn task(&self, name: &str) -> TaskOnStore {
         let at = |member: &Member| member.tasks.iter().find(|task| task.name == name).cloned();

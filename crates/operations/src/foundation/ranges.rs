@@ -55,11 +55,12 @@ pub(crate) fn user_key(versioned: &[u8]) -> Option<Vec<u8>> {
     Some(key.decode().ok()?.0)
 }
 
-/// The parts of ranges in which a change stream proves nothing: TiKV takes keys that begin with `r`
-/// for RawKV, whatever wrote them, and leaves their transactions out.
-/// Source: tikv/tikv `components/cdc/src/delegate.rs` (`sink_put`).
+/// The parts of ranges that older sidecars did not capture ([`pitr_format::r_keys`]).
 pub fn unproven(ranges: &[RawRange]) -> Vec<RawRange> {
-    within(ranges, &prefix_range(b"r"))
+    within(
+        ranges,
+        &(pitr_format::r_keys::START, pitr_format::r_keys::END),
+    )
 }
 
 /// The parts of `ranges` that lie in another range. Here an empty end is no bound.

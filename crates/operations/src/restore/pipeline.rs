@@ -230,7 +230,8 @@ pub async fn run(job: Job, events: &dyn Fn(Event<'_>)) -> Result<Restored, Failu
     };
     match restored.written.proof.clone() {
         Ok(proof) => {
-            restored.problem = restored.judge(&proof).err();
+            let searched = restored.plan.find_r_keys(&cluster).await;
+            restored.problem = restored.judge(&proof).and(searched).err();
             restored.proof = Some(proof);
         }
         Err(failure) => {

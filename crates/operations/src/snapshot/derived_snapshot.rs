@@ -212,6 +212,7 @@ async fn make_of(
     let made = describe(plan, &folder, &files, &referenced, &shown);
     target.known.retain(&files);
     let mut head = Head::new(logged.cluster_id, at, ranges);
+    head.proves_r_keys = true;
     head.made_from = Some(plan.base.as_ref().map_or(0, |base| base.ts.get()));
     head.key_id = key.as_ref().map(DataKey::id);
     let is_of_same_time = |warning: &Warning| match warning {

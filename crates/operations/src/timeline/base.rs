@@ -317,8 +317,11 @@ async fn state_of(
 }
 
 /// Fails if keys of the log are missing from a snapshot.
-pub async fn refuse_fewer_keys(base: &Base, ranges: &[RawRange]) -> Result<(), Failure> {
-    let head = Head::read(&base.storage, &base.folder).await?;
+pub fn refuse_fewer_keys(
+    base: &Base,
+    head: Option<&Head>,
+    ranges: &[RawRange],
+) -> Result<(), Failure> {
     if head.is_none_or(|head| has_all(&head.ranges(), ranges)) {
         return Ok(());
     }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_format::catalog::{DamagedObject, UnloggedChange, UnloggedKind};
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::{EncodedRange, Ts, r_keys};
 use pitr_proto::backup::File;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::{
@@ -24,10 +24,11 @@ use super::plan::RestorePlan;
 use super::recovery_window::DamagedSnapshot;
 use super::volumes_read::VolumesRead;
 use super::{RequestedTime, Timeline, doubts};
+use crate::cluster::{Cluster, scan};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::failures::{restore_failure, stopped, target_error};
-use crate::time;
+use crate::{ranges, time};
 
 /// What the user of a state has to know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,9 +190,33 @@ impl CheckedState {
             }
             _ => None,
         });
-        let unlogged =
-            unlogged.map(|what| Failure::new(Code::RestoredAroundGaps, what).at(&self.slices.uri));
-        self.refuse_gaps().err().or(unlogged)
+        let missing = unlogged
+            .or_else(|| self.uncaptured_changes())
+            .map(|what| Failure::new(Code::RestoredAroundGaps, what).at(&self.slices.uri));
+        self.refuse_gaps().err().or(missing)
+    }
+
+    /// Looks for keys that begin with `r` in the restored cluster, if their changes may be missing. No process reads all records of a
+    /// restore that is resumed, shared, or fetched by the stores.
+    pub(crate) async fn find_r_keys(&self, target: &Cluster) -> Result<(), Failure> {
+        let keys = ranges::unproven(&self.target_keys());
+        if self.why_uncaptured().is_some() && !scan::is_empty(target, &keys, self.restored).await? {
+            self.volumes.note_r_key();
+        }
+        Ok(())
+    }
+
+    fn why_uncaptured(&self) -> Option<&str> {
+        self.log.as_ref()?.completeness.why_uncaptured()
+    }
+
+    /// Most clusters have no keys that begin with `r`, so without evidence of one their omission is only a warning.
+    fn uncaptured_changes(&self) -> Option<String> {
+        let why = self.why_uncaptured()?;
+        let recorded = &self.origin.as_ref()?.timeline.archive().catalog().unlogged;
+        let had_r_keys = self.volumes.has_r_keys() || recorded.iter().any(r_keys::is_loss);
+        // The records of a volume are read under its new name, but the report covers only its old keys.
+        (self.volume.is_some() || had_r_keys).then(|| why.to_owned())
     }
 
     /// The JuiceFS volumes among the records that were read so far.

@@ -9,8 +9,10 @@ use pitr_restore_worker::base::Base;
 use pitr_restore_worker::{Plan, Window};
 
 use super::checked_state::Origin;
+use super::derivation::Derivation;
 use super::meanwhile::Watch;
 use super::plan::{LogState, RestorePlan};
+use super::snapshot_head::Head;
 use super::{
     Begin, CheckedState, Choice, KeySelection, LogSource, Policy, RequestedTime, Timeline,
     VolumeRename, Warning, When, base, begin, completeness, doubts, rounded,
@@ -31,6 +33,7 @@ pub(crate) struct ChosenLog {
     /// The snapshot with which the restore begins: with all files, and with those of the keys.
     whole_base: Option<Base>,
     base: Option<Base>,
+    derivation: Option<Derivation>,
     window: Window,
     requested: RequestedTime,
     volume: Option<VolumeRename>,
@@ -67,9 +70,16 @@ impl ChosenLog {
         let watch = watch?;
         let start = watch.explained(start).await?;
         let is_narrowed = ranges != logged;
-        let base = match &start.base {
-            Some(base) => Some(base_of(base, archive, &ranges, is_narrowed).await?),
-            None => None,
+        let (base, derivation) = match &start.base {
+            Some(whole) => {
+                let head = Head::read(&whole.storage, &whole.folder).await?;
+                let base = base_of(whole, head.as_ref(), archive, &ranges, is_narrowed)?;
+                (
+                    Some(base),
+                    head.and_then(|head| Derivation::of(whole, &head)),
+                )
+            }
+            None => (None, None),
         };
         let log_only = matches!(policy.begin, Begin::LogOnly);
         let changes_only = log_only && !archive.info.proven_empty();
@@ -126,6 +136,7 @@ impl ChosenLog {
             changes_only,
             whole_base: start.base,
             base,
+            derivation,
             window,
             requested: RequestedTime::of(when.point.as_ref()),
             volume,
@@ -212,6 +223,9 @@ impl ChosenLog {
         if let Some(ts) = base_ts {
             completeness = completeness.since(ts);
         }
+        if let Some(derivation) = &self.derivation {
+            completeness.begin_with(timeline, derivation);
+        }
         if let Some(ranges) = &self.narrowed {
             completeness = completeness.within(ranges);
         }
@@ -242,8 +256,9 @@ impl ChosenLog {
 }
 
 /// The part of a snapshot that the restore of these ranges of a log begins with.
-async fn base_of(
+fn base_of(
     base: &Base,
+    head: Option<&Head>,
     archive: &Archive,
     ranges: &[RawRange],
     is_narrowed: bool,
@@ -258,7 +273,7 @@ async fn base_of(
         );
         return Err(Failure::new(Code::OtherClustersArchive, what).at(base.storage.uri()));
     }
-    base::refuse_fewer_keys(base, ranges).await?;
+    base::refuse_fewer_keys(base, head, ranges)?;
     let mut base = base.clone();
     base.ranges = EncodedRange::of_user_keys(ranges);
     if is_narrowed {

@@ -32,6 +32,9 @@ const BESIDE: usize = 32;
 /// Gaps that are named in a message.
 const NAMED: usize = 3;
 const DAMAGED_RECORDS: &str = "`verify data` found damaged records in the log, and lists them. Run it again after they are repaired";
+const UNCAPTURED_LOG: &str =
+    "an older version wrote the log, and its sidecars did not capture keys that begin with `r`";
+const UNCAPTURED_SNAPSHOT: &str = "an older version created the snapshot from a log that may lack changes to keys that begin with `r`";
 
 /// The verdict on an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -149,6 +152,9 @@ pub struct Gap {
     /// Why nothing proves this time; absent for a gap.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The writer may never have received these changes.
+    #[serde(skip)]
+    is_uncaptured: bool,
 }
 
 /// Metas that are gone.
@@ -166,13 +172,21 @@ pub async fn look_within(
     scope: &ProofScope,
 ) -> Result<CompletenessReport, Failure> {
     let (archive, kept) = (timeline.archive(), timeline.completeness_cache.as_deref());
-    let coverage = coverage::prove_scope(archive, scope, kept).await?;
+    let proof = coverage::examine(archive, scope, kept).await?;
+    let coverage = proof.objects;
     let mut report = CompletenessReport::new(&archive.info.uri, &coverage);
     for gap in &mut report.unproven {
         gap.reason = Some(doubts::why_unproven(archive, gap.times()));
     }
     let unproven: Vec<_> = report.unproven.iter().map(Gap::times).collect();
     report.logs_without_meta = strays::logs_without_meta(archive, &unproven).await?;
+    if let Some(stretch) = proof.uncaptured.first() {
+        let keys = proof
+            .uncaptured
+            .iter()
+            .filter_map(|it| it.range.user_keys());
+        report.add_uncaptured((stretch.from, stretch.to), keys.collect(), UNCAPTURED_LOG);
+    }
     if let Some(first) = coverage.holes.first() {
         let volumes = volumes_around(archive, first).await?;
         for gap in &mut report.gaps {
@@ -234,6 +248,14 @@ pub async fn assess(
     }
     let window = facts.window().with_gaps(until, report.holes());
     let mut report = report.placed_in(&window, &facts);
+    let begin = report.needed_after;
+    if let Some(snapshot) = facts
+        .made_snapshots
+        .iter()
+        .find(|made| made.at.ts() == begin)
+    {
+        report.begin_with(timeline, snapshot);
+    }
     let log = report.completeness;
     let state = facts.state;
     report.lacks_snapshot = state
@@ -345,6 +367,38 @@ impl CompletenessReport {
         }
     }
 
+    /// Adds what is unproven in a derived snapshot with which the restore begins.
+    pub(super) fn begin_with(&mut self, timeline: &Timeline, snapshot: &Derivation) {
+        let keys = ranges::unproven(timeline.ranges());
+        if !keys.is_empty() && snapshot.may_lack_r_keys(timeline.archive()) {
+            let at = snapshot.at.ts();
+            self.add_uncaptured(
+                (at, self.until.ts().max(at.next())),
+                keys,
+                UNCAPTURED_SNAPSHOT,
+            );
+        }
+    }
+
+    fn add_uncaptured(&mut self, times: (Ts, Ts), keys: Vec<RawRange>, reason: &str) {
+        self.unproven.push(Gap {
+            reason: Some(reason.to_owned()),
+            is_uncaptured: true,
+            ..Gap::new(times, keys)
+        });
+        self.unproven.sort_by_key(Gap::times);
+        self.judge_again();
+    }
+
+    /// Why changes to keys that begin with `r` are probably missing, if the cluster had such keys.
+    pub(super) fn why_uncaptured(&self) -> Option<&str> {
+        self.unproven
+            .iter()
+            .find(|gap| gap.is_uncaptured)?
+            .reason
+            .as_deref()
+    }
+
     /// Leaves out what a restore does not need that begins with a snapshot at `base`.
     pub fn since(mut self, base: Ts) -> Self {
         self.retain(|(_, up_to)| up_to > base, |_| true);
@@ -449,10 +503,10 @@ impl CompletenessReport {
     /// Lines for people.
     pub fn text(&self) -> String {
         let mut lines = vec![match self.completeness {
-            Verdict::Proven if !self.warnings.is_empty() => {
+            Verdict::Proven if !self.warnings.is_empty() && self.why_uncaptured().is_none() => {
                 "complete: the log is proven, but see the warnings".to_owned()
             }
-            Verdict::Proven if !self.holes().is_empty() => {
+            Verdict::Proven if !self.holes().is_empty() || self.why_uncaptured().is_some() => {
                 let snapshot = time::show(self.needed_after).local;
                 format!("complete: yes, proven since the snapshot of {snapshot}")
             }
@@ -479,10 +533,11 @@ impl CompletenessReport {
                 .iter()
                 .map(|gap| format!("missing:  {}", gap.line())),
         );
-        if self.completeness == Verdict::Unknown {
-            let unproven = self.unproven.iter();
-            lines.extend(unproven.map(|gap| format!("unproven: {}", gap.line())));
-        }
+        let unproven = self
+            .unproven
+            .iter()
+            .filter(|gap| gap.is_uncaptured || self.completeness == Verdict::Unknown);
+        lines.extend(unproven.map(|gap| format!("unproven: {}", gap.line())));
         lines.extend(self.damaged.iter().map(|what| format!("damaged:  {what}")));
         let snapshots = self.damaged_snapshots.iter();
         lines.extend(snapshots.map(|snapshot| {
@@ -567,6 +622,22 @@ impl CompletenessReport {
 }
 
 impl Gap {
+    fn new((from, to): (Ts, Ts), keys: Vec<RawRange>) -> Self {
+        Gap {
+            from: time::show(from),
+            to: time::show(to),
+            ranges: keys.iter().map(ranges::show).collect(),
+            shown_ranges: ranges::show_all_as_text(&keys),
+            raw: keys,
+            volumes: Vec::new(),
+            ingested: false,
+            ends_at: None,
+            missing: Vec::new(),
+            reason: None,
+            is_uncaptured: false,
+        }
+    }
+
     /// Changes are missing after the first and up to the second moment.
     fn times(&self) -> (Ts, Ts) {
         (self.from.ts(), self.to.ts())
@@ -625,11 +696,6 @@ fn gaps(stretches: &[Stretch], coverage: &Coverage) -> Vec<Gap> {
             .iter()
             .filter(|metas| from < metas.flush_ts && metas.flush_ts <= until);
         Gap {
-            from: time::show(from),
-            to: time::show(to),
-            ranges: ranges.iter().map(ranges::show).collect(),
-            shown_ranges: ranges::show_all_as_text(&ranges),
-            volumes: Vec::new(),
             ingested: coverage.ingested.iter().any(|note| {
                 let is_then = from < note.end.unwrap_or(Ts::MAX) && note.begin < to;
                 is_then
@@ -638,15 +704,13 @@ fn gaps(stretches: &[Stretch], coverage: &Coverage) -> Vec<Gap> {
                         .iter()
                         .any(|range| ranges::overlap(&ranges, range))
             }),
-            ends_at: None,
             missing: missing
                 .map(|metas| Missing {
                     name: metas.last_name(),
                     metas: metas.count,
                 })
                 .collect(),
-            reason: None,
-            raw: ranges,
+            ..Gap::new((from, to), ranges)
         }
     };
     by_time.into_iter().map(gap).collect()

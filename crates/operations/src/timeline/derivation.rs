@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use pitr_archive::Archive;
 use pitr_format::Ts;
 use pitr_restore_worker::base::Base;
 use schemars::JsonSchema;
@@ -24,6 +25,9 @@ pub struct Derivation {
     pub began_with: Option<Shown>,
     /// Older snapshots in whose folders some of its files lie, oldest first.
     pub uses_files_of: Vec<Shown>,
+    /// See [`Head::proves_r_keys`].
+    #[serde(skip)]
+    proves_r_keys: bool,
 }
 
 impl Derivation {
@@ -42,7 +46,16 @@ impl Derivation {
             at: time::show(base.ts),
             began_with: (!began_with.is_zero()).then(|| time::show(began_with)),
             uses_files_of: older.into_iter().map(time::show).collect(),
+            proves_r_keys: head.proves_r_keys,
         })
+    }
+
+    /// Whether it may have been made of a log without the keys that begin with `r`. That log may have been truncated since.
+    pub(crate) fn may_lack_r_keys(&self, archive: &Archive) -> bool {
+        let (seals, at) = (&archive.catalog().seals, self.at.ts());
+        // Only logs that TiKV writes have seals, and they have every key.
+        let is_sealed = seals.from <= at.max(archive.info.truncate_safepoint) && at <= seals.until;
+        !self.proves_r_keys && !is_sealed
     }
 
     /// One line for people.

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use pitr_archive::{Archive, strays};
-use pitr_format::Ts;
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::object_name::REPLICATION_STATE;
+use pitr_format::{Ts, r_keys};
 use pitr_restore_worker::base::Base;
 
 use crate::time;
@@ -30,6 +30,12 @@ pub(super) fn unlogged_changes(
 
 /// What happened, and when.
 pub fn describe_unlogged(change: &UnloggedChange) -> String {
+    if r_keys::is_loss(change) {
+        return format!(
+            "sidecars of an older version did not log the cluster's keys that begin with `r` until {}",
+            time::show(change.to).local
+        );
+    }
     let what = match change.kind {
         UnloggedKind::RangeDelete => "a range of keys was deleted, bypassing the log,",
         UnloggedKind::Ingest => "files were ingested, bypassing the log,",
@@ -42,6 +48,7 @@ pub fn describe_unlogged(change: &UnloggedChange) -> String {
 /// What may be wrong in a restore across such a change.
 pub(super) fn effect_of(change: &UnloggedChange) -> &'static str {
     match change.kind {
+        _ if r_keys::is_loss(change) => "Their changes are missing",
         UnloggedKind::RangeDelete => "The deleted keys reappear",
         UnloggedKind::Ingest => {
             "The ingested keys are missing, such as imported rows or a new index of TiDB"

@@ -23,6 +23,9 @@ pub struct Head {
     /// If `base make` made it: the moment of the snapshot with which that began, or 0 if the log had everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made_from: Option<u64>,
+    /// With `made_from`: its log was proven for the keys that begin with `r` too. Older versions did not check that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub proves_r_keys: bool,
     /// The ID of the key of its files, so that it is not resumed with another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_id: Option<String>,
@@ -39,6 +42,7 @@ impl Head {
             ts: ts.get(),
             ranges: ranges.collect(),
             made_from: None,
+            proves_r_keys: false,
             key_id: None,
         }
     }

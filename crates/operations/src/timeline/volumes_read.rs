@@ -7,11 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use pitr_format::key::{decode_prefix, split_versioned};
 use pitr_format::write_cf::{WriteType, WriteView};
-use pitr_format::{Cf, Ts};
+use pitr_format::{Cf, Ts, r_keys};
 use pitr_restore_worker::Progress;
 use pitr_volume::ranges::{Mark, mark_of};
 use pitr_volume::setting::Setting;
@@ -24,7 +25,10 @@ pub(crate) type History = BTreeMap<Ts, bool>;
 
 /// The volumes that were read so far, by the path that they get in the target.
 #[derive(Default)]
-pub struct VolumesRead(Mutex<BTreeMap<String, VolumeRecords>>);
+pub struct VolumesRead {
+    volumes: Mutex<BTreeMap<String, VolumeRecords>>,
+    has_r_keys: AtomicBool,
+}
 
 #[derive(Default)]
 struct VolumeRecords {
@@ -48,13 +52,25 @@ impl VolumesRead {
 
     /// Looks at one record.
     pub(crate) fn inspect(&self, cf: Cf, key: &[u8], value: &[u8]) {
+        if key.first() == Some(&r_keys::FIRST_BYTE) && !self.has_r_keys() {
+            self.note_r_key();
+        }
         if let Some(record) = VolumeRecord::read(cf, key, value) {
             self.add(record);
         }
     }
 
+    pub(super) fn note_r_key(&self) {
+        self.has_r_keys.store(true, Relaxed);
+    }
+
+    /// Whether any key begins with `r`, in a volume or not.
+    pub(super) fn has_r_keys(&self) -> bool {
+        self.has_r_keys.load(Relaxed)
+    }
+
     fn add(&self, record: VolumeRecord<'_>) {
-        let mut volumes = self.0.lock();
+        let mut volumes = self.volumes.lock();
         let volume = volumes.entry(record.path.clone()).or_default();
         if let Some(is_value) = record.is_value {
             let newest = volume.marks.entry(record.mark).or_default();
@@ -81,7 +97,7 @@ impl VolumesRead {
 
     /// The newest settings of each volume, by its path.
     pub fn settings(&self) -> BTreeMap<String, Setting> {
-        let volumes = self.0.lock();
+        let volumes = self.volumes.lock();
         let setting = |(path, volume): (&String, &VolumeRecords)| {
             Some((path.clone(), volume.setting.clone()?.1))
         };
@@ -90,7 +106,7 @@ impl VolumesRead {
 
     /// The history of each volume whose settings were written or deleted, by its path.
     pub(crate) fn histories(&self) -> BTreeMap<String, History> {
-        let volumes = self.0.lock();
+        let volumes = self.volumes.lock();
         let known = volumes.iter().filter(|(_, it)| !it.history.is_empty());
         known
             .map(|(path, it)| (path.clone(), it.history.clone()))
@@ -99,7 +115,7 @@ impl VolumesRead {
 
     /// The paths of the volumes that the target has after the restore.
     pub fn restored(&self) -> BTreeSet<String> {
-        let volumes = self.0.lock();
+        let volumes = self.volumes.lock();
         let is_there =
             |volume: &VolumeRecords| volume.marks.values().any(|(_, is_value)| *is_value);
         let restored = volumes.iter().filter(|(_, volume)| is_there(volume));
@@ -108,7 +124,7 @@ impl VolumesRead {
 
     /// The id of a volume, by its newest settings.
     pub fn id_of(&self, path: &str) -> Option<String> {
-        let volumes = self.0.lock();
+        let volumes = self.volumes.lock();
         let ids = &volumes.get(path)?.ids;
         let newest = ids.iter().max_by_key(|(_, at)| **at);
         newest.map(|(id, _)| id.clone())
@@ -116,7 +132,7 @@ impl VolumesRead {
 
     /// Fails if a volume was destroyed and formatted anew.
     pub(super) fn refuse_replaced(&self) -> Result<(), Failure> {
-        let volumes = self.0.lock();
+        let volumes = self.volumes.lock();
         let replaced = volumes.iter().filter(|(_, volume)| volume.ids.len() > 1);
         let names: Vec<_> = replaced.map(|(path, _)| format!("{path:?}")).collect();
         if names.is_empty() {

@@ -9,7 +9,7 @@ use pitr_authority::history::FORK_CODE;
 use pitr_authority::{AuthorityError, LogAuthority};
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
-use pitr_format::Ts;
+use pitr_format::{Ts, r_keys};
 use pitr_observer::flush_loop::EndReason;
 use pitr_observer::log_writer::{Step, StepError, WriteError};
 use pitr_observer::{
@@ -21,6 +21,7 @@ use pitr_operations::cluster::task_state::{self, HeldBy};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::status::GAP_CODE;
+use pitr_operations::log::uncaptured_keys;
 use pitr_operations::preflight::tikv_version;
 use pitr_operations::{storage, time};
 use tokio::sync::watch;
@@ -221,9 +222,17 @@ impl Session {
         let cipher = keys
             .map_err(|error| End::not_loaded(error.into()))?
             .map(|keys| keys.slices);
-        let flusher = Flusher::open(archive, flusher_config(capture), &env)
+        let flusher = Flusher::open(archive.clone(), flusher_config(capture), &env)
             .await
             .map_err(|error| failed(storage::code_of_cause(&error, error.class()), &error))?;
+        if flusher
+            .previous_writer()
+            .is_some_and(r_keys::may_be_omitted_by)
+        {
+            uncaptured_keys::request_snapshot(&capture.cluster, task, &archive)
+                .await
+                .map_err(End::not_loaded)?;
+        }
         let publisher = open_publisher(capture, &start).await?;
         let tables = &capture.service.tables;
         tables.load(&task.name, registered, &ranges);

@@ -1,0 +1,102 @@
+//! The upgrade from sidecars that lose changes to keys that begin with `r` ([`pitr_format::r_keys`]).
+
+use std::time::Duration;
+
+use pitr_cluster::tasks::Task;
+use pitr_format::{Ts, r_keys};
+use pitr_storage::SharedStorage;
+use tokio::time::timeout;
+
+use super::lost_history::{self, SnapshotDue};
+use crate::cluster::members::{self, StoreStatus};
+use crate::cluster::{Cluster, scan};
+use crate::codes::Code;
+use crate::failure::{Exit, Failure};
+use crate::ranges::{self, RawRange};
+use crate::storage;
+use crate::timeline::{base, catalog};
+
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Refuses ranges with such keys while an older sidecar runs.
+pub(super) async fn refuse_older_sidecars(
+    cluster: &Cluster,
+    ranges: &[RawRange],
+    now: Ts,
+) -> Result<(), Failure> {
+    let affected = ranges::unproven(ranges);
+    if !has_older_sidecars(cluster).await? || scan::is_empty(cluster, &affected, now).await? {
+        return Ok(());
+    }
+    let shown: Vec<_> = affected.iter().map(ranges::show).collect();
+    let what = "there are keys that begin with `r`, whose changes a running sidecar of an older version would lose";
+    Err(Failure::new(Code::KeysNotCaptured, what).at(shown.join(" ")))
+}
+
+/// Requests a snapshot for a log that an older sidecar has written until now, because only later times can be proven. An archive
+/// without snapshots gets its first one only if the cluster has such keys.
+pub async fn request_snapshot(
+    cluster: &Cluster,
+    task: &Task,
+    archive: &SharedStorage,
+) -> Result<(), Failure> {
+    let affected = ranges::unproven(&task.ranges);
+    if affected.is_empty() {
+        return Ok(());
+    }
+    let now = cluster.now().await?;
+    // A region that is down must not keep the log from starting, and may have such keys.
+    let search = timeout(SEARCH_TIMEOUT, has_records(cluster, affected));
+    let has_keys = !matches!(search.await, Ok(Ok(false)));
+    if has_keys {
+        record_loss(archive, now).await?;
+    } else if base::newest(archive).await?.is_none() {
+        return Ok(());
+    }
+    let uri = storage::uri_of_task(&task.info);
+    let pending = lost_history::snapshot_due(cluster, archive, &uri).await?;
+    let due = SnapshotDue {
+        after: now.get(),
+        reason: "sidecars of an older version did not log keys that begin with `r`".to_owned(),
+        // Otherwise a rolling upgrade would take one snapshot for each store.
+        is_repeated: pending.is_none_or(|due| due.is_repeated)
+            && has_older_sidecars(cluster).await?,
+    };
+    lost_history::require(cluster, &uri, &due).await
+}
+
+/// Unlike a read, this also finds deleted keys, until GC removes them.
+async fn has_records(cluster: &Cluster, ranges: Vec<RawRange>) -> Result<bool, Failure> {
+    for (start, end) in ranges {
+        if cluster.kv().leftover(start, end).await?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Lets restores report the loss, and standbys reload, even if none of the keys is in the archive.
+async fn record_loss(archive: &SharedStorage, now: Ts) -> Result<(), Failure> {
+    let recording = async {
+        let opened = catalog::open(archive).await?;
+        catalog::record(&opened, |catalog| catalog.put_unlogged(r_keys::loss(now))).await
+    };
+    match recording.await {
+        // An upgrade must not stop the log, which stays unproven without the entry.
+        Err(failure) if failure.exit() != Exit::TryAgain => {
+            tracing::warn!(
+                reason = failure.one_line(),
+                "cannot record that the log lacks keys that begin with `r`; reload its standbys after the next snapshot"
+            );
+            Ok(())
+        }
+        recorded => recorded.map(drop),
+    }
+}
+
+async fn has_older_sidecars(cluster: &Cluster) -> Result<bool, Failure> {
+    Ok(members::stores(cluster)
+        .await?
+        .iter()
+        .any(StoreStatus::omits_r_keys))
+}

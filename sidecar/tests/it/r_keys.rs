@@ -1,0 +1,244 @@
+//! Keys that begin with `r`: what polling does to a cluster, and archives of sidecars that did not poll. `tests/test_polling.py` checks
+//! that every version is logged.
+
+use std::fs;
+use std::time::Duration;
+
+use pitr_format::chain::ChainLink;
+use pitr_format::{EncodedKey, r_keys};
+use serde_json::{Value, json};
+
+use crate::command::{Ran, tikv_pitr};
+use crate::pauses::Keys;
+use crate::recorder::Recorder;
+use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
+use crate::troubles::assert_restores;
+
+const BACKUP_CALL: &str = "backup.Backup/backup";
+
+#[test]
+fn an_empty_range_causes_no_split_and_no_backup() {
+    let (mut cluster, archive) = (Cluster::start(), Storage::new());
+    let recorder = Recorder::before(&mut cluster);
+    cluster
+        .log_start_with(&archive.url(), &["--allow-r"])
+        .json();
+    let (client, sidecar) = (Client::of(&cluster), Sidecar::start(&cluster));
+    let regions = client.regions();
+    client.write(&load(1));
+    cluster.wait_checkpoint(client.now());
+    sidecar.stop();
+    assert_eq!(client.regions(), regions);
+    assert!(!recorder.end().contains(BACKUP_CALL));
+}
+
+#[test]
+fn they_are_split_from_logged_keys_although_the_task_excludes_them() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    cluster
+        .log_start_with(&archive.url(), &["--prefix", "sales"])
+        .json();
+    let (client, sidecar) = (Client::of(&cluster), Sidecar::start(&cluster));
+    cluster.wait_checkpoint(client.now());
+    client.put(b"reports", b"ends the subscription");
+    wait_until("the region is split", || {
+        client.region_of(b"sales").meta.start_key == r_keys::range().end
+    });
+    client.put(b"sales", b"1");
+    cluster.wait_checkpoint(client.now());
+    sidecar.stop();
+    assert_eq!(restore(&archive, &["--json"]).json()["keys"], 1);
+    assert!(
+        !client
+            .region_of(b"reports")
+            .range()
+            .contains(EncodedKey::encode(b"sales").as_bytes())
+    );
+}
+
+#[test]
+fn a_large_region_is_scanned_if_the_store_does_not_answer_backups() {
+    let (mut cluster, archive) = (Cluster::start(), Storage::new());
+    let recorder = Recorder::before(&mut cluster);
+    recorder.refuse(BACKUP_CALL);
+    cluster.log_start(&archive.url()).json();
+    let client = Client::of(&cluster);
+    let filler: Vec<_> = (0..2500).map(|n| format!("r{n:04}").into_bytes()).collect();
+    client.delete_together(&filler);
+    let sidecar = Sidecar::start(&cluster);
+    cluster.wait_checkpoint(client.now());
+    client.put(b"r2400", b"1");
+    cluster.wait_checkpoint(client.now());
+    sidecar.stop();
+    recorder.wait_for(BACKUP_CALL);
+    assert_restores(&cluster, &archive, &Cluster::start());
+}
+
+#[test]
+fn a_dead_clients_lock_is_resolved_and_a_live_one_is_reported() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    cluster
+        .log_start_with(&archive.url(), &["--prefix", "re"])
+        .json();
+    let (client, sidecar) = (Client::of(&cluster), Sidecar::start(&cluster));
+    client.lock_for("re-dead", Duration::from_millis(1));
+    cluster.wait_checkpoint(client.now());
+    client.lock("re");
+    let locked = client.now();
+    wait_until("the lock is reported", || {
+        cluster
+            .run(&["log", "status"])
+            .stdout
+            .contains("lock on key 7265 ")
+    });
+    assert!(
+        cluster.log_status()["tasks"][0]["checkpoint"]
+            .as_u64()
+            .unwrap()
+            < locked.get()
+    );
+    sidecar.stop();
+}
+
+#[test]
+fn they_are_not_protected_while_an_older_sidecar_runs() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    Client::of(&cluster).put(b"reports", b"1");
+    let (keys, seat) = (Keys::of(&cluster), "/tikv-pitr/v1/store/1");
+    keys.put(seat.to_owned(), br#"{"version":"0.2.0"}"#.to_vec());
+    assert_eq!(
+        cluster.log_start(&archive.url()).error()["code"],
+        "PITR1315"
+    );
+    cluster
+        .log_start_with(&archive.url(), &["--allow-r"])
+        .json();
+    cluster
+        .run(&["log", "status"])
+        .fails_with(21, &["upgrade all sidecars"]);
+    assert_eq!(
+        cluster.log_status()["tasks"][0]["unproven_ranges"],
+        json!(["[72, 73)"])
+    );
+    keys.delete(seat);
+    assert_eq!(
+        cluster.log_status()["tasks"][0]["unproven_ranges"],
+        json!([])
+    );
+}
+
+/// A cluster whose log has one key, and whose sidecar has stopped.
+fn logged(key: &[u8], flags: &[&str]) -> (Cluster, Storage) {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    cluster.log_start_with(&archive.url(), flags).json();
+    let (client, sidecar) = (Client::of(&cluster), Sidecar::start(&cluster));
+    client.put(key, b"1");
+    cluster.wait_checkpoint(client.now());
+    sidecar.stop();
+    (cluster, archive)
+}
+
+/// Gives the metas the writer ID that an older sidecar would have drawn.
+fn attribute_to_older_sidecar(archive: &Storage) {
+    let older = format!("W{:016X}", uuid::Uuid::new_v4().as_u64_pair().1);
+    for entry in fs::read_dir(archive.dir().join("v1/backupmeta")).unwrap() {
+        let path = entry.unwrap().path().to_str().unwrap().to_owned();
+        let current = format!("W{:016X}", ChainLink::of(&path).unwrap().writer);
+        fs::rename(&path, path.replace(&current, &older)).unwrap();
+    }
+    // The index, if there is one by now, has the former names.
+    let _ = fs::remove_dir_all(archive.dir().join("tikv-pitr/metas"));
+}
+
+fn gaps(archive: &Storage) -> Value {
+    tikv_pitr(&["gaps", "--json", "-s", &archive.url()]).json()
+}
+
+fn restore(archive: &Storage, flags: &[&str]) -> Ran {
+    Cluster::start().run(&[&["restore", "point", "-s", &archive.url()], flags].concat())
+}
+
+fn derive_snapshot(archive: &Storage) -> Ran {
+    tikv_pitr(&[
+        "snapshot",
+        "create",
+        "--from-archive",
+        "--json",
+        "-s",
+        &archive.url(),
+    ])
+}
+
+#[test]
+fn the_log_of_an_older_sidecar_is_unproven() {
+    let (_, archive) = logged(b"reports", &[]);
+    attribute_to_older_sidecar(&archive);
+    let found = gaps(&archive);
+    assert_eq!(found["completeness"], "unknown");
+    assert_eq!(found["unproven"][0]["ranges"], json!(["[72, 73)"]));
+    restore(&archive, &[]).fails_with(23, &["keys that begin with `r`"]);
+    assert_eq!(derive_snapshot(&archive).error()["code"], "PITR1704");
+}
+
+#[test]
+fn an_upgrade_records_keys_that_never_reached_the_archive_and_takes_a_snapshot() {
+    let (cluster, archive) = logged(b"papers", &[]);
+    attribute_to_older_sidecar(&archive);
+    let found = gaps(&archive);
+    Client::of(&cluster).put(b"reports", b"1");
+    let sidecar = Sidecar::start(&cluster);
+    wait_until("a snapshot follows", || {
+        gaps(&archive)["completeness"] == "proven"
+    });
+    sidecar.stop();
+    assert_restores(&cluster, &archive, &Cluster::start());
+    let text = tikv_pitr(&["gaps", "-s", &archive.url()]).stdout;
+    assert!(
+        text.contains("proven since the snapshot") && text.contains("unproven: "),
+        "{text}"
+    );
+    let earlier = found["until"]["tso"].to_string();
+    restore(&archive, &["--at", &earlier]).fails_with(23, &["keys that begin with `r`"]);
+}
+
+#[test]
+fn without_such_keys_an_older_log_is_restored_with_a_warning() {
+    let (_, archive) = logged(b"papers", &[]);
+    attribute_to_older_sidecar(&archive);
+    let restored = restore(&archive, &[]);
+    assert_eq!(restored.code, 0, "{}", restored.stderr);
+    assert!(
+        restored.stdout.contains("completeness is unknown"),
+        "{}",
+        restored.stdout
+    );
+}
+
+#[test]
+fn an_older_log_of_other_keys_stays_proven() {
+    let (_, archive) = logged(b"sales", &["--prefix", "sales"]);
+    attribute_to_older_sidecar(&archive);
+    assert_eq!(gaps(&archive)["completeness"], "proven");
+}
+
+#[test]
+fn a_snapshot_that_an_older_version_derived_from_the_log_is_unproven() {
+    let (_, archive) = logged(b"reports", &[]);
+    derive_snapshot(&archive).json();
+    assert_eq!(gaps(&archive)["completeness"], "proven");
+    let folder = fs::read_dir(archive.dir().join("bases"))
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap();
+    let head = folder.path().join("tikv-pitr/snapshot.json");
+    fs::write(
+        &head,
+        fs::read_to_string(&head)
+            .unwrap()
+            .replace("proves_r_keys", "unknown_field"),
+    )
+    .unwrap();
+    assert_eq!(gaps(&archive)["completeness"], "unknown");
+    restore(&archive, &[]).fails_with(23, &["created the snapshot from a log"]);
+}
