@@ -127,6 +127,13 @@ async fn register(
         let name = request.task.clone();
         let keys = request.keys.clone();
         let started = start::start(cluster, request).await;
+        let started = match started {
+            Err(failure) if is_lost_race(config, cluster, &failure).await? => {
+                let action = "another process is starting the log, and this one will join it";
+                return Err(StepError::Temporary(failure.action(action)));
+            }
+            other => other,
+        };
         // The failure does not distinguish a wrong key from a KMS that denies access.
         if started
             .as_ref()
@@ -180,6 +187,19 @@ async fn register(
         ),
     }
     Ok(())
+}
+
+/// Sidecars that start together all try to create the task. The next attempt adopts it, or refuses an archive that another cluster has won.
+async fn is_lost_race(
+    config: &Config,
+    cluster: &Cluster,
+    failure: &Failure,
+) -> Result<bool, StepError> {
+    if failure.code == Code::ArchiveClaimed {
+        return Ok(true);
+    }
+    let (tasks, _) = cluster.tasks.list().await?;
+    Ok(tasks.iter().any(|task| config.protects(task)))
 }
 
 /// Fails unless the configured keys protect what a running task writes: the user would rely on a key that opens nothing.

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::bucket::Bucket;
 use crate::command::in_background;
-use crate::system::{Client, Cluster, Storage};
+use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
 #[test]
 fn a_storage_that_cannot_keep_two_tasks_apart_is_for_one_that_says_so() {
@@ -58,6 +58,30 @@ fn two_tasks_that_are_started_at_once_do_not_share_an_archive() {
         (tasks.as_array().unwrap().len(), &tasks[0]["name"]),
         (1, &"second".into())
     );
+}
+
+#[test]
+fn serve_joins_a_log_that_another_process_starts_at_the_same_time() {
+    for object in ["backup.lock", "backupmeta"] {
+        let (cluster, dir) = (Cluster::start(), tempfile::tempdir().unwrap());
+        let bucket = Bucket::of(dir.path());
+        let url = bucket.url();
+        bucket.hold("PUT", object);
+        let sidecar = Sidecar::start_with_args(&cluster, "", &["-s", &url]);
+        bucket.wait_held(1);
+        bucket.hold("PUT", "nothing");
+        let start = ["log", "start", "--task-name", "pitr", "-s", &url, "--json"];
+        in_background(&cluster, &start).join().unwrap().json();
+        bucket.release();
+        wait_until("`serve` has completed its start", || {
+            sidecar.said().contains("`--retention` is not set")
+        });
+        assert!(sidecar.said().contains("this one will join it"));
+        let now = Client::of(&cluster).now().get();
+        wait_until("the log advances", || {
+            cluster.log_status()["tasks"][0]["checkpoint"].as_u64() >= Some(now)
+        });
+    }
 }
 
 #[test]
