@@ -36,6 +36,8 @@ pub(crate) enum Verdict {
     Wait(u64),
     /// What was reported since the last raise does not count, because of this store.
     Forget(u64),
+    /// It does not count, because it could not be sealed. A store may restart before the next seal reads its counters.
+    Unsealed,
 }
 
 #[derive(Debug, Default)]

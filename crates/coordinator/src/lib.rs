@@ -26,6 +26,7 @@ pub mod own_log;
 pub mod policy;
 pub mod poll;
 pub mod resume;
+mod seal_wait;
 pub mod spans;
 pub mod status;
 pub mod store_counts;

@@ -398,6 +398,10 @@ impl TaskCoordinator {
                     "store {store} has restarted or does not show its metrics, so its last progress does not count"
                 )
             }
+            Some(Verdict::Unsealed) => {
+                self.forget_reports();
+                "the log cannot be sealed, because the archive is slow or unavailable".to_owned()
+            }
             None => self.page.trouble.clone(),
         };
         Err(RaiseError::Held(reason))

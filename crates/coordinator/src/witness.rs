@@ -17,12 +17,13 @@ use crate::CoordinatorError;
 use crate::flush_guard::{FlushGuard, Reading, Verdict};
 use crate::leadership::Leadership;
 use crate::own_log::{OwnLog, read_counters, read_metrics};
+use crate::seal_wait::SealWait;
 
 /// Pages of metrics that are read at a time. Each has megabytes.
 const PAGES_AT_ONCE: usize = 16;
 /// Rounds are a second apart for each store, up to this. It is also how often a round is repeated without a new report.
 const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the checkpoint waits for its seal. An archive that is slow from here must not stop the log.
+/// How long a round waits for its seal, which then continues in the background.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A task that appears later than this in a leadership was registered just now.
@@ -40,6 +41,7 @@ pub(crate) struct Witness {
     registered: i64,
     seal: Seal,
     sealing: JoinSet<bool>,
+    seal_wait: SealWait,
     /// The stores whose lost flush no seal has recorded yet.
     lost: BTreeSet<u64>,
     guard: FlushGuard,
@@ -69,6 +71,7 @@ impl Witness {
             registered,
             seal,
             sealing: JoinSet::new(),
+            seal_wait: SealWait::default(),
             lost: BTreeSet::new(),
             guard: FlushGuard::default(),
             began: Instant::now(),
@@ -134,18 +137,22 @@ impl Witness {
                 now,
                 stores: Vec::new(),
             };
-            self.seal(round, readings).await;
+            let is_sealed = self.seal(round, readings).await;
+            if !self.seal_wait.allows_raise(is_sealed, self.began.elapsed()) {
+                return Ok(Some(Verdict::Unsealed));
+            }
             self.approved = self.approved.max(candidate);
         }
         Ok(Some(verdict))
     }
 
-    async fn seal(&mut self, mut round: Round, readings: BTreeMap<u64, Option<Reading>>) {
+    /// Returns whether this round was sealed in time.
+    async fn seal(&mut self, mut round: Round, readings: BTreeMap<u64, Option<Reading>>) -> bool {
         if let Some(Ok(true)) = self.sealing.try_join_next() {
             self.lost.clear();
         }
         if !self.sealing.is_empty() {
-            return;
+            return false;
         }
         for (store, reading) in readings {
             if self.guard.take_left_early(store) && round.stored > self.approved {
@@ -160,14 +167,15 @@ impl Witness {
             });
         }
         self.sealing.spawn((self.seal)(round));
-        match timeout(SEAL_TIMEOUT, self.sealing.join_next()).await {
-            Ok(Some(Ok(true))) => self.lost.clear(),
-            Ok(_) => {}
-            Err(_) => tracing::warn!(
-                task = self.task.name,
-                "the checkpoint is raised before it is sealed"
-            ),
+        let Ok(result) = timeout(SEAL_TIMEOUT, self.sealing.join_next()).await else {
+            tracing::warn!(task = self.task.name, "sealing the log is slow");
+            return false;
+        };
+        let is_sealed = matches!(result, Some(Ok(true)));
+        if is_sealed {
+            self.lost.clear();
         }
+        is_sealed
     }
 
     async fn read_stores(&self) -> Vec<(u64, Option<(Reading, OwnLog)>)> {

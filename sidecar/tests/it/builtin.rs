@@ -446,6 +446,34 @@ fn the_progress_of_a_flush_that_was_retried_counts_only_after_the_next_flush() {
 }
 
 #[test]
+fn the_checkpoint_waits_for_its_seal_while_the_archive_is_unavailable() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = crate::bucket::Bucket::of(dir.path());
+    let world = World::start_by("", |cluster, _| {
+        let args = ["log", "start", "--task-name", "t", "--source", "builtin"];
+        let storage = ["-s", &bucket.url(), "--json"];
+        cluster.run(&[&args[..], &storage].concat()).json();
+    });
+    let flush = || {
+        let now = world.client.now();
+        world.tikv.flush(now, now);
+    };
+    bucket.fail("PUT", "catalog", 403);
+    wait_until("the seal fails", || {
+        flush();
+        let status = world.daemon.page("/status.json");
+        status.contains("the log cannot be sealed") || world.global().is_some()
+    });
+    assert_eq!(world.global(), None);
+    bucket.mend();
+    wait_until("the checkpoint is raised", || {
+        flush();
+        world.global().is_some()
+    });
+    world.daemon.stop();
+}
+
+#[test]
 fn an_archive_that_is_continued_waits_for_flushes_of_its_own_task() {
     let world = World::start("");
     let stop = || {

@@ -24,7 +24,7 @@ use crate::serve::OpenStorage;
 use crate::serve::own_thread::on_own_thread;
 
 /// Pause after a failure. The next seal makes up for the time.
-const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Stores write a new checkpoint into the archive within this time. Only then does a gap lie before its end.
 const CHECKPOINT_DELAY: Duration = Duration::from_secs(15);
 
@@ -79,7 +79,7 @@ impl TaskSealer {
             tracing::warn!(
                 task,
                 reason,
-                "the log is not sealed, so its completeness is unknown"
+                "the log is not sealed; if this lasts, its completeness becomes unknown"
             );
         }
         self.failed_at = sealed.is_err().then(Instant::now);
