@@ -55,6 +55,7 @@ def empty_playground(deployment: Deployment) -> Iterator[str]:
 
 def restore(deployment: Deployment, ts: int, *, from_copy: bool = False, into_tikv: bool = False) -> Restored:
     product = deployment.product
+    ts = (deployment.copy_offers if from_copy else deployment.offers).unrounded(ts)
     with (empty_tikv if into_tikv else empty_playground)(deployment) as pd:
         url = product.copy if from_copy else product.archive
         check_report(ts, product.report("restore", "point", "-u", pd, "-s", url, "--at", ts, *product.key_flags))
