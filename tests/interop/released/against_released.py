@@ -9,7 +9,9 @@ import threading
 import unittest
 
 from harness.parts import Cluster, Sidecar, Volume
-from harness.workplace import Failure, Workplace
+from harness.polling import commit
+from harness.txn_client import TxnClient
+from harness.workplace import TARGET, Failure, Workplace, wait_until
 
 
 class WithReleased(unittest.TestCase):
@@ -101,6 +103,31 @@ class WithReleased(unittest.TestCase):
         target = Cluster(self.place, "target").start()
         target.restore(archive, ts)
         self.assertEqual(target.scan_digest(ts), expected)
+
+    def test_a_standby_gets_the_keys_that_its_sidecar_lost_before_the_upgrade(self):
+        if "0.1.0" in self.place.run(self.released, "--version"):
+            self.skipTest("it needs version 0.2.0")
+        source, standby = (Cluster(self.place, name).start() for name in ("source", "standby"))
+        archive, client = f"local://{self.place.path('archive')}", TxnClient(source.pd)
+        self.place.run(self.released, "log", "start", "-u", source.pd, "--task-name", "demo", "-s", archive)
+        sidecar = Sidecar(self.place, source, archive)
+        sidecar.program = self.released
+        sidecar.start()
+        sidecar.wait_checkpoint(commit(client, {b"papers": b"1"}))
+        lost = commit(client, {b"reports%02d" % number: b"value\0" for number in range(30)})
+        sidecar.wait_checkpoint(lost)
+        sidecar.stop()
+        self.assertEqual(json.loads(self.place.tikv_pitr("gaps", "-s", archive, "--json"))["completeness"], "unknown")
+        self.place.spawn("follow", TARGET / "tikv-pitr", "standby", "follow", "-u", standby.pd, "-s", archive)
+        wait_until("the standby is loaded", 120, lambda: standby.scan_digest(lost).endswith(" over 1 keys"))
+
+        sidecar.program = Sidecar.program
+        sidecar.start()
+        expected = source.scan_digest(lost)
+        wait_until("the standby is reloaded", 240, lambda: standby.scan_digest(TxnClient(standby.pd).now()) == expected)
+        with self.assertRaisesRegex(Failure, "ended with 23"):
+            Cluster(self.place, "target").start().restore(archive, lost)
+        self.assertEqual(json.loads(self.place.run(self.released, "gaps", "-s", archive, "--json"))["gaps"], [])
 
     def write(self, volume, ended):
         rounds = 0
