@@ -116,7 +116,9 @@ impl OpenRing {
     /// Whether another key of the ring could not open what only this one wraps. A single key is not shared until a second one is
     /// added: after a rotation, the removed key still opens older generations of the ring.
     pub fn needs_sharing(&self, key: &WrappingKey) -> bool {
-        self.ring.wrapped.len() > 1
+        // A plain data key has no entry, and adding a master key to it shares nothing.
+        let has_plain_key = self.ring.generation > 1 && self.ring.retired.is_empty();
+        (self.ring.wrapped.len() > 1 || has_plain_key)
             && self
                 .shared_keys()
                 .iter()

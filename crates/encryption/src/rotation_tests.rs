@@ -102,6 +102,11 @@ async fn both_keys_open_everything_until_one_is_removed() {
     archive.read(&old, &after).await.unwrap_err();
     archive.read(&new, &before).await.unwrap();
     archive.read(&new, &after).await.unwrap();
+    // An entry for the ring would be opened by the removed key and an old generation.
+    let slice = archive.write(&new).await.slice;
+    assert!(
+        matches!(slice.mode, Some(Mode::MasterKeyBased(keys)) if keys.data_key_encrypted_content.len() == 1)
+    );
     rotation::remove(&archive.storage, &new, &archive.master(2))
         .await
         .unwrap_err();
