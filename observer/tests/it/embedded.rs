@@ -134,7 +134,7 @@ fn a_meta_of_a_stranger_under_the_same_name_is_never_replaced() {
         let mut flusher = Flusher::open(storage.clone(), config, &env).await.unwrap();
         let path = "v1/backupmeta/00000000000000AB0000000000000004\
              -d0000000000000000l0000000000000000u0000000000000000p0000000000000003\
-             W0000000000000001N0000000000000001.meta";
+             WC000000000000001N0000000000000001.meta";
         storage.put(path, "another".into()).await.unwrap();
         let mut generation = observer.seal().await.unwrap();
         let flushed = flusher.flush(&mut generation, Ts::new(0xAB)).await;

@@ -3,7 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use pitr_format::EncodedRange;
+use pitr_format::frontier::FrontierMap;
+use pitr_format::{EncodedRange, Ts};
 use pitr_proto::errorpb::NotLeader;
 use pitr_proto::logbackup::log_backup_client::LogBackupClient;
 use pitr_proto::logbackup::{
@@ -215,6 +216,8 @@ fn a_flush_on_demand_is_durable_when_it_says_so_and_its_failure_is_told() {
     let mut events = service.runtime.block_on(subscribed).unwrap().into_inner();
 
     let written = client.now();
+    let logged = EncodedRange::of_user_keys(&[("a".into(), "z".into())]);
+    let mut flushed = FrontierMap::new(Ts::ZERO);
     wait_until("a flush covers what was written", || {
         let results = service.flush_now();
         assert_eq!(results.len(), 1);
@@ -223,10 +226,12 @@ fn a_flush_on_demand_is_durable_when_it_says_so_and_its_failure_is_told() {
             "{results:?}"
         );
         let message = service.runtime.block_on(events.message()).unwrap().unwrap();
-        let event = &message.events[0];
-        let range = EncodedRange::new(event.start_key.clone(), event.end_key.clone());
-        assert!(!range.is_empty());
-        event.checkpoint >= written.get()
+        for event in &message.events {
+            let range = EncodedRange::new(event.start_key.clone(), event.end_key.clone());
+            assert!(!range.is_empty());
+            flushed.raise(&range, Ts::new(event.checkpoint));
+        }
+        flushed.global(&logged) >= written
     });
     // The next regular flush would come too late for this.
     cluster.wait_checkpoint(written);

@@ -132,7 +132,9 @@ fn a_restore_refuses_an_archive_with_a_gap_unless_it_is_told_to() {
     restore(&["--dry-run"]).fails_with(22, &["changes are missing"]);
     let complete_until = {
         let found: serde_json::Value = serde_json::from_str(&gaps(&archive).stdout).unwrap();
-        assert_eq!(found["gaps"][0]["volumes"][0], "vol", "{found}");
+        // Regions advance separately, so their gaps can have different times.
+        let mut gaps = found["gaps"].as_array().unwrap().iter();
+        assert!(gaps.any(|gap| gap["volumes"][0] == "vol"), "{found}");
         found["complete_until"]["tso"].to_string()
     };
     let before = Cluster::start();

@@ -21,6 +21,8 @@ fn regions_that_split_and_leaders_that_come_back_leave_next_to_no_duplicates() {
     let archive = Storage::new();
     cluster.log_start(&archive.url()).json();
     let client = Client::of(&cluster);
+    // A region that reaches keys with `r` also waits for its poll, which is rarer than the pauses below.
+    split(&cluster, &["e"]);
     let elsewhere = cluster.playground.addresses()[1].id;
     for region in client.regions() {
         // Some are led there already.

@@ -22,13 +22,7 @@ const INHERITED_DEFAULTS: &[(&str, &[&str])] = &[
     ),
     (
         "ModelStorage",
-        &[
-            "folders",
-            "keys",
-            "list_after",
-            "remove_leftovers",
-            "replace",
-        ],
+        &["folders", "keys", "remove_leftovers", "replace"],
     ),
     (
         "SimStorage",

@@ -153,10 +153,10 @@ impl Monitor {
         let since = Ts::new(state.scanned_until).max(checkpoint.earlier(MAX_SCAN_MS));
         // Put back only on success, so that a finding that could not be stored is found again.
         let mut scanner = std::mem::take(&mut self.scanner);
-        let found = scanner
+        let newest_file = scanner
             .scan(storage, clock.as_ref(), since.earlier(UPLOAD_MS))
             .await?;
-        let found = found.map(|file| Finding {
+        let found = newest_file.map(|file| Finding {
             max_ts: file.max_ts.get(),
             object: file.object,
         });
