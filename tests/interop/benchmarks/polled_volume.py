@@ -10,6 +10,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+from harness import txn_client
 from harness.parts import Dav, Volume
 from harness.txn_client import TxnClient
 from harness.workplace import Workplace
@@ -77,6 +78,8 @@ def main() -> None:
     parser.add_argument("--flush", type=int, default=20, help="the flush interval in seconds")
     parser.add_argument("--seconds", type=int, default=60, help="the duration of each measurement")
     args, barrier = parser.parse_args(), threading.Barrier(2)
+    # A compaction takes much longer than other requests.
+    txn_client.TIMEOUT = 600
     with ThreadPoolExecutor() as pool:
         runs = [pool.submit(run, name, args, barrier) for name in ("papers", "reports")]
     for finished in sorted(runs, key=lambda it: isinstance(it.exception(), threading.BrokenBarrierError)):
