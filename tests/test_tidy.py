@@ -1,5 +1,6 @@
 """What a reader may rely on in every source file: a header, a name that says something, no panic outside of tests."""
 
+import graphlib
 import pathlib
 import re
 import unittest
@@ -10,6 +11,8 @@ PANICS = re.compile(r"\.unwrap\(\)|\bpanic!\(|\btodo!\(|\bunimplemented!\(")
 # The fuzz targets are tests by what they do.
 TEST_FOLDERS = {"tests", "fuzz"}
 VAGUE = {"utils.rs", "util.rs", "common.rs", "helpers.rs", "misc.rs"}
+# The path of a Rust module in its crate; empty for the root.
+Module = tuple[str, ...]
 
 
 # Habits that make code hard to read, with the number of places that still have them. A number may only go down: new code does not add to
@@ -50,6 +53,43 @@ def sources():
     return [Source(path) for path in tracked]
 
 
+def imports(crate: pathlib.Path) -> dict[Module, set[Module]]:
+    """For each file of a crate, the other files that its production code names. A re-export counts as an import."""
+    code = {
+        tuple(part for part in source.path.relative_to(crate).with_suffix("").parts if part != "mod"): "\n".join(source.code)
+        for source in sources()
+        if source.code and source.path.is_relative_to(crate) and source.path != crate / "lib.rs"
+    }
+    graph: dict[Module, set[Module]] = {module: set() for module in code}
+    for module, text in code.items():
+        for path in paths_in(text):
+            target = module
+            for name in path.split("::"):
+                if name == "crate":
+                    target = ()
+                elif name == "super":
+                    target = target[:-1]
+                elif (*target, name) in code:
+                    target = (*target, name)
+                elif name != "self":
+                    break
+            if target != module:
+                graph[module].add(target)
+    return graph
+
+
+def paths_in(code: str) -> list[str]:
+    """The paths in Rust code, with `a::{b, c}` expanded to `a::b` and `a::c`."""
+
+    def expand(group: re.Match[str]) -> str:
+        return ",".join(group[1] + name.strip() for name in group[2].split(",") if name.strip())
+
+    code, expanded = re.sub(r"(?m)^\s*//.*", "", code), 1
+    while expanded:
+        code, expanded = re.subn(r"\b((?:\w+::)+)\{([^{}]*)\}", expand, code)
+    return re.findall(r"\b\w+(?:::[\w*]+)+", code)
+
+
 class Tidy(unittest.TestCase):
     def test_every_test_that_the_list_of_faults_names_exists(self):
         faults = (ROOT / "tests" / "sim" / "FAULTS.md").read_text()
@@ -80,19 +120,29 @@ class Tidy(unittest.TestCase):
         ]
         self.assertEqual(found, [])
 
-    def test_each_module_of_operations_imports_only_the_layers_above_it(self):
-        crate = pathlib.Path("crates/operations/src")
-        root = (ROOT / crate / "lib.rs").read_text()
-        layers = re.findall(r"^//! \| \[`(\w+)`\]", root, re.MULTILINE)
-        self.assertEqual(sorted(layers), re.findall(r"^pub mod (\w+);", root, re.MULTILINE))
-        found = []
-        for source in sources():
-            if source.path.is_relative_to(crate) and source.path != crate / "lib.rs":
-                layer = source.path.relative_to(crate).parts[0].removesuffix(".rs")
-                code = "\n".join(line for line in source.code if not line.lstrip().startswith("//"))
-                named = re.findall(r"\w+", " ".join(re.findall(r"\bcrate::(\w+|\{[^}]*\})", code)))
-                found += [f"{source.path}: {name}" for name in named if name in layers[layers.index(layer) + 1 :]]
-        self.assertEqual(found, [])
+    def test_each_module_of_a_layered_crate_imports_only_earlier_layers(self) -> None:
+        for crate in map(pathlib.Path, ("archive/src", "crates/operations/src")):
+            with self.subTest(crate=str(crate)):
+                layers = re.findall(r"^//! \| \[?`(\w+)`", (ROOT / crate / "lib.rs").read_text(), re.MULTILINE)
+                graph = imports(crate)
+                self.assertCountEqual(layers, {module[0] for module in graph}, "the table in lib.rs must list every module")
+                found = [
+                    f"{'::'.join(module)} imports {'::'.join(target)}"
+                    for module, targets in graph.items()
+                    for target in targets
+                    if target and layers.index(target[0]) > layers.index(module[0])
+                ]
+                self.assertEqual(found, [])
+
+    def test_the_files_of_archive_have_no_import_cycle(self) -> None:
+        graph = imports(pathlib.Path("archive/src"))
+        self.assertIn(("plan", "passes"), graph[("plan",)])
+        # The root declares every module, so the use of one of its re-exports is a cycle too.
+        graph[()] = set(graph)
+        try:
+            graphlib.TopologicalSorter(graph).prepare()
+        except graphlib.CycleError as error:
+            self.fail(" imports ".join("::".join(("crate", *module)) for module in reversed(error.args[1])))
 
     def test_habits_that_make_code_hard_to_read_only_decrease(self):
         text = "\n".join("\n".join(source.code) + "\n" for source in sources())

@@ -10,12 +10,13 @@ mod generations;
 
 use pitr_env::{Clock, back_off};
 use pitr_format::catalog::{self, CATALOG_DIR, CURRENT, Catalog, CatalogError};
-use pitr_storage::{Storage, StorageError, StorageErrorKind};
+use pitr_storage::{Storage, StorageErrorKind};
 
+pub(crate) use self::generations::contended;
 use self::generations::{Generations, newest};
 use crate::damage::Damage;
+use crate::error::ArchiveError;
 use crate::fetch::{ATTEMPTS, get};
-use crate::open::ArchiveError;
 
 /// Attempts of a read or a change that other writers get in the way of.
 const CONTENDED_ATTEMPTS: u32 = 16;
@@ -139,15 +140,5 @@ async fn read_copy(
         // An older generation in a known form must not stand in for it.
         Err(error @ CatalogError::Newer) => Err(Damage::new(path, error).into()),
         decoded => Ok(Some(decoded.map_err(|error| Damage::new(path, error)))),
-    }
-}
-
-pub(crate) fn contended(storage: &dyn Storage, action: &'static str) -> StorageError {
-    StorageError {
-        kind: StorageErrorKind::Transient,
-        action,
-        path: CATALOG_DIR.to_owned(),
-        uri: storage.uri(),
-        detail: "other processes keep changing the catalog".to_owned(),
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! Called by restore, verify and the service.
 
+pub(crate) mod decrypt;
+
 use bytes::Bytes;
 use pitr_env::{Clock, back_off};
 use pitr_format::Class;
@@ -9,33 +11,13 @@ use pitr_format::slice::verify_slice;
 use pitr_proto::backup::DataFileInfo;
 use pitr_storage::{Storage, StorageError};
 
+use self::decrypt::decrypt_slices;
 use crate::damage::Damage;
-use crate::encryption::decrypt_slices;
-use crate::plan::{Read, Slice};
+pub use crate::error::FetchError;
+use crate::slices::{Read, Slice};
 
 /// Attempts of a read for which the caller has no limit of its own.
 pub const ATTEMPTS: u32 = 5;
-
-/// Why bytes could not be read.
-#[derive(Debug, thiserror::Error)]
-pub enum FetchError {
-    /// The archive is damaged.
-    #[error(transparent)]
-    Damage(#[from] Damage),
-    /// The storage failed, repeatedly if a repetition could help.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-}
-
-impl FetchError {
-    /// What to do about it.
-    pub fn class(&self) -> Class {
-        match self {
-            FetchError::Damage(e) => e.class(),
-            FetchError::Storage(e) => e.class(),
-        }
-    }
-}
 
 /// Reads a small object whole, up to `attempts` times.
 pub async fn get(

@@ -1,28 +1,35 @@
 //! Reads an archive: opens, lists, plans, fetches, verifies and truncates it.
 //!
+//! The modules are layers: each imports only from those before it in this table. The files of a module do not import each other in a
+//! cycle either.
+//!
 //! | module | what it does |
 //! |---|---|
-//! | [`open`] | what an archive says about itself, and its metas, one after the other |
-//! | [`catalog`] | the record of everything besides the log that decides what can be restored |
-//! | [`plan`] | metas and window → range requests; printable |
-//! | [`meta_index`] | copies of many metas in one object, so that all of them take few requests |
-//! | [`merge`], [`scratch`] | external sort within a memory bound, and the directory that it uses |
-//! | [`fetch`] | bytes of a request, proved slice by slice |
-//! | [`encryption`] | the key ring, and the keys for what is read and written |
-//! | [`stored`] | whole objects, checked against their digests without a key |
-//! | [`records`] | the records of some slices, whatever kind of object has them |
-//! | [`sorted`] | the log once more, ordered by key: made in the background, used by plans |
-//! | [`compacted`] | parts of the log that another tool sorted into tables, and then removed |
-//! | [`table_file`] | reads blocks of a RocksDB table, without RocksDB |
-//! | [`verify`] | checks an archive without restoring it |
-//! | [`coverage`] | whether the log is complete: what its metas cover of the task's keys and time |
-//! | [`seals`] | compares the counters of stores that write the log themselves with their metas, and records these |
-//! | [`strays`] | objects that suggest a loss where nothing proves one |
-//! | [`truncation`] | removes what no restore needs any more |
-//! | [`inspect`] | lists, sums up, shows and searches |
-//! | [`migrations`] | what other tools did to an archive, and what they brought into the cluster past its log |
 //! | [`damage`] | what is wrong with an object |
+//! | `error` | the errors that most modules share |
 //! | [`env`] | clock, threads, randomness and memory of the embedder |
+//! | [`scratch`] | a temporary directory |
+//! | [`merge`] | external sort within a memory bound |
+//! | `slices` | slices of log objects, and the range requests that read them |
+//! | [`fetch`] | bytes of a request, proved slice by slice |
+//! | [`stored`] | whole objects, checked against their digests without a key |
+//! | [`table_file`] | reads blocks of a RocksDB table, without RocksDB |
+//! | [`catalog`] | the record of everything besides the log that decides what can be restored |
+//! | [`encryption`] | the key ring, and the keys for what is read and written |
+//! | [`migrations`] | what other tools did to an archive, and what they brought into the cluster past its log |
+//! | [`compacted`] | parts of the log that another tool sorted into tables, and then removed |
+//! | [`open`] | what an archive says about itself, and its metas, one after the other |
+//! | [`plaintext`] | finds slices that are not encrypted |
+//! | [`strays`] | objects that suggest a loss where nothing proves one |
+//! | [`meta_index`] | copies of many metas in one object, so that all of them take few requests |
+//! | [`seals`] | compares the counters of stores that write the log themselves with their metas, and records these |
+//! | [`truncation`] | removes what no restore needs any more |
+//! | [`sorted`] | the log once more, ordered by key: made in the background, used by plans |
+//! | [`records`] | the records of some slices, whatever kind of object has them |
+//! | [`coverage`] | whether the log is complete: what its metas cover of the task's keys and time |
+//! | [`plan`] | metas and window → range requests; printable |
+//! | [`verify`] | checks an archive without restoring it |
+//! | [`inspect`] | lists, sums up, shows and searches |
 //!
 //! Everything that reads an archive begins here: a restore, the verbs that list and search, the import service. The
 //! library reads no environment, prints nothing and owns no runtime.
@@ -35,6 +42,7 @@ pub mod coverage;
 pub mod damage;
 pub mod encryption;
 pub mod env;
+mod error;
 pub mod fetch;
 pub mod inspect;
 pub mod merge;
@@ -46,6 +54,7 @@ pub mod plan;
 pub mod records;
 pub mod scratch;
 pub mod seals;
+mod slices;
 pub mod sorted;
 pub mod stored;
 pub mod strays;

@@ -8,9 +8,9 @@ use pitr_format::Ts;
 use pitr_format::object_name::{FLAG_EMPTY, MetaName};
 use pitr_storage::{SharedStorage, StorageError};
 
-use crate::meta_index::names::flushed_since;
+use crate::open::names::flushed_since;
 use crate::open::{MetaObject, read_bytes};
-use crate::plan::Slice;
+use crate::slices::Slice;
 
 const CONCURRENT_READS: usize = 4;
 

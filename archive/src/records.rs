@@ -13,11 +13,9 @@ use crate::compacted::{Table, is_table};
 use crate::damage::Damage;
 use crate::env::Env;
 use crate::fetch::{ATTEMPTS, FetchError, fetch, open_slice};
-use crate::plan::{Read, Slice};
+pub use crate::slices::MAX_SLICE_BYTES;
+use crate::slices::{Read, Slice};
 use crate::sorted::recover::{is_sorted, recover};
-
-/// Largest slice that is accepted, stored or in plaintext.
-pub const MAX_SLICE_BYTES: u64 = 1 << 30;
 
 /// Why records could not be read.
 #[derive(Debug, thiserror::Error)]

@@ -12,7 +12,7 @@ use pitr_storage::Storage;
 use crate::damage::Damage;
 use crate::env::Env;
 use crate::fetch::{ATTEMPTS, FetchError, fetch};
-use crate::plan::{Read, Slice};
+use crate::slices::{Read, Slice};
 
 /// Bytes of one request.
 pub const PIECE: u64 = 4 << 20;

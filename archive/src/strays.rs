@@ -6,8 +6,8 @@ use pitr_format::Ts;
 use pitr_format::object_name::{Generation, LOG_SUFFIX, MetaName, ROOT_DIR, log_folder};
 use pitr_storage::StorageError;
 
-use crate::meta_index::names::flushed_since;
 use crate::open::Archive;
+use crate::open::names::flushed_since;
 
 /// A store flushes once or twice beyond a checkpoint that advances.
 const FLUSHES_AHEAD: usize = 4;

@@ -13,7 +13,7 @@ use pitr_storage::Storage;
 
 use crate::damage::Damage;
 use crate::fetch::{FetchError, fetch};
-use crate::plan::Read;
+use crate::slices::Read;
 
 /// Last bytes of a table that are read at once. The index of most tables is shorter.
 const TAIL: u64 = 256 << 10;

@@ -19,7 +19,7 @@ use crate::fetch::{FetchError, fetch, open_slice};
 use crate::meta_index::compare::Copies;
 use crate::open::{Archive, MetaWalk};
 use crate::plaintext;
-use crate::plan::{Read, ReadLimits, Slice, coalesce};
+use crate::slices::{Read, ReadLimits, Slice, coalesce};
 use crate::sorted::parts;
 
 /// Bounds of a check.

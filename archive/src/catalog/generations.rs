@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use pitr_env::{Clock, within};
-use pitr_format::catalog::{GENERATIONS_DIR, generation_of, path};
-use pitr_storage::{Storage, StorageError};
+use pitr_format::catalog::{CATALOG_DIR, GENERATIONS_DIR, generation_of, path};
+use pitr_storage::{Storage, StorageError, StorageErrorKind};
 
 /// Generations that stay. A slow writer could otherwise create one again that was removed, and take that for a commit.
 const RETAINED: u64 = 4;
@@ -71,7 +71,7 @@ impl<'a> Generations<'a> {
         let locked = within(clock, LOCK_TIMEOUT, self.shared.writer.lock()).await;
         locked.ok_or_else(|| StorageError {
             detail: "an earlier update of the catalog is still waiting for the storage".to_owned(),
-            ..super::contended(self.storage, "write")
+            ..contended(self.storage, "write")
         })
     }
 
@@ -178,4 +178,14 @@ pub(super) fn newest(paths: &[String]) -> Option<u64> {
 /// Whether the [`WINDOW`] generations up to `last` are all listed.
 fn has_window(listed: &[String], last: u64) -> bool {
     last >= WINDOW && (0..WINDOW).all(|back| listed.binary_search(&path(last - back)).is_ok())
+}
+
+pub(crate) fn contended(storage: &dyn Storage, action: &'static str) -> StorageError {
+    StorageError {
+        kind: StorageErrorKind::Transient,
+        action,
+        path: CATALOG_DIR.to_owned(),
+        uri: storage.uri(),
+        detail: "other processes keep changing the catalog".to_owned(),
+    }
 }

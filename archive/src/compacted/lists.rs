@@ -19,7 +19,7 @@ use prost::Message;
 
 use crate::damage::Damage;
 use crate::fetch::{ATTEMPTS, get};
-use crate::plan::Slice;
+use crate::slices::Slice;
 
 const LIST_SUFFIX: &str = ".cmeta";
 /// Lists that are read at once. TiKV ends one at 4 MiB.

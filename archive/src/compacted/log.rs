@@ -9,7 +9,7 @@ use super::lists::{self, FoundTable, Sources};
 use crate::damage::Damage;
 use crate::fetch::FetchError;
 use crate::migrations::Migrations;
-use crate::plan::Slice;
+use crate::slices::Slice;
 
 /// What only tables may have of a log.
 #[derive(Default)]

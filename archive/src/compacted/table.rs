@@ -10,7 +10,7 @@ use pitr_storage::Storage;
 
 use crate::damage::Damage;
 use crate::fetch::FetchError;
-use crate::plan::Slice;
+use crate::slices::Slice;
 pub use crate::table_file::Part;
 use crate::table_file::TableFile;
 

@@ -4,11 +4,12 @@ use pitr_format::Ts;
 use pitr_format::catalog::MovedOut;
 use pitr_storage::{ObjectVersion, StorageError};
 
+use super::bounds::{begin_of, ranges_of};
 use super::chains::Chains;
 use super::map::CoverageMap;
 use super::outline::{Logs, Outline};
+use super::scope::ProofScope;
 use super::seal_check::SealCheck;
-use super::{ProofScope, begin_of, ranges_of};
 use crate::compacted::CompactedLog;
 use crate::open::Archive;
 

@@ -11,12 +11,14 @@
 //! transactions that were open during a loss. `meta_proof` is the part of it that
 //! needs metas alone, for plans that did not list all of them. `scope` ties a proof to the plan of a restore.
 
+mod bounds;
 mod chains;
 mod late_commits;
 mod map;
 mod meta_proof;
 mod outline;
 mod past_log;
+mod proof;
 mod scope;
 mod seal_check;
 mod uncaptured;
@@ -25,12 +27,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::TryStreamExt;
-use pitr_env::Clock;
-use pitr_format::ingested::{INGESTED_DIR, Ingested};
 use pitr_format::object_name::MetaName;
 use pitr_format::{EncodedRange, Ts, ts};
-use pitr_storage::Storage;
 
+use self::bounds::begin_of;
+pub use self::bounds::ranges_of;
 use self::chains::Chains;
 pub use self::chains::MissingMetas;
 use self::late_commits::LateCommits;
@@ -38,15 +39,14 @@ use self::map::CoverageMap;
 pub use self::map::Stretch;
 pub(crate) use self::meta_proof::MetaProof;
 use self::outline::{KeptOutlines, Logs, MAX_KEPT, Outline};
-pub use self::past_log::PastLog;
+pub use self::past_log::{PastLog, ingested};
+pub use self::proof::{Completeness, Coverage, Proof};
 pub use self::scope::ProofScope;
 use self::seal_check::SealCheck;
-use crate::catalog;
 use crate::compacted::CompactedLog;
 use crate::damage::Damage;
-use crate::fetch::{ATTEMPTS, get};
 use crate::meta_index::reader::{FoundMeta, Metas};
-use crate::open::{Archive, ArchiveError, ArchiveInfo, StandingClaim};
+use crate::open::{Archive, ArchiveError, StandingClaim};
 
 /// Metas that are read at a time, if there is memory for them: the storage's latency counts, not its speed.
 const AT_A_TIME: usize = 256;
@@ -54,75 +54,6 @@ const AT_A_TIME: usize = 256;
 const MISSING: &str = "the object is missing, or cut short";
 const MIXED: &str = "its writer had been replaced when it was written: two clusters wrote into this archive, and \
                      their data is mixed";
-
-/// Whether an archive holds everything.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Completeness {
-    /// Its metas prove it.
-    Proven,
-    /// A part was written by somebody whose metas prove nothing. Nothing is known to be missing.
-    Unknown,
-    /// Something is missing.
-    Gaps,
-}
-
-/// What the metas of an archive cover.
-#[derive(Clone, Debug)]
-pub struct Coverage {
-    /// Begin of the log, or where it was truncated; `None` if no object says it.
-    pub start: Option<Ts>,
-    /// Up to where it was looked.
-    pub until: Ts,
-    /// Metas that were looked at.
-    pub metas: u64,
-    /// Keys and times of which records may be missing, earliest first.
-    pub holes: Vec<Stretch>,
-    /// Keys and times that only writers without a proof have covered.
-    pub unproven: Vec<Stretch>,
-    /// Metas that are gone, as far as others name them.
-    pub missing: Vec<MissingMetas>,
-    /// Metas and notes that cannot be read, and log objects that are gone.
-    pub damage: Vec<Damage>,
-    /// For each of them, when the records were committed that it holds: after the first and up to the second moment.
-    pub damage_times: Vec<(Ts, Ts)>,
-    /// What restores put into the cluster past the log; holes too.
-    pub ingested: Vec<Ingested>,
-}
-
-impl Coverage {
-    /// The verdict.
-    pub fn completeness(&self) -> Completeness {
-        if !self.holes.is_empty() || !self.damage.is_empty() || self.start.is_none() {
-            return Completeness::Gaps;
-        }
-        match self.unproven.is_empty() {
-            true => Completeness::Proven,
-            false => Completeness::Unknown,
-        }
-    }
-
-    /// Up to here nothing is missing.
-    pub fn complete_until(&self) -> Ts {
-        let first = self.holes.first().map(|hole| hole.from);
-        first.unwrap_or(self.until)
-    }
-}
-
-/// The result of [`examine`].
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Proof {
-    /// Whether the archive has everything that its writers wrote.
-    pub objects: Coverage,
-    /// Keys and times whose changes the writers may not have received ([`pitr_format::r_keys`]).
-    pub uncaptured: Vec<Stretch>,
-}
-
-/// The ranges that a log covers, encoded, if the archive says it: one that `br log start` began does not.
-pub fn ranges_of(info: &ArchiveInfo) -> Option<Vec<EncodedRange>> {
-    let probe = info.start_probe.as_ref()?;
-    Some(EncodedRange::of_user_keys(&probe.ranges))
-}
 
 /// Looks whether everything up to `until` is there. `kept` is a file in which the outlines of metas are
 /// kept from one call to the next.
@@ -400,37 +331,6 @@ async fn look(
     }))
 }
 
-/// What our own restores put into the cluster past its log, in the order of time; [`PastLog`] has those of BR too.
-pub async fn ingested(
-    storage: &dyn Storage,
-    clock: &dyn Clock,
-) -> Result<Vec<Ingested>, ArchiveError> {
-    let recorded = catalog::read(storage, clock).await?.catalog;
-    ingested_with(storage, clock, &recorded.gaps).await
-}
-
-/// The notes of the catalog, and those that older versions have added or ended beside it.
-async fn ingested_with(
-    storage: &dyn Storage,
-    clock: &dyn Clock,
-    recorded: &[Ingested],
-) -> Result<Vec<Ingested>, ArchiveError> {
-    let mut notes = recorded.to_vec();
-    for object in storage.list(INGESTED_DIR).await? {
-        let known = notes.iter_mut().find(|note| note.path() == object.path);
-        if known.as_ref().is_some_and(|note| note.end.is_some()) {
-            continue;
-        }
-        let bytes = get(storage, clock, &object.path, ATTEMPTS).await?;
-        match (known, Ingested::decode(&bytes)) {
-            (Some(known), stored) => known.end = stored.ok().and_then(|note| note.end),
-            (None, stored) => notes.push(stored.map_err(|error| Damage::new(&object.path, error))?),
-        }
-    }
-    notes.sort_by_key(|note| note.begin);
-    Ok(notes)
-}
-
 /// Whether the meta holds nothing after `start`, by its name.
 fn is_below(path: &str, start: Ts) -> bool {
     let newest = newest_record(path);
@@ -450,13 +350,6 @@ fn times_of(path: &str) -> (Ts, Ts) {
         Some(name) => (name.min_ts.prev(), name.max_ts.max(name.flush_ts)),
         None => (Ts::ZERO, Ts::MAX),
     }
-}
-
-/// Begin of the log, or the end of what was truncated.
-fn begin_of(info: &ArchiveInfo) -> Option<Ts> {
-    let probe = info.start_probe.as_ref().map(|probe| probe.start_ts);
-    let meta = info.backup_meta.as_ref().map(|meta| meta.start_ts);
-    Some(meta.or(probe)?.max(info.truncate_safepoint))
 }
 
 async fn load(archive: &Archive, file: Option<&Path>) -> KeptOutlines {

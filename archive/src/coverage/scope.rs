@@ -5,9 +5,11 @@ use std::collections::HashSet;
 use pitr_format::Ts;
 use pitr_storage::ObjectInfo;
 
+use super::bounds::begin_of;
 use super::outline::{Logs, checksum};
+use super::past_log::PastLog;
+use super::proof::{Coverage, Proof};
 use super::uncaptured::Uncaptured;
-use super::{Coverage, PastLog, Proof, begin_of};
 use crate::open::{Archive, ArchiveError};
 
 /// What has to be there for one restore. [`plan_with_scope`](crate::plan::plan_with_scope) returns it.

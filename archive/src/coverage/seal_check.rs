@@ -12,7 +12,7 @@ use super::outline::Outline;
 use crate::compacted::CompactedLog;
 use crate::damage::Damage;
 use crate::open::Archive;
-use crate::seals::{name_hash, parts};
+use crate::seals::parts::{self, name_hash};
 
 /// Takes the metas in the order of their flushes.
 pub(super) struct SealCheck {

@@ -5,7 +5,8 @@
 use pitr_format::chain::{ChainLink, CoveredRange};
 use pitr_format::{EncodedRange, Ts, r_keys};
 
-use super::{Stretch, begin_of, ranges_of};
+use super::bounds::{begin_of, ranges_of};
+use super::map::Stretch;
 use crate::open::ArchiveInfo;
 
 /// The period from the first to the last of these claims.

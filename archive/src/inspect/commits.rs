@@ -8,11 +8,14 @@ use pitr_format::key::split_versioned;
 use pitr_format::{Cf, Ts};
 use pitr_storage::SharedStorage;
 
-use super::{InspectError, Span, read_name, slices, walk};
+use super::findings::{InspectError, walk};
+use super::objects::read_name;
+use super::slices;
+use super::span::Span;
 use crate::compacted::CompactedLog;
 use crate::env::Env;
 use crate::open::meta_paths;
-use crate::plan::Slice;
+use crate::slices::Slice;
 
 /// Slices that are read at a time.
 const PARALLEL_READS: usize = 8;

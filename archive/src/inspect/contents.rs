@@ -9,11 +9,14 @@ use pitr_format::start_probe::StartProbe;
 use pitr_format::{Ts, backup_meta, checkpoint_ts, start_probe, truncate_safepoint};
 use pitr_storage::{ObjectInfo, SharedStorage, StorageErrorKind};
 
-use super::{Findings, InspectError, Kind, Record, read_name, slices, walk};
+use super::findings::{Findings, InspectError, walk};
+use super::objects::{Kind, read_name};
+use super::record::Record;
+use super::slices;
 use crate::damage::Damage;
 use crate::env::Env;
 use crate::open::{ArchiveError, MetaContent, meta_paths, read_one};
-use crate::plan::Slice;
+use crate::slices::Slice;
 
 /// Largest object at the root of an archive that is read.
 const MAX_ROOT_OBJECT: u64 = 1 << 20;

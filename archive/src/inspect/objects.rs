@@ -12,7 +12,7 @@ use pitr_format::object_name::{
 };
 use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
 
-use super::Span;
+use super::span::Span;
 
 /// Beginning of the names of the temporary objects of `speed-test`.
 pub const SPEED_TEST_PREFIX: &str = "tikv-pitr/speed-test-";

@@ -7,7 +7,7 @@ use pitr_format::write_cf::WriteView;
 use pitr_format::{Cf, Ts};
 use pitr_proto::backup::FileType;
 
-use crate::plan::Slice;
+use crate::slices::Slice;
 
 /// What is done to the key of a column family. A *user* key is deleted by the put of a write record
 /// of the kind `delete`.

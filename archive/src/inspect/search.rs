@@ -7,11 +7,15 @@ use pitr_format::key::{TS_LEN, decode_prefix, split_versioned};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_storage::SharedStorage;
 
-use super::{Findings, InspectError, Record, Span, read_name, slices, walk};
+use super::findings::{Findings, InspectError, walk};
+use super::objects::read_name;
+use super::record::Record;
+use super::slices;
+use super::span::Span;
 use crate::compacted::{CompactedLog, is_table};
 use crate::env::Env;
 use crate::open::meta_paths;
-use crate::plan::Slice;
+use crate::slices::Slice;
 
 /// What is looked for.
 #[derive(Clone, Debug)]

@@ -7,13 +7,13 @@ use pitr_format::EncodedRange;
 use pitr_format::record::RecordIter;
 use pitr_storage::{SharedStorage, StorageError};
 
-use super::InspectError;
+use super::findings::InspectError;
 use crate::compacted::is_table;
 use crate::damage::Damage;
 use crate::env::Env;
 use crate::fetch::FetchError;
-use crate::plan::{Read, Slice};
-use crate::records::{self, MAX_SLICE_BYTES, ReadError};
+use crate::records::{self, ReadError};
+use crate::slices::{MAX_SLICE_BYTES, Read, Slice};
 
 /// What a table has of some keys, in the form of a slice, or what is wrong with it.
 pub(super) async fn open_table(

@@ -8,11 +8,13 @@ use pitr_format::{Cf, Ts};
 use pitr_proto::backup::DataFileInfo;
 use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
 
-use super::{Kind, Span, read_name, walk};
+use super::findings::walk;
+use super::objects::{Kind, read_name};
+use super::span::Span;
 use crate::damage::Damage;
 use crate::env::Env;
 use crate::open::MetaContent;
-use crate::plan::Slice;
+use crate::slices::Slice;
 
 /// Objects of one kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

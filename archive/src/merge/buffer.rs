@@ -1,7 +1,7 @@
 //! Entries in memory, in chunks, so that their size is known exactly and nothing is moved when
 //! more arrive. Used by the sorter before a spill and as the only run of a small restore.
 
-use super::{EntryRef, Repetitions, Tag};
+use super::entry::{EntryRef, Repetitions, Tag};
 
 const CHUNK: usize = 1 << 20;
 /// Entries that are fetched into the processor's cache at a time.

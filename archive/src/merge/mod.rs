@@ -10,118 +10,22 @@
 //! Called by the restore driver: one sorter per column family.
 
 mod buffer;
+mod entry;
+mod error;
 mod run;
 mod stream;
 
 use std::path::{Path, PathBuf};
 
 use pitr_budget::Reservation;
-use pitr_format::digest::{RecordDigest, RecordHash};
-use pitr_format::{Cf, Class};
+use pitr_format::digest::RecordDigest;
 
 use buffer::Buffer;
+use entry::Repetitions;
+pub use entry::{Duplicates, EntryRef, Tag};
+pub use error::SortError;
 use run::{Run, RunWriter};
 pub use stream::{MergeStream, Position};
-
-/// What an entry is. Of one key, references come before values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Tag {
-    /// A write record needs the value of this key; the entry's own value is empty.
-    Reference,
-    /// The key's value.
-    Value,
-}
-
-impl Tag {
-    const fn to_byte(self) -> u8 {
-        match self {
-            Tag::Reference => 0,
-            Tag::Value => 1,
-        }
-    }
-
-    const fn from_byte(byte: u8) -> Option<Self> {
-        match byte {
-            0 => Some(Tag::Reference),
-            1 => Some(Tag::Value),
-            _ => None,
-        }
-    }
-}
-
-/// One entry, where its run keeps it. Fields are in the order of comparison.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EntryRef<'a> {
-    /// Versioned key.
-    pub key: &'a [u8],
-    /// What it is.
-    pub tag: Tag,
-    /// Value of the column family.
-    pub value: &'a [u8],
-}
-
-impl EntryRef<'_> {
-    /// For digests over all entries of one sorter, which knows no column families.
-    pub(crate) fn hash(&self) -> RecordHash {
-        RecordHash::of(Cf::Default, self.key, self.value)
-    }
-}
-
-/// How many equal entries were left out.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Duplicates {
-    /// Of [`Tag::Reference`].
-    pub references: u64,
-    /// Of [`Tag::Value`].
-    pub values: u64,
-}
-
-/// Entries that were left out because others are equal.
-#[derive(Clone, Copy, Debug, Default)]
-struct Repetitions {
-    counts: Duplicates,
-    digest: RecordDigest,
-}
-
-impl Repetitions {
-    fn count(&mut self, entry: EntryRef<'_>) {
-        match entry.tag {
-            Tag::Reference => self.counts.references += 1,
-            Tag::Value => self.counts.values += 1,
-        }
-        self.digest.add_hash(entry.hash());
-    }
-
-    fn add(&mut self, other: Repetitions) {
-        self.counts.references += other.counts.references;
-        self.counts.values += other.counts.values;
-        self.digest.merge(&other.digest);
-    }
-}
-
-/// Why sorting failed.
-#[derive(Debug, thiserror::Error)]
-pub enum SortError {
-    /// The temporary directory.
-    #[error(
-        "sort run {path}: {action}: {source}; check space and permissions of the temporary directory"
-    )]
-    Run {
-        /// The run file.
-        path: PathBuf,
-        /// What was tried.
-        action: &'static str,
-        /// The system's answer.
-        source: std::io::Error,
-    },
-}
-
-impl SortError {
-    /// The local disk failed; repeating does not help.
-    pub fn class(&self) -> Class {
-        Class::Permanent
-    }
-}
 
 /// What a sorter needs in order to work on when others hold all other memory: a chunk, and the list
 /// of its entries.

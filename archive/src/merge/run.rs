@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use pitr_budget::Reservation;
 use pitr_budget::spill::{SequentialFile, SequentialReader, SequentialWriter};
 
-use super::{Buffer, EntryRef, SortError, Tag};
+use super::buffer::Buffer;
+use super::entry::{EntryRef, Tag};
+use super::error::SortError;
 
 const HEADER: usize = 9;
 const IO_BUFFER: usize = 64 << 10;

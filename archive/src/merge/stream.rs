@@ -5,8 +5,9 @@
 
 use pitr_format::digest::RecordDigest;
 
+use super::entry::{Duplicates, EntryRef, Repetitions};
+use super::error::SortError;
 use super::run::{Run, RunReader};
-use super::{Duplicates, EntryRef, Repetitions, SortError};
 
 /// Where a [`MergeStream`] stands: the next entry of each run.
 #[derive(Clone, Debug, PartialEq, Eq)]

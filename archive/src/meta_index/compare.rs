@@ -3,32 +3,10 @@
 use pitr_format::meta_index::{IndexedMeta, PartReader};
 use pitr_storage::{SharedStorage, StorageError};
 
-use super::{choose, list};
+use super::parts::{choose, list};
 use crate::env::Env;
 use crate::fetch::{ATTEMPTS, get};
-use crate::open::ArchiveInfo;
-
-/// A meta as it was read from its own object.
-pub(crate) struct Original {
-    /// Size and checksum of its bytes.
-    size: u64,
-    sum: u64,
-}
-
-impl Original {
-    pub fn of(bytes: &[u8]) -> Self {
-        Original {
-            size: bytes.len() as u64,
-            sum: checksum(bytes),
-        }
-    }
-}
-
-fn checksum(bytes: &[u8]) -> u64 {
-    let mut digest = crc64fast::Digest::new();
-    digest.write(bytes);
-    digest.sum64()
-}
+use crate::open::{ArchiveInfo, Original};
 
 /// The copies that were not compared yet.
 pub(crate) struct Copies {
@@ -69,7 +47,7 @@ impl Copies {
                 Some(copy) if *copy.path < *path => {}
                 Some(copy) if copy.path == path => {
                     let content = copy.content.as_deref();
-                    let sum = content.map(checksum);
+                    let sum = content.map(|bytes| Original::of(bytes).sum);
                     // One that was truncated or is larger than a copy may be is read from its own object.
                     let is_used = copy.size == original.size && sum.is_some();
                     let object = self.open.as_ref().map_or("", |(object, _)| object);

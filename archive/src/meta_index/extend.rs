@@ -13,11 +13,11 @@ use pitr_format::meta_index::{
 use pitr_format::object_name::META_DIR;
 use pitr_storage::{ObjectVersion, SharedStorage, StorageError, StorageErrorKind};
 
-use super::names::Names;
-use super::{Chosen, MAX_PART, Part, choose, list};
+use super::parts::{Chosen, MAX_PART, Part, choose, list};
 use crate::damage::Damage;
 use crate::env::Env;
 use crate::fetch::{ATTEMPTS, get};
+use crate::open::names::Names;
 use crate::open::{ArchiveError, ArchiveInfo, MetaObject};
 
 /// Fewer new metas are not worth a request.

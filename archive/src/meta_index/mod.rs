@@ -21,100 +21,16 @@
 //! After migrations that took records out of the log, the index is not used at all. Metas that `log start --take-over` moved out are
 //! known by the copies that it leaves.
 //!
-//! **Levels.** New metas are copied a few at a time. Four objects of a size are merged into one of the next, up to [`MAX_PART`]; they are
+//! **Levels.** New metas are copied a few at a time. Four objects of a size are merged into one of the next, up to [`parts::MAX_PART`]; they are
 //! removed after it is durable. Two writers may be at work at once: objects may overlap, and each has all metas of its time.
 
 pub(crate) mod compare;
 mod extend;
-pub(crate) mod names;
+mod parts;
 pub(crate) mod reader;
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
-
-use pitr_format::Ts;
-use pitr_format::meta_index::IndexPartName;
-use pitr_format::object_name::META_INDEX_DIR;
-use pitr_storage::{SharedStorage, StorageError};
-
 pub use extend::{Extension, extend};
-
-/// Largest object that is written, about: a reader has one in memory.
-const MAX_PART: u64 = 16 << 20;
-
-/// An object of the index.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Part {
-    name: IndexPartName,
-    size: u64,
-}
-
-/// A part, without what another one before it has too.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Chosen {
-    part: Part,
-    from: Ts,
-}
-
-async fn list(storage: &SharedStorage) -> Result<Vec<Part>, StorageError> {
-    let listed = match storage.list(META_INDEX_DIR).await {
-        Err(error) if error.is_not_found() => Vec::new(),
-        listed => listed?,
-    };
-    let parts = listed.into_iter().filter_map(|object| {
-        let (name, size) = (IndexPartName::parse(&object.path)?, object.size);
-        Some(Part { name, size })
-    });
-    Ok(parts.collect())
-}
-
-/// Few parts that together have what all of them have, in the order of time.
-fn choose(parts: &[Part]) -> Vec<Chosen> {
-    let (mut chosen, mut from) = (Vec::new(), Ts::ZERO);
-    loop {
-        let here = parts
-            .iter()
-            .filter(|part| part.name.from <= from && from < part.name.to);
-        let longest =
-            here.max_by_key(|part| (part.name.to, Reverse(part.name.from), part.name.metas));
-        match longest {
-            Some(part) => {
-                chosen.push(Chosen {
-                    part: part.clone(),
-                    from,
-                });
-                from = part.name.to;
-            }
-            None => {
-                let behind = parts.iter().map(|part| part.name.from);
-                match behind.filter(|begin| *begin > from).min() {
-                    Some(next) => from = next,
-                    None => return chosen,
-                }
-            }
-        }
-    }
-}
-
-/// Removes the parts that a truncation up to `until` makes useless.
-pub(crate) async fn truncate(storage: &SharedStorage, until: Ts) -> Result<(), StorageError> {
-    remove(storage, |part| part.to <= until.next()).await
-}
-
-/// Removes the parts that have metas of `since` or later, before somebody takes such metas out of the archive.
-pub async fn forget(storage: &SharedStorage, since: Ts) -> Result<(), StorageError> {
-    remove(storage, |part| part.to > since).await
-}
-
-async fn remove(
-    storage: &SharedStorage,
-    is_useless: impl Fn(&IndexPartName) -> bool,
-) -> Result<(), StorageError> {
-    for part in list(storage).await? {
-        if is_useless(&part.name) {
-            storage.delete(&part.name.write()).await?;
-        }
-    }
-    Ok(())
-}
+pub use parts::forget;
+pub(crate) use parts::truncate;

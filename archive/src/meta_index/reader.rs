@@ -11,10 +11,10 @@ use pitr_format::object_name::{Generation, META_DIR, META_SUFFIX, MOVED_OUT_DIR,
 use pitr_format::{Ts, meta};
 use pitr_storage::{ObjectInfo, ObjectVersion, StorageError};
 
-use super::names::{Names, undated_metas};
-use super::{Chosen, choose, list};
+use super::parts::{Chosen, Part, choose, list};
 use crate::fetch::{ATTEMPTS, get};
 use crate::open::Archive;
+use crate::open::names::{Names, undated_metas};
 
 /// Names are listed again from so long before the end of the index.
 const LISTED_MS: u64 = 60 * 60 * 1000;
@@ -369,7 +369,7 @@ impl Metas {
     /// A part that was merged into a larger one since the listing is there as a part of that.
     async fn load_replacement(&self, gone: &Chosen, names: &Range<String>) -> Option<OpenPart> {
         let parts = list(self.archive.storage()).await.ok()?;
-        let replaces = |part: &super::Part| {
+        let replaces = |part: &Part| {
             let name = &part.name;
             *name != gone.part.name && name.from <= gone.from && gone.part.name.to <= name.to
         };

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use pitr_format::claim::{self, Claim};
 use pitr_storage::{Storage, StorageError, StorageErrorKind};
 
-use super::ArchiveError;
 use crate::damage::Damage;
+use crate::error::ArchiveError;
 
 /// So often the newest version may be replaced while it is read.
 const ATTEMPTS: u32 = 8;

@@ -9,9 +9,10 @@ use pitr_format::start_probe::StartProbe;
 use pitr_format::{checkpoint_ts, migration, object_name, start_probe, truncate_safepoint};
 use pitr_storage::{Storage, StorageError};
 
-use super::{ArchiveError, StandingClaim};
+use super::claim::StandingClaim;
 use crate::catalog;
 use crate::damage::Damage;
+use crate::error::ArchiveError;
 use crate::fetch::{ATTEMPTS, get};
 use crate::migrations::Migrations;
 

@@ -11,7 +11,7 @@ use pitr_storage::{Storage, StorageError};
 
 use crate::damage::Damage;
 use crate::fetch::{ATTEMPTS, get};
-use crate::plan::Slice;
+use crate::slices::Slice;
 
 /// One `.meta` object.
 #[derive(Clone, Debug)]

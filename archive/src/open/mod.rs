@@ -8,55 +8,26 @@
 mod claim;
 mod info;
 mod metas;
+pub(crate) mod names;
 mod walk;
 
 use std::sync::Arc;
 
 use pitr_env::Clock;
-use pitr_format::backup_meta::BackupMetaError;
+use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
 use pitr_format::claim::Claim;
-use pitr_format::{Class, Ts};
 use pitr_storage::{SharedStorage, Storage, StorageError};
 
-use crate::damage::Damage;
 use crate::env::Env;
-pub use crate::meta_index::names::{Names as MetaNames, undated_metas};
+pub use crate::error::ArchiveError;
 pub use claim::StandingClaim;
 pub use info::{ArchiveInfo, Recoverable};
 pub use metas::{MetaContent, MetaObject};
 pub(crate) use metas::{read_bytes, read_one};
-pub(crate) use walk::list;
+pub use names::{Names as MetaNames, undated_metas};
 pub use walk::{MetaWalk, meta_paths};
-
-/// Why an archive cannot be opened.
-#[derive(Debug, thiserror::Error)]
-pub enum ArchiveError {
-    /// `backupmeta` belongs to a snapshot backup.
-    #[error("{uri}: {error}; specify the storage of the log backup")]
-    NotALog {
-        /// The archive.
-        uri: String,
-        /// What lies there.
-        error: BackupMetaError,
-    },
-    /// An object that describes the archive cannot be understood.
-    #[error(transparent)]
-    Damage(#[from] Damage),
-    /// The storage failed.
-    #[error(transparent)]
-    Storage(#[from] StorageError),
-}
-
-impl ArchiveError {
-    /// What to do about it.
-    pub fn class(&self) -> Class {
-        match self {
-            ArchiveError::Storage(e) => e.class(),
-            ArchiveError::NotALog { .. } | ArchiveError::Damage(_) => Class::Permanent,
-        }
-    }
-}
+pub(crate) use walk::{Original, list};
 
 /// Up to where an archive was truncated, by us or by BR; zero if it never was.
 pub async fn truncated_to(storage: &dyn Storage, clock: &dyn Clock) -> Result<Ts, ArchiveError> {

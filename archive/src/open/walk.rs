@@ -11,10 +11,26 @@ use pitr_format::object_name::{META_DIR, META_SUFFIX};
 use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
 
 use super::metas::{MetaObject, read_bytes};
-use crate::meta_index::compare::Original;
 
 /// Metas that are read ahead of the one that is looked at.
 const AHEAD: usize = 4;
+
+/// The size and checksum of a meta as it was read from its own object.
+pub(crate) struct Original {
+    pub size: u64,
+    pub sum: u64,
+}
+
+impl Original {
+    pub fn of(bytes: &[u8]) -> Self {
+        let mut digest = crc64fast::Digest::new();
+        digest.write(bytes);
+        Original {
+            size: bytes.len() as u64,
+            sum: digest.sum64(),
+        }
+    }
+}
 
 /// Metas in the order of their names, which is that of the flushes.
 pub struct MetaWalk {

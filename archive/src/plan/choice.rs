@@ -9,11 +9,12 @@ use pitr_format::{Cf, EncodedRange, Ts};
 use pitr_proto::backup::{DataFileInfo, FileType};
 use pitr_storage::{StorageError, StorageErrorKind};
 
-use super::slice_list::{FinishError, PushError, SliceList};
-use super::{Plan, PlanError, ReadLimits, Skipped, Slice, Window};
+use super::error::PlanError;
+use super::model::{Plan, Skipped, Window};
 use crate::merge::SortError;
 use crate::open::Archive;
 use crate::scratch::Scratch;
+use crate::slices::{FinishError, PushError, ReadLimits, Slice, SliceList};
 
 /// Slices of `write` are known to be wanted when they are seen; of `default`, those that begin
 /// before the end of the window are kept until the shift ts is known.

@@ -15,8 +15,9 @@ use pitr_format::Ts;
 use pitr_format::sorted_part::SortedPartName;
 
 use super::choice::{self, Choice};
+use super::error::PlanError;
 use super::meta_reader::MetaReader;
-use super::{Plan, PlanError, Slice, Window};
+use super::model::{Plan, Window};
 use crate::compacted::{self, Sources};
 use crate::coverage::{MetaProof, ProofScope};
 use crate::merge::SortError;
@@ -24,6 +25,7 @@ use crate::meta_index::reader::Metas;
 use crate::migrations::Migrations;
 use crate::open::{Archive, MetaObject};
 use crate::scratch::Scratch;
+use crate::slices::Slice;
 use crate::sorted::parts::Candidates;
 
 /// Metas read at once, if the budget has room for them.

@@ -21,11 +21,11 @@ use pitr_format::seal::{self, Loss, PendingFile, Round, SealedMeta, Seals, UPLOA
 use pitr_proto::backup::DataFileInfo;
 use pitr_storage::{SharedStorage, StorageError};
 
-use self::parts::PartCache;
+use self::parts::{PartCache, name_hash};
 use self::tally::{Flushed, compare};
 use crate::catalog;
 use crate::env::Env;
-use crate::meta_index::names::flushed_since;
+use crate::open::names::flushed_since;
 use crate::open::{ArchiveError, ArchiveInfo, MetaObject, read_bytes};
 
 /// Metas that the catalog holds before they are moved into a part.
@@ -167,11 +167,6 @@ impl Sealer {
 fn needs_seal(path: &str) -> bool {
     let flags = MetaName::parse(path).ok().and_then(|name| name.flags);
     ChainLink::of(path).is_none() && flags.unwrap_or_default() & FLAG_EMPTY == 0
-}
-
-/// What stands for the path of a meta in large sets.
-pub(crate) fn name_hash(path: &str) -> u64 {
-    seal::checksum(path.strip_prefix(META_DIR).unwrap_or(path).as_bytes())
 }
 
 /// The entry of a meta, its store and its log files; `None` if it is damaged.

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashSet};
 
 use pitr_env::Clock;
 use pitr_format::Ts;
-use pitr_format::seal::{SEALS_DIR, SealPart, SealedMeta, Seals};
+use pitr_format::object_name::META_DIR;
+use pitr_format::seal::{self, SEALS_DIR, SealPart, SealedMeta, Seals};
 use pitr_storage::{SharedStorage, StorageError};
 
-use super::name_hash;
 use crate::damage::Damage;
 use crate::fetch::{ATTEMPTS, get};
 use crate::open::ArchiveError;
@@ -111,4 +111,9 @@ pub(super) async fn remove_replaced(storage: &SharedStorage, seals: &Seals, now:
             return tracing::debug!(%error, "cannot delete replaced seals from the archive");
         }
     }
+}
+
+/// What stands for the path of a meta in large sets.
+pub(crate) fn name_hash(path: &str) -> u64 {
+    seal::checksum(path.strip_prefix(META_DIR).unwrap_or(path).as_bytes())
 }

@@ -17,6 +17,7 @@ mod part_file;
 pub mod parts;
 mod records;
 pub mod recover;
+mod request;
 mod segment;
 pub mod write;
 

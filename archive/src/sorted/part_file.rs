@@ -17,12 +17,11 @@ use pitr_format::{Cf, OpKind, RecordBatch};
 use pitr_proto::backup::DataFileInfo;
 
 use super::records::for_each;
-use super::write::SortError;
+use super::request::SortError;
 use crate::merge::{EntryRef, FLOOR, MergeStream, Position, SortOptions, Sorted, Sorter, Tag};
 use crate::open::Archive;
-use crate::plan::{Read, Slice};
-use crate::records::MAX_SLICE_BYTES;
 use crate::scratch::Scratch;
+use crate::slices::{MAX_SLICE_BYTES, Read, Slice};
 
 /// Plaintext of a slice: what a reader of one key has to read, and what is compressed at once.
 const SLICE_BYTES: usize = 1 << 20;

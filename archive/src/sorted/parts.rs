@@ -14,7 +14,7 @@ use pitr_storage::{ObjectInfo, SharedStorage, Storage, StorageError};
 use crate::damage::Damage;
 use crate::fetch::FetchError;
 use crate::open;
-use crate::plan::Slice;
+use crate::slices::Slice;
 use crate::truncation::delete;
 
 /// Indexes read at once.

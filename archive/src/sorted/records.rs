@@ -6,8 +6,7 @@ use pitr_proto::backup::FileType;
 
 use crate::damage::Damage;
 use crate::fetch::open_slice;
-use crate::plan::{Read, Slice};
-use crate::records::MAX_SLICE_BYTES;
+use crate::slices::{MAX_SLICE_BYTES, Read, Slice};
 
 /// Whether it has records that restores read; see [`crate::plan`].
 pub fn is_read(slice: &Slice) -> bool {

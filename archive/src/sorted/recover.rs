@@ -13,7 +13,7 @@ use crate::damage::Damage;
 use crate::env::Env;
 use crate::fetch::{ATTEMPTS, FetchError, fetch};
 use crate::open::{list, read_one};
-use crate::plan::{ReadLimits, Slice, coalesce};
+use crate::slices::{ReadLimits, Slice, coalesce};
 
 /// Whether the object is a sorted part, so that [`recover`] has what is missing of it.
 pub fn is_sorted(object: &str) -> bool {

@@ -11,10 +11,10 @@ use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
 use super::pace::{Pace, Step};
 use super::parts::{Candidates, flush_of, sorted_until};
 use super::records::is_read;
-use super::write::{SortError, SortRequest};
-use crate::meta_index::names::Names;
+use super::request::{SortError, SortRequest};
+use crate::open::names::Names;
 use crate::open::{Archive, list, read_one};
-use crate::plan::Slice;
+use crate::slices::Slice;
 
 /// What the metadata of a slice takes in memory, about.
 const SLICE_MEMORY: u64 = 512;

@@ -17,12 +17,12 @@ use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 use pitr_storage::{SharedStorage, StorageErrorKind};
 
 use self::log::{INTERVAL_MS, TestLog, flushed};
-use super::compare::{Copies, Original};
+use super::compare::Copies;
 use super::extend;
 use super::reader::{FoundMeta, Metas};
 use crate::coverage::{Completeness, prove};
 use crate::env::Env;
-use crate::open::Archive;
+use crate::open::{Archive, Original};
 use crate::plan::{Window, plan_in};
 
 /// More than are listed in any case.

@@ -3,8 +3,24 @@
 use std::iter::Peekable;
 use std::ops::Range;
 
-use super::Slice;
+use pitr_format::Cf;
+use pitr_proto::backup::DataFileInfo;
+
 use crate::damage::Damage;
+
+/// Largest slice that is accepted, stored or in plaintext.
+pub const MAX_SLICE_BYTES: u64 = 1 << 30;
+
+/// A slice that is read.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Slice {
+    /// Object.
+    pub object: String,
+    /// Column family.
+    pub cf: Cf,
+    /// Its metadata.
+    pub info: DataFileInfo,
+}
 
 /// One range request and the slices inside.
 #[derive(Clone, Debug, PartialEq)]
@@ -132,8 +148,6 @@ fn join(
 
 #[cfg(test)]
 mod tests {
-    use pitr_format::Cf;
-    use pitr_proto::backup::DataFileInfo;
     use proptest::prelude::*;
 
     use super::*;

@@ -10,21 +10,52 @@ use pitr_format::{Cf, Ts};
 use pitr_proto::backup::DataFileInfo;
 use prost::Message as _;
 
-use super::reads::{Read, ReadLimits, Requests};
-use super::{Amount, Slice};
+use super::reads::{Read, ReadLimits, Requests, Slice};
 use crate::damage::Damage;
 use crate::merge::{MergeStream, SortError, SortOptions, Sorted, Sorter, Tag};
 use crate::scratch::Scratch;
 
+/// Number and size of slices.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Amount {
+    /// Slices.
+    pub slices: u64,
+    /// Records.
+    pub records: u64,
+    /// Bytes as stored.
+    pub stored_bytes: u64,
+    /// Bytes after decompression.
+    pub plain_bytes: u64,
+}
+
+impl Amount {
+    pub(crate) fn add(&mut self, slice: &DataFileInfo) {
+        self.merge(Amount {
+            slices: 1,
+            records: slice.number_of_entries.max(0) as u64,
+            stored_bytes: slice.range_length,
+            plain_bytes: slice.length,
+        });
+    }
+
+    pub(crate) fn merge(&mut self, other: Amount) {
+        // Numbers from outside: a sum that does not fit is only shown, never relied on.
+        self.slices += other.slices;
+        self.records = self.records.saturating_add(other.records);
+        self.stored_bytes = self.stored_bytes.saturating_add(other.stored_bytes);
+        self.plain_bytes = self.plain_bytes.saturating_add(other.plain_bytes);
+    }
+}
+
 /// Slices as they are chosen, in any order.
-pub(super) struct SliceList {
+pub(crate) struct SliceList {
     sorter: Sorter,
     scratch: Option<Arc<Scratch>>,
     len: usize,
 }
 
 /// Why a slice is not in the list.
-pub(super) enum PushError {
+pub(crate) enum PushError {
     /// There is no room in memory, and no directory.
     Full,
     /// The directory failed.
@@ -116,7 +147,7 @@ impl SliceList {
 }
 
 /// Why there is no list of requests.
-pub(super) enum FinishError {
+pub(crate) enum FinishError {
     /// A slice cannot be where its metadata says.
     Damage(Damage),
     /// The directory failed.
@@ -125,7 +156,7 @@ pub(super) enum FinishError {
 
 /// What the chosen slices are.
 #[derive(Default)]
-pub(super) struct Found {
+pub(crate) struct Found {
     pub write: Amount,
     pub default: Amount,
     /// Values that no write record of the window refers to.
@@ -200,7 +231,7 @@ impl Inner {
 
 impl Reads {
     /// No slice.
-    pub(super) fn none(held: Reservation) -> Reads {
+    pub(crate) fn none(held: Reservation) -> Reads {
         let list = SliceList::new(held, 0, None);
         let sorted = list.sorter.finish_empty();
         Reads(Arc::new(Inner {
