@@ -1,11 +1,10 @@
-//! What clients of TiKV talk to, as libraries: PD, its etcd, and a store on RocksDB. One process can serve all of them.
+//! A read-only cluster as clients of TiKV see it: PD, its etcd, and a store on RocksDB, on one port. `view` serves it.
 //!
-//! The playground makes a whole cluster of it. It is not TiKV: there is no raft, and one lock orders all writes.
+//! The playground builds on these parts, and adds writes, splits, merges and several stores.
 
 pub mod durable;
 pub mod etcd;
 pub mod listen;
 pub mod past_cluster;
 pub mod pd;
-pub mod requests;
 pub mod store;

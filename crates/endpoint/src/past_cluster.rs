@@ -20,9 +20,9 @@ use crate::pd::service::PdService;
 use crate::pd::state::{StateError, StateFile};
 use crate::pd::topology::{Placed, Topology};
 use crate::pd::tso::TimestampOracle;
-use crate::requests::KvRequests;
-use crate::store::service::{Past, TikvService, TimeGuard, TimeSource};
-use crate::store::{IdAllocator, OpenError, RegionIds, STORE_VERSION, Store, StoreOptions};
+use crate::store::region::{RegionIds, first_regions};
+use crate::store::service::{AllServers, Past, PastService};
+use crate::store::{OpenError, PastStore, STORE_VERSION};
 
 const STORE_ID: u64 = 1;
 /// Events that etcd keeps for watchers.
@@ -44,7 +44,7 @@ pub enum PastClusterError {
 
 /// See the module.
 pub struct PastCluster {
-    store: Arc<Store>,
+    store: Arc<PastStore>,
     state: Arc<StateFile>,
     oracle: Arc<TimestampOracle>,
     etcd: Arc<EtcdStore>,
@@ -80,20 +80,9 @@ impl PastCluster {
             peers: vec![region + 1],
         };
         let numbers = (1..).map(|number| first_region + 2 * number);
-        let cuts = bounds.iter().zip(numbers);
-        let options = StoreOptions {
-            store_ids: vec![STORE_ID],
-            first_region: ids(first_region),
-            first_cuts: cuts
-                .map(|(key, region)| (key.clone(), ids(region)))
-                .collect(),
-            ids: Arc::new(NoSplits),
-        };
-        let stores = Store::open(&[&dir.join("store")], options)?;
-        let store = stores.into_iter().next().ok_or(OpenError::Stores {
-            found: 0,
-            wanted: 1,
-        })?;
+        let cuts: Vec<_> = bounds.iter().cloned().zip(numbers.map(ids)).collect();
+        let regions = first_regions(&ids(first_region), &[STORE_ID], &cuts);
+        let store = Arc::new(PastStore::open(&dir.join("store"), STORE_ID, regions)?);
         Ok(PastCluster {
             store,
             state,
@@ -104,7 +93,7 @@ impl PastCluster {
     }
 
     /// Its store.
-    pub fn store(&self) -> &Arc<Store> {
+    pub fn store(&self) -> &Arc<PastStore> {
         &self.store
     }
 
@@ -128,11 +117,9 @@ impl PastCluster {
             Arc::new(topology),
             self.clock.clone(),
             format!("{}://{address}", security.scheme()),
-            false,
+            None,
         );
-        let requests = KvRequests::new().map_err(|e| e.to_string())?;
-        let time = TimeGuard::new(Arc::new(NoClock));
-        let tikv = TikvService::server(self.store.clone(), Arc::new(requests), time, Some(past));
+        let tikv = AllServers::new(Arc::new(PastService::new(self.store.clone(), past)));
         // Go clients call a store down after one failure unless it answers health checks.
         let (_reporter, health) = tonic_health::server::health_reporter();
         let services = routes(pd.clone(), &self.etcd)
@@ -148,30 +135,8 @@ impl PastCluster {
     }
 }
 
-/// Regions keep their shape.
-struct NoSplits;
-
-impl IdAllocator for NoSplits {
-    fn alloc(&self, _: &metapb::Region, _: usize) -> Result<Vec<RegionIds>, String> {
-        Err("the regions of a view cannot be split".to_owned())
-    }
-}
-
-/// Nothing is written, so readers may be ahead of PD.
-struct NoClock;
-
-impl TimeSource for NoClock {
-    fn now(&self) -> Option<Ts> {
-        None
-    }
-
-    fn is_ahead(&self, _: &str) -> bool {
-        false
-    }
-}
-
 struct OneStore {
-    store: Arc<Store>,
+    store: Arc<PastStore>,
     address: String,
 }
 

@@ -16,6 +16,7 @@ use crate::etcd::error::EtcdError;
 use crate::etcd::service::EtcdService;
 use crate::etcd::store::EtcdStore;
 use crate::pd::clock::Clock;
+use crate::pd::gc_calls::GcCalls;
 use crate::pd::service::PdService;
 use crate::pd::state::{StateError, StateFile};
 use crate::pd::topology::Topology;
@@ -164,7 +165,7 @@ impl OwnPd {
             topology,
             self.clock.clone(),
             format!("{}://{}", self.security.scheme(), reachable(self.addr)),
-            self.gc_states,
+            self.gc_states.then_some(&GcCalls),
         );
         serve_grpc(routes(pd, &self.etcd), &self.security, listener)
             .await

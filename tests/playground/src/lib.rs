@@ -11,6 +11,7 @@ pub mod certificates;
 mod cloud_identity;
 mod config;
 mod coordinator;
+pub mod etcd;
 mod import_host;
 mod listen;
 mod metrics;
@@ -19,13 +20,14 @@ mod node;
 mod node_tests;
 mod outage;
 mod panics;
+pub mod pd;
 mod realpd;
+mod requests;
 mod server;
 mod status;
+pub mod store;
 mod store_topology;
 mod tls;
-
-pub use pitr_endpoint::{etcd, pd, store};
 
 pub use config::{MIN_RESOLVED_TS_INTERVAL, PlaygroundConfig, STORE_VERSION, StartError};
 pub use coordinator::TimestampError;

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use pitr_endpoint::requests::KvRequests;
 use prometheus::{Encoder, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
 
 use crate::cdc::hub::{Hub, Stage};
+use crate::requests::KvRequests;
 use crate::store::Store;
 
 /// See the module.

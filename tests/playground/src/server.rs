@@ -36,7 +36,7 @@ use crate::pd::clock::Clock;
 use crate::realpd::{Heartbeats, Member, RealPdError};
 use crate::status;
 use crate::store::Store;
-use crate::store::service::{TikvService, TimeGuard, TimeSource};
+use crate::store::service::{StoreService, TimeGuard, TimeSource};
 use crate::tls::Tls;
 use pitr_cluster::tls::Security;
 
@@ -291,14 +291,13 @@ impl StoreServer {
         let (_reporter, health) = tonic_health::server::health_reporter();
         let upkeep = import.upkeep();
         let services = Routes::new(health)
-            .add_service(TikvService::server(
+            .add_service(StoreService::server(
                 store.clone(),
                 self.metrics.requests(),
                 TimeGuard::new(Arc::new(PdTime {
                     pd: self.parts.pd.clone(),
                     panics: self.parts.panics.clone(),
                 })),
-                None,
             ))
             .add_service(ChangeDataServer::new(cdc))
             .add_service(BackupService::server(

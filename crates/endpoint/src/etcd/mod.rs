@@ -3,11 +3,10 @@
 //!
 //! [`model::Model`] holds keys, revisions and a bounded history; [`request`] executes requests on
 //! it; [`store::EtcdStore`] adds locking, leases and the [`journal`]; [`service`] and [`watch`]
-//! are the gRPC side. [`memory`] answers a client without a network.
+//! are the gRPC side.
 
 pub mod error;
 pub mod journal;
-pub mod memory;
 pub mod model;
 pub mod request;
 pub mod service;

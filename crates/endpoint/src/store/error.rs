@@ -13,11 +13,10 @@ use pitr_proto::metapb::Region;
 use pitr_restore_worker::engine::EngineError;
 
 use super::context::{RegionError, hex_upper};
-use super::wait::Wait;
 
 /// A command failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum KvError {
+pub enum KvError {
     /// The request is for another region, store or shape.
     #[error("{}", .0.message)]
     Region(RegionError),
@@ -38,9 +37,21 @@ impl From<EngineError> for KvError {
     }
 }
 
+/// One transaction waits for another on one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wait {
+    /// Start ts of the one that waits.
+    pub waiter: Ts,
+    /// Start ts of the one that holds the lock.
+    pub holder: Ts,
+    /// User key.
+    pub key: Bytes,
+}
+
 /// Two transactions wrote the same key.
 #[derive(Clone, Debug)]
-pub(super) struct Conflict {
+#[expect(missing_docs, reason = "the fields are those of TiKV's error")]
+pub struct Conflict {
     pub start_ts: Ts,
     pub conflict_start_ts: Ts,
     pub conflict_commit_ts: Ts,
@@ -52,7 +63,8 @@ pub(super) struct Conflict {
 /// The keys do not allow a command. Keys are user keys; the message is TiKV's text.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.text())]
-pub(super) enum TxnError {
+#[expect(missing_docs, reason = "the fields are those of TiKV's error")]
+pub enum TxnError {
     /// Another transaction holds the key.
     KeyIsLocked(Box<LockInfo>),
     /// Another transaction has changed the key meanwhile, or rolled this one back.

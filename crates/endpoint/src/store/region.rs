@@ -2,9 +2,6 @@
 //!
 //! Invariants: the first region starts at the empty key, the last ends at the empty key, each
 //! ends where the next begins. A map is immutable once published; a split or a merge publishes a new one.
-//! Regions are kept in the lock column family below a prefix that no data key has, so that a
-//! split is one atomic write. Which store leads a region is not kept: it is chosen anew at each
-//! start. Called by the store's kernel, by PD and by the change data service.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -12,13 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pitr_format::EncodedRange;
-use pitr_format::key::{DATA_PREFIX, data_key};
 use pitr_proto::kvrpcpb::Context;
 use pitr_proto::metapb::{Peer, Region, RegionEpoch};
-use prost::Message;
-
-/// Prefix of the keys that hold regions; data keys begin with `z`.
-const META_PREFIX: &[u8] = b"\x01region/";
 
 /// The ids that one new region takes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +24,7 @@ pub struct RegionIds {
 /// Why a list of regions is not a partition of the key space.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("regions of the store: {0}; the data directory is damaged")]
-pub struct RegionMapError(String);
+pub struct RegionMapError(pub String);
 
 /// All regions, by start key and by id, and who leads them.
 #[derive(Clone, Debug, Default)]
@@ -188,15 +180,6 @@ pub fn range_of(region: &Region) -> EncodedRange {
     EncodedRange::new(region.start_key.clone(), region.end_key.clone())
 }
 
-/// Bounds of the data keys of a region, both with their prefix.
-pub fn data_range(region: &Region) -> (Vec<u8>, Vec<u8>) {
-    let end = match &region.end_key[..] {
-        [] => vec![DATA_PREFIX + 1],
-        end => data_key(end),
-    };
-    (data_key(&region.start_key), end)
-}
-
 /// The peer of a region on a store.
 pub fn peer_on(region: &Region, store_id: u64) -> Option<&Peer> {
     region.peers.iter().find(|peer| peer.store_id == store_id)
@@ -270,26 +253,6 @@ fn peer(id: u64, store_id: u64) -> Peer {
         store_id,
         ..Default::default()
     }
-}
-
-/// Key under which a region is kept, in the lock column family, outside the data keys.
-pub fn meta_key(region_id: u64) -> Vec<u8> {
-    let mut key = META_PREFIX.to_vec();
-    key.extend_from_slice(&region_id.to_be_bytes());
-    key
-}
-
-/// Bounds of all keys made by [`meta_key`].
-pub fn meta_range() -> (Vec<u8>, Vec<u8>) {
-    let mut end = META_PREFIX.to_vec();
-    end.push(u8::MAX);
-    end.resize(META_PREFIX.len() + 9, u8::MAX);
-    (META_PREFIX.to_vec(), end)
-}
-
-/// Reads a kept region.
-pub fn decode_region(value: &[u8]) -> Result<Region, RegionMapError> {
-    Region::decode(value).map_err(|e| RegionMapError(format!("a record does not decode: {e}")))
 }
 
 #[cfg(test)]

@@ -20,26 +20,43 @@ use super::lock::{LockKind, LockRecord};
 use super::region::range_of;
 use super::snapshot::{Cursor, Snapshot};
 
+/// A store that can be read.
+pub trait ViewSource {
+    /// Checks the context of a request, and returns a view of its region for a read at `ts`.
+    fn read_view(&self, context: Option<&Context>, ts: Ts) -> Result<View<'_>, KvError>;
+}
+
 /// A region and a snapshot of the store.
-pub(super) struct View<'s> {
+pub struct View<'s> {
+    /// The region, which limits all reads.
     pub region: Arc<Region>,
+    /// The data of the whole store.
     pub snapshot: Snapshot<'s>,
 }
 
 /// What the write column family knows about one transaction on one key.
 #[derive(Debug)]
-pub(super) enum TxnRecord {
+pub enum TxnRecord {
     /// Its own commit or rollback record.
-    Own { commit_ts: Ts, write: WriteRecord },
+    Own {
+        /// The timestamp in the key of the record.
+        commit_ts: Ts,
+        /// The record.
+        write: WriteRecord,
+    },
     /// The mark "overlapped rollback" on another transaction's commit record.
     OverlappedRollback,
     /// Nothing; a rollback would have to share the key of `overlapped`, if there is one.
-    None { overlapped: Option<Overlapped> },
+    None {
+        /// The record at the start ts.
+        overlapped: Option<Overlapped>,
+    },
 }
 
 /// A commit record of another transaction whose commit ts is this transaction's start ts.
 #[derive(Clone, Debug)]
-pub(super) struct Overlapped {
+pub struct Overlapped {
+    /// The record.
     pub write: WriteRecord,
     /// Commit ts of the next newer change of the key, zero if there is none: rewriting the record
     /// must not bring it back when that newer change has been garbage-collected.
@@ -47,7 +64,7 @@ pub(super) struct Overlapped {
 }
 
 /// How a read treats locks.
-pub(super) struct ReadRules<'a> {
+pub struct ReadRules<'a> {
     /// Reads see what was committed at or below.
     pub ts: Ts,
     /// Read committed: locks do not matter.
@@ -59,6 +76,7 @@ pub(super) struct ReadRules<'a> {
 }
 
 impl<'a> ReadRules<'a> {
+    /// The rules that the context of a request asks for.
     pub fn new(ts: Ts, context: Option<&'a Context>) -> Self {
         let isolation = context.map_or(IsolationLevel::Si, |c| c.isolation_level());
         ReadRules {
@@ -72,7 +90,8 @@ impl<'a> ReadRules<'a> {
 
 /// A value that a read found.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub struct Found {
+    /// The value.
     pub value: Bytes,
     /// Zero if the value is of a lock whose commit ts this store does not know.
     pub commit_ts: Ts,
@@ -297,7 +316,7 @@ impl<'s> View<'s> {
 }
 
 /// The write records of one key, newest first.
-pub(super) struct History<'v> {
+pub struct History<'v> {
     cursor: Cursor<'v>,
     key: EncodedKey,
 }
@@ -337,7 +356,7 @@ impl History<'_> {
 }
 
 /// Splits a key of the write column family and decodes its record.
-pub(super) fn parse_write<'k>(
+pub fn parse_write<'k>(
     key: &'k [u8],
     value: &[u8],
 ) -> Result<(&'k [u8], Ts, WriteRecord), TxnError> {
@@ -347,12 +366,12 @@ pub(super) fn parse_write<'k>(
     Ok((encoded, commit_ts, write))
 }
 
-pub(super) fn parse_lock(value: &[u8]) -> Result<LockRecord, TxnError> {
+fn parse_lock(value: &[u8]) -> Result<LockRecord, TxnError> {
     LockRecord::parse(value).map_err(|e| TxnError::Damaged(e.to_string()))
 }
 
 /// The user key behind an encoded key of the store.
-pub(super) fn raw_key(key: &EncodedKey) -> Result<Bytes, TxnError> {
+pub fn raw_key(key: &EncodedKey) -> Result<Bytes, TxnError> {
     match key.decode() {
         Ok(raw) => Ok(raw.into()),
         Err(e) => Err(TxnError::Damaged(e.to_string())),

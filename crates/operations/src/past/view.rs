@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use pitr_cluster::tls::Security;
 use pitr_endpoint::past_cluster::PastCluster;
-use pitr_endpoint::store::Store;
+use pitr_endpoint::store::PastStore;
 use pitr_endpoint::store::service::{Held, Past};
 use pitr_format::key::data_key;
 use pitr_format::write_cf::WriteRecord;
@@ -83,7 +83,7 @@ impl View {
 
 /// Gives the store what its clients read.
 struct Reader {
-    store: Arc<Store>,
+    store: Arc<PastStore>,
     cache: Arc<PartitionCache>,
     moment: Ts,
     replaced: Vec<(EncodedKey, Vec<u8>)>,

@@ -15,6 +15,7 @@ use pitr_proto::metapb;
 use pitr_proto::pdpb::{self, pd_server::Pd};
 use tonic::{Request, Response, Status, Streaming};
 
+pub use self::gc::GcStates;
 use crate::pd::clock::Clock;
 use crate::pd::state::{StateError, StateFile};
 use crate::pd::topology::{Placed, Topology, region_at, regions_between, with_leader};
@@ -39,7 +40,7 @@ struct Shared {
     topology: Arc<dyn Topology>,
     clock: Clock,
     client_url: String,
-    gc_states: bool,
+    gc_states: Option<&'static dyn GcStates>,
 }
 
 impl PdService {
@@ -51,7 +52,7 @@ impl PdService {
         topology: Arc<dyn Topology>,
         clock: Clock,
         client_url: String,
-        gc_states: bool,
+        gc_states: Option<&'static dyn GcStates>,
     ) -> Self {
         let shared = Shared {
             state,
@@ -211,8 +212,8 @@ impl Pd for PdService {
         _: Request<pdpb::GetMembersRequest>,
     ) -> Answer<pdpb::GetMembersResponse> {
         let version = match self.shared.gc_states {
-            true => PD_VERSION_GC_STATES,
-            false => PD_VERSION,
+            Some(_) => PD_VERSION_GC_STATES,
+            None => PD_VERSION,
         };
         let me = pdpb::Member {
             name: "playground".to_owned(),

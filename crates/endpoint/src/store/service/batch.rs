@@ -8,16 +8,14 @@ use futures::{Stream, StreamExt};
 use pitr_proto::tikvpb::batch_commands_request::request::Cmd as Asked;
 use pitr_proto::tikvpb::batch_commands_response::Response as Answer;
 use pitr_proto::tikvpb::batch_commands_response::response::Cmd as Done;
+use pitr_proto::tikvpb::tikv_server::Tikv;
 use pitr_proto::tikvpb::{
     BatchCommandsEmptyRequest, BatchCommandsEmptyResponse, BatchCommandsRequest,
     BatchCommandsResponse,
 };
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
-
-use super::TikvService;
-use crate::store::kernel::Store;
+use tonic::{Request, Status, Streaming};
 
 /// Commands of one stream at work. Those that wait for a lock count too, so this has to leave
 /// room for the ones that release it.
@@ -31,7 +29,7 @@ type Answers = mpsc::Sender<Result<BatchCommandsResponse, Status>>;
 
 /// Serves one stream until the client ends it.
 pub(super) fn serve(
-    service: TikvService,
+    service: impl Tikv + Clone,
     requests: Streaming<BatchCommandsRequest>,
 ) -> impl Stream<Item = Result<BatchCommandsResponse, Status>> {
     let (answers, sent) = mpsc::channel(UNSENT);
@@ -40,7 +38,7 @@ pub(super) fn serve(
 }
 
 async fn dispatch(
-    service: TikvService,
+    service: impl Tikv + Clone,
     mut requests: Streaming<BatchCommandsRequest>,
     answers: Answers,
 ) {
@@ -69,61 +67,34 @@ fn single(id: u64, cmd: Done) -> BatchCommandsResponse {
     }
 }
 
-async fn run(service: &TikvService, asked: Option<Asked>) -> Result<Done, Status> {
-    Ok(match asked {
-        None => Done::Empty(BatchCommandsEmptyResponse::default()),
-        Some(Asked::Empty(q)) => Done::Empty(empty(q).await),
-        Some(Asked::PessimisticLock(q)) => Done::PessimisticLock(service.lock(q).await?),
-        Some(Asked::Get(q)) => Done::Get(service.run("kv_get", q, Store::get).await?),
-        Some(Asked::Scan(q)) => Done::Scan(service.run("kv_scan", q, Store::scan).await?),
-        Some(Asked::Prewrite(q)) => {
-            Done::Prewrite(service.run("kv_prewrite", q, Store::prewrite).await?)
-        }
-        Some(Asked::Commit(q)) => Done::Commit(service.run("kv_commit", q, Store::commit).await?),
-        Some(Asked::Cleanup(q)) => {
-            Done::Cleanup(service.run("kv_cleanup", q, Store::cleanup).await?)
-        }
-        Some(Asked::BatchGet(q)) => {
-            Done::BatchGet(service.run("kv_batch_get", q, Store::batch_get).await?)
-        }
-        Some(Asked::BatchRollback(q)) => Done::BatchRollback(
-            service
-                .run("kv_batch_rollback", q, Store::batch_rollback)
-                .await?,
-        ),
-        Some(Asked::ScanLock(q)) => {
-            Done::ScanLock(service.run("kv_scan_lock", q, Store::scan_lock).await?)
-        }
-        Some(Asked::ResolveLock(q)) => Done::ResolveLock(
-            service
-                .run("kv_resolve_lock", q, Store::resolve_lock)
-                .await?,
-        ),
-        Some(Asked::DeleteRange(q)) => Done::DeleteRange(
-            service
-                .run("kv_delete_range", q, Store::delete_range)
-                .await?,
-        ),
-        Some(Asked::PessimisticRollback(q)) => Done::PessimisticRollback(
-            service
-                .run("kv_pessimistic_rollback", q, Store::pessimistic_rollback)
-                .await?,
-        ),
-        Some(Asked::CheckTxnStatus(q)) => Done::CheckTxnStatus(
-            service
-                .run("kv_check_txn_status", q, Store::check_txn_status)
-                .await?,
-        ),
-        Some(Asked::TxnHeartBeat(q)) => Done::TxnHeartBeat(
-            service
-                .run("kv_txn_heart_beat", q, Store::txn_heart_beat)
-                .await?,
-        ),
-        Some(Asked::CheckSecondaryLocks(q)) => Done::CheckSecondaryLocks(
-            service
-                .run("kv_check_secondary_locks", q, Store::check_secondary_locks)
-                .await?,
-        ),
+async fn run(service: &impl Tikv, asked: Option<Asked>) -> Result<Done, Status> {
+    macro_rules! dispatch {
+        ($($command:ident => $method:ident,)*) => {
+            match asked {
+                None => Done::Empty(BatchCommandsEmptyResponse::default()),
+                Some(Asked::Empty(request)) => Done::Empty(empty(request).await),
+                $(Some(Asked::$command(request)) => {
+                    Done::$command(service.$method(Request::new(request)).await?.into_inner())
+                })*
+            }
+        };
+    }
+    Ok(dispatch! {
+        Get => kv_get,
+        Scan => kv_scan,
+        Prewrite => kv_prewrite,
+        PessimisticRollback => kv_pessimistic_rollback,
+        TxnHeartBeat => kv_txn_heart_beat,
+        CheckTxnStatus => kv_check_txn_status,
+        CheckSecondaryLocks => kv_check_secondary_locks,
+        Commit => kv_commit,
+        Cleanup => kv_cleanup,
+        BatchGet => kv_batch_get,
+        BatchRollback => kv_batch_rollback,
+        ScanLock => kv_scan_lock,
+        ResolveLock => kv_resolve_lock,
+        DeleteRange => kv_delete_range,
+        PessimisticLock => kv_pessimistic_lock,
     })
 }
 

@@ -1,11 +1,17 @@
 //! A store that only shows the past: it refuses to write, and its data may have to be fetched before a command can read it.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use pitr_format::Ts;
 use pitr_proto::errorpb;
 use pitr_proto::kvrpcpb::*;
+use tonic::Status;
 
-use super::time::{Raised, Timed};
+use super::server::Commands;
+use crate::store::past_store::{PastStore, resolve_lock};
+use crate::store::view::ViewSource;
+use crate::store::{read, scan};
 
 /// Where the data of such a store comes from.
 #[async_trait]
@@ -23,43 +29,59 @@ pub trait Past: Send + Sync + 'static {
 /// Data that stay available.
 pub type Held = Box<dyn Send>;
 
-/// What a command needs of a store that shows the past.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Need {
-    /// The data of its region.
-    Data,
-    /// Locks, of which the past has none.
-    Locks,
-    /// Raw data, which no log has.
-    RawData,
-    /// It writes.
-    Writing,
+/// How a view handles a request `Q`, whose response is an `A`.
+enum Action<Q, A> {
+    /// Runs a command on the data of its region. The second function returns the timestamp of the read.
+    Read(fn(&dyn ViewSource, Q) -> A, fn(&Q) -> u64),
+    /// Runs a command without fetching data, because the past has no locks.
+    ReadLocks(fn(&dyn ViewSource, Q) -> A),
+    /// No log contains raw data.
+    RefuseRaw,
+    RefuseWrite,
 }
 
-/// A command, and how it is refused for good: clients repeat what ends with a region error.
-pub(super) trait Command: Timed {
-    type Answer: Send + 'static;
-    const NEED: Need;
-
-    fn context(&self) -> Option<&Context>;
-    fn refused(reason: String) -> Self::Answer;
+/// The commands of a view.
+pub struct PastService {
+    store: Arc<PastStore>,
+    past: Arc<dyn Past>,
 }
 
-/// Prepares a command; else what it is answered.
-pub(super) async fn admit<Q: Command>(past: &dyn Past, request: &Q) -> Result<Held, Q::Answer> {
-    match Q::NEED {
-        Need::Locks => Ok(Box::new(())),
-        Need::RawData => Err(Q::refused("a view has no RawKV data".to_owned())),
-        Need::Writing => Err(Q::refused(past.refusal())),
-        Need::Data => {
-            let moment = past.moment();
-            if let Some(ts) = request.raised().map(Raised::ts).filter(|ts| *ts < moment) {
-                let reason = format!("this cluster shows {moment}, and cannot be read at {ts}");
-                return Err(Q::refused(reason));
-            }
-            let region_id = request.context().map_or(0, |context| context.region_id);
-            past.hold(region_id).await.map_err(Q::refused)
+impl PastService {
+    /// Serves a store that `past` fills on demand.
+    pub fn new(store: Arc<PastStore>, past: Arc<dyn Past>) -> Self {
+        PastService { store, past }
+    }
+
+    async fn run<Q: Send + 'static, A: Send + 'static>(
+        &self,
+        action: Action<Q, A>,
+        region_id: u64,
+        request: Q,
+        refused: fn(String) -> A,
+    ) -> Result<A, Status> {
+        let (command, _held) = match action {
+            Action::RefuseWrite => return Ok(refused(self.past.refusal())),
+            Action::RefuseRaw => return Ok(refused("a view has no RawKV data".to_owned())),
+            Action::ReadLocks(command) => (command, None),
+            Action::Read(command, ts) => match self.hold(region_id, Ts::new(ts(&request))).await {
+                Ok(held) => (command, Some(held)),
+                Err(reason) => return Ok(refused(reason)),
+            },
+        };
+        let store = self.store.clone();
+        tokio::task::spawn_blocking(move || command(store.as_ref(), request))
+            .await
+            .map_err(|e| Status::internal(format!("the command did not end: {e}")))
+    }
+
+    async fn hold(&self, region_id: u64, ts: Ts) -> Result<Held, String> {
+        let moment = self.past.moment();
+        if ts < moment {
+            return Err(format!(
+                "this cluster shows {moment}, and cannot be read at {ts}"
+            ));
         }
+        self.past.hold(region_id).await
     }
 }
 
@@ -78,52 +100,69 @@ fn failed_pairs(reason: String) -> Vec<KvPair> {
     }]
 }
 
+/// For each command, its action and the response that refuses it permanently: clients retry after a region error.
 macro_rules! commands {
-    ($($need:ident: $request:ident -> $response:ident { $($field:ident: |$reason:ident| $error:expr),+ };)*) => {$(
-        impl Command for $request {
-            type Answer = $response;
-            const NEED: Need = Need::$need;
-
-            fn context(&self) -> Option<&Context> {
-                self.context.as_ref()
-            }
-
-            fn refused(reason: String) -> $response {
-                $response {
+    ($($method:ident($request:ty) = $action:expr, $response:ident { $($field:ident: |$reason:ident| $error:expr),+ };)*) => {
+        #[async_trait]
+        impl Commands for PastService {$(
+            async fn $method(&self, request: $request) -> Result<$response, Status> {
+                let refused = |reason: String| $response {
                     $($field: {
                         let $reason = reason.clone();
                         $error
                     },)+
                     ..Default::default()
-                }
+                };
+                let region_id = request.context.as_ref().map_or(0, |context| context.region_id);
+                self.run($action, region_id, request, refused).await
             }
-        }
-    )*};
+        )*}
+    };
 }
 
 commands! {
-    Data: GetRequest -> GetResponse { error: |reason| Some(abort(reason)) };
-    Data: BatchGetRequest -> BatchGetResponse { error: |reason| Some(abort(reason)), pairs: |reason| failed_pairs(reason) };
-    Data: ScanRequest -> ScanResponse { error: |reason| Some(abort(reason)), pairs: |reason| failed_pairs(reason) };
-    Data: MvccGetByKeyRequest -> MvccGetByKeyResponse { error: |reason| reason };
-    RawData: RawGetRequest -> RawGetResponse { error: |reason| reason };
-    RawData: RawScanRequest -> RawScanResponse { kvs: |reason| failed_pairs(reason) };
-    Locks: ScanLockRequest -> ScanLockResponse { error: |reason| Some(abort(reason)) };
-    Locks: ResolveLockRequest -> ResolveLockResponse { error: |reason| Some(abort(reason)) };
-    Writing: PrewriteRequest -> PrewriteResponse { errors: |reason| vec![abort(reason)] };
-    Writing: PessimisticLockRequest -> PessimisticLockResponse { errors: |reason| vec![abort(reason)] };
-    Writing: PessimisticRollbackRequest -> PessimisticRollbackResponse { errors: |reason| vec![abort(reason)] };
-    Writing: TxnHeartBeatRequest -> TxnHeartBeatResponse { error: |reason| Some(abort(reason)) };
-    Writing: CheckTxnStatusRequest -> CheckTxnStatusResponse { error: |reason| Some(abort(reason)) };
-    Writing: CheckSecondaryLocksRequest -> CheckSecondaryLocksResponse { error: |reason| Some(abort(reason)) };
-    Writing: CommitRequest -> CommitResponse { error: |reason| Some(abort(reason)) };
-    Writing: CleanupRequest -> CleanupResponse { error: |reason| Some(abort(reason)) };
-    Writing: BatchRollbackRequest -> BatchRollbackResponse { error: |reason| Some(abort(reason)) };
-    Writing: DeleteRangeRequest -> DeleteRangeResponse { error: |reason| reason };
-    Writing: RawPutRequest -> RawPutResponse { error: |reason| reason };
-    Writing: RawBatchPutRequest -> RawBatchPutResponse { error: |reason| reason };
-    Writing: RawDeleteRequest -> RawDeleteResponse { error: |reason| reason };
-    Writing: SplitRegionRequest -> SplitRegionResponse {
-        region_error: |reason| Some(errorpb::Error { message: reason, ..Default::default() })
-    };
+    kv_get(GetRequest) = Action::Read(read::get, |it| it.version),
+        GetResponse { error: |reason| Some(abort(reason)) };
+    kv_batch_get(BatchGetRequest) = Action::Read(read::batch_get, |it| it.version),
+        BatchGetResponse { error: |reason| Some(abort(reason)), pairs: |reason| failed_pairs(reason) };
+    kv_scan(ScanRequest) = Action::Read(scan::scan, |it| it.version),
+        ScanResponse { error: |reason| Some(abort(reason)), pairs: |reason| failed_pairs(reason) };
+    mvcc_get_by_key(MvccGetByKeyRequest) = Action::Read(read::mvcc_get_by_key, |_| u64::MAX),
+        MvccGetByKeyResponse { error: |reason| reason };
+    raw_get(RawGetRequest) = Action::RefuseRaw,
+        RawGetResponse { error: |reason| reason };
+    raw_scan(RawScanRequest) = Action::RefuseRaw,
+        RawScanResponse { kvs: |reason| failed_pairs(reason) };
+    kv_scan_lock(ScanLockRequest) = Action::ReadLocks(scan::scan_lock),
+        ScanLockResponse { error: |reason| Some(abort(reason)) };
+    kv_resolve_lock(ResolveLockRequest) = Action::ReadLocks(resolve_lock),
+        ResolveLockResponse { error: |reason| Some(abort(reason)) };
+    kv_prewrite(PrewriteRequest) = Action::RefuseWrite,
+        PrewriteResponse { errors: |reason| vec![abort(reason)] };
+    kv_pessimistic_lock(PessimisticLockRequest) = Action::RefuseWrite,
+        PessimisticLockResponse { errors: |reason| vec![abort(reason)] };
+    kv_pessimistic_rollback(PessimisticRollbackRequest) = Action::RefuseWrite,
+        PessimisticRollbackResponse { errors: |reason| vec![abort(reason)] };
+    kv_txn_heart_beat(TxnHeartBeatRequest) = Action::RefuseWrite,
+        TxnHeartBeatResponse { error: |reason| Some(abort(reason)) };
+    kv_check_txn_status(CheckTxnStatusRequest) = Action::RefuseWrite,
+        CheckTxnStatusResponse { error: |reason| Some(abort(reason)) };
+    kv_check_secondary_locks(CheckSecondaryLocksRequest) = Action::RefuseWrite,
+        CheckSecondaryLocksResponse { error: |reason| Some(abort(reason)) };
+    kv_commit(CommitRequest) = Action::RefuseWrite,
+        CommitResponse { error: |reason| Some(abort(reason)) };
+    kv_cleanup(CleanupRequest) = Action::RefuseWrite,
+        CleanupResponse { error: |reason| Some(abort(reason)) };
+    kv_batch_rollback(BatchRollbackRequest) = Action::RefuseWrite,
+        BatchRollbackResponse { error: |reason| Some(abort(reason)) };
+    kv_delete_range(DeleteRangeRequest) = Action::RefuseWrite,
+        DeleteRangeResponse { error: |reason| reason };
+    raw_put(RawPutRequest) = Action::RefuseWrite,
+        RawPutResponse { error: |reason| reason };
+    raw_batch_put(RawBatchPutRequest) = Action::RefuseWrite,
+        RawBatchPutResponse { error: |reason| reason };
+    raw_delete(RawDeleteRequest) = Action::RefuseWrite,
+        RawDeleteResponse { error: |reason| reason };
+    split_region(SplitRegionRequest) = Action::RefuseWrite,
+        SplitRegionResponse { region_error: |reason| Some(errorpb::Error { message: reason, ..Default::default() }) };
 }
