@@ -75,19 +75,28 @@ pub async fn find_due(
             request.keys.is_required || timeline.archive().catalog().key_ring.is_some();
         begun = begun.filter(|_| !is_encrypted || head.is_some_and(|head| head.key_id.is_some()));
     }
+    if begun.is_none() && !is_needed(&timeline, now, age).await? {
+        return Ok(None);
+    }
+    let at = begun.unwrap_or(now);
+    Ok(Some(DueSnapshot { archive, at }))
+}
+
+/// The part of [`find_due`] that depends only on the archive.
+pub async fn is_needed(
+    timeline: &Timeline,
+    now: Ts,
+    age: Option<Duration>,
+) -> Result<bool, Failure> {
     let is_young = |ts: Ts| age.is_none_or(|age| time::lag(now, ts) < age);
-    let facts = ArchiveFacts::read(&timeline).await?;
+    let facts = ArchiveFacts::read(timeline).await?;
     // One that was made of the archive lacks what the log lacks, so it satisfies no schedule.
     let counts = |snapshot: &&Snapshot| age.is_none() || snapshot.derivation.is_none();
     let newest = facts.usable().rfind(counts).map(|snapshot| snapshot.at);
     let unlogged = timeline.archive().catalog().unlogged.last();
     let is_outdated = age.is_none() && unlogged.is_some_and(|change| Some(change.to) > newest);
     let is_there = newest.is_some_and(is_young) && !is_outdated && !facts.window().needs_snapshot();
-    if begun.is_none() && is_there {
-        return Ok(None);
-    }
-    let at = begun.unwrap_or(now);
-    Ok(Some(DueSnapshot { archive, at }))
+    Ok(!is_there)
 }
 
 /// Takes a snapshot that is due.

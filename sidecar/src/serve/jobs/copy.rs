@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use pitr_cluster::tasks::Task;
 use pitr_copy::{Copier, CopyReport, Options, Schedule};
+use pitr_jobs::{Job, backoff};
 use pitr_operations::failure::Failure;
 use pitr_operations::status::copies::{self, CopyRecord};
 use pitr_operations::storage::uri_of_task;
 
-use super::JobRunner;
-use super::runner::{Job, backoff};
-use crate::admin::metrics::Upkeep;
+use super::host::TaskHost;
 use crate::config::{ByteSize, Config, Span};
 use crate::storage;
 
@@ -32,8 +31,7 @@ impl CopyJob {
     }
 }
 
-impl Job for CopyJob {
-    const WORK: Option<Upkeep> = None;
+impl Job<TaskHost> for CopyJob {
     const FAILURE: &'static str = "the archive is not copied";
     // After the metrics exist, so that they show a copy that cannot begin.
     const CHECKS_OWNER: bool = true;
@@ -46,7 +44,8 @@ impl Job for CopyJob {
         backoff(FIRST_RUN_DELAY, failures).min(self.max_retry_pause)
     }
 
-    async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
+    async fn run(&mut self, host: &TaskHost) -> Result<(), Failure> {
+        let TaskHost { runner, task } = host;
         let (config, archive) = (runner.config.copy.clone(), uri_of_task(&task.info));
         let Some(url) = config.url else {
             copies::forget(&runner.cluster, &archive).await?;
@@ -58,9 +57,11 @@ impl Job for CopyJob {
             .await?
             .filter(|record| record.copy == uri)
             .unwrap_or_else(|| CopyRecord::new(uri));
-        let (memory, runner, task) = (runner.memory.clone(), runner.clone(), task.clone());
-        memory
+        let host = host.clone();
+        runner
+            .memory
             .run_continuously(async move |workspace| {
+                let TaskHost { runner, task } = &host;
                 let series = runner.reports.metrics.copy.show(record);
                 let report = async |pass: Result<CopyReport, Failure>| {
                     let updated = series.update(&pass);
@@ -85,7 +86,7 @@ impl Job for CopyJob {
                 copies::record(&runner.cluster, &archive, &series.record()).await?;
                 loop {
                     let opened = async {
-                        runner.check_owner(&task).await?;
+                        host.check_owner().await?;
                         Ok(Copier::new(
                             (runner.open_storage)(&task.info)?,
                             storage::open_copy(url.with_credentials())?,

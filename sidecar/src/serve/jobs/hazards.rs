@@ -4,14 +4,15 @@
 use std::time::Duration;
 
 use pitr_cluster::tasks::Task;
+use pitr_jobs::Job;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::plaintext::Monitor;
 use pitr_operations::preflight::hazards::{self, Hazard};
 use pitr_operations::time;
 
 use super::JobRunner;
-use super::runner::Job;
-use crate::admin::metrics::{TaskGauge, Upkeep};
+use super::host::TaskHost;
+use crate::admin::metrics::TaskGauge;
 
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// The first check comes early, so that an adopted task is reported at once.
@@ -45,9 +46,7 @@ impl VersionCheck {
     }
 }
 
-impl Job for VersionCheck {
-    // It needs only PD, whose failure has its own alerts.
-    const WORK: Option<Upkeep> = None;
+impl Job<TaskHost> for VersionCheck {
     const FAILURE: &'static str = "the versions of the stores were not checked";
     const CHECKS_OWNER: bool = true;
 
@@ -59,7 +58,8 @@ impl Job for VersionCheck {
         MAX_INTERVAL
     }
 
-    async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
+    async fn run(&mut self, host: &TaskHost) -> Result<(), Failure> {
+        let TaskHost { runner, task } = host;
         self.pause = interval(runner);
         let found = hazards::of_task(&runner.cluster, task).await?;
         self.gauge.set(found.len() as i64);
@@ -94,8 +94,7 @@ impl PlaintextCheck {
     }
 }
 
-impl Job for PlaintextCheck {
-    const WORK: Option<Upkeep> = Some(Upkeep::Plaintext);
+impl Job<TaskHost> for PlaintextCheck {
     const FAILURE: &'static str = "the log was not checked for plaintext";
     const CHECKS_OWNER: bool = true;
 
@@ -107,7 +106,8 @@ impl Job for PlaintextCheck {
         MAX_INTERVAL
     }
 
-    async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
+    async fn run(&mut self, host: &TaskHost) -> Result<(), Failure> {
+        let TaskHost { runner, task } = host;
         self.pause = interval(runner);
         if self.monitor.is_unneeded() {
             return Ok(());

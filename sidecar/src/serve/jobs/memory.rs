@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use pitr_archive::Env;
 use pitr_budget::MemoryBudget;
+use pitr_jobs::Workspace;
 use pitr_operations::failure::Failure;
-use pitr_operations::timeline::Timeline;
-use pitr_storage::SharedStorage;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::serve::own_thread::on_own_thread;
@@ -23,20 +22,6 @@ pub(super) struct JobMemory {
     process: Arc<MemoryBudget>,
     data_turn: Arc<Mutex<()>>,
     temp_dir: PathBuf,
-}
-
-/// What a job may use while it runs.
-pub(super) struct Workspace {
-    pub env: Env,
-    pub temp_dir: PathBuf,
-}
-
-impl Workspace {
-    pub async fn timeline(&self, storage: SharedStorage) -> Result<Timeline, Failure> {
-        let mut timeline = Timeline::open(storage, self.env.clone()).await?;
-        timeline.temp_dir = Some(self.temp_dir.clone());
-        Ok(timeline)
-    }
 }
 
 impl JobMemory {
@@ -101,6 +86,7 @@ impl JobMemory {
         let workspace = Workspace {
             env: Env::system(MemoryBudget::new(bytes)),
             temp_dir: self.temp_dir.clone(),
+            tables: None,
         };
         on_own_thread(async move || {
             // The thread of a cancelled job ends later than this future. The next job gets its turn when the memory is free.

@@ -3,47 +3,37 @@
 //!
 //! | Job | Runs in |
 //! |---|---|
-//! | [`snapshots`], [`derived_snapshots`], [`retention`], [`verifications`], [`completeness`], [`index`], [`key_ring`], [`copy`], [`hazards`] | the process that coordinates the task |
-//! | [`log_sorting`] | the sidecar of each store, and the coordinator for what they left |
+//! | those of [`pitr_jobs`], [`copy`], [`hazards`] | the process that coordinates the task |
+//! | [`LogSorting`] | the sidecar of each store, and the coordinator for what they left |
 
-mod completeness;
 mod copy;
-mod derived_snapshots;
 mod hazards;
-mod index;
-mod key_ring;
-mod log_sorting;
+mod host;
 mod memory;
-mod retention;
 mod runner;
-mod snapshots;
-mod verifications;
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use pitr_archive::sorted::pace::Limits;
 use pitr_budget::MemoryBudget;
 use pitr_cluster::tasks::Task;
+use pitr_jobs::{
+    Completeness, DerivedSnapshots, Flushes, Index, KeyRingJob, LogSorting, RetentionJob,
+    Snapshots, Verifications,
+};
 use pitr_operations::cluster::Cluster;
+use pitr_operations::log::compact;
+use pitr_operations::snapshot::derived_snapshot::growth::MIN_CHANGES;
 
 use super::OpenStorage;
 use super::reporting::Reports;
+use crate::admin::metrics::Upkeep;
 use crate::config::Config;
 use crate::storage;
-use completeness::Completeness;
 use copy::CopyJob;
-use derived_snapshots::DerivedSnapshots;
 use hazards::{PlaintextCheck, VersionCheck};
-use index::Index;
-use key_ring::KeyRingJob;
-use log_sorting::{Flushes, LogSorting};
+use host::{SnapshotReporting, TaskHost};
 use memory::JobMemory;
-use retention::RetentionJob;
-use snapshots::Snapshots;
-use verifications::Verifications;
-
-/// The longest time between two checks whether a costly job is due.
-const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// What the jobs of all tasks share. Clones share the memory.
 #[derive(Clone)]
@@ -75,26 +65,66 @@ impl JobRunner {
 
     /// Runs the jobs of a task that this process coordinates, until the future is dropped.
     pub async fn run_for_coordinator(self, task: Task) {
-        let config = &self.config;
-        let sorting = LogSorting::new(config, Flushes::of_coordinator(config.source));
+        let host = TaskHost { runner: self, task };
+        let TaskHost { runner, task } = &host;
+        let config = &runner.config;
+        let is_protected = config.protects(task);
+        let flush_interval = config.log_backup.max_flush_interval.get();
+        let verify_interval = config.verify_restore_interval_of(task);
+
+        let snapshots = Snapshots::new(
+            config.snapshot_interval_of(task),
+            config.snapshot_schedule.clone(),
+            is_protected,
+        );
+        let derived = config
+            .base_make_after
+            .map(|growth| DerivedSnapshots::new(growth.get(), MIN_CHANGES, flush_interval));
+        let retention = match config.retention {
+            Some(period) if is_protected => Some(RetentionJob::new(period.get(), flush_interval)),
+            _ => None,
+        };
+        let verifications =
+            (!verify_interval.is_zero()).then(|| Verifications::new(verify_interval));
+        let checks_gaps = is_protected && !config.verify_restore_interval.get().is_zero();
+        let key_ring = task.is_encrypted().then(|| KeyRingJob::new(config.source));
+        let sorting = runner.sorting(Flushes::of_coordinator(config.source));
+        let _reporting = SnapshotReporting::start(&host);
         tokio::join!(
-            self.repeat(&task, Some(Snapshots::new(config, &task, &self.reports))),
-            self.repeat(&task, DerivedSnapshots::new(config)),
-            self.repeat(&task, RetentionJob::new(config, &task)),
-            self.repeat(&task, Verifications::new(config, &task)),
-            self.repeat(&task, Completeness::new(config, &task)),
-            self.repeat(&task, Some(Index::default())),
-            self.repeat(&task, KeyRingJob::new(&task)),
-            self.repeat(&task, sorting),
-            self.repeat(&task, Some(VersionCheck::new(&self, &task))),
-            self.repeat(&task, Some(PlaintextCheck::new(&self, &task))),
-            self.repeat(&task, CopyJob::new(config, &task)),
+            host.repeat(None, Some(snapshots)),
+            host.repeat(Some(Upkeep::Snapshots), derived),
+            host.repeat(Some(Upkeep::Retention), retention),
+            host.repeat(Some(Upkeep::Verification), verifications),
+            host.repeat(None, checks_gaps.then(Completeness::default)),
+            host.repeat(Some(Upkeep::Index), Some(Index::default())),
+            host.repeat(Some(Upkeep::KeyRing), key_ring),
+            host.repeat(Some(Upkeep::Sorting), sorting),
+            // It needs only PD, whose failure has its own alerts.
+            host.repeat(None, Some(VersionCheck::new(runner, task))),
+            host.repeat(
+                Some(Upkeep::Plaintext),
+                Some(PlaintextCheck::new(runner, task))
+            ),
+            host.repeat(None, CopyJob::new(config, task)),
         );
     }
 
     /// Runs the jobs for the log of one store, until the future is dropped.
     pub async fn run_for_store(self, task: Task, store_id: u64) {
-        let sorting = LogSorting::new(&self.config, Flushes::of_store(store_id));
-        self.repeat(&task, sorting).await;
+        let sorting = self.sorting(Flushes::of_store(store_id));
+        let host = TaskHost { runner: self, task };
+        host.repeat(Some(Upkeep::Sorting), sorting).await;
+    }
+
+    fn sorting(&self, flushes: Flushes) -> Option<LogSorting> {
+        let config = &self.config.log_sorting;
+        let limits = Limits {
+            cpu_percent: config.cpu_limit.get(),
+            bytes_per_second: config.rate_limit.get(),
+            requests_per_second: config.max_requests,
+        };
+        config
+            .enable
+            .then(|| LogSorting::new(flushes, limits, compact::LEAST_BYTES))
     }
 }

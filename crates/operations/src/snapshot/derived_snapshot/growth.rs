@@ -14,7 +14,7 @@ use crate::timeline::archive::oldest_change;
 use crate::timeline::recovery_window::ArchiveFacts;
 
 /// Fewer bytes of changes are never worth a snapshot, however small the last one is.
-const MIN_CHANGES: u64 = 1 << 20;
+pub const MIN_CHANGES: u64 = 1 << 20;
 
 /// See the module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,10 +39,10 @@ impl Growth {
         })
     }
 
-    /// Whether the changes are more than so many hundredths of the snapshot.
-    pub fn exceeds(&self, percent: u32) -> bool {
+    /// Whether the changes are more than so many hundredths of the snapshot, and at least `min_bytes`.
+    pub fn exceeds(&self, percent: u32, min_bytes: u64) -> bool {
         let limit = u128::from(self.snapshot) * u128::from(percent);
-        self.changes >= MIN_CHANGES && u128::from(self.changes) * 100 > limit
+        self.changes >= min_bytes && u128::from(self.changes) * 100 > limit
     }
 }
 
@@ -75,15 +75,20 @@ mod tests {
             snapshot: snapshot << 20,
             changes: changes << 20,
         };
-        assert!(!growth(100, 50).exceeds(50) && growth(100, 51).exceeds(50));
-        assert!(!growth(100, 150).exceeds(150) && growth(100, 151).exceeds(150));
-        assert!(growth(0, 1).exceeds(50), "the first one");
-        assert!(!growth(0, 0).exceeds(50));
+        assert!(
+            !growth(100, 50).exceeds(50, MIN_CHANGES) && growth(100, 51).exceeds(50, MIN_CHANGES)
+        );
+        assert!(
+            !growth(100, 150).exceeds(150, MIN_CHANGES)
+                && growth(100, 151).exceeds(150, MIN_CHANGES)
+        );
+        assert!(growth(0, 1).exceeds(50, MIN_CHANGES), "the first one");
+        assert!(!growth(0, 0).exceeds(50, MIN_CHANGES));
         let few = Growth {
             snapshot: 0,
             changes: MIN_CHANGES - 1,
         };
-        assert!(!few.exceeds(1));
+        assert!(!few.exceeds(1, MIN_CHANGES));
     }
 
     #[tokio::test]

@@ -2,34 +2,19 @@
 //! newest state cannot be restored with those that there are: one is damaged, the log has a gap, or it was truncated past all of
 //! them. Only in the process that coordinates the task.
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
-use pitr_operations::cluster::Cluster;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::lost_history;
-use pitr_operations::snapshot::backup::{Progress, Request};
-use pitr_operations::snapshot::due;
-use pitr_operations::storage::{keys_of_task, uri_of_task};
 use pitr_operations::time;
 use pitr_operations::time::Schedule;
 use pitr_operations::timeline::Timeline;
 use pitr_operations::timeline::base;
-use pitr_operations::timeline::ingest_notes;
-use pitr_operations::timeline::past_log;
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
-use pitr_storage::Location;
 
-use super::runner::{Job, backoff};
-use super::{CHECK_INTERVAL, JobRunner};
-use crate::admin::metrics::Upkeep;
-use crate::config::Config;
-use crate::serve::reporting::Reports;
-use crate::storage;
+use crate::{CHECK_INTERVAL, Host, Job, backoff};
 
 /// The archive that `serve` protects by itself gets its first snapshot this soon.
 const FIRST_CHECK_DELAY: Duration = Duration::from_secs(1);
@@ -64,7 +49,8 @@ impl SnapshotTimes {
     }
 }
 
-pub(super) struct Snapshots {
+/// Takes snapshots of the cluster.
+pub struct Snapshots {
     times: SnapshotTimes,
     /// Time between two checks of the age of the newest snapshot.
     age_check_interval: Duration,
@@ -75,30 +61,24 @@ pub(super) struct Snapshots {
     /// The last run by the clock of this machine, which the schedule follows.
     last_run: Timestamp,
     failures: u64,
-    reports: Reports,
-    task: String,
+    is_protected: bool,
 }
 
 impl Snapshots {
-    pub fn new(config: &Config, task: &Task, reports: &Reports) -> Self {
-        let interval = config.snapshot_interval_of(task);
-        reports.show_snapshots(&task.name, 0, None);
+    /// A zero `interval` disables periodic snapshots. `is_protected`: the archive is the one in `storage.url`, which always gets a first snapshot.
+    pub fn new(interval: Duration, schedule: Option<Schedule>, is_protected: bool) -> Self {
         Snapshots {
-            times: SnapshotTimes {
-                interval,
-                schedule: config.snapshot_schedule.clone(),
-            },
+            times: SnapshotTimes { interval, schedule },
             age_check_interval: if interval.is_zero() {
                 CHECK_INTERVAL
             } else {
                 CHECK_INTERVAL.min(interval / 4)
             },
             age_checked: None,
-            is_urgent: config.protects(task),
+            is_urgent: is_protected,
             last_run: Timestamp::now(),
             failures: 0,
-            reports: reports.clone(),
-            task: task.name.clone(),
+            is_protected,
         }
     }
 
@@ -116,8 +96,7 @@ impl Snapshots {
     }
 }
 
-impl Job for Snapshots {
-    const WORK: Option<Upkeep> = None;
+impl<H: Host> Job<H> for Snapshots {
     const FAILURE: &'static str = "no snapshot was taken";
     const CHECKS_OWNER: bool = true;
 
@@ -133,62 +112,42 @@ impl Job for Snapshots {
         if self.is_urgent {
             backoff(FIRST_CHECK_DELAY, failures).min(CHECK_INTERVAL)
         } else {
-            self.pause()
+            Job::<H>::pause(self)
         }
     }
 
-    async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
-        let (cluster, now) = (&runner.cluster, Timestamp::now());
-        let is_due = self.is_age_check_due(cluster.now().await?, now);
-        let request = Request {
-            storage: task.info.storage.clone().unwrap_or_default(),
-            clouds: storage::environment_of(&runner.config.storage),
-            ranges: task.ranges.clone(),
-            at: None,
-            archive: None,
-            keys: keys_of_task(&task.info, &storage::keys_of(&runner.config))?,
-            rate_limit: Arc::new(AtomicU64::new(0)),
-            written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
-        };
+    async fn run(&mut self, host: &H) -> Result<(), Failure> {
+        let now = Timestamp::now();
+        let is_due = self.is_age_check_due(host.now().await?, now);
         // A protected archive gets a first snapshot whatever the schedule is.
-        let any = Some(Duration::MAX).filter(|_| runner.config.protects(task));
+        let any = self.is_protected.then_some(Duration::MAX);
         let regular = self.times.max_age(now).or(any).filter(|_| is_due);
-        let wanted = wanted(cluster, &request, &uri_of_task(&task.info), is_due).await;
+        let wanted = wanted(host, is_due).await;
         let Some(age) = wanted.into_iter().chain(regular).min() else {
             return Ok(());
         };
-        let taken = due::protect(cluster, request, Some(age), &Progress::default()).await;
+        let taken = host.ensure_snapshot(age).await;
         self.failures = if taken.is_ok() { 0 } else { self.failures + 1 };
-        self.reports
-            .show_snapshots(&task.name, self.failures, taken.as_ref().err());
+        host.report_snapshots(self.failures, taken.as_ref().err());
         self.is_urgent &= taken.is_err();
         if let Some(taken) = taken? {
             let (at, bytes) = (taken.at.to_string(), taken.stored_bytes);
-            tracing::info!(task = task.name, at, bytes, "a snapshot was taken");
+            tracing::info!(task = host.task_name(), at, bytes, "a snapshot was taken");
         }
         Ok(())
     }
 }
 
-impl Drop for Snapshots {
-    /// Another process coordinates the task now, and reports its snapshots.
-    fn drop(&mut self) {
-        self.reports.forget_snapshots(&self.task);
-    }
-}
-
 /// How old the newest snapshot may be, whatever the schedule says: a restore may have gone past the log, the log may have a
 /// gap, or the existing snapshots (examined only if `is_due`) may be useless. `None` if no additional snapshot is needed.
-async fn wanted(cluster: &Cluster, request: &Request, uri: &str, is_due: bool) -> Option<Duration> {
+async fn wanted(host: &impl Host, is_due: bool) -> Option<Duration> {
     let found = async {
-        let archive = request
-            .clouds
-            .open_archive(&Location::from_backend(&request.storage)?)?;
-        if let Some(after) = ingest_notes::snapshot_wanted(cluster, &archive).await? {
-            return Ok(Some(time::lag(cluster.now().await?, after)));
+        let archive = host.open_archive()?;
+        if let Some(after) = host.last_uncovered_import(&archive).await? {
+            return Ok(Some(time::lag(host.now().await?, after)));
         }
-        if let Some(due) = lost_history::snapshot_due(cluster, &archive, uri).await? {
-            let age = time::lag(cluster.now().await?, Ts::new(due.after));
+        if let Some(due) = host.requested_snapshot(&archive).await? {
+            let age = time::lag(host.now().await?, Ts::new(due.after));
             let least = due
                 .is_repeated
                 .then_some(lost_history::REPEATED_SNAPSHOT_INTERVAL);
@@ -197,7 +156,7 @@ async fn wanted(cluster: &Cluster, request: &Request, uri: &str, is_due: bool) -
         if !is_due {
             return Ok(None);
         }
-        past_log::end_cut_off(cluster, &archive).await?;
+        host.end_aborted_restores(&archive).await?;
         let timeline = Timeline::open(archive, Default::default()).await?;
         let facts = ArchiveFacts::read(&timeline).await?;
         // An archive that never had a snapshot has its full copy elsewhere.
@@ -215,7 +174,7 @@ async fn wanted(cluster: &Cluster, request: &Request, uri: &str, is_due: bool) -
             if is_due {
                 let reason = failure.one_line();
                 tracing::warn!(
-                    uri,
+                    task = host.task_name(),
                     reason,
                     "it is not known whether the archive needs a snapshot"
                 );

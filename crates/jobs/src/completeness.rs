@@ -3,33 +3,28 @@
 
 use std::time::Duration;
 
-use pitr_cluster::tasks::Task;
 use pitr_operations::failure::Failure;
 use pitr_operations::timeline::{When, completeness};
 
-use super::runner::Job;
-use super::{CHECK_INTERVAL, JobRunner};
-use crate::admin::metrics::Upkeep;
-use crate::config::Config;
+use crate::{CHECK_INTERVAL, Host, Job, Load};
 
 /// Half of the age at which the last check raises an alert.
 const INTERVAL: Duration = Duration::from_secs(12 * 3600);
 
-pub(super) struct Completeness {
+/// The periodic check for gaps.
+pub struct Completeness {
     pause: Duration,
 }
 
-impl Completeness {
-    pub fn new(config: &Config, task: &Task) -> Option<Self> {
-        let is_wanted = config.protects(task) && !config.verify_restore_interval.get().is_zero();
-        is_wanted.then_some(Completeness {
+impl Default for Completeness {
+    fn default() -> Self {
+        Completeness {
             pause: CHECK_INTERVAL,
-        })
+        }
     }
 }
 
-impl Job for Completeness {
-    const WORK: Option<Upkeep> = None;
+impl<H: Host> Job<H> for Completeness {
     const FAILURE: &'static str = "the archive was not checked for gaps";
 
     fn pause(&self) -> Duration {
@@ -40,9 +35,9 @@ impl Job for Completeness {
         CHECK_INTERVAL
     }
 
-    async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
-        let (storage, name) = ((runner.open_storage)(&task.info)?, task.name.clone());
-        let checking = runner.memory.run_on_data(async move |workspace| {
+    async fn run(&mut self, host: &H) -> Result<(), Failure> {
+        let (storage, name) = (host.open_archive()?, host.task_name().to_owned());
+        let checking = host.execute(Load::Data, async move |workspace| {
             let timeline = workspace.timeline(storage).await?;
             let report = completeness::find_gaps(&timeline, &When::default()).await?;
             if let Err(gaps) = report.judge() {

@@ -3,21 +3,18 @@
 use std::time::Duration;
 
 use pitr_authority::{AuthorityError, archive_identity};
-use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
 use pitr_operations::failure::Failure;
 use pitr_operations::retention::period::delete_expired;
 
-use super::JobRunner;
-use super::runner::Job;
-use crate::admin::metrics::Upkeep;
-use crate::config::Config;
+use crate::{Host, Job, Load};
 
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 /// Runs per retention period, at least: two for each snapshot that is taken by default.
 const RUNS_PER_PERIOD: u32 = 14;
 
-pub(super) struct RetentionJob {
+/// Applies the retention period.
+pub struct RetentionJob {
     period: Duration,
     pause: Duration,
     /// Everything before this snapshot is deleted, so there is nothing to plan until the next one is old enough.
@@ -25,40 +22,38 @@ pub(super) struct RetentionJob {
 }
 
 impl RetentionJob {
-    pub fn new(config: &Config, task: &Task) -> Option<Self> {
-        let period = config.retention.filter(|_| config.protects(task))?.get();
-        Some(RetentionJob {
+    /// Retains every point in time within `period`.
+    pub fn new(period: Duration, flush_interval: Duration) -> Self {
+        RetentionJob {
             period,
             // Soon, so that a process which is restarted often deletes at all; not at once, so that a mistyped period can be corrected.
-            pause: config.log_backup.max_flush_interval.get(),
+            pause: flush_interval,
             deleted_before: None,
-        })
+        }
     }
 }
 
-impl Job for RetentionJob {
-    const WORK: Option<Upkeep> = Some(Upkeep::Retention);
+impl<H: Host> Job<H> for RetentionJob {
     const FAILURE: &'static str = "data outside the retention period was not deleted";
 
     fn pause(&self) -> Duration {
         self.pause
     }
 
-    async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
-        let storage = (runner.open_storage)(&task.info)?;
+    async fn run(&mut self, host: &H) -> Result<(), Failure> {
+        let storage = host.open_archive()?;
         // Unlike the claim, this is there from the start of the log.
         let (found, own) = (
             archive_identity::cluster_of(&storage).await?,
-            runner.cluster.pd.cluster_id(),
+            host.cluster_id(),
         );
         if found != own {
             let uri = storage.uri();
             return Err(AuthorityError::OtherCluster { uri, found, own }.into());
         }
         let (period, deleted_before) = (self.period, self.deleted_before);
-        self.deleted_before = runner
-            .memory
-            .run_on_data(async move |workspace| {
+        self.deleted_before = host
+            .execute(Load::Data, async move |workspace| {
                 delete_expired(workspace.timeline(storage).await?, period, deleted_before).await
             })
             .await?;

@@ -2,13 +2,11 @@
 //! that coordinates what others left.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_archive::Archive;
 use pitr_archive::sorted::pace::Limits;
-use pitr_archive::sorted::{SortRequest, remove_useless};
-use pitr_cluster::tasks::Task;
+use pitr_archive::sorted::{SortRequest, SortedReport, remove_useless};
 use pitr_format::Ts;
 use pitr_operations::Source;
 use pitr_operations::failure::Failure;
@@ -16,11 +14,7 @@ use pitr_operations::log::compact;
 use pitr_storage::SharedStorage;
 use tokio::time::Instant;
 
-use super::JobRunner;
-use super::memory::Workspace;
-use super::runner::Job;
-use crate::admin::metrics::{Metrics, Upkeep};
-use crate::config::Config;
+use crate::{Host, Job, Load, Workspace};
 
 /// How often to look for something to sort, at first.
 const INTERVAL: Duration = Duration::from_secs(900);
@@ -33,7 +27,7 @@ const LEFT_AGE: Duration = Duration::from_secs(24 * 3600);
 
 /// Which flushes are sorted.
 #[derive(Clone, Debug)]
-pub(super) struct Flushes {
+pub struct Flushes {
     /// Of these stores; of all if `None`.
     stores: Option<BTreeSet<u64>>,
     /// At least so old.
@@ -59,8 +53,10 @@ impl Flushes {
     }
 }
 
+/// Sorts the older log.
 #[derive(Clone)]
-pub(super) struct LogSorting {
+pub struct LogSorting {
+    min_bytes: u64,
     limits: Limits,
     flushes: Flushes,
     interval: Duration,
@@ -68,24 +64,23 @@ pub(super) struct LogSorting {
     checked: Instant,
 }
 
-impl Job for LogSorting {
-    const WORK: Option<Upkeep> = Some(Upkeep::Sorting);
+impl<H: Host> Job<H> for LogSorting {
     const FAILURE: &'static str = "the log was not sorted";
 
     fn pause(&self) -> Duration {
         self.interval
     }
 
-    async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
-        let storage = (runner.open_storage)(&task.info)?;
+    async fn run(&mut self, host: &H) -> Result<(), Failure> {
+        let storage = host.open_archive()?;
         let is_check_due = self.checked.elapsed() >= CHECK_INTERVAL;
         if is_check_due {
             self.checked = Instant::now();
         }
-        let (job, name) = (self.clone(), task.name.clone());
-        let metrics = Arc::clone(&runner.reports.metrics);
-        let sorting = runner.memory.run_on_data(async move |workspace| {
-            job.sort(&name, storage, is_check_due, workspace, &metrics)
+        let (job, name) = (self.clone(), host.task_name().to_owned());
+        let on_part = host.sorted_part_reporter();
+        let sorting = host.execute(Load::Data, async move |workspace| {
+            job.sort(&name, storage, is_check_due, workspace, on_part)
                 .await
         });
         self.interval = if sorting.await? > 0 {
@@ -99,18 +94,15 @@ impl Job for LogSorting {
 }
 
 impl LogSorting {
-    pub fn new(config: &Config, flushes: Flushes) -> Option<Self> {
-        let sorting = &config.log_sorting;
-        sorting.enable.then(|| LogSorting {
-            limits: Limits {
-                cpu_percent: sorting.cpu_limit.get(),
-                bytes_per_second: sorting.rate_limit.get(),
-                requests_per_second: sorting.max_requests,
-            },
+    /// Waits until there are at least `min_bytes` to sort.
+    pub fn new(flushes: Flushes, limits: Limits, min_bytes: u64) -> Self {
+        LogSorting {
+            min_bytes,
+            limits,
             flushes,
             interval: INTERVAL,
             checked: Instant::now(),
-        })
+        }
     }
 
     /// Returns how many parts it made. `is_check_due`: whether all flushes are compared with the parts, which takes a listing of all metas.
@@ -120,7 +112,7 @@ impl LogSorting {
         storage: SharedStorage,
         is_check_due: bool,
         workspace: Workspace,
-        metrics: &Metrics,
+        on_part: impl Fn(&SortedReport),
     ) -> Result<u64, Failure> {
         let archive = Archive::open(storage, workspace.env).await?;
         let Some(checkpoint) = archive.info.log_max else {
@@ -136,14 +128,14 @@ impl LogSorting {
             looks_back: is_check_due,
             until: Ts::compose(checkpoint.physical_ms().saturating_sub(age), 0),
             part_bytes: compact::PART_BYTES,
-            least_bytes: compact::LEAST_BYTES,
+            least_bytes: self.min_bytes,
             temp_dir: workspace.temp_dir,
             limits: self.limits,
         };
         let mut parts = 0;
         compact::sort_all(&archive, &request, |part| {
             parts += 1;
-            metrics.count_sorted(part);
+            on_part(part);
             tracing::info!(
                 task,
                 object = part.object,
@@ -159,7 +151,6 @@ impl LogSorting {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use pitr_cluster::tls::Security;
     use pitr_format::backup_meta::{self, LogBackupMeta};
     use pitr_format::meta::{build_group, build_metadata, encode_metadata};
     use pitr_format::object_name::{self, MetaName};
@@ -219,16 +210,16 @@ mod tests {
     #[tokio::test]
     async fn a_sidecar_sorts_the_older_log_of_its_store_once() {
         let storage = log(9).await;
-        let text = "pd-endpoints = [\"127.0.0.1:2379\"]\nstore-id = 4\n[log-sorting]\nenable = true\ncpu-limit = \"100%\"\nrate-limit = \"0B\"\n";
-        let config = Config::parse(text).unwrap();
-        let metrics = Metrics::new(Security::default()).unwrap();
+        let sorted_bytes = std::cell::Cell::new(0);
+        let count = |part: &SortedReport| sorted_bytes.set(sorted_bytes.get() + part.read_bytes);
         let sort = async |flushes: Flushes, is_check_due| {
             let workspace = Workspace {
                 env: pitr_archive::Env::default(),
                 temp_dir: std::env::temp_dir(),
+                tables: None,
             };
-            let job = LogSorting::new(&config, flushes).unwrap();
-            let sorted = job.sort("daily", storage.clone(), is_check_due, workspace, &metrics);
+            let job = LogSorting::new(flushes, Limits::default(), compact::LEAST_BYTES);
+            let sorted = job.sort("daily", storage.clone(), is_check_due, workspace, count);
             sorted.await.unwrap()
         };
         let young = Flushes {
@@ -241,10 +232,6 @@ mod tests {
         for is_check_due in [false, true] {
             assert_eq!(sort(Flushes::of_store(STORE), is_check_due).await, 0);
         }
-        let metrics = metrics.text().unwrap();
-        assert!(
-            !metrics.contains("tikv_pitr_sorted_log_bytes 0"),
-            "{metrics}"
-        );
+        assert!(sorted_bytes.get() > 0);
     }
 }

@@ -4,15 +4,12 @@
 use std::time::{Duration, Instant};
 
 use pitr_archive::{Env, meta_index};
-use pitr_cluster::tasks::Task;
 use pitr_operations::failure::Failure;
 use pitr_operations::timeline::archive_cost::measure_daily;
 use pitr_operations::timeline::catalog;
 use pitr_storage::SharedStorage;
 
-use super::runner::Job;
-use super::{CHECK_INTERVAL, JobRunner};
-use crate::admin::metrics::Upkeep;
+use crate::{CHECK_INTERVAL, Host, Job, Load};
 
 /// Metas that are newer than the index are read one by one, so it follows them closely. With nothing to do this takes two requests.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -22,13 +19,13 @@ const ROUNDS: usize = 64;
 /// How often to check whether the archive was measured today. Another process may have done it.
 const MEASURE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// Maintains the meta index and the catalog.
 #[derive(Default)]
-pub(super) struct Index {
+pub struct Index {
     measured: Option<Instant>,
 }
 
-impl Job for Index {
-    const WORK: Option<Upkeep> = Some(Upkeep::Index);
+impl<H: Host> Job<H> for Index {
     const FAILURE: &'static str = "the index or the catalog of the archive is not up to date, so restores may take longer to begin";
 
     fn pause(&self) -> Duration {
@@ -39,16 +36,16 @@ impl Job for Index {
         CHECK_INTERVAL
     }
 
-    async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
-        let storage = (runner.open_storage)(&task.info)?;
+    async fn run(&mut self, host: &H) -> Result<(), Failure> {
+        let storage = host.open_archive()?;
         let measures = self
             .measured
             .is_none_or(|at| at.elapsed() >= MEASURE_CHECK_INTERVAL);
-        let task = task.clone();
-        let working = runner.memory.run_on_metadata(async move |workspace| {
+        let (name, ranges) = (host.task_name().to_owned(), host.ranges().to_vec());
+        let working = host.execute(Load::Metadata, async move |workspace| {
             index_metas(&storage, &workspace.env).await?;
             if measures {
-                catalog::maintain(&storage, &task.name, &task.ranges).await?;
+                catalog::maintain(&storage, &name, &ranges).await?;
                 measure_daily(&storage).await?;
             }
             Ok(())

@@ -4,50 +4,51 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_cluster::tasks::Task;
 use pitr_operations::failure::Failure;
 use pitr_operations::snapshot::derived_snapshot;
 use pitr_operations::snapshot::derived_snapshot::growth::Growth;
 use pitr_operations::timeline::LogSource;
 
-use super::runner::Job;
-use super::{CHECK_INTERVAL, JobRunner};
-use crate::admin::metrics::Upkeep;
-use crate::config::{Config, Percent};
+use crate::{CHECK_INTERVAL, Host, Job, Load};
 
 /// A check is worth its requests only after some flushes.
 const FLUSHES_PER_CHECK: u32 = 4;
 
-pub(super) struct DerivedSnapshots {
-    share: Percent,
+/// Creates snapshots from the archive.
+pub struct DerivedSnapshots {
+    growth_percent: u32,
+    min_bytes: u64,
     check_interval: Duration,
 }
 
 impl DerivedSnapshots {
-    pub fn new(config: &Config) -> Option<Self> {
-        let flushes = config.log_backup.max_flush_interval.get() * FLUSHES_PER_CHECK;
-        Some(DerivedSnapshots {
-            share: config.base_make_after?,
-            check_interval: CHECK_INTERVAL.min(flushes),
-        })
+    /// A snapshot is due when the log has grown by `growth_percent` of the last one, and by at least `min_bytes`.
+    pub fn new(growth_percent: u32, min_bytes: u64, flush_interval: Duration) -> Self {
+        DerivedSnapshots {
+            growth_percent,
+            min_bytes,
+            check_interval: CHECK_INTERVAL.min(flush_interval * FLUSHES_PER_CHECK),
+        }
     }
 }
 
-impl Job for DerivedSnapshots {
-    const WORK: Option<Upkeep> = Some(Upkeep::Snapshots);
+impl<H: Host> Job<H> for DerivedSnapshots {
     const FAILURE: &'static str = "no snapshot was created from the archive";
 
     fn pause(&self) -> Duration {
         self.check_interval
     }
 
-    async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
-        let storage = (runner.open_storage)(&task.info)?;
-        if !Growth::read(&storage).await?.exceeds(self.share.get()) {
+    async fn run(&mut self, host: &H) -> Result<(), Failure> {
+        let storage = host.open_archive()?;
+        if !Growth::read(&storage)
+            .await?
+            .exceeds(self.growth_percent, self.min_bytes)
+        {
             return Ok(());
         }
-        let name = task.name.clone();
-        let making = runner.memory.run_on_data(async move |workspace| {
+        let name = host.task_name().to_owned();
+        let making = host.execute(Load::Data, async move |workspace| {
             let source = LogSource::whole(workspace.timeline(storage).await?);
             let made = derived_snapshot::make(source, workspace.temp_dir, Arc::default()).await?;
             tracing::info!(

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
 use pitr_operations::failure::Failure;
 use pitr_operations::timeline::last_runs::{self, Kind};
@@ -12,25 +11,21 @@ use pitr_operations::timeline::{LogSource, When};
 use pitr_operations::{time, verification};
 use pitr_storage::SharedStorage;
 
-use super::memory::Workspace;
-use super::runner::Job;
-use super::{CHECK_INTERVAL, JobRunner};
-use crate::admin::metrics::Upkeep;
-use crate::config::Config;
+use crate::{CHECK_INTERVAL, Host, Job, Load, Workspace};
 
-pub(super) struct Verifications {
+/// Runs test restores.
+pub struct Verifications {
     interval: Duration,
 }
 
 impl Verifications {
-    pub fn new(config: &Config, task: &Task) -> Option<Self> {
-        let interval = config.verify_restore_interval_of(task);
-        (!interval.is_zero()).then_some(Verifications { interval })
+    /// `interval` is the time between two test restores.
+    pub fn new(interval: Duration) -> Self {
+        Verifications { interval }
     }
 }
 
-impl Job for Verifications {
-    const WORK: Option<Upkeep> = Some(Upkeep::Verification);
+impl<H: Host> Job<H> for Verifications {
     const FAILURE: &'static str = "the archive was not verified";
 
     fn pause(&self) -> Duration {
@@ -39,11 +34,11 @@ impl Job for Verifications {
 
     fn pause_after_failures(&self, _: u32) -> Duration {
         // A verification that found damage is recorded, and is not due again before its interval has passed.
-        self.pause()
+        Job::<H>::pause(self)
     }
 
-    async fn run(&mut self, runner: &JobRunner, task: &Task) -> Result<(), Failure> {
-        let storage = (runner.open_storage)(&task.info)?;
+    async fn run(&mut self, host: &H) -> Result<(), Failure> {
+        let storage = host.open_archive()?;
         let runs = last_runs::read(&storage).await?;
         let last = runs.iter().find(|run| run.kind == Kind::Restore);
         let now = time::local_now();
@@ -51,16 +46,10 @@ impl Job for Verifications {
             return Ok(());
         }
         let archive = storage.clone();
-        let verified = runner
-            .memory
-            .run_on_data(move |workspace| verify(archive, workspace))
+        let verified = host
+            .execute(Load::Data, move |workspace| verify(archive, workspace))
             .await;
-        let runs = last_runs::read(&storage).await?;
-        let reports = &runner.reports;
-        reports.metrics.show_verifications(&task.name, &runs);
-        reports
-            .board
-            .task(&task.name, |status| status.archive.verifications = runs);
+        host.report_verifications(last_runs::read(&storage).await?);
         verified
     }
 }

@@ -1,0 +1,31 @@
+//! The background jobs that `serve` runs on the archive of a task.
+//!
+//! A [`Job`] reaches the cluster and the process only through a [`Host`], so that the life-cycle test runs the same code as the daemon.
+//! The job of the second copy is `pitr_copy::Copier::follow`.
+
+mod completeness;
+mod derived_snapshots;
+mod host;
+mod index;
+mod job;
+mod key_ring;
+mod log_sorting;
+mod retention;
+mod snapshots;
+mod verifications;
+
+use std::time::Duration;
+
+pub use completeness::Completeness;
+pub use derived_snapshots::DerivedSnapshots;
+pub use host::{Host, Load, SourceCluster, Workspace};
+pub use index::Index;
+pub use job::{Job, backoff};
+pub use key_ring::KeyRingJob;
+pub use log_sorting::{Flushes, LogSorting};
+pub use retention::RetentionJob;
+pub use snapshots::Snapshots;
+pub use verifications::Verifications;
+
+/// The longest time between two checks whether a costly job is due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
