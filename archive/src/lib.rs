@@ -28,6 +28,7 @@
 //! | [`records`] | the records of some slices, whatever kind of object has them |
 //! | [`coverage`] | whether the log is complete: what its metas cover of the task's keys and time |
 //! | [`plan`] | metas and window → range requests; printable |
+//! | [`lineage`] | whether two archives, or an archive and its reader or writer, have the same history |
 //! | [`verify`] | checks an archive without restoring it |
 //! | [`inspect`] | lists, sums up, shows and searches |
 //!
@@ -45,6 +46,7 @@ pub mod env;
 mod error;
 pub mod fetch;
 pub mod inspect;
+pub mod lineage;
 pub mod merge;
 pub mod meta_index;
 pub mod migrations;

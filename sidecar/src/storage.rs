@@ -3,14 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use pitr_archive::Env;
+use pitr_archive::{Archive, Env};
 use pitr_encryption::Keys;
 use pitr_format::cipher::DataKey;
 use pitr_operations::failure::Failure;
 use pitr_operations::restore::store_access::StoreAccess;
 use pitr_operations::storage::keys_of_task;
-use pitr_operations::timeline::Timeline;
+use pitr_operations::timeline::{Timeline, base, lineage, snapshot_folders};
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
+use pitr_restore_worker::base::Base;
 use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{Location, SharedStorage, StorageError};
 use sha2::{Digest, Sha256};
@@ -25,6 +26,35 @@ const COPY_PREFIX: &str = "TIKV_PITR_COPY_";
 /// Opens an archive that exists, for reading.
 pub fn open_existing(url: &str) -> Result<SharedStorage, Failure> {
     Ok(environment().open_existing(&Location::parse(url)?)?)
+}
+
+/// Opens the snapshot of `--base`, unless it belongs to another history than the log.
+pub async fn open_base(url: &str, key: Option<&DataKey>, log: &Timeline) -> Result<Base, Failure> {
+    let base = base::open_alone(&open_existing(url)?, key).await?;
+    let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let path = format!("{}/", path.trim_end_matches('/'));
+    let mut home = None;
+    if let Some(root) = path.strip_suffix(&snapshot_folders::of_whole(base.ts)) {
+        let opening = async {
+            Ok::<_, Failure>(
+                Archive::open(
+                    open_existing(&format!("{root}{query}"))?,
+                    log.archive().env().clone(),
+                )
+                .await?,
+            )
+        };
+        // The credentials may be limited to the snapshot.
+        match opening.await {
+            Ok(archive) => home = Some(archive),
+            Err(failure) => tracing::warn!(
+                reason = failure.one_line(),
+                "cannot check that the snapshot has the history of the log"
+            ),
+        }
+    }
+    lineage::check_snapshot(base.ts, home.as_ref(), log.archive()).await?;
+    Ok(base)
 }
 
 /// Opens a storage for writing; a directory is made by the first write.

@@ -74,7 +74,7 @@ pub(crate) async fn advance(
         .flat_map(|state| &state.missed)
         .map(|(from, to)| (Ts::new(*from), Ts::new(*to)))
         .collect();
-    let rechecks = is_full && recorded.iter().any(|(_, to)| *to > truncated);
+    let rechecks = is_full && recorded.iter().any(|(_, to)| *to > begin);
     if target < reached || (Some(target) == copied && !rechecks) {
         return Ok(Vec::new());
     }
@@ -199,7 +199,10 @@ async fn prove(
 }
 
 /// The times for which objects are missing. Those that the catalog already reports as gaps lack none.
-async fn holes_of(assumed: &Archive, coverage: &Coverage) -> Result<Vec<Times>, Failure> {
+pub(crate) async fn holes_of(
+    assumed: &Archive,
+    coverage: &Coverage,
+) -> Result<Vec<Times>, Failure> {
     let known = joined(
         PastLog::of(assumed)
             .await?
@@ -257,7 +260,7 @@ async fn first_open_hole(
 }
 
 /// Ascending, with overlapping times as one.
-fn joined(mut times: Vec<Times>) -> Vec<Times> {
+pub(crate) fn joined(mut times: Vec<Times>) -> Vec<Times> {
     times.sort();
     times.dedup_by(|next, last| {
         let overlaps = next.0 <= last.1;
@@ -270,7 +273,7 @@ fn joined(mut times: Vec<Times>) -> Vec<Times> {
 pub(crate) async fn publish(transfer: &Transfer, checkpoint: Ts) -> Result<(), Failure> {
     let bytes = checkpoint_ts::encode(checkpoint).to_vec();
     transfer
-        .put(&copy_checkpoint_path(checkpoint), bytes.into(), Write::New)
+        .complete(&copy_checkpoint_path(checkpoint), bytes.into())
         .await?;
     let listed = transfer.to.list(COPY_CHECKPOINT_PREFIX).await?;
     for old in &listed[..listed.len().saturating_sub(RETAINED_CHECKPOINTS)] {

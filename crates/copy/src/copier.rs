@@ -1,12 +1,14 @@
 //! Runs the steps of a copy: once, or continuously.
 
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use pitr_archive::Damage;
+use pitr_archive::lineage::evidence::Depth;
 use pitr_format::Ts;
 use pitr_format::seal::{SEALS_DIR, SealPart};
 use pitr_operations::codes::Code;
@@ -19,11 +21,12 @@ use pitr_storage::SharedStorage;
 use tokio::time::{Instant, sleep};
 
 use crate::destination::{self, open_copy};
+use crate::losses::{self, RecentObjects};
 use crate::report::{CopyReport, MAX_NAMED};
 use crate::transfer::{Options, Progress, Transfer};
 use crate::{checkpoint, log, other_tools, snapshots};
 
-/// How often a running copy compares the names of all metas, instead of the recent ones.
+/// How often a running copy compares the names of all metas instead of the recent ones, and proves the whole copy.
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long a snapshot with a damaged file is left alone, and how often retention runs.
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
@@ -43,9 +46,16 @@ pub struct Copier {
     /// An empty storage is then a copy that has disappeared, for example with its mount.
     has_begun: AtomicBool,
     last_full_pass: Mutex<Option<Instant>>,
+    watched: Mutex<Option<Arc<Watched>>>,
+    /// What the last full pass could not recover.
+    lost: Mutex<Vec<Damage>>,
+    completeness_cache: Option<PathBuf>,
     /// The snapshot before which retention has left nothing.
     deleted_before: Mutex<Option<Ts>>,
 }
+
+/// The recent objects and the usable snapshots after the last pass.
+type Watched = (RecentObjects, Vec<time::Shown>);
 
 /// The totals when a pass began.
 struct PassStart {
@@ -62,7 +72,18 @@ impl Copier {
             transfer: Transfer::new(source, copy, options, Arc::default()),
             has_begun: AtomicBool::new(false),
             last_full_pass: Mutex::default(),
+            watched: Mutex::default(),
+            lost: Mutex::default(),
+            completeness_cache: None,
             deleted_before: Mutex::default(),
+        }
+    }
+
+    /// Sets the file that saves a full pass from reading all metas of the copy again.
+    pub fn with_cache(self, completeness_cache: Option<PathBuf>) -> Self {
+        Copier {
+            completeness_cache,
+            ..self
         }
     }
 
@@ -74,7 +95,7 @@ impl Copier {
     /// Checks both storages, and turns an empty one into a copy. The first pass does this too.
     pub async fn begin(&self) -> Result<(), Failure> {
         if !self.has_begun.load(Relaxed) {
-            destination::prepare(&self.transfer, true).await?;
+            destination::prepare(&self.transfer, true, Depth::Recent).await?;
             self.has_begun.store(true, Relaxed);
         }
         Ok(())
@@ -195,14 +216,34 @@ impl Copier {
         mut damage: Vec<Damage>,
     ) -> Result<CopyReport, Failure> {
         let transfer = &self.transfer;
-        let pair = destination::prepare(transfer, !self.has_begun.load(Relaxed)).await?;
+        let watched = self.watched.lock().clone();
+        // If the copy cannot be listed, `prepare` reports why.
+        if let Some((objects, _)) = watched.as_deref()
+            && objects.have_changed(&transfer.to).await.unwrap_or(false)
+        {
+            *self.last_full_pass.lock() = None;
+        }
         let is_full = self
             .last_full_pass
             .lock()
             .is_none_or(|at| at.elapsed() >= FULL_PASS_INTERVAL);
+        let depth = if is_full { Depth::Full } else { Depth::Recent };
+        let pair = destination::prepare(transfer, !self.has_begun.load(Relaxed), depth).await?;
         damage.extend(checkpoint::copy_seals(transfer, &pair).await?);
         let pass = log::copy_metas(transfer, &pair, is_full).await?;
         let of_source = other_tools::copy(transfer, &pair, &mut damage).await?;
+        if is_full {
+            Box::pin(snapshots::recover(transfer, &pair)).await?;
+            let lost = Box::pin(losses::recover(
+                transfer,
+                &pair,
+                self.completeness_cache.as_deref(),
+            ))
+            .await?;
+            *self.lost.lock() = lost;
+        }
+        let recent =
+            RecentObjects::list(&transfer.to, pair.source.info.log_max.unwrap_or_default()).await?;
         let holes = checkpoint::advance(transfer, &pair, &pass, &of_source, is_full).await?;
         if is_full {
             *self.last_full_pass.lock() = Some(start.began);
@@ -212,6 +253,10 @@ impl Copier {
         let timeline = self.timeline().await?;
         let facts = ArchiveFacts::read(&timeline).await?;
         let restorable = facts.window().restorable();
+        if watched.is_some_and(|watched| watched.1.iter().any(|at| !facts.snapshots.contains(at))) {
+            *self.last_full_pass.lock() = None;
+        }
+        *self.watched.lock() = Some(Arc::new((recent, facts.snapshots.clone())));
         if let Some(lost) = facts
             .damaged_snapshots
             .last()
@@ -234,6 +279,13 @@ impl Copier {
                 }),
             );
         }
+        let mut lost = self.lost.lock().clone();
+        lost.extend(
+            facts
+                .damaged_snapshots
+                .iter()
+                .map(|lost| Damage::new(format!("the snapshot of {}", lost.at.local), &lost.what)),
+        );
         let end = self.start_pass();
         Ok(CopyReport {
             archive: transfer.from.uri(),
@@ -254,6 +306,7 @@ impl Copier {
                 })
                 .collect(),
             damaged: damage.into_iter().map(Into::into).collect(),
+            lost: lost.into_iter().take(MAX_NAMED).map(Into::into).collect(),
             seconds: start.began.elapsed().as_secs_f64(),
         })
     }

@@ -1,10 +1,12 @@
 //! Makes sure that a storage is the copy of an archive, and copies what describes the archive as a whole.
 
-use pitr_archive::Archive;
 use pitr_archive::coverage::PastLog;
 use pitr_archive::encryption::key_rings;
 use pitr_archive::fetch::FetchError;
+use pitr_archive::lineage::evidence::{Depth, compare_archives};
+use pitr_archive::lineage::{self, History, Lineage, Witness};
 use pitr_archive::open::StandingClaim;
+use pitr_archive::{Archive, ArchiveError};
 use pitr_format::catalog::{Catalog, CopyState, LogStart, UnloggedChange};
 use pitr_format::claim::{self, Claim};
 use pitr_format::ingested::Ingested;
@@ -13,7 +15,7 @@ use pitr_format::object_name::{
     BACKUP_LOCK, BACKUP_META, CHECKPOINT_DIR, COPY_CHECKPOINT_PREFIX, RAW_KEYS, START_PROBE,
     TRUNCATE_SAFEPOINT,
 };
-use pitr_format::{Ts, backup_meta, start_probe, truncate_safepoint};
+use pitr_format::{backup_meta, start_probe, truncate_safepoint};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::storage::is_inside;
@@ -29,7 +31,11 @@ pub(crate) struct Pair {
 }
 
 /// Opens both, and updates everything of the copy that does not depend on its log. `may_begin`: an empty storage becomes a copy.
-pub(crate) async fn prepare(transfer: &Transfer, may_begin: bool) -> Result<Pair, Failure> {
+pub(crate) async fn prepare(
+    transfer: &Transfer,
+    may_begin: bool,
+    depth: Depth,
+) -> Result<Pair, Failure> {
     let (from, to) = (transfer.from.uri(), transfer.to.uri());
     if from == to || is_inside(&to, &from) || is_inside(&from, &to) {
         return Err(refusal(
@@ -67,12 +73,13 @@ pub(crate) async fn prepare(transfer: &Transfer, may_begin: bool) -> Result<Pair
         };
         update_catalog(transfer, begin).await?;
     }
-    let copy = open_copy(transfer).await?;
-    refuse_other(transfer, &copy, &start).await?;
-    copy_head(transfer, &source, &copy).await?;
+    let copy = open_or_recover(transfer, &source).await?;
+    require_copy(transfer, &copy).await?;
+    let copy = close_if_discarded(transfer, &source, copy).await?;
+    check_lineage(transfer, &source, &copy, depth).await?;
+    copy_head(transfer, &source, &copy, depth).await?;
     let notes = PastLog::of(&source).await?.ingested;
     let ring = copy_key_rings(transfer, &copy).await?;
-    let fork = fork_of(&source, &copy);
     update_catalog(transfer, |catalog| {
         catalog.start = Some(start.clone());
         catalog.copy.get_or_insert_with(|| CopyState {
@@ -80,22 +87,11 @@ pub(crate) async fn prepare(transfer: &Transfer, may_begin: bool) -> Result<Pair
             ..CopyState::default()
         });
         ring.iter().for_each(|ring| catalog.put_key_ring(ring));
-        fork.into_iter()
-            .chain(source.closed_at())
-            .for_each(|end| catalog.close(end));
-        catalog
-            .moved_out
-            .claims
-            .extend(&source.catalog().moved_out.claims);
-        catalog
-            .moved_out
-            .snapshots
-            .extend(source.catalog().moved_out.snapshots.iter().cloned());
+        adopt_take_overs(catalog, &source);
         adopt_gaps(catalog, source.catalog(), &notes);
     })
     .await?;
     let copy = open_copy(transfer).await?;
-    refuse_other_history(transfer, &source, &copy)?;
     copy_claim(transfer, &source).await?;
     Ok(Pair { source, copy })
 }
@@ -166,16 +162,49 @@ async fn is_empty(transfer: &Transfer) -> Result<bool, Failure> {
     }
 }
 
-async fn refuse_other(
-    transfer: &Transfer,
-    copy: &Archive,
-    start: &LogStart,
-) -> Result<(), Failure> {
+/// Opens the copy. If a truncated `backupmeta` or claim prevents that, it is written again first.
+async fn open_or_recover(transfer: &Transfer, source: &Archive) -> Result<Archive, Failure> {
+    let (to, env) = (transfer.to.as_ref(), &transfer.options.env);
+    match Archive::open(transfer.to.clone(), env.clone()).await {
+        Err(ArchiveError::Damage(_)) => {}
+        opened => return Ok(opened?),
+    }
+    let catalog = pitr_archive::catalog::read(to, env.clock.as_ref())
+        .await?
+        .catalog;
+    let own = catalog
+        .copy
+        .and(catalog.start)
+        .map(|start| History::of_log(start.cluster_id, Some(start.start_ts.get())));
+    if own.is_some_and(|own| is_same_log(&own, &History::of(source))) {
+        transfer.optional(BACKUP_META).await?;
+        if let (Err(ArchiveError::Damage(_)), Some(claim)) =
+            (StandingClaim::read(to).await, source.claim())
+        {
+            // The terms of the source would hide a fork.
+            let neutral = Claim {
+                terms: Vec::new(),
+                closed: false,
+                ..claim.clone()
+            };
+            put_claim(transfer, &neutral, StandingClaim::newest(to).await?).await?;
+        }
+    }
+    open_copy(transfer).await
+}
+
+pub(crate) fn is_same_log(first: &History, second: &History) -> bool {
+    lineage::compare(first, second, Witness::Unavailable) != Lineage::Other
+}
+
+/// Fails unless `archive copy` has written the storage.
+async fn require_copy(transfer: &Transfer, copy: &Archive) -> Result<(), Failure> {
     if copy.catalog().copy.is_none() {
         // Its catalog may have been lost. The archive itself, under another URL, has the checkpoints of its stores.
         let checkpoints = transfer.to.list(CHECKPOINT_DIR).await?;
         // One that `archive repair` has given the checkpoint of its copy still has the claim of its writer.
         if checkpoints.is_empty()
+            || copy.info.backup_meta.is_none()
             || copy.claim().is_some_and(|claim| !claim.holder.is_empty())
             || checkpoints
                 .iter()
@@ -187,69 +216,92 @@ async fn refuse_other(
             ));
         }
     }
-    let head = copy.info.backup_meta.as_ref();
-    if head
-        .is_some_and(|head| (head.cluster_id, head.start_ts) == (start.cluster_id, start.start_ts))
-    {
-        return Ok(());
+    Ok(())
+}
+
+/// Ends the copy before the changes of a clone that the source has discarded. After a rollback it stays as it is, because it is the
+/// only record of what the cluster had.
+async fn close_if_discarded(
+    transfer: &Transfer,
+    source: &Archive,
+    copy: Archive,
+) -> Result<Archive, Failure> {
+    let (own, other) = (History::of(&copy), History::of(source));
+    match own.discarded_by(&other) {
+        Some(end) if is_same_log(&own, &other) => {
+            update_catalog(transfer, |catalog| {
+                catalog.close(end);
+                adopt_take_overs(catalog, source);
+            })
+            .await?;
+            open_copy(transfer).await
+        }
+        _ => Ok(copy),
     }
-    Err(refusal(
-        transfer,
-        "the storage contains the copy of another log",
-    ))
 }
 
-/// Where the copy ends that has followed another cluster, whose objects a take-over has removed from the source since.
-fn fork_of(source: &Archive, copy: &Archive) -> Option<Ts> {
-    let mut terms = copy.claim()?.terms.iter();
-    terms
-        .find(|term| source.catalog().moved_out.claims.contains(&term.name))
-        .map(|term| term.from)
+fn adopt_take_overs(catalog: &mut Catalog, source: &Archive) {
+    if let Some(end) = source.closed_at() {
+        catalog.close(end);
+    }
+    let moved_out = source.catalog().moved_out.clone();
+    catalog.moved_out.claims.extend(moved_out.claims);
+    catalog.moved_out.snapshots.extend(moved_out.snapshots);
 }
 
-fn refuse_other_history(
+async fn check_lineage(
     transfer: &Transfer,
     source: &Archive,
     copy: &Archive,
+    depth: Depth,
 ) -> Result<(), Failure> {
-    if let Some(end) = copy.closed_at().filter(|_| source.closed_at().is_none()) {
-        let what = format!(
-            "the history of the archive after {} was replaced, and the copy ends there",
-            time::line(end)
-        );
-        return Err(refusal(transfer, &what).action("copy the archive to an empty storage"));
-    }
-    let Some(copied) = copy
-        .info
-        .log_max
-        .filter(|copied| Some(*copied) > source.info.log_max)
-    else {
-        return Ok(());
+    let begin_again =
+        "copy the archive to an empty storage, and keep this copy for the times that it has";
+    let (what, action) = match Box::pin(compare_archives(copy, source, depth)).await? {
+        Lineage::Same | Lineage::Behind => return Ok(()),
+        Lineage::Other => {
+            return Err(refusal(
+                transfer,
+                "the storage contains the copy of another log",
+            ));
+        }
+        Lineage::Ahead => (
+            "the copy reaches further than the archive does".to_owned(),
+            "if the archive has lost objects, recover them with `tikv-pitr archive repair -s URL --from COPY`; if the cluster was rolled \
+             back too, copy the archive to an empty storage",
+        ),
+        Lineage::ForkedAt(at) => (
+            format!(
+                "the history of the archive after {} was replaced by a rollback or a take-over",
+                time::line(at)
+            ),
+            begin_again,
+        ),
+        _ => (
+            "nothing shows that the archive continues the history of the copy".to_owned(),
+            begin_again,
+        ),
     };
-    let what = format!(
-        "the copy reaches {}, which is further than the archive does",
-        time::line(copied)
-    );
-    Err(refusal(transfer, &what).action(
-        "if the archive has lost objects, recover them with `tikv-pitr archive repair -s URL --from COPY`; if it was set back, copy it to \
-         an empty storage",
-    ))
+    Err(refusal(transfer, &what).action(action))
 }
 
 /// `backupmeta` comes last. Both it and the probe are written as readers understood them, in case the objects are damaged.
-async fn copy_head(transfer: &Transfer, source: &Archive, copy: &Archive) -> Result<(), Failure> {
-    if transfer.to.head(BACKUP_META).await?.is_some() {
+async fn copy_head(
+    transfer: &Transfer,
+    source: &Archive,
+    copy: &Archive,
+    depth: Depth,
+) -> Result<(), Failure> {
+    if depth == Depth::Recent && !copy.info.lacks_head() {
         return Ok(());
     }
     if let Some(probe) = &source.info.start_probe {
         let bytes = start_probe::encode(probe).map_err(Failure::internal)?;
-        transfer.put(START_PROBE, bytes.into(), Write::New).await?;
+        transfer.complete(START_PROBE, bytes).await?;
     }
     if !copy.info.truncate_safepoint.is_zero() {
         let text = truncate_safepoint::encode(copy.info.truncate_safepoint);
-        transfer
-            .put(TRUNCATE_SAFEPOINT, text.into_bytes().into(), Write::New)
-            .await?;
+        transfer.complete(TRUNCATE_SAFEPOINT, text.into()).await?;
     }
     for path in [RAW_KEYS, BACKUP_LOCK] {
         transfer.optional(path).await?;
@@ -262,7 +314,7 @@ async fn copy_head(transfer: &Transfer, source: &Archive, copy: &Archive) -> Res
     {
         Some(head) => {
             transfer
-                .put(BACKUP_META, backup_meta::encode(head).into(), Write::New)
+                .complete(BACKUP_META, backup_meta::encode(head))
                 .await
         }
         None => transfer.optional(BACKUP_META).await,
@@ -288,10 +340,8 @@ async fn copy_key_rings(transfer: &Transfer, copy: &Archive) -> Result<Option<Ke
             "copy the archive to an empty storage, and keep this copy for the older snapshots",
         ));
     }
-    if let Some(ring) = newest.as_ref().filter(|ring| Some(*ring) != known) {
-        transfer
-            .put(&ring.path(), ring.encode().into(), Write::New)
-            .await?;
+    if let Some(ring) = &newest {
+        transfer.complete(&ring.path(), ring.encode()).await?;
     }
     Ok(newest)
 }
@@ -302,19 +352,34 @@ async fn copy_claim(transfer: &Transfer, source: &Archive) -> Result<(), Failure
         return Ok(());
     };
     let copied = StandingClaim::read(transfer.to.as_ref()).await?;
-    let essence = |claim: &Claim| (claim.by_stores, claim.closed, claim.terms.clone());
+    let essence = |claim: &Claim| {
+        (
+            claim.by_stores,
+            claim.closed,
+            claim.terms.clone(),
+            claim.pd.clone(),
+        )
+    };
     if copied
         .as_ref()
         .is_some_and(|copied| essence(&copied.claim) == essence(claim))
     {
         return Ok(());
     }
+    put_claim(transfer, claim, copied.map(|copied| copied.version)).await
+}
+
+async fn put_claim(
+    transfer: &Transfer,
+    claim: &Claim,
+    previous: Option<u64>,
+) -> Result<(), Failure> {
     let released = Claim {
         holder: String::new(),
         released: true,
         ..claim.clone()
     };
-    let path = claim::path(copied.map_or(1, |copied| copied.version + 1));
+    let path = claim::path(previous.map_or(1, |version| version + 1));
     transfer
         .put(
             &path,

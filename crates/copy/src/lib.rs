@@ -5,16 +5,18 @@
 //! ├─ destination   the copy belongs to this archive; head, key rings and claim
 //! ├─ snapshots     files, then their entry in the catalog, then their list
 //! ├─ log           log files, then their meta
+//! ├─ losses        copies again what the copy has lost, or records the gap
 //! └─ checkpoint    proves the new part of the copy as a restore would, then writes a checkpoint under a new name
 //! ```
 //!
-//! Each object is written before anything that refers to it, so the copy can be restored after any step. Nothing is overwritten, and the
-//! source is only read.
+//! Each object is written before anything that refers to it, so the copy can be restored after any step. No intact object is
+//! overwritten, and the source is only read.
 
 mod checkpoint;
 mod copier;
 mod destination;
 mod log;
+mod losses;
 mod other_tools;
 pub mod repair;
 mod report;

@@ -15,7 +15,7 @@ use pitr_storage::{SharedStorage, StorageError};
 
 use crate::destination::Pair;
 use crate::report::MAX_NAMED;
-use crate::transfer::{Transfer, TransferError, Write, tolerate};
+use crate::transfer::{Transfer, TransferError, Write, tolerate, unless_refused};
 
 /// A partial pass lists from this long before the checkpoint of the copy: a meta is named before it is uploaded.
 const OVERLAP_MS: u64 = 60 * 60 * 1000;
@@ -96,8 +96,18 @@ pub(crate) async fn copy_metas(
             while copy.peek().await?.is_some_and(|own| own.object.path < path) {
                 copy.next().await?;
             }
-            if copy.peek().await?.is_none_or(|own| own.object.path != path) {
-                return Ok(Some((path, (source, copy))));
+            let own = copy.peek().await?.filter(|own| own.object.path == path);
+            match own.map(|own| own.object.size) {
+                None => return Ok(Some((path, (source, copy)))),
+                Some(size) if size < listed.object.size => {
+                    // A meta of TiKV may still decode after it was truncated.
+                    if let Ok(Some(meta)) =
+                        tolerate(copy_logs(transfer, pair, compacted, &path).await)?
+                    {
+                        unless_refused(transfer.complete(&path, meta.bytes).await)?;
+                    }
+                }
+                Some(_) => {}
             }
         }
         Ok::<_, Failure>(None)

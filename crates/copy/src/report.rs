@@ -50,6 +50,8 @@ pub struct CopyReport {
     pub missed: Vec<Stretch>,
     /// Objects of the source that were not copied, at most 1,000.
     pub damaged: Vec<DamageReport>,
+    /// Objects that are missing or damaged in the copy and could not be copied again, at most 1,000.
+    pub lost: Vec<DamageReport>,
     /// How long the pass took.
     pub seconds: f64,
 }
@@ -62,6 +64,14 @@ impl CopyReport {
 
     /// Fails if the copy lacks something that the source should have.
     pub fn judge(&self) -> Result<(), Failure> {
+        if let Some(first) = self.lost.first() {
+            return Err(Failure::new(Code::CopyIncomplete, format!("an object of the copy is damaged, and could not be copied again: {}", first.what))
+                .at(format!("{} in {}", first.object, self.copy))
+                .action(
+                    "recover it with `tikv-pitr archive repair -s COPY --from URL` from any archive that has it. Otherwise run \
+                     `tikv-pitr snapshot create -u PD:2379`, copy again, and truncate the copy up to that snapshot",
+                ));
+        }
         let (what, place) = match (self.damaged.first(), self.missed.first()) {
             (Some(first), _) => (
                 format!("an object of the source was not copied: {}", first.what),

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use futures::{StreamExt, TryStreamExt};
 use pitr_archive::Damage;
+use pitr_archive::lineage::evidence::Depth;
 use pitr_archive::stored::StoredObject;
 use pitr_format::Ts;
 use pitr_format::catalog::{self, Catalog, SnapshotEntry};
@@ -15,13 +16,13 @@ use pitr_operations::timeline::snapshot_head::Head;
 use pitr_operations::timeline::{base, references};
 
 use crate::destination::{self, Pair, update_catalog};
-use crate::transfer::{Transfer, TransferError, Write, tolerate};
+use crate::transfer::{Transfer, TransferError, Write, tolerate, unless_refused};
 
 /// Copies those that the copy lacks. Returns the damage that has kept some from being copied.
 pub(crate) async fn copy_all(transfer: &Transfer) -> Result<Vec<Damage>, Failure> {
     // Listed first: the catalog records when a snapshot was read before its list appears.
     let mut finished = base::list(&transfer.from).await?;
-    let pair = destination::prepare(transfer, false).await?;
+    let pair = destination::prepare(transfer, false, Depth::Recent).await?;
     let (source, copy) = (pair.source.catalog(), pair.copy.catalog());
     // A listing may lag, and a lost list has to be reported.
     finished.extend(
@@ -71,6 +72,48 @@ pub(crate) async fn copy_all(transfer: &Transfer) -> Result<Vec<Damage>, Failure
     Ok(damage)
 }
 
+/// Copies again what is missing or truncated in the snapshots that were copied. What stays damaged shows when the copy is examined.
+pub(crate) async fn recover(transfer: &Transfer, pair: &Pair) -> Result<(), Failure> {
+    let catalog = pair.copy.catalog();
+    let sizes = sizes_in_copy(transfer).await?;
+    let listed = snapshot_folders::objects(&transfer.from).await?;
+    let incomplete: BTreeSet<_> = listed
+        .iter()
+        .filter(|listed| sizes.get(&listed.object.path) < Some(&listed.object.size))
+        .filter_map(|listed| Some(snapshot_folders::folder_of(&listed.object.path)?.1))
+        .collect();
+    for entry in &catalog.snapshots {
+        let is_copied = catalog
+            .copy
+            .as_ref()
+            .is_some_and(|state| state.snapshots.contains(&entry.folder));
+        let is_incomplete = entry
+            .uses
+            .iter()
+            .chain([&entry.folder])
+            .any(|folder| incomplete.contains(folder));
+        // The source may have created another snapshot of the same time since.
+        let is_same = pair
+            .source
+            .catalog()
+            .snapshot(&entry.folder)
+            .is_none_or(|other| other.list_digest == entry.list_digest);
+        if is_copied && is_incomplete && is_same && entry.at >= pair.copy.info.log_min() {
+            unless_refused(tolerate(
+                copy_one(transfer, pair, entry.at, &entry.folder).await,
+            ))?;
+        }
+    }
+    Ok(())
+}
+
+async fn sizes_in_copy(transfer: &Transfer) -> Result<HashMap<String, u64>, Failure> {
+    let listed = snapshot_folders::objects(&transfer.to).await?.into_iter();
+    Ok(listed
+        .map(|listed| (listed.object.path, listed.object.size))
+        .collect())
+}
+
 /// Whether the retention of the source has deleted a snapshot, which begins with its head and its list.
 async fn is_deleted(transfer: &Transfer, folder: &str) -> Result<bool, Failure> {
     for path in [format!("{folder}{SNAPSHOT_HEAD}"), list_path(folder)] {
@@ -97,20 +140,22 @@ async fn copy_one(
     }
     let meta =
         snapshot_folders::decode(folder, &list).map_err(|error| Damage::new(&path, error))?;
-    let listed = snapshot_folders::objects(&transfer.to)
-        .await
-        .map_err(Failure::from)?;
-    let sizes: HashMap<_, _> = listed
-        .into_iter()
-        .map(|listed| (listed.object.path, listed.object.size))
-        .collect();
+    let sizes = &sizes_in_copy(transfer).await?;
     let files = meta
         .files
         .into_iter()
         .map(|file| StoredObject::of_snapshot_file(folder, &file));
     let missing = files.filter(|file| sizes.get(&file.path) != Some(&file.size));
     futures::stream::iter(missing)
-        .map(|file| async move { transfer.object(&file, Write::New).await })
+        .map(|file| async move {
+            let is_truncated = sizes.get(&file.path).is_some_and(|size| *size < file.size);
+            let write = if is_truncated {
+                Write::Replace
+            } else {
+                Write::New
+            };
+            transfer.object(&file, write).await
+        })
         .buffer_unordered(transfer.options.concurrency)
         .try_collect::<()>()
         .await?;
@@ -121,7 +166,9 @@ async fn copy_one(
     if is_referring(folder) {
         transfer.optional(&references::path_of_guard(at)).await?;
     }
-    let read_until = entry.map_or(Ts::ZERO, |entry| entry.read_until);
+    let read_until = entry
+        .or(pair.copy.catalog().snapshot(folder))
+        .map_or(Ts::ZERO, |entry| entry.read_until);
     let record = |catalog: &mut Catalog, entry: &SnapshotEntry| {
         if at >= catalog.truncated_to {
             catalog.put_snapshot(SnapshotEntry {
@@ -141,7 +188,7 @@ async fn copy_one(
         }
     })
     .await?;
-    transfer.put(&path, list.into(), Write::New).await?;
+    transfer.complete(&path, list).await?;
     let described = describe_snapshot(&transfer.to, folder)
         .await?
         .ok_or_else(|| Damage::new(&path, "the copy cannot read it back"))?;
@@ -173,5 +220,5 @@ async fn copy_head(transfer: &Transfer, folder: &str) -> Result<(), TransferErro
         Err(damage) => return Err(damage.into()),
     };
     serde_json::from_slice::<Head>(&bytes).map_err(|error| Damage::new(&path, error))?;
-    Ok(transfer.put(&path, bytes.into(), Write::New).await?)
+    Ok(transfer.complete(&path, bytes).await?)
 }

@@ -13,7 +13,7 @@ use pitr_archive::fetch::{ATTEMPTS, FetchError, get};
 use pitr_archive::stored::{PIECE, PieceSink, StoredObject};
 use pitr_archive::{Damage, Env};
 use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
+use pitr_operations::failure::{Exit, Failure};
 use pitr_storage::{MAX_BUFFERED, Payload, Segment, SharedStorage, StorageError, StorageErrorKind};
 use tokio::time::{Instant, sleep_until};
 
@@ -84,6 +84,20 @@ pub(crate) fn tolerate<T>(result: Result<T, TransferError>) -> Result<Result<T, 
         Ok(value) => Ok(Ok(value)),
         Err(TransferError::Damage(damage)) => Ok(Err(damage)),
         Err(TransferError::Failed(failure)) => Err(failure),
+    }
+}
+
+/// Returns `None` if an object cannot be replaced, as under a retention policy. That must not keep newer objects from being copied.
+pub(crate) fn unless_refused<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(failure) if failure.exit() != Exit::TryAgain => {
+            tracing::warn!(
+                reason = failure.one_line(),
+                "cannot replace a damaged object of the copy"
+            );
+            Ok(None)
+        }
+        result => result.map(Some),
     }
 }
 
@@ -158,9 +172,22 @@ impl Transfer {
     /// Transfers a small object that the source need not have.
     pub async fn optional(&self, path: &str) -> Result<(), Failure> {
         match tolerate(self.get(&self.from, path).await)? {
-            Ok(bytes) => self.put(path, bytes.into(), Write::New).await,
+            Ok(bytes) => self.complete(path, bytes).await,
             Err(_) => Ok(()),
         }
+    }
+
+    /// Writes a small object if the destination lacks it, or has only its beginning.
+    pub async fn complete(&self, path: &str, bytes: Bytes) -> Result<(), Failure> {
+        let write = match self.to.head(path).await? {
+            None => Write::New,
+            Some(found) if found.size >= bytes.len() as u64 => Write::Never,
+            Some(_) => match tolerate(self.get(&self.to, path).await)? {
+                Ok(found) if bytes.starts_with(&found) => Write::Replace,
+                _ => Write::Never,
+            },
+        };
+        self.put(path, bytes.into(), write).await
     }
 
     /// Writes an object. One that exists was checked when it was written, and only its size is compared.

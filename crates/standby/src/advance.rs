@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pitr_archive::lineage::evidence;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::restore::last::LastRestore;
@@ -38,7 +39,18 @@ pub(crate) async fn advance(
     first: &LoadOptions,
 ) -> Result<Advanced, Failure> {
     let (state, began) = (seat.state(), Instant::now());
-    let keys = match Box::pin(plan::next(timeline, &state, goal)).await? {
+    let next = Box::pin(plan::next(timeline, &state, goal)).await?;
+    if let Next::Load(read) | Next::Reload(read, _) | Next::Changes(read) = &next {
+        // Before the first write, so that the standby never has data of a history that it has not recorded.
+        let continues = matches!(next, Next::Changes(_));
+        let earlier = state
+            .history
+            .as_ref()
+            .filter(|history| continues && history.end <= read.restored.get());
+        let history = evidence::record(timeline.archive(), read.restored, earlier).await?;
+        seat.update(|state| state.history = Some(history)).await?;
+    }
+    let keys = match next {
         Next::Idle => return Ok(Advanced::Idle),
         Next::Blocked(reason) => return Ok(Advanced::Blocked(reason)),
         Next::Invalidate(reason) => {

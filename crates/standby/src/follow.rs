@@ -118,7 +118,7 @@ async fn wait_for_seat(
             if is_first {
                 let timeline = standby.open(source).await?;
                 match &known {
-                    Some(state) => state.refuse_other(&timeline)?,
+                    Some(state) => state.lineage(&timeline).await.map(drop)?,
                     None => {
                         load::check_cluster(standby, first.insert(State::new(&timeline)?)).await?
                     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pitr_archive::coverage::PastLog;
+use pitr_archive::lineage::Lineage;
 use pitr_format::Ts;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
@@ -48,10 +49,12 @@ pub enum Next {
 
 /// Plans the next step.
 pub async fn next(timeline: &Timeline, state: &State, goal: Goal<'_>) -> Result<Next, Failure> {
-    state.refuse_other(timeline)?;
+    if let Some(reason) = divergence(timeline, state).await? {
+        return Ok(Next::Invalidate(reason));
+    }
     let bypass = first_bypass(timeline, state).await?;
     if state.stale.is_none()
-        && let Some(reason) = invalidation(timeline, state, bypass.as_ref())
+        && let Some(reason) = invalidation(state, bypass.as_ref())
     {
         return Ok(Next::Invalidate(reason));
     }
@@ -91,6 +94,22 @@ pub async fn next(timeline: &Timeline, state: &State, goal: Goal<'_>) -> Result<
             "{reason}; waiting for a later point in time that the archive can restore completely, usually its next snapshot"
         )),
     })
+}
+
+/// Returns why the archive does not continue what the standby has written, unless all of that is marked as stale already.
+async fn divergence(timeline: &Timeline, state: &State) -> Result<Option<String>, Failure> {
+    let lineage = state.lineage(timeline).await?;
+    let stale_until = state.stale.as_ref().map_or(0, |stale| stale.after);
+    if lineage.is_one_history() || state.written_until().get() <= stale_until {
+        return Ok(None);
+    }
+    Ok(Some(match lineage {
+        Lineage::ForkedAt(at) => format!(
+            "a rollback or a take-over has changed the history in the archive after {}",
+            time::line(at)
+        ),
+        _ => "a rollback or a take-over may have changed the history in the archive".to_owned(),
+    }))
 }
 
 /// The position after a state was loaded completely.
@@ -186,20 +205,7 @@ async fn first_bypass(timeline: &Timeline, state: &State) -> Result<Option<(Ts, 
 }
 
 /// Why what the standby has, or has begun to write, may not be what the source had.
-fn invalidation(
-    timeline: &Timeline,
-    state: &State,
-    bypass: Option<&(Ts, String)>,
-) -> Option<String> {
-    let of_step = state.step.as_ref().map(|step| step.take_overs);
-    let known = of_step.or(state.position.as_ref().map(|position| position.take_overs));
-    let is_closed_earlier = timeline
-        .archive()
-        .closed_at()
-        .is_some_and(|end| end < state.written_until());
-    if is_closed_earlier || known.is_some_and(|known| known != take_overs(timeline)) {
-        return Some("a take-over has changed the history in the archive".to_owned());
-    }
+fn invalidation(state: &State, bypass: Option<&(Ts, String)>) -> Option<String> {
     let (from, what) = bypass?;
     (Some(*from) < state.at()).then(|| what.clone())
 }
@@ -207,11 +213,10 @@ fn invalidation(
 /// The load or reload that has begun, if it can still be completed.
 async fn resume(timeline: &Timeline, state: &State) -> Result<Option<Next>, Failure> {
     let is_valid = |step: &&Step| {
-        step.take_overs == take_overs(timeline)
-            && state
-                .stale
-                .as_ref()
-                .is_none_or(|stale| stale.after < step.to)
+        state
+            .stale
+            .as_ref()
+            .is_none_or(|stale| stale.after < step.to)
     };
     let Some(step) = state.step.as_ref().filter(is_valid) else {
         return Ok(None);

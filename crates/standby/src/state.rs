@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pitr_archive::PlanError;
+use pitr_archive::lineage::{self, History, Lineage, evidence};
 use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
@@ -24,6 +25,8 @@ pub struct State {
     pub archive: String,
     /// Which log it is. A copy of the archive has the same.
     pub log: LogIdentity,
+    /// The history that the position and the open step belong to. Version `f2dccb1b` did not store it.
+    pub history: Option<History>,
     /// How far the standby stays behind on purpose.
     pub delay_ms: u64,
     /// Where it is consistent; `None` until the first load is complete.
@@ -204,10 +207,9 @@ impl LogIdentity {
     }
 }
 
-/// A number that changes whenever `log start --take-over` removes a part of the history.
+/// See [`lineage::take_overs`]. Version `f2dccb1b` requires this number in the state.
 pub fn take_overs(timeline: &Timeline) -> u64 {
-    let moved_out = &timeline.archive().catalog().moved_out;
-    (moved_out.claims.len() + moved_out.snapshots.len()) as u64
+    lineage::take_overs(timeline.archive())
 }
 
 impl State {
@@ -246,10 +248,20 @@ impl State {
         State::read(cluster).await?.ok_or_else(missing)
     }
 
-    /// Fails unless the archive is the one that the standby follows, or a copy of it.
-    pub fn refuse_other(&self, timeline: &Timeline) -> Result<(), Failure> {
-        if LogIdentity::of(timeline)? == self.log {
-            return Ok(());
+    /// Compares what the standby has written with an archive. Fails if that has another log.
+    pub async fn lineage(&self, timeline: &Timeline) -> Result<Lineage, Failure> {
+        let mut own = self
+            .history
+            .clone()
+            .unwrap_or_else(|| History::of_log(self.log.cluster_id, Some(self.log.start)));
+        own.end = self.written_until().get();
+        let of_step = self.step.as_ref().map(|step| step.take_overs);
+        own.take_overs = of_step.or(self.position.as_ref().map(|position| position.take_overs));
+        if LogIdentity::of(timeline)?.ranges == self.log.ranges {
+            match evidence::compare_recorded(&own, timeline.archive()).await? {
+                Lineage::Other => {}
+                found => return Ok(found),
+            }
         }
         let what = format!(
             "the standby follows another log: that of cluster {} in {}",

@@ -140,7 +140,10 @@ impl Upkeep<'_> {
     /// Continues the comparison. It rests for as long as it works.
     async fn compare(&self, state: &State, at: Ts) -> Result<(), Failure> {
         let timeline = self.standby.open(self.source).await?;
-        state.refuse_other(&timeline)?;
+        if !state.lineage(&timeline).await?.is_one_history() {
+            // The follower reloads the standby, which compares all keys.
+            return Ok(());
+        }
         let wanted = plan::whole_state(&timeline, at, Begin::Newest)
             .await?
             .map_err(|why| Failure::new(Code::ArchiveIncomplete, why))?;

@@ -9,7 +9,6 @@ use pitr_operations::failure::Failure;
 use pitr_operations::past::Options;
 use pitr_operations::time::Point;
 use pitr_operations::timeline::LogSource;
-use pitr_operations::timeline::base;
 use pitr_operations::timeline::{Begin, Policy, When};
 use pitr_restore_worker::Env;
 use pitr_volume::path::VolumePath;
@@ -74,8 +73,7 @@ impl PastArgs {
         let timeline = storage::timeline(storage, env, self.options().temp_dir).await?;
         let base = match &self.base {
             Some(url) => {
-                let storage = storage::open_existing(url)?;
-                Some(base::open_alone(&storage, self.snapshot_keys.read()?.as_ref()).await?)
+                Some(storage::open_base(url, self.snapshot_keys.read()?.as_ref(), &timeline).await?)
             }
             None => None,
         };

@@ -332,7 +332,7 @@ impl Args {
             .transpose()?
             .flatten();
         let base = match &self.base {
-            Some(url) => Some(base::open_alone(&storage::open_existing(url)?, key.as_ref()).await?),
+            Some(url) => Some(storage::open_base(url, key.as_ref(), &timeline).await?),
             None => None,
         };
         if self.volume.is_none() && !self.dry_run && self.to.is_none() {

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use pitr_archive::lineage::{self, History, Lineage, Witness};
 use pitr_cluster::etcd::{EtcdClient, EtcdError, compare, op};
 use pitr_format::claim::{Claim, MAX_TERMS, Term, short_name};
 use pitr_storage::SharedStorage;
@@ -56,7 +57,15 @@ pub async fn of_others(
     if read(etcd, uri).await?.is_none() {
         return Ok(Vec::new());
     }
-    Ok(since_last(&claim.terms, &own(etcd).await?).to_vec())
+    let archive = History::of_terms(&claim.terms);
+    let cluster = History::of_cluster(&own(etcd).await?, &archive);
+    Ok(
+        match lineage::compare(&cluster, &archive, Witness::Unavailable) {
+            found if found.is_one_history() => Vec::new(),
+            Lineage::ForkedAt(_) => claim.terms[cluster.terms.len()..].to_vec(),
+            _ => archive.terms,
+        },
+    )
 }
 
 /// The claims of this cluster on any archive. Their names are random, and one archive may have been opened by several URLs.
@@ -98,11 +107,6 @@ pub async fn forget(etcd: &EtcdClient, uri: &str) -> Result<(), AuthorityError> 
     Ok(etcd.delete(key(uri).as_bytes()).await.map(drop)?)
 }
 
-fn since_last<'a>(terms: &'a [Term], own: &[u64]) -> &'a [Term] {
-    let last = terms.iter().rposition(|term| own.contains(&term.name));
-    &terms[last.map_or(0, |last| last + 1)..]
-}
-
 fn key(uri: &str) -> String {
     format!("{OWN}{uri}")
 }
@@ -114,31 +118,4 @@ async fn read(etcd: &EtcdClient, uri: &str) -> Result<Option<(Vec<u64>, i64)>, E
         let own = serde_json::from_slice(&kv.value).ok()?;
         Some((own, kv.mod_revision))
     }))
-}
-
-#[cfg(test)]
-mod tests {
-    use pitr_format::Ts;
-
-    use super::*;
-
-    #[test]
-    fn what_came_after_the_last_own_claim_is_that_of_others() {
-        let terms: Vec<_> = (1..=4)
-            .map(|name| Term {
-                name,
-                from: Ts::new(name * 10),
-            })
-            .collect();
-        let others = |own: &[u64]| {
-            since_last(&terms, own)
-                .iter()
-                .map(|term| term.name)
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(others(&[1, 4]), [0; 0]);
-        // The copy of a cluster that goes on has taken 3 and 4.
-        assert_eq!(others(&[1, 2, 9]), [3, 4]);
-        assert_eq!(others(&[]), [1, 2, 3, 4]);
-    }
 }

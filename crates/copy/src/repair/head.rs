@@ -1,21 +1,23 @@
-//! Makes sure that two storages have the same log, and repairs the objects without which the archive cannot be opened.
+//! Repairs the objects that describe an archive as a whole.
 
 use pitr_archive::coverage::PastLog;
 use pitr_archive::encryption::key_rings;
 use pitr_archive::fetch::FetchError;
+use pitr_archive::lineage::History;
 use pitr_archive::{ArchiveError, Damage, catalog};
 use pitr_format::backup_meta;
 use pitr_format::catalog::Catalog;
 use pitr_format::object_name::{BACKUP_META, START_PROBE, TRUNCATE_SAFEPOINT};
-use pitr_format::{start_probe, truncate_safepoint};
+use pitr_format::{Ts, start_probe, truncate_safepoint};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 
 use super::Repair;
-use crate::destination::{adopt_gaps, update_catalog};
+use crate::destination::{adopt_gaps, is_same_log, update_catalog};
 use crate::transfer::{Write, tolerate};
 
-pub(super) async fn repair(repair: &Repair) -> Result<(), Failure> {
+/// Repairs the objects without which the archive cannot be opened. All branches of a log share them.
+pub(super) async fn make_readable(repair: &Repair) -> Result<(), Failure> {
     let (transfer, copy) = (&repair.transfer, &repair.copy);
     let refusal = |what: &str| {
         Failure::new(Code::NotACopy, what)
@@ -32,7 +34,12 @@ pub(super) async fn repair(repair: &Repair) -> Result<(), Failure> {
             .action("specify the storage that `archive copy` writes"));
     };
     let (storage, clock) = (&transfer.to, transfer.options.env.clock.as_ref());
-    let identity = (head.cluster_id, head.start_ts);
+    let is_of_copy = |cluster_id, start: Ts| {
+        is_same_log(
+            &History::of_log(cluster_id, Some(start.get())),
+            &History::of(copy),
+        )
+    };
     let stored_head = tolerate(transfer.get(storage, BACKUP_META).await)?.and_then(|bytes| {
         backup_meta::decode(&bytes).map_err(|error| Damage::new(BACKUP_META, error))
     });
@@ -48,15 +55,15 @@ pub(super) async fn repair(repair: &Repair) -> Result<(), Failure> {
         stored_head
             .as_ref()
             .ok()
-            .map(|own| (own.cluster_id, own.start_ts) == identity),
+            .map(|own| is_of_copy(own.cluster_id, own.start_ts)),
         stored_probe
             .as_ref()
             .ok()
-            .map(|own| own.start_ts == head.start_ts),
+            .map(|own| is_of_copy(head.cluster_id, own.start_ts)),
         catalog
             .start
             .as_ref()
-            .map(|own| (own.cluster_id, own.start_ts) == identity),
+            .map(|own| is_of_copy(own.cluster_id, own.start_ts)),
     ];
     let count = |vote| votes.iter().filter(|cast| **cast == Some(vote)).count();
     if count(true) + count(false) == 0 {
@@ -99,14 +106,18 @@ pub(super) async fn repair(repair: &Repair) -> Result<(), Failure> {
                 .unwrap_or_else(|| Damage::new(START_PROBE, "it names another start")),
         );
     }
+    Ok(())
+}
+
+/// Recovers the key ring and the gaps from a copy of the same history.
+pub(super) async fn repair_catalog(repair: &Repair) -> Result<(), Failure> {
+    let (transfer, copy) = (&repair.transfer, &repair.copy);
     repair_key_ring(repair).await?;
     if repair.write != Write::Never {
-        // A catalog that was lost and rebuilt has forgotten them. A copy that has followed another cluster has gaps of that one.
+        // A catalog that was lost and rebuilt has forgotten them.
         let notes = PastLog::of(copy).await?.ingested;
-        let is_same_history =
-            |catalog: &Catalog| catalog.moved_out.claims.is_empty() && copy.closed_at().is_none();
         update_catalog(transfer, |catalog| {
-            if is_same_history(catalog) && catalog.copy.is_none() {
+            if catalog.copy.is_none() {
                 adopt_gaps(catalog, copy.catalog(), &notes);
             }
         })

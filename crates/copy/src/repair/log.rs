@@ -27,7 +27,12 @@ struct Scope<'a> {
     changed: BTreeMap<String, Damage>,
 }
 
-pub(super) async fn repair(repair: &Repair, archive: &Archive) -> Result<(), Failure> {
+/// No meta that was flushed after a `fork` is added.
+pub(super) async fn repair(
+    repair: &Repair,
+    archive: &Archive,
+    fork: Option<Ts>,
+) -> Result<(), Failure> {
     let transfer = &repair.transfer;
     repair_seals(repair, archive).await?;
     let own: BTreeSet<_> = meta_paths(archive.storage()).await?.into_iter().collect();
@@ -41,6 +46,7 @@ pub(super) async fn repair(repair: &Repair, archive: &Archive) -> Result<(), Fai
         .min();
     let mut lost = meta_paths(&transfer.from).await?;
     lost.retain(|path| !own.contains(path) && end.is_none_or(|end| times_of(path).0 < end));
+    lost.retain(|path| fork.is_none_or(|fork| times_of(path).1 <= fork));
     let begin = archive.info.truncate_safepoint;
     let names = own
         .iter()
@@ -78,20 +84,9 @@ pub(super) async fn repair(repair: &Repair, archive: &Archive) -> Result<(), Fai
         .buffer_unordered(transfer.options.concurrency)
         .try_collect::<()>()
         .await?;
-    // A lower checkpoint may also be the result of a take-over, and then other writers have followed.
-    let terms = |archive: &Archive| archive.claim().map(|claim| claim.terms.clone());
-    let is_lost = |copied: &Ts| {
-        archive
-            .info
-            .log_max
-            .is_none_or(|own| own < *copied && terms(archive) == terms(&repair.copy))
-    };
-    if let Some(checkpoint) = repair
-        .copy
-        .info
-        .log_max
-        .filter(|copied| is_lost(copied) && !is_copy && end.is_none())
-        && archive.catalog().moved_out.claims.is_empty()
+    if let Some(checkpoint) = repair.copy.info.log_max
+        && archive.info.log_max < Some(checkpoint)
+        && end.or(fork).is_none()
     {
         if repair.write != Write::Never {
             checkpoint::publish(transfer, checkpoint).await?;

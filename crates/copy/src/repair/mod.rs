@@ -11,10 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
+use pitr_archive::lineage::Lineage;
+use pitr_archive::lineage::evidence::{Depth, compare_archives};
 use pitr_archive::stored::StoredObject;
 use pitr_archive::{Archive, Damage};
+use pitr_format::Ts;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
+use pitr_operations::time;
 use pitr_operations::timeline::completeness::{self, Content};
 use pitr_operations::timeline::meanwhile::Watch;
 use pitr_operations::timeline::{self, Timeline, running};
@@ -108,17 +112,22 @@ pub async fn run(request: Request, progress: Arc<Progress>) -> Result<RepairRepo
     if let Some(truncation) = running::running(&archive).await? {
         return Err(truncation.refusal().at(archive.uri()));
     }
-    head::repair(&repair).await?;
-    let opened = match Archive::open(archive.clone(), env).await {
+    head::make_readable(&repair).await?;
+    let mut opened = match Archive::open(archive.clone(), env.clone()).await {
         // The rest cannot be checked until the head is really back.
         Err(_) if is_dry_run && repair.report.lock().repaired_objects > 0 => {
             return Ok(repair.into_report());
         }
         opened => opened?,
     };
+    let fork = Box::pin(repair.check_lineage(&opened)).await?;
+    if fork.is_none() {
+        head::repair_catalog(&repair).await?;
+        opened = Archive::open(archive.clone(), env).await?;
+    }
     let watch = Watch::of(&opened).await?;
     Box::pin(snapshots::repair(&repair, &opened)).await?;
-    Box::pin(log::repair(&repair, &opened)).await?;
+    Box::pin(log::repair(&repair, &opened, fork)).await?;
     if !is_dry_run {
         Box::pin(repair.record_result()).await?;
     }
@@ -139,6 +148,26 @@ struct Repair {
 }
 
 impl Repair {
+    /// Returns the time after which the two have different histories, if they do.
+    async fn check_lineage(&self, archive: &Archive) -> Result<Option<Ts>, Failure> {
+        let (first, second) = if archive.catalog().copy.is_some() {
+            (archive, &self.copy)
+        } else {
+            (&self.copy, archive)
+        };
+        match compare_archives(first, second, Depth::Full).await? {
+            found if found.is_one_history() => Ok(None),
+            Lineage::ForkedAt(at) => {
+                tracing::warn!(after = time::line(at), "the archive and the copy have different histories; only the common part is repaired");
+                Ok(Some(at))
+            }
+            _ => Err(Failure::new(Code::NotACopy, "nothing shows that the archive and the copy have the same history")
+                .at(&self.copy.info.uri)
+                .effect("the log and the snapshots are unchanged")
+                .action("restore the earlier times from the copy, and run `tikv-pitr snapshot create -u PD:2379` for the later ones")),
+        }
+    }
+
     /// Checks an object, and replaces it if it is damaged. The inner error is that of an object which stays damaged.
     async fn object(&self, object: &StoredObject) -> Result<Result<(), Damage>, Failure> {
         let Err(damage) = tolerate(self.transfer.check_destination(object).await)? else {

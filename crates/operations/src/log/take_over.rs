@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pitr_archive::lineage::History;
 use pitr_archive::open::StandingClaim;
 use pitr_authority::claim::{ClaimObserver, ClaimState, object, terms};
 use pitr_authority::{AuthorityError, history};
@@ -103,9 +104,10 @@ async fn refuse_moved_out(cluster: &Cluster, storage: &SharedStorage) -> Result<
         catalog::open(storage).await?,
         terms::own(&cluster.etcd).await?,
     );
-    if !own
-        .iter()
-        .any(|claim| archive.catalog().moved_out.claims.contains(claim))
+    let archive = History::of(&archive);
+    if History::of_cluster(&own, &archive)
+        .discarded_by(&archive)
+        .is_none()
     {
         return Ok(());
     }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use pitr_archive::coverage::PastLog;
+use pitr_archive::lineage::{History, evidence};
 use pitr_archive::open::undated_metas;
 use pitr_format::Ts;
 use pitr_format::chain::ChainLink;
@@ -74,13 +75,12 @@ impl IndexCache {
         objects.retain(|object| may_have_records(object, until));
         let mut bypasses = past_log.stretches(from);
         bypasses.retain(|stretch| stretch.from < until);
-        // A take-over replaces the claims since the time from which it logs again.
-        let terms = archive.claim().map_or(&[][..], |claim| &claim.terms);
-        let writers: Vec<_> = terms.iter().filter(|term| term.from < until).collect();
-        let head = info
-            .backup_meta
-            .as_ref()
-            .map(|head| (head.cluster_id, head.start_ts));
+        // The first names do not show a rollback to a later time.
+        let lineage = if names_all_objects {
+            History::of(archive).up_to(until)
+        } else {
+            evidence::record(archive, until, None).await?
+        };
         let base = log.base().map(|base| {
             let files = base.files.iter().map(|file| (&file.name, &file.sha256));
             (
@@ -90,9 +90,7 @@ impl IndexCache {
                 files.collect::<Vec<_>>(),
             )
         });
-        // A take-over may also end the archive earlier.
-        let reach = (info.log_min(), info.log_max.min(Some(until)));
-        let history = (head, reach, writers, objects);
+        let history = (lineage, info.log_min(), objects);
         let seals = &archive.catalog().seals;
         let losses = seals.losses.iter().filter(|loss| loss.from < until);
         let changes = (

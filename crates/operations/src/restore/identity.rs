@@ -2,6 +2,7 @@
 //! interrupted one, whether its target is a cluster, a volume or a directory.
 
 use bytes::Bytes;
+use pitr_archive::lineage::{self, History, Lineage, Witness};
 use pitr_cluster::tasks::imports;
 use pitr_format::{EncodedRange, Ts};
 use pitr_restore_worker::restore::Versions;
@@ -46,6 +47,9 @@ struct Scope {
     /// The keys of the target, in hex.
     ranges: Vec<(String, String)>,
     requested: RequestedTime,
+    /// The history that is restored. Version `f2dccb1b` did not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    history: Option<History>,
 }
 
 /// See the module.
@@ -82,6 +86,7 @@ impl Identity {
                 log_start_ts: head.map_or(0, |head| head.start_ts.get()),
                 ranges: plan.target_keys().iter().map(to_hex).collect(),
                 requested: plan.requested,
+                history: log.map(|log| History::of(log.timeline.archive()).up_to(plan.restored)),
             }),
         }
     }
@@ -116,23 +121,42 @@ impl Identity {
             .collect()
     }
 
-    fn is_from(&self, url: &str, cluster: u64, log_start_ts: Option<u64>) -> bool {
-        let is_same_log = match (&self.scope, log_start_ts) {
-            (Some(scope), Some(start)) => scope.log_start_ts == start,
-            _ => self.archive == url,
-        };
-        is_same_log && self.subject.source_cluster == cluster
+    fn history(&self) -> History {
+        let scope = self.scope.as_ref();
+        let recorded = scope.and_then(|scope| scope.history.clone());
+        recorded.unwrap_or_else(|| {
+            History::of_log(
+                self.subject.source_cluster,
+                scope.map(|scope| scope.log_start_ts),
+            )
+        })
+    }
+
+    fn lineage(&self, url: &str, other: &History) -> Lineage {
+        let own = self.history();
+        if own.start.and(other.start).is_none() && self.archive != url {
+            return Lineage::Other;
+        }
+        lineage::compare(&own, other, Witness::Unavailable)
     }
 
     /// How this restore, which has begun, differs from the one that is `asked` for; `None` if they are the same.
     pub fn difference(&self, asked: &Identity) -> Option<String> {
         let (own, other) = (&self.subject, &asked.subject);
-        let log_start_ts = asked.scope.as_ref().map(|scope| scope.log_start_ts);
-        if !self.is_from(&asked.archive, other.source_cluster, log_start_ts) {
-            return Some(format!(
-                "it reads a different archive than {}",
-                asked.archive
-            ));
+        match self.lineage(&asked.archive, &asked.history()) {
+            found if found.is_one_history() => {}
+            Lineage::Other => {
+                return Some(format!(
+                    "it reads a different archive than {}",
+                    asked.archive
+                ));
+            }
+            _ => {
+                return Some(format!(
+                    "it reads a history that {} does not have, as after a rollback or a take-over",
+                    asked.archive
+                ));
+            }
         }
         if let (Some(own), Some(other)) = (self.keys(), asked.keys())
             && own != other
@@ -179,9 +203,8 @@ impl Identity {
     /// and the archive has grown. Any other command stays as it is, so that [`Identity::difference`] refuses it.
     fn repeat_in(&self, source: &mut LogSource) {
         let info = source.timeline.info();
-        let is_same_archive = info.backup_meta.as_ref().is_some_and(|head| {
-            self.is_from(&info.uri, head.cluster_id, Some(head.start_ts.get()))
-        });
+        let is_same_archive =
+            self.lineage(&info.uri, &History::of(source.timeline.archive())) != Lineage::Other;
         if !is_same_archive || !self.is_time_of(source.when.point.as_ref()) {
             return;
         }
@@ -238,6 +261,7 @@ mod tests {
                 log_start_ts: 10,
                 ranges: vec![("61".to_owned(), "62".to_owned())],
                 requested,
+                history: None,
             }),
         }
     }
@@ -269,6 +293,27 @@ mod tests {
             let difference = begun.difference(&asked).unwrap_or_default();
             assert!(difference.contains(expected), "{expected}: {difference}");
         }
+    }
+
+    #[test]
+    fn a_restore_is_not_resumed_from_another_branch_of_its_log() {
+        let written_by = |names: &[u64]| {
+            let mut history = History::of_log(7, Some(10));
+            history.end = RESTORED;
+            let term = |&name: &u64| pitr_format::claim::Term {
+                name,
+                from: Ts::new(name),
+            };
+            history.terms = names.iter().map(term).collect();
+            let mut identity = identity(RequestedTime::Latest);
+            identity.scope.as_mut().unwrap().history = Some(history);
+            serde_json::from_slice::<Identity>(&json::encode(&identity)).unwrap()
+        };
+        let (begun, forked) = (written_by(&[11]), written_by(&[11, 12]));
+        assert!(begun.difference(&forked).unwrap().contains("rollback"));
+        assert!(forked.difference(&begun).unwrap().contains("rollback"));
+        assert_eq!(forked.difference(&written_by(&[12])), None);
+        assert_eq!(identity(RequestedTime::Latest).difference(&begun), None);
     }
 
     #[test]

@@ -25,6 +25,7 @@ pub mod ingest_notes;
 pub(crate) mod kept_files;
 pub mod last_proof;
 pub mod last_runs;
+pub mod lineage;
 pub mod meanwhile;
 pub(crate) mod no_target;
 pub mod past_log;

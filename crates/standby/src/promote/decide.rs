@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::catch_up::Obstacle;
 use super::{OPTIONAL_TIMEOUT, Promoter, switchover};
-use crate::state::{Promotion, State, take_overs};
+use crate::state::{Promotion, State};
 use crate::{Source, clients, plan};
 
 /// The promotion of a standby as it is.
@@ -100,11 +100,7 @@ impl Promoter<'_> {
         // What a closed archive lacks was the history of a clone.
         let is_closed = timeline.archive().closed_at().is_some();
         let latest = self.archive_end.max(state.at().filter(|_| !is_closed));
-        let is_same_history = !is_closed
-            && state
-                .position
-                .as_ref()
-                .is_some_and(|position| position.take_overs == take_overs(timeline));
+        let is_same_history = !is_closed && state.lineage(timeline).await?.is_one_history();
         if let (Point::Latest, Some(end), Some(seen)) =
             (asked, latest, state.archive_end.map(Ts::new))
             && end < seen

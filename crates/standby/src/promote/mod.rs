@@ -218,7 +218,8 @@ impl Promoter<'_> {
             .map_err(archive_unreadable)?;
         self.seat
             .state()
-            .refuse_other(&timeline)
+            .lineage(&timeline)
+            .await
             .map_err(archive_unreadable)?;
         // A missing key is not a gap in the archive.
         base::data_key(timeline.archive()).await?;

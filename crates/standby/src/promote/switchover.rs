@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use pitr_archive::lineage::Lineage;
 use pitr_cluster::net::status_address;
 use pitr_coordinator::directory;
 use pitr_coordinator::store_counts::{COUNTERS, Counts, Readings, changes};
@@ -12,7 +13,7 @@ use pitr_operations::cluster::{Cluster, pages, tidb};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::time;
-use pitr_operations::timeline::{Begin, KeySelection, Policy, When};
+use pitr_operations::timeline::{Begin, KeySelection, Policy, Timeline, When, lineage};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::state::State;
@@ -40,7 +41,7 @@ pub(crate) async fn wait_for_last_write(
     origin: &Cluster,
     limit: Duration,
 ) -> Result<Idle, Failure> {
-    refuse_other(origin, state)?;
+    require_writer(origin, state, &standby.open(source).await?).await?;
     let (deadline, since) = (Instant::now() + limit, origin.now().await?);
     sleep(MIN_IDLE).await;
     let until = origin.now().await?;
@@ -50,9 +51,10 @@ pub(crate) async fn wait_for_last_write(
         begin: Begin::After(since),
         ..Policy::default()
     };
-    let changes = standby
-        .open(source)
-        .await?
+    // Another cluster may have taken the archive over meanwhile.
+    let timeline = standby.open(source).await?;
+    require_writer(origin, state, &timeline).await?;
+    let changes = timeline
         .at(&When::at(until), &KeySelection::Logged, &policy)
         .await?;
     if changes.slices.write.records > 0 {
@@ -130,17 +132,27 @@ async fn refuse_unrecorded_bypass(
         .action("wait until `tikv-pitr standby status -u PD:2379` shows that the standby has reloaded, and run the command again"))
 }
 
-/// Fails unless the cluster is the source of the standby.
-fn refuse_other(origin: &Cluster, state: &State) -> Result<(), Failure> {
-    let (found, wanted) = (origin.pd.cluster_id(), state.log.cluster_id);
-    if found == wanted {
-        return Ok(());
-    }
-    let what =
-        format!("`--source-pd` is cluster {found}, but the standby follows cluster {wanted}");
-    Err(Failure::new(Code::WrongCluster, what)
-        .effect("the standby was not promoted")
-        .action("specify the PD of the source"))
+/// Fails unless the cluster writes the archive. Otherwise an archive without changes would not show that the cluster is idle.
+async fn require_writer(
+    origin: &Cluster,
+    state: &State,
+    timeline: &Timeline,
+) -> Result<(), Failure> {
+    let failure = match lineage::of_cluster(origin, timeline.archive()).await? {
+        found if found.is_one_history() => return Ok(()),
+        Lineage::Other => {
+            let (found, wanted) = (origin.pd.cluster_id(), state.log.cluster_id);
+            let what = format!("`--source-pd` is cluster {found}, but the standby follows cluster {wanted}");
+            Failure::new(Code::WrongCluster, what).action("specify the PD of the source")
+        }
+        _ => Failure::new(Code::NotPromoted, "the cluster of `--source-pd` does not write this archive, so the standby may lack its data")
+            .at(&timeline.info().uri)
+            .action(
+                "if that cluster is a clone, specify the PD of the source. Otherwise, `tikv-pitr status -u PD:2379` on it shows whether its \
+                 log was stopped or taken over; continue the log, and run the command again",
+            ),
+    };
+    Err(failure.effect("the standby was not promoted"))
 }
 
 /// Waits until the archive has everything that the source has committed up to `at`.

@@ -106,7 +106,10 @@ impl Args {
             storage::open_copy(&self.to)?,
         );
         let uri = copy.uri();
-        Ok((Copier::new(source, copy, self.limits.options()), uri))
+        Ok((
+            Copier::new(source, copy, self.limits.options()).with_cache(storage::cache_file(&uri)),
+            uri,
+        ))
     }
 }
 
@@ -217,6 +220,12 @@ fn text(report: &CopyReport) -> String {
             .damaged
             .iter()
             .map(|damage| format!("not copied: {}: {}", damage.object, damage.what)),
+    );
+    lines.extend(
+        report
+            .lost
+            .iter()
+            .map(|damage| format!("lost:       {}: {}", damage.object, damage.what)),
     );
     lines.join("\n")
 }

@@ -91,7 +91,8 @@ impl Job<TaskHost> for CopyJob {
                             (runner.open_storage)(&task.info)?,
                             storage::open_copy(url.with_credentials())?,
                             options.clone(),
-                        ))
+                        )
+                        .with_cache(Some(options.temp_dir.join("copy-metas"))))
                     };
                     match opened.await {
                         Ok(copier) => match copier.follow(schedule, &report).await {},

@@ -1,0 +1,397 @@
+//! Finds the [witnesses](Witness) of a history, and looks them up in an archive. The log is proven only if one is missing.
+
+use std::collections::HashSet;
+
+use pitr_format::Ts;
+use pitr_format::catalog::SnapshotEntry;
+use pitr_format::meta_index::position;
+use pitr_format::object_name::{Generation, META_DIR, MetaName};
+use pitr_storage::StorageError;
+
+use super::{History, Lineage, Witness, compare, take_overs};
+use crate::coverage::{self, PastLog, ProofScope, Stretch};
+use crate::fetch::{ATTEMPTS, get};
+use crate::open::{Archive, ArchiveError, MetaNames};
+
+const MINUTE_MS: u64 = 60 * 1000;
+/// How far back each attempt lists. TiKV writes no meta while a cluster is idle.
+const LOOKBACKS_MS: [u64; 3] = [10 * MINUTE_MS, 24 * 60 * MINUTE_MS, u64::MAX];
+/// A flush that is this much later than its records is not used as their witness.
+const FLUSH_DELAY_MS: u64 = 60 * MINUTE_MS;
+
+/// How many flushes [`compare_archives`] examines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    /// The newest ones.
+    Recent,
+    /// All that both should have. This also finds a copy that already contains two histories.
+    Full,
+}
+
+/// A meta, by its name.
+struct Flush {
+    path: String,
+    date: Ts,
+    name: MetaName,
+}
+
+impl Flush {
+    fn of(path: &str) -> Option<Self> {
+        let name = MetaName::parse(path).ok()?;
+        Some(Flush {
+            path: path.to_owned(),
+            date: name.date()?,
+            name,
+        })
+    }
+
+    fn has_records(&self) -> bool {
+        self.name.generation < Generation::G2 || !self.name.max_ts.is_zero()
+    }
+
+    /// The times of its oldest and newest record; its date if the name does not have them.
+    fn times(&self) -> (Ts, Ts) {
+        if self.name.max_ts.is_zero() {
+            (self.date, self.date)
+        } else {
+            (self.name.min_ts, self.name.max_ts)
+        }
+    }
+}
+
+/// Returns the history that a reader of the time `until` depends on. With the result for an `earlier` time, only newer metas are listed.
+pub async fn record(
+    archive: &Archive,
+    until: Ts,
+    earlier: Option<&History>,
+) -> Result<History, StorageError> {
+    let flushes = match earlier {
+        Some(earlier) => {
+            let mut flushes = list(archive, Ts::new(earlier.end), until).await?;
+            let known = earlier.last_change.iter().chain(&earlier.last_flush);
+            flushes.extend(known.filter_map(|path| Flush::of(path)));
+            flushes.sort_by_key(|flush| flush.date);
+            flushes
+        }
+        None => list_until_found(archive, until, Flush::has_records).await?,
+    };
+    Ok(with_witnesses(
+        History::of(archive).up_to(until),
+        archive,
+        &flushes,
+        until,
+    ))
+}
+
+/// Compares a [recorded](record) history with an archive. This takes one request at most if the archive continues it.
+pub async fn compare_recorded(
+    recorded: &History,
+    archive: &Archive,
+) -> Result<Lineage, ArchiveError> {
+    let mut current = History::of(archive);
+    current.take_overs = Some(take_overs(archive));
+    Ok(compare(
+        recorded,
+        &current,
+        look_up(recorded, None, archive).await?,
+    ))
+}
+
+/// Compares two archives. `first` is the one that is expected to be behind, such as a copy.
+pub async fn compare_archives(
+    first: &Archive,
+    second: &Archive,
+    depth: Depth,
+) -> Result<Lineage, ArchiveError> {
+    let found = compare_by_first(first, second, depth).await?;
+    // Only the archive that reaches further can contradict a witness of the other.
+    if found == Lineage::Ahead
+        && let fork @ Lineage::ForkedAt(_) = compare_by_first(second, first, depth).await?
+    {
+        return Ok(fork);
+    }
+    Ok(found)
+}
+
+/// Compares two archives by the witnesses of the first.
+async fn compare_by_first(
+    first: &Archive,
+    second: &Archive,
+    depth: Depth,
+) -> Result<Lineage, ArchiveError> {
+    let (own, other) = (History::of(first), History::of(second));
+    let at_best = compare(&own, &other, Witness::Present);
+    if !at_best.is_one_history() {
+        return Ok(at_best);
+    }
+    // Objects after the checkpoint count too, because a later checkpoint would make them readable.
+    let until = first.closed_at().unwrap_or(Ts::MAX);
+    if depth == Depth::Recent {
+        let flushes = list_until_found(first, until, |_| true).await?;
+        let recent = with_witnesses(own.clone(), first, &flushes, until);
+        if flushes.is_empty() || has_last_flush(&recent, second).await? {
+            return Ok(compare(
+                &recent,
+                &other,
+                look_up(&recent, Some(first), second).await?,
+            ));
+        }
+    }
+    let since = second.info.log_min();
+    let flushes = list(first, since, until).await?;
+    let own = with_witnesses(own, first, &flushes, until);
+    let mut witness = look_up(&own, Some(first), second).await?;
+    let shared: HashSet<_> = list(second, since, until)
+        .await?
+        .into_iter()
+        .map(|flush| flush.path)
+        .collect();
+    let is_unshared = |flush: &&Flush| {
+        flush.has_records() && flush.times().1 > since && !shared.contains(&flush.path)
+    };
+    if let Some(older) = flushes.iter().rfind(is_unshared)
+        && (witness == Witness::Present || Some(&older.path) != own.last_change.as_ref())
+        && let found @ Witness::Contradicted(_) = look_up_flush(older, Some(first), second).await?
+    {
+        witness = found;
+    }
+    if let Witness::Contradicted(common) = &mut witness {
+        let before = flushes.iter().take_while(|flush| !is_unshared(flush));
+        let last_shared = before.filter(|flush| shared.contains(&flush.path)).last();
+        *common = last_shared.map_or(*common, |flush| flush.date);
+    }
+    Ok(compare(&own, &other, witness))
+}
+
+fn with_witnesses(history: History, archive: &Archive, flushes: &[Flush], until: Ts) -> History {
+    let (catalog, last) = (archive.catalog(), flushes.last());
+    let is_witness = |entry: &&SnapshotEntry| {
+        // The source does not know a snapshot that was created in its copy.
+        let is_of_source = catalog
+            .copy
+            .as_ref()
+            .is_none_or(|copy| copy.snapshots.contains(&entry.folder));
+        is_of_source
+            && entry.list_digest.is_some()
+            && entry.at <= until
+            && last.is_none_or(|flush| flush.date < entry.at)
+    };
+    History {
+        last_flush: last.map(|flush| flush.path.clone()),
+        last_change: flushes
+            .iter()
+            .rfind(|flush| flush.has_records())
+            .map(|flush| flush.path.clone()),
+        last_snapshot: catalog
+            .snapshots
+            .iter()
+            .rfind(is_witness)
+            .map(|entry| (entry.at.get(), entry.folder.clone())),
+        ..history
+    }
+}
+
+/// Lists further and further back, until a flush is wanted.
+async fn list_until_found(
+    archive: &Archive,
+    until: Ts,
+    is_wanted: fn(&Flush) -> bool,
+) -> Result<Vec<Flush>, StorageError> {
+    let end = archive.info.log_max.unwrap_or_default().min(until);
+    let mut flushes = Vec::new();
+    for since in LOOKBACKS_MS.map(|ms| end.earlier(ms)) {
+        flushes = list(archive, since, until).await?;
+        if flushes.iter().any(is_wanted) || since <= archive.info.log_min() {
+            break;
+        }
+    }
+    Ok(flushes)
+}
+
+/// Lists the flushes since a time that concern times up to `until`, oldest first.
+async fn list(archive: &Archive, since: Ts, until: Ts) -> Result<Vec<Flush>, StorageError> {
+    let last = Ts::new(
+        until
+            .get()
+            .saturating_add(Ts::compose(FLUSH_DELAY_MS, 0).get()),
+    );
+    // Names begin with the time in hex, which has a leading zero. TiKV 8.5.2 and older write it in decimal.
+    let decimal = format!("{META_DIR}1");
+    let ranges = [
+        (position(since), Some(position(last).min(decimal.clone()))),
+        (
+            decimal.max(format!("{META_DIR}{since}")),
+            (last < Ts::MAX).then(|| format!("{META_DIR}{last}")),
+        ),
+    ];
+    let mut flushes = Vec::new();
+    for (after, before) in ranges {
+        let mut names = MetaNames::between(archive.storage(), after, before);
+        while let Some(listed) = names.next().await? {
+            flushes.extend(Flush::of(&listed.object.path).filter(|flush| flush.times().0 <= until));
+        }
+    }
+    flushes.sort_by_key(|flush| flush.date);
+    Ok(flushes)
+}
+
+async fn has_last_flush(history: &History, archive: &Archive) -> Result<bool, StorageError> {
+    match &history.last_flush {
+        Some(path) => Ok(archive.storage().head(path).await?.is_some()),
+        None => Ok(false),
+    }
+}
+
+/// `holder` is the archive that has the witnesses, if it can be read.
+async fn look_up(
+    history: &History,
+    holder: Option<&Archive>,
+    archive: &Archive,
+) -> Result<Witness, ArchiveError> {
+    let of_snapshot = look_up_snapshot(history, archive).await?;
+    if of_snapshot == Witness::Present {
+        return Ok(of_snapshot);
+    }
+    let of_log = if has_last_flush(history, archive).await? {
+        Witness::Present
+    } else if let Some(flush) = history.last_change.as_deref().and_then(Flush::of) {
+        // No proof needs a meta without records, so only one with records can be contradicted.
+        look_up_flush(&flush, holder, archive).await?
+    } else {
+        Witness::Unavailable
+    };
+    Ok(match (of_log, of_snapshot) {
+        (Witness::Present | Witness::Unavailable, Witness::Absent | Witness::NotReached) => {
+            of_snapshot
+        }
+        _ => of_log,
+    })
+}
+
+async fn look_up_snapshot(history: &History, archive: &Archive) -> Result<Witness, StorageError> {
+    let Some((at, folder)) = &history.last_snapshot else {
+        return Ok(Witness::Unavailable);
+    };
+    let (at, catalog) = (Ts::new(*at), archive.catalog());
+    if at < archive.info.log_min() {
+        return Ok(Witness::Unavailable);
+    }
+    if catalog.snapshot(folder).is_some()
+        || !archive
+            .storage()
+            .list_after(folder, folder, 1)
+            .await?
+            .is_empty()
+    {
+        return Ok(Witness::Present);
+    }
+    let is_new_writer = History::of(archive)
+        .terms
+        .iter()
+        .any(|term| term.from < at && !history.terms.contains(term));
+    // Retention deletes a snapshot only if there is a newer one.
+    let may_have_expired = catalog.snapshots.iter().any(|entry| entry.at > at);
+    Ok(if is_new_writer {
+        Witness::Absent
+    } else if may_have_expired || at.get() <= history.end {
+        Witness::Unavailable
+    } else if archive.info.log_max < Some(at) {
+        Witness::NotReached
+    } else {
+        Witness::Absent
+    })
+}
+
+/// Finds out why an archive lacks a flush that has records.
+async fn look_up_flush(
+    flush: &Flush,
+    holder: Option<&Archive>,
+    archive: &Archive,
+) -> Result<Witness, ArchiveError> {
+    if archive.storage().head(&flush.path).await?.is_some() {
+        return Ok(Witness::Unavailable);
+    }
+    let mut archive = archive.clone();
+    archive.raise_safepoint().await?;
+    let past_log = PastLog::of(&archive).await?;
+    let (oldest, newest) = flush.times();
+    let end = archive.info.log_max.unwrap_or_default();
+    let (from, to) = (
+        oldest.prev(),
+        if flush.name.max_ts.is_zero() {
+            Ts::MAX
+        } else {
+            newest
+        },
+    );
+    if newest <= archive.info.log_min()
+        || past_log
+            .compactions
+            .iter()
+            .any(|compaction| compaction.times.meets(from, to))
+    {
+        return Ok(Witness::Unavailable);
+    }
+    let found = if end <= newest {
+        let later = list(&archive, flush.date, Ts::MAX).await?;
+        if later.is_empty() {
+            Witness::NotReached
+        } else {
+            Witness::Absent
+        }
+    } else {
+        let proof = Box::pin(coverage::examine(&archive, &ProofScope::up_to(end), None))
+            .await?
+            .objects;
+        let overlaps = |(after, up_to): &(Ts, Ts)| *after < to && from < *up_to;
+        let is_in = |stretches: &[Stretch]| {
+            stretches
+                .iter()
+                .any(|stretch| overlaps(&(stretch.from, stretch.to)))
+        };
+        let has_lost_metas = proof.missing.iter().any(|metas| metas.flush_ts > from);
+        if proof.damage_times.iter().any(overlaps) || (has_lost_metas && is_in(&proof.holes)) {
+            Witness::Lost
+        } else if is_in(&past_log.stretches(Ts::ZERO)) {
+            Witness::Absent
+        } else if is_in(&proof.holes) {
+            return Ok(Witness::Skipped);
+        } else if is_in(&proof.unproven) {
+            Witness::Absent
+        } else {
+            Witness::Contradicted(Ts::new(History::of(&archive).start.unwrap_or_default()))
+        }
+    };
+    match holder {
+        Some(holder) if has_log_file(flush, holder, &archive).await? => Ok(Witness::Lost),
+        _ => Ok(found),
+    }
+}
+
+/// Log files have random names, so an archive that has one of a flush has only lost the meta.
+async fn has_log_file(
+    flush: &Flush,
+    holder: &Archive,
+    archive: &Archive,
+) -> Result<bool, StorageError> {
+    let bytes = match get(
+        holder.storage().as_ref(),
+        holder.env().clock.as_ref(),
+        &flush.path,
+        ATTEMPTS,
+    )
+    .await
+    {
+        Err(error) if error.is_not_found() => return Ok(false),
+        read => read?,
+    };
+    for log in pitr_format::meta::outline(&bytes)
+        .map(|(_, logs)| logs)
+        .unwrap_or_default()
+    {
+        if archive.storage().head(&log.path).await?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
