@@ -54,6 +54,8 @@ mod interrupted_upkeep;
 mod juicefs;
 #[path = "it/kms.rs"]
 mod kms;
+#[path = "it/lineage.rs"]
+mod lineage;
 #[path = "it/locks.rs"]
 mod locks;
 #[path = "it/memory/mod.rs"]

@@ -7,9 +7,10 @@ use pitr_format::{Ts, object_name};
 use crate::bucket::Bucket;
 use crate::command::{Ran, tikv_pitr};
 use crate::encryption::{KeyFile, assert_restores, files_below, log_for_a_while};
+use crate::lineage::image_of;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
-fn copy(from: &str, to: &str) -> Ran {
+pub fn copy(from: &str, to: &str) -> Ran {
     tikv_pitr(&["archive", "copy", "-s", from, "--to", to, "--json"])
 }
 
@@ -73,6 +74,13 @@ fn serve_maintains_a_copy_that_outlives_the_archive_and_reports_its_lag() {
     );
     assert_eq!(cluster.run(&["status", "--max-copy-lag", "1h"]).code, 0);
     assert!(!serve.page("/config").contains("secret-access-key"));
+
+    for kind in ["log", "sst"] {
+        let lost = first_of(&second, kind);
+        std::fs::remove_file(&lost).unwrap();
+        wait_until("the object is copied again", || lost.exists());
+    }
+    wait_copied();
 
     bucket.fail("PUT", "", 403);
     wait_until("status shows the failure", || {
@@ -284,24 +292,17 @@ fn no_reader_goes_past_the_safe_checkpoint_of_a_replicated_bucket() {
 }
 
 #[test]
-fn a_copy_that_can_restore_nothing_is_a_failure_on_whichever_side_the_snapshots_are_lost() {
+fn a_copy_that_can_restore_nothing_is_a_failure() {
     let ((_cluster, archive, _), second) = (logged(), Storage::new());
     copy(&archive.url(), &second.url()).json();
     std::fs::remove_dir_all(second.dir().join("bases")).unwrap();
-    copy(&archive.url(), &second.url()).fails_with(20, &["archive repair -s COPY --from URL"]);
-    tikv_pitr(&[
-        "archive",
-        "repair",
-        "-s",
-        &second.url(),
-        "--from",
-        &archive.url(),
-        "--json",
-    ])
-    .json();
     copy(&archive.url(), &second.url()).json();
+    assert!(first_of(&second, "sst").exists());
 
-    std::fs::remove_dir_all(archive.dir().join("bases")).unwrap();
+    for storage in [&archive, &second] {
+        std::fs::remove_dir_all(storage.dir().join("bases")).unwrap();
+    }
+    copy(&archive.url(), &second.url()).fails_with(20, &["lost a snapshot"]);
     copy(&archive.url(), &Storage::new().url()).fails_with(20, &["PITR1418"]);
 }
 
@@ -330,4 +331,71 @@ fn a_checkpoint_that_is_too_low_and_a_damaged_truncation_point_are_repaired() {
     assert_eq!(repaired["repaired_objects"], 2);
     assert_restores(&cluster, &archive.url(), at, &[]);
     copy(&second.url(), &archive.url()).fails_with(11, &["PITR1417"]);
+}
+
+#[test]
+fn any_object_that_is_missing_or_truncated_in_the_copy_is_copied_again() {
+    let (cluster, archive, intact, key) = (
+        Cluster::start(),
+        Storage::new(),
+        Storage::new(),
+        KeyFile::new(1),
+    );
+    Client::of(&cluster).put(b"older", b"1");
+    log_for_a_while(&cluster, &archive, &["--master-key", &key.url()]);
+    let expected = copy(&archive.url(), &intact.url()).json();
+    for file in files_below(intact.dir()) {
+        let (name, bytes) = (
+            file.strip_prefix(intact.dir()).unwrap(),
+            std::fs::read(&file).unwrap(),
+        );
+        for is_missing in [true, false] {
+            let second = image_of(&intact);
+            let harmed = second.dir().join(name);
+            std::fs::write(&harmed, &bytes[..bytes.len() / 2]).unwrap();
+            if is_missing {
+                std::fs::remove_file(&harmed).unwrap();
+            }
+            let ran = copy(&archive.url(), &second.url());
+            assert_eq!(
+                ran.code, 0,
+                "{name:?}, missing: {is_missing}: {}",
+                ran.stderr
+            );
+            assert_eq!(ran.json()["restorable"], expected["restorable"], "{name:?}");
+            // Newer versions of these have other names.
+            if !name.starts_with("tikv-pitr/catalog") && !name.starts_with("tikv-pitr/claim") {
+                assert_eq!(
+                    std::fs::read(&harmed).ok().as_ref(),
+                    Some(&bytes),
+                    "{name:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_time_whose_log_is_lost_on_both_sides_is_not_offered_until_it_is_recovered() {
+    let ((cluster, archive, at), second) = (logged(), Storage::new());
+    copy(&archive.url(), &second.url()).json();
+    let original = first_of(&archive, "log");
+    let bytes = std::fs::read(&original).unwrap();
+    std::fs::remove_file(&original).unwrap();
+    std::fs::remove_file(first_of(&second, "log")).unwrap();
+    for _ in 0..2 {
+        copy(&archive.url(), &second.url())
+            .fails_with(20, &["PITR1418", "could not be copied again", ".log"]);
+    }
+    let status = cluster
+        .run(&["status", "--copy", &second.url(), "--json"])
+        .shown();
+    assert!(
+        status["copies"][0]["latest"]["tso"].as_u64().unwrap() < at.get(),
+        "{status}"
+    );
+
+    std::fs::write(original, bytes).unwrap();
+    copy(&archive.url(), &second.url()).json();
+    assert_restores(&cluster, &second.url(), at, &[]);
 }

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::command::{Ran, cache_home, fits, kill, tikv_pitr};
 use crate::encryption::{KeyFile, files_below, noise};
+use crate::lineage::{image_of, roll_back, set_terms};
 use crate::pauses::Keys;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
@@ -650,4 +651,58 @@ fn an_archive_that_has_lost_its_end_is_not_taken_for_one_without_news() {
     sites
         .promote(&["--at", "latest"])
         .fails_with(11, &["PITR1808", "the follower has seen"]);
+}
+
+#[test]
+fn a_standby_reloads_after_a_rollback_of_source_and_archive_that_no_term_shows() {
+    let mut sites = Sites::start();
+    sites.sidecar.stop();
+    let ((source, disks), image) = (sites.source.copied(), image_of(&sites.archive));
+    (sites.sidecar, sites.client, sites.source) =
+        (Sidecar::start(&source), Client::of(&source), source);
+    let follower = sites.follow(&[]);
+    sites.wait_for(sites.archived());
+    sites.client.put(b"discarded", b"1");
+    sites.wait_for(sites.archived());
+    drop(follower);
+
+    sites.sidecar.stop();
+    let source = sites.source.set_back(&disks);
+    roll_back(&sites.archive, &image);
+    (sites.sidecar, sites.client, sites.source) =
+        (Sidecar::start(&source), Client::of(&source), source);
+    let written = sites.write(2);
+    sites.sidecar.signal("-TERM");
+    wait_until("the sidecar has ended", || {
+        std::net::TcpStream::connect(sites.sidecar.address()).is_err()
+    });
+    set_terms(&sites.archive, &json!([]));
+    assert!(sites.assert_promoted(&[]).0 >= written);
+}
+
+#[test]
+fn a_planned_switch_refuses_a_cluster_that_does_not_write_the_archive() {
+    let sites = Sites::start();
+    let _follower = sites.follow(&[]);
+    sites.wait_for(sites.archived());
+    sites.sidecar.stop();
+    let (source, disks) = sites.source.copied();
+    let clone = Cluster::clone_from(&disks);
+    let assert_refused = |origin: &Cluster| {
+        let ran = sites
+            .standby
+            .run(&["standby", "promote", "--source-pd", &origin.pd()]);
+        ran.fails_with(11, &["does not write this archive"]);
+    };
+    assert_refused(&clone);
+
+    clone
+        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .json();
+    clone
+        .log_start_with(&sites.archive.url(), &["--take-over"])
+        .json();
+    let _sidecar = Sidecar::start(&clone);
+    Client::of(&source).put(b"not logged", b"1");
+    assert_refused(&source);
 }

@@ -1,0 +1,174 @@
+//! Copies, repairs, snapshots and caches after a rollback of the archive, with or without its cluster.
+
+use std::fs;
+
+use pitr_format::Ts;
+use pitr_format::claim::CLAIM_DIR;
+use pitr_format::object_name::{META_DIR, SNAPSHOTS_DIR};
+use serde_json::{Value, json};
+
+use crate::command::{Ran, tikv_pitr};
+use crate::encryption::{assert_restores, files_below};
+use crate::second_copies::copy;
+use crate::system::{Client, Cluster, Sidecar, Storage, copy_dir};
+
+/// Logs one key, in a new term.
+fn log(cluster: &Cluster, key: &str) -> Ts {
+    let (client, sidecar) = (Client::of(cluster), Sidecar::start(cluster));
+    client.put(key.as_bytes(), b"1");
+    let written = client.now();
+    cluster.wait_checkpoint(written);
+    sidecar.stop();
+    written
+}
+
+fn logged() -> (Cluster, Storage) {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    cluster.log_start(&archive.url()).json();
+    log(&cluster, "common");
+    (cluster, archive)
+}
+
+pub fn image_of(storage: &Storage) -> Storage {
+    let image = Storage::new();
+    copy_dir(storage.dir(), image.dir());
+    image
+}
+
+pub fn roll_back(storage: &Storage, image: &Storage) {
+    fs::remove_dir_all(storage.dir()).unwrap();
+    copy_dir(image.dir(), storage.dir());
+}
+
+pub fn set_terms(storage: &Storage, terms: &Value) {
+    for file in files_below(&storage.dir().join(CLAIM_DIR)) {
+        let mut claim: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+        claim["terms"] = terms.clone();
+        fs::write(file, claim.to_string()).unwrap();
+    }
+}
+
+fn repair(archive: &Storage, from: &Storage) -> Ran {
+    tikv_pitr(&[
+        "archive",
+        "repair",
+        "-s",
+        &archive.url(),
+        "--from",
+        &from.url(),
+        "--json",
+    ])
+}
+
+#[track_caller]
+fn keys(archive: &Storage, at: Ts) -> Vec<&'static str> {
+    let scan = tikv_pitr(&["scan", "-s", &archive.url(), "--at", &at.to_string()]);
+    assert_eq!(scan.code, 0, "{}", scan.stderr);
+    ["common", "discarded", "newer"]
+        .into_iter()
+        .filter(|key| scan.stdout.contains(key))
+        .collect()
+}
+
+#[test]
+fn nothing_is_merged_after_a_rollback_of_cluster_and_archive() {
+    let ((cluster, archive), second) = (logged(), Storage::new());
+    let ((cluster, disks), image) = (cluster.copied(), image_of(&archive));
+    let old = log(&cluster, "discarded");
+    cluster.run(&["snapshot", "create", "--json"]).json();
+    copy(&archive.url(), &second.url()).json();
+    assert_eq!(keys(&archive, old), ["common", "discarded"]);
+    let copied = files_below(second.dir());
+
+    let cluster = cluster.set_back(&disks);
+    roll_back(&archive, &image);
+    copy(&archive.url(), &second.url()).fails_with(11, &["PITR1417", "reaches further"]);
+    let new = log(&cluster, "newer");
+    let snapshot = second
+        .dir()
+        .join(SNAPSHOTS_DIR)
+        .read_dir()
+        .unwrap()
+        .next()
+        .unwrap()
+        .unwrap();
+    let base = format!("local://{}", snapshot.path().display());
+    let common_log = files_below(image.dir())
+        .into_iter()
+        .find(|file| file.extension().is_some_and(|kind| kind == "log"))
+        .unwrap();
+    // As they were written, as if one term had outlived the rollback, and as if no claims were used.
+    for terms in [None, Some(json!([{"name": 1, "from": 0}])), Some(json!([]))] {
+        if let Some(terms) = &terms {
+            set_terms(&archive, terms);
+            set_terms(&second, terms);
+        }
+        copy(&archive.url(), &second.url()).fails_with(11, &["PITR1417", "rollback"]);
+        assert_eq!(files_below(second.dir()), copied);
+        tikv_pitr(&["scan", "-s", &archive.url(), "--base", &base])
+            .fails_with(11, &["different histories"]);
+        assert_eq!(repair(&archive, &second).json()["repaired_objects"], 0);
+        assert_eq!(
+            repair(&image_of(&second), &archive).json()["repaired_objects"],
+            0
+        );
+        assert_eq!(keys(&archive, old), ["common"]);
+    }
+    assert_eq!(keys(&second, old), ["common", "discarded"]);
+
+    fs::remove_file(
+        archive
+            .dir()
+            .join(common_log.strip_prefix(image.dir()).unwrap()),
+    )
+    .unwrap();
+    assert_eq!(repair(&archive, &second).json()["repaired_objects"], 1);
+    let third = Storage::new();
+    copy(&archive.url(), &third.url()).json();
+    assert_restores(&cluster, &third.url(), new, &[]);
+
+    // Version `f2dccb1b` has merged both.
+    copy_dir(&second.dir().join(META_DIR), &third.dir().join(META_DIR));
+    copy(&archive.url(), &third.url()).fails_with(11, &["PITR1417", "rollback"]);
+}
+
+#[test]
+fn the_copy_repairs_an_archive_that_was_rolled_back_without_its_cluster() {
+    let ((cluster, archive), second) = (logged(), Storage::new());
+    let image = image_of(&archive);
+    log(&cluster, "only in the copy");
+    copy(&archive.url(), &second.url()).json();
+    roll_back(&archive, &image);
+    let at = log(&cluster, "newer");
+    assert_ne!(repair(&archive, &second).json()["repaired_objects"], 0);
+    copy(&archive.url(), &second.url()).json();
+    for storage in [archive, second] {
+        assert_restores(&cluster, &storage.url(), at, &[]);
+    }
+}
+
+#[test]
+fn a_copy_whose_terms_are_forgotten_continues_only_while_the_archive_has_its_last_flush() {
+    let ((cluster, archive), second) = (logged(), Storage::new());
+    copy(&archive.url(), &second.url()).json();
+    set_terms(&second, &json!([{"name": 1, "from": 0}]));
+    let abandoned = image_of(&second);
+    let snapshot = cluster.run(&["snapshot", "create", "--json"]).json()["at"]["tso"].to_string();
+    let at = log(&cluster, "newer");
+    copy(&archive.url(), &second.url()).json();
+    assert_eq!(keys(&second, at), ["common", "newer"]);
+
+    tikv_pitr(&[
+        "log",
+        "truncate",
+        "-s",
+        &archive.url(),
+        "--until",
+        &snapshot,
+        "--yes",
+        "--json",
+    ])
+    .json();
+    copy(&archive.url(), &abandoned.url()).fails_with(11, &["nothing shows", "empty storage"]);
+    repair(&archive, &abandoned).fails_with(11, &["nothing shows"]);
+}
