@@ -6,6 +6,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | [`damage`] | what is wrong with an object |
+//! | [`verdict`] | decides which points in time are exact, unproven, inexact or refused; no I/O |
 //! | `error` | the errors that most modules share |
 //! | [`env`] | clock, threads, randomness and memory of the embedder |
 //! | [`scratch`] | a temporary directory |
@@ -27,6 +28,8 @@
 //! | [`sorted`] | the log once more, ordered by key: made in the background, used by plans |
 //! | [`records`] | the records of some slices, whatever kind of object has them |
 //! | [`coverage`] | whether the log is complete: what its metas cover of the task's keys and time |
+//! | [`snapshots`] | finds the snapshots, and checks their metadata |
+//! | [`inventory`] | loads the facts for the verdict, and chooses the snapshot of a restore |
 //! | [`plan`] | metas and window → range requests; printable |
 //! | [`lineage`] | whether two archives, or an archive and its reader or writer, have the same history |
 //! | [`verify`] | checks an archive without restoring it |
@@ -46,6 +49,7 @@ pub mod env;
 mod error;
 pub mod fetch;
 pub mod inspect;
+pub mod inventory;
 pub mod lineage;
 pub mod merge;
 pub mod meta_index;
@@ -57,11 +61,13 @@ pub mod records;
 pub mod scratch;
 pub mod seals;
 mod slices;
+pub mod snapshots;
 pub mod sorted;
 pub mod stored;
 pub mod strays;
 pub mod table_file;
 pub mod truncation;
+pub mod verdict;
 pub mod verify;
 
 pub use damage::Damage;

@@ -28,8 +28,7 @@ pub async fn flush_beyond_checkpoint(archive: &Archive) -> Result<Option<Ts>, St
     let (mut flushes, mut newest) = (BTreeMap::<_, usize>::new(), checkpoint);
     for path in flushed_since(archive.storage(), checkpoint.next()).await? {
         // An idle flush has nothing that a restore could lack.
-        let has_records =
-            |name: &MetaName| name.generation < Generation::G2 || checkpoint < name.max_ts;
+        let has_records = |name: &MetaName| name.may_have_records_after(checkpoint);
         if let Some(name) = MetaName::parse(&path).ok().filter(has_records) {
             newest = newest.max(name.date().unwrap_or_default());
             *flushes.entry(name.store_id).or_default() += 1;

@@ -3,6 +3,8 @@
 //! [index](crate::meta_index) are compared with them. [Tables](crate::compacted) that have a part of the log are read too, and
 //! [sorted parts](crate::sorted). Works without `backupmeta` and `.ts` (as TiKV alone leaves an archive) and says so.
 
+mod completeness;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use crate::compacted::{CompactedLog, FoundTable, Table};
 use crate::damage::Damage;
 use crate::fetch::{FetchError, fetch, open_slice};
 use crate::meta_index::compare::Copies;
-use crate::open::{Archive, MetaWalk};
+use crate::open::{Archive, ArchiveError, MetaWalk};
 use crate::plaintext;
 use crate::slices::{Read, ReadLimits, Slice, coalesce};
 use crate::sorted::parts;
@@ -100,9 +102,31 @@ impl VerifyReport {
     }
 }
 
-/// Checks everything, meta by meta: in memory are the names of all log objects, and the slices of
-/// the metas at hand.
+/// Checks every object of the log, and that a restore to its end lacks none.
 pub async fn verify(
+    archive: &Archive,
+    options: &VerifyOptions,
+) -> Result<VerifyReport, VerifyError> {
+    let mut report = verify_objects(archive, options).await?;
+    if report.is_sound() {
+        match completeness::find_gaps(archive).await {
+            Ok((problem, warnings)) => {
+                report.problems.extend(problem);
+                report.warnings.extend(warnings);
+            }
+            Err(ArchiveError::Storage(error)) => return Err(error.into()),
+            Err(ArchiveError::Damage(damage)) => report.problems.push(damage),
+            Err(ArchiveError::NotALog { uri, error }) => {
+                report.problems.push(Damage::new(uri, error))
+            }
+        }
+    }
+    Ok(report)
+}
+
+/// Checks the objects that exist, meta by meta: in memory are the names of all log objects, and the slices of
+/// the metas at hand.
+pub async fn verify_objects(
     archive: &Archive,
     options: &VerifyOptions,
 ) -> Result<VerifyReport, VerifyError> {

@@ -12,6 +12,7 @@ pub mod cipher;
 pub mod claim;
 pub mod class;
 pub mod compress;
+pub mod difference;
 pub mod digest;
 pub mod file_digests;
 pub mod frame;

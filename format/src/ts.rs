@@ -78,6 +78,20 @@ pub fn without((mut after, up_to): (Ts, Ts), times: &[(Ts, Ts)]) -> Vec<(Ts, Ts)
     parts
 }
 
+/// Sorts intervals, and merges those that overlap or touch.
+pub fn joined<T: Ord + Copy>(times: impl IntoIterator<Item = (T, T)>) -> Vec<(T, T)> {
+    let mut times: Vec<_> = times.into_iter().collect();
+    times.sort_unstable();
+    times.dedup_by(|next, last| {
+        let overlaps = next.0 <= last.1;
+        if overlaps {
+            last.1 = last.1.max(next.1);
+        }
+        overlaps
+    });
+    times
+}
+
 impl fmt::Display for Ts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)

@@ -6,7 +6,11 @@
 
 use std::sync::Arc;
 
-use pitr_format::cipher::IV_LEN;
+use pitr_archive::Archive;
+use pitr_archive::encryption::require_keys;
+use pitr_archive::snapshots::folders::list_path;
+use pitr_archive::snapshots::{FileList, ListError};
+use pitr_format::cipher::{DataKey, IV_LEN};
 use pitr_format::object_name::snapshot_file;
 use pitr_format::{EncodedRange, Ts};
 use pitr_proto::backup::File;
@@ -40,6 +44,51 @@ pub struct Base {
 }
 
 impl Base {
+    /// Opens the snapshot in a folder of an archive, with the keys of its storage.
+    pub async fn open(archive: &Archive, folder: &str, tables: Tables) -> Result<Base, ListError> {
+        let (storage, path) = (archive.storage(), list_path(folder));
+        let list = FileList::of_archive(archive, folder).await?;
+        let key = match &list.key_id {
+            Some(id) => Some(
+                require_keys(storage.as_ref(), &path)?
+                    .of_snapshot(&path, id)
+                    .await?,
+            ),
+            None => None,
+        };
+        Ok(Base::of_list(storage, folder, list, key, tables))
+    }
+
+    /// The snapshot with these files. It is [locked](Base::is_locked) if they are encrypted and `key` is not theirs.
+    pub fn of_list(
+        storage: &SharedStorage,
+        folder: &str,
+        list: FileList,
+        key: Option<DataKey>,
+        tables: Tables,
+    ) -> Base {
+        let decrypt: Option<Decrypt> = match (key, &list.key_id) {
+            (Some(key), id) if id.as_ref().is_none_or(|id| *id == key.id()) => {
+                Some(Arc::new(move |iv, offset, data| {
+                    key.apply(iv, offset, data)
+                        .map_err(|error| error.to_string())
+                }))
+            }
+            (_, Some(_)) => Some(Arc::new(|_, _, _| Err("there is no key".to_owned()))),
+            _ => None,
+        };
+        Base {
+            storage: storage.clone(),
+            folder: folder.to_owned(),
+            cluster_id: list.meta.cluster_id,
+            ts: list.meta.ts,
+            files: list.meta.files,
+            ranges: Vec::new(),
+            tables,
+            decrypt,
+        }
+    }
+
     /// Where a file lies in the storage. A snapshot can refer to files of others: their names begin with `/`, and the folder of the snapshot
     /// is not theirs.
     pub fn path_of(&self, file: &File) -> String {

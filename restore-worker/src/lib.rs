@@ -4,6 +4,8 @@
 //! |---|---|
 //! | [`env`] | clock, threads, randomness and memory of the embedder |
 //! | [`archive`] | opens an archive: what it says about itself, its metas |
+//! | [`inventory`], [`verdict`] | which points in time are exact, unproven, inexact or refused |
+//! | [`point`] | chooses the snapshot for a point in time, and plans the log since |
 //! | [`plan`] | metas and window → range requests; printable |
 //! | [`fetch`] | bytes of a request, proved slice by slice |
 //! | `partition` | which keys are restored together |
@@ -25,25 +27,20 @@
 //! # async fn restore_to(temp: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
 //! # use std::sync::Arc;
 //! use pitr_budget::MemoryBudget;
-//! use pitr_format::Ts;
 //! use pitr_restore_worker::engine::rocks::RocksEngine;
+//! use pitr_restore_worker::sst::Tables;
 //! use pitr_restore_worker::target::EngineTarget;
-//! use pitr_restore_worker::{Archive, Env, Progress, RestoreOptions, Window, plan, restore};
+//! use pitr_restore_worker::{Archive, Env, RestoreOptions, plan_point, restore_onto};
 //!
 //! let storage = pitr_storage::open_existing_url("local:///backup/daily")?;
 //! let env = Env::system(MemoryBudget::new(512 << 20));
 //! let archive = Archive::open(storage.clone(), env.clone()).await?;
-//! let window = Window {
-//!     start: None,
-//!     restored: archive.info.log_max.unwrap_or(Ts::ZERO),
-//!     ranges: Vec::new(),
-//!     log_only: false,
-//! };
-//! let plan = plan(&archive, &window).await?;
+//! // The latest point in time. A gap or a missing checkpoint is an error.
+//! let point = plan_point(&archive, None, &Tables::rocks(), temp).await?;
 //! let engine = Arc::new(RocksEngine::open(&temp.join("db"))?);
 //! let target = EngineTarget::new(engine, env.spawner.clone());
 //! let options = RestoreOptions::rocks(temp, env);
-//! let report = restore(&plan, storage, &target, options, Arc::new(Progress::default())).await?;
+//! let report = restore_onto(point.base.as_ref(), &point.plan, storage, &target, options, Arc::default()).await?;
 //! println!("{} records, digest {}", report.written, report.digest_out);
 //! # Ok(())
 //! # }
@@ -64,6 +61,7 @@ pub mod engine;
 mod expect;
 pub mod filter;
 mod partition;
+pub mod point;
 pub mod regions;
 pub mod restore;
 pub mod rewrite;
@@ -75,6 +73,7 @@ pub mod target;
 // What lies in `pitr-archive` is offered under its old paths too.
 pub use pitr_archive::{
     Archive, ArchiveError, Damage, Env, Plan, PlanError, VerifyReport, Window, damage, env, fetch,
-    merge, open as archive, plan, plan_in, verify,
+    inventory, merge, open as archive, plan, plan_in, verdict, verify,
 };
+pub use point::plan_point;
 pub use restore::{Progress, Report, RestoreError, RestoreOptions, restore, restore_onto};

@@ -73,6 +73,14 @@ fn shown(path: &str) -> &str {
     if path.is_empty() { "the storage" } else { path }
 }
 
+/// `None` if the object or the directory does not exist.
+pub fn if_exists<T>(result: Result<T, StorageError>) -> Result<Option<T>, StorageError> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
 impl StorageError {
     /// The answer of [`Storage::replace`](crate::Storage::replace) where the backend has no such operation. `uri`: where the
     /// storage is.

@@ -38,7 +38,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 pub use cloud::CloudOptions;
-pub use error::{StorageError, StorageErrorKind};
+pub use error::{StorageError, StorageErrorKind, if_exists};
 pub use keys::{ArchiveKeys, SharedKeys, WriteKeys};
 pub use location::{Location, backend_of_url, open_backend, open_existing_url, open_url};
 pub use payload::{MAX_BUFFERED, MAX_PIECE, Payload, PayloadPart, Pieces, Segment};

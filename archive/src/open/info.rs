@@ -1,5 +1,6 @@
 //! What an archive says about itself, apart from its metas.
 
+use bytes::Bytes;
 use pitr_env::Clock;
 use pitr_format::Ts;
 use pitr_format::backup_meta::{self, BackupMetaError, LogBackupMeta, SCHEMA_VERSION};
@@ -126,7 +127,7 @@ impl ArchiveInfo {
         probe.empty && probe.start_ts == meta.start_ts && self.log_min() == meta.start_ts
     }
 
-    /// From when to when it can be restored; `None` without a head or a checkpoint.
+    /// The bounds of the log; `None` without a head or a checkpoint. The [verdict](crate::verdict) also knows snapshots and gaps.
     pub fn recoverable(&self) -> Option<Recoverable> {
         self.backup_meta.as_ref()?;
         Some(Recoverable {
@@ -134,6 +135,19 @@ impl ArchiveInfo {
             to: self.log_max?,
             needs_base: !self.proven_empty(),
         })
+    }
+
+    /// The ranges that the archive was begun with. Only our own starts tell them; an archive of others
+    /// that holds anything has the two that BR registers. `None` = it holds nothing yet.
+    pub fn logged_ranges(&self) -> Option<Vec<(Bytes, Bytes)>> {
+        if let Some(probe) = &self.start_probe {
+            return Some(probe.ranges.clone());
+        }
+        let range = |start: &'static [u8], end: &'static [u8]| -> (Bytes, Bytes) {
+            (Bytes::from_static(start), Bytes::from_static(end))
+        };
+        self.log_max
+            .map(|_| vec![range(b"m", b"n"), range(b"t", b"u")])
     }
 
     /// What a restore would miss.
@@ -192,7 +206,7 @@ pub(super) struct Root<'a> {
 
 impl Root<'_> {
     /// The object, or `None` when it does not exist.
-    async fn optional(&self, path: &str) -> Result<Option<bytes::Bytes>, StorageError> {
+    async fn optional(&self, path: &str) -> Result<Option<Bytes>, StorageError> {
         match get(self.storage, self.clock, path, ATTEMPTS).await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(e) if e.is_not_found() => Ok(None),

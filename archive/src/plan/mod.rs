@@ -16,26 +16,27 @@
 
 mod choice;
 mod error;
+mod judged;
 mod meta_reader;
 mod model;
 mod passes;
+mod unproven;
 
 use std::path::Path;
 
-use pitr_format::Ts;
-use pitr_storage::StorageError;
-
-use crate::coverage::ProofScope;
-use crate::migrations::Migrations;
-use crate::open::{Archive, ArchiveInfo};
+use crate::inventory::gaps;
+use crate::open::Archive;
 pub use crate::slices::{Amount, Read, ReadLimits, Reads, Slice, coalesce};
+use crate::verdict::Origin;
 pub use error::PlanError;
+pub use judged::{JudgedPlan, WorkFiles};
 pub use model::{Plan, Skipped, Window};
-use passes::Planner;
+pub use unproven::{plan_with_scope, readable};
 
-/// Reads the metas and chooses the slices of `window`, or says why there can be no restore.
+/// Reads the metas and chooses the slices of `window`, or says why there can be no restore. A gap in the window, or a change that
+/// bypassed the log, is [`PlanError::Damage`]; use [`JudgedPlan`] to accept that.
 pub async fn plan(archive: &Archive, window: &Window) -> Result<Plan, PlanError> {
-    readable(archive, plan_with_scope(archive, window, None).await?.0).await
+    plan_log(archive, window, None).await
 }
 
 /// [`plan`] of a log that may be long: slices that have no room in memory wait in `temp_dir` while there is a plan.
@@ -44,118 +45,26 @@ pub async fn plan_in(
     window: &Window,
     temp_dir: &Path,
 ) -> Result<Plan, PlanError> {
-    readable(
-        archive,
-        plan_with_scope(archive, window, Some(temp_dir)).await?.0,
-    )
-    .await
+    plan_log(archive, window, Some(temp_dir)).await
 }
 
-/// Returns the plan if the archive has the keys of all its slices.
-pub async fn readable(archive: &Archive, plan: Plan) -> Result<Plan, PlanError> {
-    let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
-    match crate::encryption::check_keys(storage, clock, &plan.reads).await {
-        Err(error) if error.is_no_key() => Err(PlanError::Unsupported {
-            object: error.path,
-            what: "the log files are encrypted, and there is no key for them",
-        }),
-        checked => Ok(checked.map(|()| plan)?),
-    }
-}
-
-/// [`plan`] or [`plan_in`], with what [`prove_scope`](crate::coverage::prove_scope) needs to find out whether this very plan lacks
-/// something. It needs no key, and may not be [`readable`].
-pub async fn plan_with_scope(
+/// Plans a window of the log alone, and refuses gaps.
+async fn plan_log(
     archive: &Archive,
     window: &Window,
     temp_dir: Option<&Path>,
-) -> Result<(Plan, ProofScope), PlanError> {
-    let mut archive = archive.clone();
-    let mut migrations = read_migrations(&archive).await?;
-    loop {
-        let start = admit(&archive.info, window)?;
-        let planner = Planner {
-            archive: &archive,
-            window,
-            start,
-            temp_dir,
-            migrations: &migrations,
-        };
-        let plan = planner.run().await;
-        // Another tool writes its migration before it changes the metas.
-        let before = std::mem::replace(&mut migrations, read_migrations(&archive).await?);
-        let is_outdated = before.compactions != migrations.compactions;
-        let needed = plan
-            .as_ref()
-            .map_or(start, |(plan, _)| plan.shift.prev().min(start));
-        refuse_moved(&migrations, needed, window.restored)?;
-        if !archive.raise_safepoint().await? && !is_outdated {
-            return plan;
-        }
-        // A truncation has begun meanwhile, or the end of a compaction, and what it removes may be missing from the plan.
+) -> Result<Plan, PlanError> {
+    let facts = gaps::of_catalog(archive, window.ranges.clone());
+    let origin = Origin::state(window.start.unwrap_or(facts.log_start));
+    let files = WorkFiles {
+        temp_dir,
+        proof_cache: None,
+    };
+    let judged = JudgedPlan::new(archive, window, facts, origin, files)
+        .await?
+        .refuse_gaps()?;
+    if let Some(gap) = judged.verdict.gaps().next() {
+        tracing::warn!(archive = archive.info.uri, %gap, "the restore is not proven to be exact");
     }
-}
-
-async fn read_migrations(archive: &Archive) -> Result<Migrations, StorageError> {
-    Migrations::read(archive.storage().as_ref(), archive.env().clock.as_ref()).await
-}
-
-/// Fails if another tool took records out of the log that were written after `from` and up to `to`, and that are in no table either.
-fn refuse_moved(migrations: &Migrations, from: Ts, to: Ts) -> Result<(), PlanError> {
-    if let Some(unread) = migrations.unread.first() {
-        return Err(PlanError::Unsupported {
-            object: unread.object.clone(),
-            what: "another tool changed the archive in a way that this version cannot read, and records may be missing from \
-             the log: use a newer version. Deleting the object does not bring the records back",
-        });
-    }
-    match migrations.moved_between(from, to) {
-        None => Ok(()),
-        Some(migration) => Err(PlanError::Unsupported {
-            object: migration.to_owned(),
-            what: "another tool removed required records from the log without recording their new location: restore to another \
-             time, or with `br`. Deleting the object does not bring the records back, and `br` could no longer restore \
-             them either",
-        }),
-    }
-}
-
-/// The start of the window, if archive and window allow a restore.
-fn admit(info: &ArchiveInfo, window: &Window) -> Result<Ts, PlanError> {
-    let uri = || info.uri.clone();
-    let meta = info
-        .backup_meta
-        .as_ref()
-        .ok_or_else(|| PlanError::NoBackupMeta { uri: uri() })?;
-    let max = info
-        .log_max
-        .ok_or_else(|| PlanError::NoCheckpoint { uri: uri() })?;
-    let min = info.log_min();
-    let start = window.start.unwrap_or(min);
-    let asked = [("restored-ts", window.restored), ("start-ts", start)];
-    for (what, asked) in asked {
-        if asked < min || asked > max {
-            return Err(PlanError::OutsideWindow {
-                what,
-                asked,
-                min,
-                max,
-            });
-        }
-    }
-    if start > window.restored {
-        let (asked, max) = (start, window.restored);
-        return Err(PlanError::OutsideWindow {
-            what: "start-ts",
-            asked,
-            min,
-            max,
-        });
-    }
-    let needs_base = info.recoverable().is_none_or(|window| window.needs_base);
-    let whole = start == meta.start_ts && !needs_base;
-    if !whole && !window.log_only {
-        return Err(PlanError::NotProvenEmpty { start });
-    }
-    Ok(start)
+    Ok(judged.plan)
 }

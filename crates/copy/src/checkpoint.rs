@@ -6,13 +6,14 @@
 use pitr_archive::coverage::{self, Coverage, PastLog, ProofScope};
 use pitr_archive::open::truncated_to;
 use pitr_archive::plan::plan_with_scope;
+use pitr_archive::verdict::{Cause, Gap};
 use pitr_archive::{Archive, Damage, PlanError, Window};
 use pitr_format::object_name::{COPY_CHECKPOINT_PREFIX, copy_checkpoint_path};
 use pitr_format::seal::SEALS_DIR;
+use pitr_format::ts::joined;
 use pitr_format::{Ts, checkpoint_ts, ts};
 use pitr_operations::failure::Failure;
 use pitr_operations::timeline::Timeline;
-use pitr_operations::timeline::recovery_window::ArchiveFacts;
 
 use crate::destination::{Pair, open_copy, update_catalog};
 use crate::log::LogPass;
@@ -131,9 +132,20 @@ pub(crate) async fn advance(
         .collect();
     let holes = joined(holes);
 
-    let checkpoint = first_open_hole(&copy, &holes, target)
-        .await?
-        .unwrap_or(target);
+    let mut checkpoint = target;
+    if !holes.is_empty() {
+        let mut facts = Timeline::of(assumed).await?.inventory(None).await?.facts;
+        facts.starts_empty = true;
+        facts.gaps.retain(|gap| gap.cause == Cause::Imported);
+        facts
+            .gaps
+            .extend(holes.iter().map(|times| Gap::new(*times, Cause::Missing)));
+        let verdict = facts.at(target);
+        checkpoint = verdict
+            .gaps()
+            .find(|gap| gap.cause == Cause::Missing)
+            .map_or(target, |gap| gap.after);
+    }
     let advances = checkpoint > reached || (copied.is_none() && checkpoint == target);
     if !advances && !rechecks {
         return Ok(holes);
@@ -160,7 +172,7 @@ pub(crate) async fn advance(
             let missed = known
                 .filter(|times| !(recorded.contains(times) && is_filled(times)))
                 .chain(passed.clone().copied());
-            state.missed = joined(missed.collect())
+            state.missed = joined(missed)
                 .into_iter()
                 .map(|(from, to)| (from.get(), to.get()))
                 .collect();
@@ -208,8 +220,7 @@ pub(crate) async fn holes_of(
             .await?
             .stretches(Ts::ZERO)
             .iter()
-            .map(|it| (it.from, it.to))
-            .collect(),
+            .map(|it| (it.from, it.to)),
     );
     let holes = coverage
         .holes
@@ -237,37 +248,6 @@ async fn removed_from(
         .chain(source.moved.iter().map(|(_, times)| times))
         .map(|times| (times.from.max(reached), times.to))
         .collect())
-}
-
-/// Where the first hole begins that no snapshot up to `target` follows.
-async fn first_open_hole(
-    copy: &Archive,
-    holes: &[Times],
-    target: Ts,
-) -> Result<Option<Ts>, Failure> {
-    if holes.is_empty() {
-        return Ok(None);
-    }
-    let facts = ArchiveFacts::read(&Timeline::of(copy.clone()).await?).await?;
-    let newest = facts
-        .usable()
-        .map(|snapshot| snapshot.at)
-        .rfind(|at| *at <= target);
-    Ok(holes
-        .iter()
-        .find(|(_, to)| Some(*to) > newest)
-        .map(|(from, _)| *from))
-}
-
-/// Ascending, with overlapping times as one.
-pub(crate) fn joined(mut times: Vec<Times>) -> Vec<Times> {
-    times.sort();
-    times.dedup_by(|next, last| {
-        let overlaps = next.0 <= last.1;
-        last.1 = if overlaps { last.1.max(next.1) } else { last.1 };
-        overlaps
-    });
-    times
 }
 
 pub(crate) async fn publish(transfer: &Transfer, checkpoint: Ts) -> Result<(), Failure> {

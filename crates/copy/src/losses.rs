@@ -13,12 +13,13 @@ use pitr_archive::{Archive, Damage};
 use pitr_format::meta_index::position;
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR, log_folder};
 use pitr_format::seal::SEALS_DIR;
+use pitr_format::ts::joined;
 use pitr_format::{Ts, ts};
 use pitr_operations::failure::Failure;
 use pitr_operations::time;
 use pitr_storage::{SharedStorage, StorageError};
 
-use crate::checkpoint::{holes_of, joined};
+use crate::checkpoint::holes_of;
 use crate::destination::{Pair, update_catalog};
 use crate::log::{CheckedMeta, times_of};
 use crate::transfer::{Transfer, Write, tolerate, unless_refused};
@@ -117,7 +118,7 @@ async fn copy_log_files(transfer: &Transfer, proof: &Coverage) -> Result<(), Fai
     }
     // Their digests are in their metas.
     let mut names = MetaNames::between(&transfer.to, META_DIR.to_owned(), None);
-    let times = joined(wanted.values().copied().collect());
+    let times = joined(wanted.values().copied());
     while !wanted.is_empty()
         && let Some(listed) = names.next().await?
     {
@@ -168,8 +169,7 @@ async fn record_gaps(
         holes_of(copy, &proof)
             .await?
             .into_iter()
-            .flat_map(unrecorded)
-            .collect(),
+            .flat_map(unrecorded),
     );
     // A meta in a recorded gap may never have been copied.
     let damage = proof.damage.into_iter().zip(proof.damage_times);
@@ -199,8 +199,7 @@ async fn record_gaps(
                     .missed
                     .iter()
                     .map(as_times)
-                    .chain(holes.iter().copied())
-                    .collect(),
+                    .chain(holes.iter().copied()),
             );
             state.missed = all
                 .into_iter()

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use pitr_operations::failure::Failure;
-use pitr_operations::timeline::{When, completeness};
+use pitr_operations::timeline::{When, assessment};
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 
@@ -39,7 +39,7 @@ impl<H: Host> Job<H> for Completeness {
         let (storage, name) = (host.open_archive()?, host.task_name().to_owned());
         let checking = host.execute(Load::Data, async move |workspace| {
             let timeline = workspace.timeline(storage).await?;
-            let report = completeness::find_gaps(&timeline, &When::default()).await?;
+            let report = assessment::find_gaps(&timeline, &When::default()).await?;
             if let Err(gaps) = report.judge() {
                 tracing::warn!(
                     task = name,

@@ -8,11 +8,10 @@ use jiff::Timestamp;
 use pitr_format::Ts;
 use pitr_operations::failure::Failure;
 use pitr_operations::log::lost_history;
+use pitr_operations::snapshot::due;
 use pitr_operations::time;
 use pitr_operations::time::Schedule;
 use pitr_operations::timeline::Timeline;
-use pitr_operations::timeline::base;
-use pitr_operations::timeline::recovery_window::ArchiveFacts;
 
 use crate::{CHECK_INTERVAL, Host, Job, backoff};
 
@@ -122,8 +121,8 @@ impl<H: Host> Job<H> for Snapshots {
         // A protected archive gets a first snapshot whatever the schedule is.
         let any = self.is_protected.then_some(Duration::MAX);
         let regular = self.times.max_age(now).or(any).filter(|_| is_due);
-        let wanted = wanted(host, is_due).await;
-        let Some(age) = wanted.into_iter().chain(regular).min() else {
+        let requested = requested_age(host, is_due).await;
+        let Some(age) = requested.into_iter().chain(regular).min() else {
             return Ok(());
         };
         let taken = host.ensure_snapshot(age).await;
@@ -138,9 +137,9 @@ impl<H: Host> Job<H> for Snapshots {
     }
 }
 
-/// How old the newest snapshot may be, whatever the schedule says: a restore may have gone past the log, the log may have a
-/// gap, or the existing snapshots (examined only if `is_due`) may be useless. `None` if no additional snapshot is needed.
-async fn wanted(host: &impl Host, is_due: bool) -> Option<Duration> {
+/// How old the newest snapshot may be, whatever the schedule is. Requests in PD are cheap to check; the verdict is asked only if
+/// `is_due`. `None` if no additional snapshot is needed.
+async fn requested_age(host: &impl Host, is_due: bool) -> Option<Duration> {
     let found = async {
         let archive = host.open_archive()?;
         if let Some(after) = host.last_uncovered_import(&archive).await? {
@@ -158,14 +157,11 @@ async fn wanted(host: &impl Host, is_due: bool) -> Option<Duration> {
         }
         host.end_aborted_restores(&archive).await?;
         let timeline = Timeline::open(archive, Default::default()).await?;
-        let facts = ArchiveFacts::read(&timeline).await?;
-        // An archive that never had a snapshot has its full copy elsewhere.
-        if facts.examined.is_empty() && base::list(timeline.storage()).await?.is_empty() {
-            return Ok(None);
-        }
-        // Another one of the same keys would be useless too.
-        let is_wanted = facts.window().needs_snapshot() && !facts.newest_is_unsuited;
-        Ok::<_, Failure>(is_wanted.then_some(Duration::MAX))
+        Ok::<_, Failure>(
+            due::needs_replacement(&timeline)
+                .await?
+                .then_some(Duration::MAX),
+        )
     };
     match found.await {
         Ok(age) => age,

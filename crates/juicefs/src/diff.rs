@@ -16,7 +16,7 @@ use pitr_operations::foundation::failures::plan_failure;
 use pitr_operations::past::scan::{Entry, Found, Scan};
 use pitr_operations::past::{Options, PastData};
 use pitr_operations::time::Point;
-use pitr_operations::timeline::completeness;
+use pitr_operations::timeline::assessment;
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_operations::timeline::{Begin, KeySelection, LogSource, Warning, When};
 use pitr_volume::keys::{Attributes, Kind, Part};
@@ -144,15 +144,11 @@ impl Differences {
         };
         let planning = plan_with_scope(timeline.archive(), &window, Some(&temp_dir));
         let (plan, scope) = planning.await.map_err(plan_failure)?;
+        let keys = narrowed.as_deref().unwrap_or(timeline.ranges());
         // A listing may lag, so this plan needs a proof of its own.
         if !accept_gaps {
-            let mut report = completeness::look_within(&timeline, &scope).await?;
-            if let Some(keys) = &narrowed {
-                report = report.within(keys);
-            }
-            report.since(from).judge()?;
+            assessment::refuse_gaps(&timeline, &scope, keys, from).await?;
         }
-        let keys = narrowed.as_deref().unwrap_or(timeline.ranges());
         let mut warnings = first.warnings;
         warnings.retain(|warning| !data.plan().warnings().contains(warning));
         warnings.extend_from_slice(data.plan().warnings());

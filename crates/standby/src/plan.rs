@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use pitr_archive::coverage::PastLog;
+use pitr_archive::inventory::gaps;
 use pitr_archive::lineage::Lineage;
+use pitr_archive::verdict::Origin;
 use pitr_format::Ts;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::time;
-use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_operations::timeline::{
-    Begin, CheckedState, KeySelection, Policy, Timeline, Warning, When, doubts, past_log,
+    Begin, CheckedState, KeySelection, Policy, Timeline, Warning, When, doubts,
 };
 
 use crate::state::{Position, State, Step, StepKind, take_overs};
@@ -52,7 +52,15 @@ pub async fn next(timeline: &Timeline, state: &State, goal: Goal<'_>) -> Result<
     if let Some(reason) = divergence(timeline, state).await? {
         return Ok(Next::Invalidate(reason));
     }
-    let bypass = first_bypass(timeline, state).await?;
+    let mut bypass = None;
+    if let Some(position) = &state.position {
+        let facts = gaps::of_records(timeline.archive(), timeline.ranges()).await?;
+        let later = facts.from_origin(Origin::state(Ts::new(position.since)), Ts::MAX);
+        bypass = later
+            .gaps()
+            .min_by_key(|gap| gap.after)
+            .map(|gap| (gap.after, doubts::describe(gap)));
+    }
     if state.stale.is_none()
         && let Some(reason) = invalidation(state, bypass.as_ref())
     {
@@ -70,14 +78,14 @@ pub async fn next(timeline: &Timeline, state: &State, goal: Goal<'_>) -> Result<
         (None, _, Some(StepKind::Reload { reason, .. })) => reason.clone(),
         (None, None, Some(_)) => "the first load cannot be resumed".to_owned(),
         (None, None, None) => {
-            return Ok(match newest_state(timeline, state, goal.limit).await? {
+            return Ok(match load_target(timeline, state, goal.limit).await? {
                 Ok(first) => Next::Load(first),
                 Err(why) => Next::Blocked(format!("nothing can be loaded yet: {why}")),
             });
         }
         (None, Some(position), _) => {
             if let Some(damage) = goal.damage
-                && let Ok(newer) = newest_state(timeline, state, goal.limit).await?
+                && let Ok(newer) = load_target(timeline, state, goal.limit).await?
                 && snapshot_of(&newer) > position.at
             {
                 return Ok(Next::Reload(newer, damage.to_owned()));
@@ -88,7 +96,7 @@ pub async fn next(timeline: &Timeline, state: &State, goal: Goal<'_>) -> Result<
             }
         }
     };
-    Ok(match newest_state(timeline, state, goal.limit).await? {
+    Ok(match load_target(timeline, state, goal.limit).await? {
         Ok(newer) => Next::Reload(newer, reason),
         Err(_) => Next::Blocked(format!(
             "{reason}; waiting for a later point in time that the archive can restore completely, usually its next snapshot"
@@ -157,10 +165,10 @@ pub(crate) async fn whole_state(
         Err(failure) if is_lacking(&failure) => return Ok(Err(failure.one_line())),
         state => state?,
     };
-    let bypass = state.warnings().iter().find_map(|warning| match warning {
-        Warning::Unlogged(change) => Some(doubts::describe_unlogged(change)),
-        _ => None,
-    });
+    let bypass = state
+        .verdict()
+        .and_then(|verdict| verdict.gaps().find(|gap| !gap.cause.is_lack_of_proof()))
+        .map(doubts::describe);
     Ok(bypass.map_or(Ok(Box::new(state)), Err))
 }
 
@@ -176,32 +184,6 @@ fn is_lacking(failure: &Failure) -> bool {
             | ArchiveDamaged
             | UnsupportedArchive
     )
-}
-
-/// The earliest change that is neither in the log nor in the snapshot of the standby: a time before it, and what it was.
-async fn first_bypass(timeline: &Timeline, state: &State) -> Result<Option<(Ts, String)>, Failure> {
-    let Some(position) = &state.position else {
-        return Ok(None);
-    };
-    let archive = timeline.archive();
-    let noticed = archive
-        .catalog()
-        .unlogged
-        .iter()
-        .map(|change| (change.from, change.to, doubts::describe_unlogged(change)));
-    let imports = past_log::bypasses(&PastLog::of(archive).await?, timeline)
-        .into_iter()
-        .map(|hole| {
-            let what = format!(
-                "an import or a restore bypassed the log after {}",
-                hole.from.local
-            );
-            (hole.from.ts(), hole.to.ts(), what)
-        });
-    let later = noticed
-        .chain(imports)
-        .filter(|(_, to, _)| to.get() > position.since);
-    Ok(later.map(|(from, _, what)| (from, what)).min())
 }
 
 /// Why what the standby has, or has begun to write, may not be what the source had.
@@ -240,22 +222,17 @@ async fn resume(timeline: &Timeline, state: &State) -> Result<Option<Next>, Fail
 }
 
 /// The newest state up to `limit`, if it is later than all that was written: corrections have to hide the versions of the standby.
-async fn newest_state(
+async fn load_target(
     timeline: &Timeline,
     state: &State,
     limit: Ts,
 ) -> Result<Result<Box<CheckedState>, String>, Failure> {
-    let facts = ArchiveFacts::read_for_restore(timeline, timeline.ranges(), limit).await?;
-    let snapshot = facts
-        .usable()
-        .map(|snapshot| snapshot.at)
-        .rfind(|at| *at <= limit);
-    let end = timeline.info().log_max.map(|end| end.min(limit));
+    let facts = timeline.inventory(Some(limit)).await?.facts;
     let after = state
         .stale
         .as_ref()
         .map_or(Ts::ZERO, |stale| Ts::new(stale.after));
-    match end.max(snapshot) {
+    match facts.latest_until(limit) {
         Some(at) if at > state.written_until().max(after) => {
             whole_state(timeline, at, Begin::Newest).await
         }

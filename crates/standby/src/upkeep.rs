@@ -103,7 +103,7 @@ impl Upkeep<'_> {
             holds::release(&archive, &old.name).await?;
         }
         if pins.last().is_none_or(|newest| newest.at.ts() != at) {
-            holds::keep(&archive, &format!("{}{at}", pin_prefix(self.standby)), at).await?;
+            holds::keep_log(&archive, &format!("{}{at}", pin_prefix(self.standby)), at).await?;
             if let Some(old) = pins.last() {
                 holds::release(&archive, &old.name).await?;
             }

@@ -103,6 +103,11 @@ impl MetaName {
         }
     }
 
+    /// Returns whether the flush may have records after a time. Names of TiKV 8.5.2 and older do not show that.
+    pub fn may_have_records_after(&self, time: Ts) -> bool {
+        self.generation < Generation::G2 || time < self.max_ts
+    }
+
     /// The full path in the current form (G4), whatever form the name was read from.
     pub fn write(&self) -> String {
         let MetaName {

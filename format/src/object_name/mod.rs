@@ -113,6 +113,12 @@ pub fn checkpoint_path(store_id: u64) -> String {
     format!("{CHECKPOINT_DIR}{store_id}{CHECKPOINT_SUFFIX}")
 }
 
+/// The ts of the oldest change in a log file, which its name begins with; `None` for other objects.
+pub fn oldest_change(path: &str) -> Option<Ts> {
+    let name = path.rsplit('/').next()?.strip_suffix(LOG_SUFFIX)?;
+    name.split('-').next()?.parse().ok().map(Ts::new)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -63,11 +63,8 @@ impl Board {
             let since = loading.get(&task.name);
             task.loading_seconds = since.map(|since| since.elapsed().as_secs());
             // The archive is asked now and then only; what was published since is in it.
-            if let (Some(window), Some(checkpoint)) =
-                (&mut task.archive.recoverable, &task.checkpoint)
-                && checkpoint.tso > window.to.tso
-            {
-                window.to = checkpoint.clone();
+            if let Some(checkpoint) = &task.checkpoint {
+                task.archive.advance_to(checkpoint);
             }
         }
         page

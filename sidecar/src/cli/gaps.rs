@@ -3,7 +3,7 @@
 use pitr_archive::Env;
 use pitr_operations::failure::Exit;
 use pitr_operations::timeline::When;
-use pitr_operations::timeline::completeness;
+use pitr_operations::timeline::assessment;
 
 use super::args::{OutputArgs, StorageArgs, optional_point};
 use super::{Outcome, output, progress};
@@ -46,7 +46,7 @@ pub async fn run(args: Args) -> Outcome {
     )
     .await?;
     let bar = progress::spinner("reading metadata");
-    let found = completeness::find_gaps(&timeline, &When::given(point)).await;
+    let found = assessment::find_gaps(&timeline, &When::given(point)).await;
     bar.finish_and_clear();
     let report = &found?;
     args.output.show(report, || report.text())?;

@@ -1,10 +1,10 @@
 //! `keep` and `release`: hold a moment of an archive against `log truncate`, and let go of it.
 
 use pitr_archive::{Archive, Env};
+use pitr_format::Ts;
 use pitr_operations::failure::Exit;
-use pitr_operations::time::local_now;
-use pitr_operations::timeline::checkpoint_or;
 use pitr_operations::timeline::holds::{self, Hold};
+use pitr_operations::timeline::{Timeline, When, resolve};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -73,7 +73,11 @@ pub async fn run(args: Args) -> Outcome {
     let archive = Archive::open(storage, Env::default()).await?;
     if let Some(name) = &args.name {
         let at = optional_point(args.at.as_deref())?;
-        let at = checkpoint_or(&archive, at.as_ref(), local_now())?;
+        let inventory = Timeline::of(archive.clone())
+            .await?
+            .inventory(Some(Ts::MAX))
+            .await?;
+        let at = resolve(&archive, &inventory.facts, &When::given(at))?;
         let pin = holds::keep(&archive, name, at).await?;
         return show(archive.storage(), args.output, |_| line(&pin)).await;
     }

@@ -72,10 +72,11 @@ pub async fn run(args: Args) -> Outcome {
     // A log that began with data in the cluster can be restored from its first snapshot on.
     let first = window.stretches().first().map(|(first, _)| *first);
     let min = first.unwrap_or(info.log_min());
-    let max = info
-        .log_max
-        .max(window.newest_snapshot())
-        .unwrap_or(Ts::ZERO)
+    let max = facts
+        .inventory
+        .facts
+        .latest_until(Ts::MAX)
+        .unwrap_or(min)
         .max(min);
     let report = Report {
         storage: storage.uri(),

@@ -22,7 +22,6 @@ use pitr_operations::restore::{Preview, preview};
 use pitr_operations::time::{self, Point};
 use pitr_operations::timeline::LogSource;
 use pitr_operations::timeline::VolumeRename;
-use pitr_operations::timeline::Warning;
 use pitr_operations::timeline::base;
 use pitr_operations::timeline::plan::RestorePlan;
 use pitr_operations::timeline::{Begin, KeySelection, Policy, When};
@@ -531,7 +530,7 @@ fn print_directory(args: &Args, restored: RestoredDirectory) -> Outcome {
 fn print(args: &Args, restored: &Restored, report: RestoreReport) -> Result<(), Failure> {
     let verified = match (report.verified, report.changes_only) {
         (true, true) => "yes, but only the changes; older data is missing",
-        (true, false) if restored.plan.warnings().iter().any(Warning::is_doubt) => IN_DOUBT,
+        (true, false) if !restored.plan.is_exact() => IN_DOUBT,
         (true, false) => "yes",
         (false, _) if restored.plan.missing_changes().is_some() => {
             "no, changes are missing from the archive"

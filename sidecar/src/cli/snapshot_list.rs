@@ -1,10 +1,11 @@
 //! `snapshot list`: the snapshots of an archive, and whether a restore can use each.
 
-use pitr_archive::Env;
+use pitr_archive::verdict::{Cause, Facts};
+use pitr_archive::{Archive, Env};
 use pitr_operations::failure::Exit;
 use pitr_operations::time;
 use pitr_operations::timeline::base::{Snapshot, SnapshotState};
-use pitr_operations::timeline::recovery_window::ArchiveFacts;
+use pitr_operations::timeline::doubts;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -53,12 +54,15 @@ struct Entry {
 }
 
 impl Entry {
-    fn of(snapshot: &Snapshot, facts: &ArchiveFacts) -> Self {
+    fn of(snapshot: &Snapshot, facts: &Facts, archive: &Archive) -> Self {
         let problem = match &snapshot.state {
-            SnapshotState::Usable => facts
-                .distorted
-                .contains(&snapshot.at)
-                .then(|| "taken during a restore or an import".to_owned()),
+            SnapshotState::Usable => {
+                let verdict = facts.from_origin(snapshot.origin(archive), snapshot.at);
+                verdict.gaps().next().map(|gap| match gap.cause {
+                    Cause::Imported => "taken during a restore or an import".to_owned(),
+                    _ => doubts::describe(gap),
+                })
+            }
             SnapshotState::InDoubt(reason) | SnapshotState::Damaged(reason) => {
                 Some(format!("damaged: {reason}"))
             }
@@ -79,12 +83,12 @@ impl Entry {
 pub async fn run(args: Args) -> Outcome {
     let archive = storage::open_existing(&args.storage.storage)?;
     let timeline = storage::timeline(archive, Env::default(), std::env::temp_dir()).await?;
-    let facts = ArchiveFacts::read(&timeline).await?;
-    let snapshots = facts.examined.iter();
+    let inventory = timeline.inventory(None).await?;
+    let snapshots = inventory.snapshots.iter();
     let report = Report {
         archive: timeline.info().uri.clone(),
         snapshots: snapshots
-            .map(|snapshot| Entry::of(snapshot, &facts))
+            .map(|snapshot| Entry::of(snapshot, &inventory.facts, timeline.archive()))
             .collect(),
     };
     args.output.show(&report, || table(&report))?;

@@ -147,14 +147,6 @@ fn text(report: &Report, verbose: bool) -> String {
     }
     let unreferenced = report.unreferenced.iter();
     lines.extend(unreferenced.map(|object| format!("unreferenced: {object}")));
-    // The proof is about the presence of objects, so it would call a damaged time restorable.
-    let is_true =
-        |proof: &&CompletenessReport| report.problems.is_empty() || proof.judge().is_err();
-    lines.extend(
-        report
-            .completeness
-            .filter(is_true)
-            .map(CompletenessReport::text),
-    );
+    lines.extend(report.completeness.map(CompletenessReport::text));
     lines.join("\n")
 }

@@ -120,7 +120,7 @@ async fn register(
             .clouds
             .open(&Location::parse(&request.storage_url)?)?;
         if let Found::Archive(info) = archive::look(&archive).await?
-            && let Some(ranges) = archive::ranges_of(&info)
+            && let Some(ranges) = info.logged_ranges()
         {
             request.ranges = ranges;
         }

@@ -14,7 +14,7 @@ use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::past::{self, PastData};
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
-use pitr_operations::timeline::{Begin, KeySelection, LogSource, When, Writing, completeness};
+use pitr_operations::timeline::{Begin, KeySelection, LogSource, When, Writing, assessment};
 use pitr_operations::{ranges, verification};
 use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::restore::Versions;
@@ -92,7 +92,7 @@ impl World {
         };
         let asking = async {
             let timeline = self.timeline(seen).await?;
-            let mut stretches = completeness::find_gaps(&timeline, &When::default())
+            let mut stretches = assessment::find_gaps(&timeline, &When::default())
                 .await?
                 .restorable
                 .unwrap_or_default();

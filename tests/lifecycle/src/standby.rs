@@ -89,7 +89,7 @@ impl World {
         let state = timeline
             .at(&When::at(at), &KeySelection::Logged, &policy)
             .await;
-        state.is_ok_and(|state| !state.warnings().iter().any(|warning| warning.is_doubt()))
+        state.is_ok_and(|state| state.is_exact())
     }
 
     async fn follow_until(

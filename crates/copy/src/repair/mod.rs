@@ -19,7 +19,7 @@ use pitr_format::Ts;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::time;
-use pitr_operations::timeline::completeness::{self, Content};
+use pitr_operations::timeline::assessment::{self, Content};
 use pitr_operations::timeline::meanwhile::Watch;
 use pitr_operations::timeline::{self, Timeline, running};
 use pitr_operations::verification::data;
@@ -257,7 +257,7 @@ impl Repair {
         {
             data::assess(&timeline, until, true, Vec::new()).await?
         } else {
-            completeness::assess(&timeline, until, Content::AsLastRead)
+            assessment::assess(&timeline, until, Content::AsLastRead)
                 .await?
                 .report
         };

@@ -8,6 +8,7 @@ use pitr_encryption::{KeyError, Keys};
 use pitr_format::Class;
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo, storage_backend::Backend};
 use pitr_storage::cloud::CloudAccess;
+pub(crate) use pitr_storage::if_exists;
 use pitr_storage::{Location, SharedStorage, StorageError, StorageErrorKind};
 
 use crate::codes::Code;
@@ -104,14 +105,6 @@ pub(crate) fn without_links(path: &Path) -> PathBuf {
         Some(existing.canonicalize().ok()?.join(rest))
     });
     resolved.unwrap_or_else(|| path.to_owned())
-}
-
-/// `None` if the object or the directory does not exist.
-pub(crate) fn if_exists<T>(result: Result<T, StorageError>) -> Result<Option<T>, StorageError> {
-    match result {
-        Err(error) if error.is_not_found() => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 /// The code that a storage error means.

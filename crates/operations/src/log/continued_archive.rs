@@ -97,7 +97,7 @@ fn begin_at_end(
         }
         .into());
     }
-    if let Some(begun) = archive::ranges_of(info)
+    if let Some(begun) = info.logged_ranges()
         && begun != request.ranges
     {
         let old: Vec<_> = begun.iter().map(ranges::show).collect();

@@ -79,7 +79,8 @@ async fn all_volumes(
         ranges: Vec::new(),
         log_only: true,
     };
-    let slices = pitr_restore_worker::plan(archive, &window)
+    // The names are only suggestions, so a gap does not matter.
+    let (slices, _) = pitr_archive::plan::plan_with_scope(archive, &window, Some(temp_dir))
         .await
         .map_err(plan_failure)?;
     let base = match &log.whole_base {

@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::foundation::json;
 use crate::time;
 use crate::timeline::completeness::Verdict;
-use crate::timeline::{CheckedState, LogSource, Warning, Writing};
+use crate::timeline::{CheckedState, LogSource, Writing};
 
 /// The [`Identity`] of a restore that is not complete, in its directory.
 const NOTE: &str = "unfinished-restore.json";
@@ -129,7 +129,7 @@ async fn write(
         keys: seen.count(),
         verified: plan.missing_changes().is_none(),
         completeness: plan.completeness(),
-        has_doubts: plan.warnings().iter().any(Warning::is_doubt),
+        has_doubts: !plan.is_exact(),
         warnings: plan.warnings().iter().map(ToString::to_string).collect(),
     })
 }

@@ -542,7 +542,6 @@ async fn record(restored: &Restored) {
             Some(_) => "not restored as the archive has it",
         },
         holes: Vec::new(),
-        is_whole: false,
     };
     last_proof::keep(timeline.storage(), look).await;
 }

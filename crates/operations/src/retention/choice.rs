@@ -1,27 +1,23 @@
-//! Chooses what a truncation leaves, and proves by the [`RecoveryWindow`] that would remain that no promised time is lost.
+//! Chooses what a truncation leaves, and proves by the verdict on what would remain that no promised time gets worse.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jiff::civil::Date;
-use pitr_archive::open::Recoverable;
+use pitr_archive::verdict::Facts;
 use pitr_format::Ts;
 
 use super::Keep;
 use crate::foundation::plural::counted;
 use crate::time;
 use crate::timeline::holds::Hold;
-use crate::timeline::recovery_window::RecoveryWindow;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// What an archive has before the truncation.
 pub(super) struct History {
-    /// The log.
-    pub log: Recoverable,
-    /// What can be restored.
-    pub window: RecoveryWindow,
-    /// Snapshots within the log with which a restore can begin, ascending.
+    pub facts: Facts,
+    /// Snapshots within the log that can replace older data, ascending.
     pub usable: Vec<Ts>,
     /// Damaged snapshots, ascending. Their objects may come back from a copy, and then they need the log since.
     pub damaged: Vec<Ts>,
@@ -51,7 +47,14 @@ impl History {
             Keep::Daily(days) => {
                 let choice = self.daily(days);
                 let from = choice.log_begins.unwrap_or_default();
-                (choice, from)
+                let log_begins = choice.log_begins.and_then(|at| self.snapshot_for(at));
+                (
+                    Choice {
+                        log_begins,
+                        ..choice
+                    },
+                    from,
+                )
             }
         };
         let mut promised_from = retained_from;
@@ -71,30 +74,28 @@ impl History {
         self.prove(choice, promised_from)
     }
 
-    /// Takes back each removal after which a time from `from` on could not be restored any more.
+    /// Takes back the removal of each snapshot without which a time from `from` on would get worse.
     fn prove(&self, choice: Choice, from: Ts) -> Choice {
-        let log_alone =
-            !self.log.needs_base && choice.log_begins.is_none_or(|begin| begin <= self.log.from);
-        // Snapshots that are newer than the log stay in any case.
-        let before = self.window.truncated(&self.usable, !self.log.needs_base);
-        let is_enough = |kept: &[Ts]| before.truncated(kept, log_alone).includes(&before, from);
-        let mut kept = self.starting_at(choice.log_begins, None).kept;
-        if !is_enough(&kept) {
+        let begin = choice.log_begins.unwrap_or_default();
+        let mut rest = self.facts.without(begin, &[]);
+        if !rest.preserves(&self.facts, from) {
             let note =
                 "nothing is deleted, because a retained point in time could no longer be restored"
                     .to_owned();
             return self.starting_at(None, Some(note));
         }
-        for unwanted in kept
-            .clone()
-            .into_iter()
-            .filter(|at| !choice.kept.contains(at))
-        {
-            let others: Vec<_> = kept.iter().copied().filter(|at| *at != unwanted).collect();
-            if is_enough(&others) {
-                kept = others;
+        let mut kept = self.starting_at(choice.log_begins, None).kept;
+        kept.retain(|at| {
+            if choice.kept.contains(at) || *at == begin {
+                return true;
             }
-        }
+            let fewer = rest.without(begin, &[*at]);
+            let is_needed = !fewer.preserves(&rest, from);
+            if !is_needed {
+                rest = fewer;
+            }
+            is_needed
+        });
         Choice { kept, ..choice }
     }
 
@@ -102,15 +103,15 @@ impl History {
         if let Some(base) = self.snapshot_for(ts) {
             return self.starting_at(Some(base), None);
         }
-        let (log_begins, note) = if ts < self.log.from {
+        let (log_begins, note) = if ts < self.facts.log_start {
             (
                 None,
                 format!(
                     "nothing is older: the log begins at {}",
-                    time::line(self.log.from)
+                    time::line(self.facts.log_start)
                 ),
             )
-        } else if !self.log.needs_base {
+        } else if self.facts.starts_empty {
             let note = format!(
                 "a restore to {} reads the log from its start, because there is no earlier snapshot. Set \
                  `snapshot-interval` to take snapshots on a schedule",
@@ -150,13 +151,14 @@ impl History {
             .skip(count.saturating_sub(days))
             .collect();
         let first = self
-            .window
-            .stretches()
-            .first()
-            .map_or(self.log.from, |(first, _)| *first);
+            .facts
+            .origins()
+            .next()
+            .map_or(self.facts.log_start, |origin| origin.at);
         // One day means the newest snapshot alone, however young the log is.
-        let is_short =
-            days > 1 && time::lag(self.log.to, first).as_secs() / DAY.as_secs() < days as u64;
+        let is_short = days > 1
+            && time::lag(self.facts.log_end.unwrap_or(first), first).as_secs() / DAY.as_secs()
+                < days as u64;
         let note = if count < days {
             Some(format!(
                 "the archive has snapshots of {}, fewer than {days}: no log files are deleted",
@@ -184,8 +186,12 @@ impl History {
         }
     }
 
+    /// The newest snapshot that is as good as everything before it for all times from `ts` on.
     fn snapshot_for(&self, ts: Ts) -> Option<Ts> {
-        self.usable.iter().copied().rfind(|at| *at <= ts)
+        self.usable
+            .iter()
+            .copied()
+            .rfind(|at| *at <= ts && self.facts.without(*at, &[]).preserves(&self.facts, ts))
     }
 }
 
@@ -205,7 +211,8 @@ fn day(ts: Ts) -> Date {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::timeline::recovery_window::{ArchiveState, RecoverableReport};
+    use pitr_archive::verdict::{Cause, Gap, Origin};
+    use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 
     /// Noon, so that no zone moves it to another day than its neighbours.
     pub fn at(day: u64, minute: u64) -> Ts {
@@ -215,24 +222,12 @@ pub(super) mod tests {
 
     /// A log from `at(0, 0)` to `at(9, 0)`. `is_whole`: there was nothing before it.
     fn history(usable: &[Ts], is_whole: bool) -> History {
-        let log = Recoverable {
-            from: at(0, 0),
-            to: at(9, 0),
-            needs_base: !is_whole,
-        };
-        let first = usable.first().filter(|_| !is_whole);
-        let state = ArchiveState {
-            recoverable: Some(RecoverableReport {
-                from: time::show(*first.unwrap_or(&log.from)),
-                to: time::show(log.to),
-                needs_full_copy: !is_whole && usable.is_empty(),
-            }),
-            snapshots: usable.iter().copied().map(time::show).collect(),
-            ..ArchiveState::default()
-        };
+        let mut facts = Facts::of_log(at(0, 0), Some(at(9, 0)), is_whole);
+        facts
+            .snapshots
+            .extend(usable.iter().map(|at| Origin::snapshot(*at, *at)));
         History {
-            log,
-            window: state.window(),
+            facts,
             usable: usable.to_vec(),
             damaged: Vec::new(),
             distorted: Vec::new(),
@@ -295,10 +290,38 @@ pub(super) mod tests {
     fn a_snapshot_that_ends_a_gap_stays_although_a_newer_one_has_the_same_day() {
         let usable = [at(1, 0), at(2, 0), at(2, 5), at(2, 9)];
         let mut history = history(&usable, false);
-        history.window = history.window.with_gaps(at(9, 0), [(at(2, 1), at(2, 2))]);
+        history
+            .facts
+            .gaps
+            .push(Gap::new((at(2, 1), at(2, 2)), Cause::Missing));
         assert_eq!(
             history.choose(Keep::Daily(2)).kept,
             [at(1, 0), at(2, 5), at(2, 9)]
+        );
+    }
+
+    #[test]
+    fn snapshots_on_both_sides_of_a_range_delete_stay_while_a_time_needs_them() {
+        let usable = [at(1, 0), at(2, 0), at(2, 5), at(2, 9)];
+        let mut history = history(&usable, false);
+        history.facts.gaps.push(Gap::of_change(UnloggedChange {
+            kind: UnloggedKind::RangeDelete,
+            from: at(2, 1),
+            to: at(2, 2),
+        }));
+        assert_eq!(
+            history.choose(Keep::Daily(2)).kept,
+            [at(1, 0), at(2, 5), at(2, 9)]
+        );
+        // The second snapshot was resumed after the delete.
+        history.facts.snapshots[1].read_until = at(2, 3);
+        assert_eq!(
+            history.choose(Keep::Period(at(2, 1))).log_begins,
+            Some(at(1, 0))
+        );
+        assert_eq!(
+            history.choose(Keep::Period(at(2, 6))).log_begins,
+            Some(at(2, 5))
         );
     }
 

@@ -28,8 +28,8 @@ use self::choice::{Choice, History};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::time;
+use crate::timeline::assessment::{self, Content};
 use crate::timeline::base::{self, SnapshotState};
-use crate::timeline::completeness::{self, Content};
 use crate::timeline::references::{self, References};
 use crate::timeline::running::Lock;
 use crate::timeline::snapshot_folders::{self, finished, folder_of, list_path};
@@ -106,30 +106,30 @@ impl Retention {
         }
         let (archive, info) = (timeline.archive(), timeline.info());
         refuse_unread(archive).await?;
-        let log = info.recoverable().ok_or_else(|| {
+        let end = info.backup_meta.as_ref().and(info.log_max).ok_or_else(|| {
             Failure::new(Code::NoCheckpoint, "the archive has no checkpoint").at(&info.uri)
         })?;
         if let Keep::Since(ts) | Keep::Period(ts) = keep
-            && ts > log.to
+            && ts > end
         {
             let what = format!("{} is after the end of the log", time::line(ts));
             return Err(Failure::new(Code::OutsideWindow, what)
-                .at(format!(
-                    "{}, which ends at {}",
-                    info.uri,
-                    time::line(log.to)
-                ))
+                .at(format!("{}, which ends at {}", info.uri, time::line(end)))
                 .effect("nothing was removed"));
         }
-        let assessed = completeness::assess(&timeline, log.to, Content::AsLastRead).await?;
-        let (mut usable, mut damaged) = (Vec::new(), Vec::new());
+        let assessed = assessment::assess(&timeline, end, Content::AsLastRead).await?;
+        let facts = assessed.inventory.facts;
+        let (mut usable, mut damaged, mut distorted) = (Vec::new(), Vec::new(), Vec::new());
         for snapshot in assessed
+            .inventory
             .snapshots
             .iter()
-            .filter(|snapshot| snapshot.at <= log.to)
+            .filter(|snapshot| snapshot.at <= end)
         {
             match snapshot.state {
-                SnapshotState::Usable if assessed.distorted.contains(&snapshot.at) => {}
+                SnapshotState::Usable if !facts.can_replace_log(snapshot.origin(archive)) => {
+                    distorted.push(snapshot.at)
+                }
                 SnapshotState::Usable => usable.push(snapshot),
                 // The keys and the cluster of a snapshot have no checksum, so one that does not suit may be damaged too.
                 SnapshotState::InDoubt(_)
@@ -140,15 +140,18 @@ impl Retention {
         }
         // The safepoint has no checksum, and may hide these.
         let finished = finished(&assessed.listed).into_iter();
-        damaged.extend(finished.map(|(at, _)| at).filter(|at| *at < log.from));
+        damaged.extend(
+            finished
+                .map(|(at, _)| at)
+                .filter(|at| *at < facts.log_start),
+        );
         damaged.sort();
         let history = History {
-            log,
+            facts,
             usable: usable.iter().map(|snapshot| snapshot.at).collect(),
             damaged,
-            distorted: assessed.distorted.clone(),
+            distorted,
             holds: holds::list(archive).await?,
-            window: assessed.window.clone(),
         };
         let choice = history.choose(keep);
         let folders = usable
@@ -166,7 +169,7 @@ impl Retention {
         usable: Vec<(Ts, String)>,
         listed: &[ObjectVersion],
     ) -> Result<Self, Failure> {
-        let (archive, info, log) = (timeline.archive(), timeline.info(), history.log);
+        let (archive, info, log) = (timeline.archive(), timeline.info(), &history.facts);
         let start = info.backup_meta.as_ref().map(|meta| meta.start_ts);
         let begin = choice.log_begins.filter(|begin| Some(*begin) > start);
         let until = match begin {
@@ -178,7 +181,7 @@ impl Retention {
         } else {
             Truncation::plan(archive, until).await?
         };
-        let removes_log = until > log.from || !truncation.metas.is_empty();
+        let removes_log = until > log.log_start || !truncation.metas.is_empty();
         let (go, mut stay): (Vec<_>, Vec<_>) = base::expected(archive, listed)
             .into_iter()
             .partition(|(at, _)| *at < until || choice.removes(*at, &history.usable));
@@ -205,8 +208,8 @@ impl Retention {
             let moments: BTreeSet<_> = found.iter().map(|(ts, _)| *ts).collect();
             moments.into_iter().map(time::show).collect()
         };
-        let whole_from = if until <= log.from && !log.needs_base {
-            Some(log.from)
+        let whole_from = if until <= log.log_start && log.starts_empty {
+            Some(log.log_start)
         } else {
             choice.kept.first().copied()
         };
@@ -496,7 +499,7 @@ mod tests {
         let storage = log(true).await;
         let before = plan(&storage, at(2, 0)).await;
         let opened = open(&storage).await;
-        holds::keep(opened.archive(), "audit", at(1, 5))
+        holds::keep_log(opened.archive(), "audit", at(1, 5))
             .await
             .unwrap();
         let refused = before.carry_out(|| ()).await.unwrap_err();
@@ -512,7 +515,7 @@ mod tests {
         let opened = open(&storage).await;
         let truncation = plan(&storage, at(2, 0)).await;
         truncation.carry_out(|| ()).await.unwrap();
-        let refused = holds::keep(opened.archive(), "audit", at(1, 5))
+        let refused = holds::keep_log(opened.archive(), "audit", at(1, 5))
             .await
             .unwrap_err();
         assert_eq!(refused.code, Code::OutsideWindow);

@@ -43,8 +43,7 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::ranges::{self, RawRange};
 use crate::time;
-use crate::timeline::completeness::Verdict;
-use crate::timeline::plan::{LogState, RestorePlan};
+use crate::timeline::plan::RestorePlan;
 use crate::timeline::snapshot_head::Head;
 use crate::timeline::{
     CheckedState, LogSource, Timeline, Warning, Writing, kept_files, snapshot_folders,
@@ -268,13 +267,13 @@ fn describe(
 
 /// Later restores take the snapshot for a full copy of the cluster, so whatever the log lacks would never be missed again.
 fn refuse_unproven(plan: &CheckedState) -> Result<(), Failure> {
-    let is_proven =
-        |log: &LogState| log.completeness.completeness == Verdict::Proven && !log.changes_only;
-    let doubt = plan.warnings().iter().find(|warning| warning.is_doubt());
-    if plan.log.as_ref().is_some_and(is_proven) && doubt.is_none() {
+    if plan.is_exact() && plan.log.as_ref().is_some_and(|log| !log.changes_only) {
         return Ok(());
     }
-    let why = doubt.map_or(String::new(), |doubt| format!(": {doubt}"));
+    let why = plan
+        .warnings()
+        .last()
+        .map_or(String::new(), |doubt| format!(": {doubt}"));
     let what = format!("the completeness of the log since the last snapshot is not proven{why}");
     Err(Failure::new(Code::LogNotProven, what).at(&plan.slices.uri))
 }

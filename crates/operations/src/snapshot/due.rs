@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pitr_archive::Env;
+use pitr_archive::verdict::Grade;
 use pitr_authority::archive_identity;
 use pitr_authority::claim::terms;
 use pitr_cluster::pd::is_history_lost;
@@ -13,11 +14,11 @@ use pitr_proto::backup::{AzureBlobStorage, Gcs, Local, S3, StorageBackend};
 use pitr_storage::{Location, SharedStorage};
 
 use super::backup::{self, Progress, Request, SnapshotReport, folders};
+use super::request::REPEATED_SNAPSHOT_INTERVAL;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
 use crate::time;
-use crate::timeline::base::Snapshot;
-use crate::timeline::recovery_window::ArchiveFacts;
+use crate::timeline::base::{self, Snapshot, SnapshotState};
 use crate::timeline::snapshot_head::Head;
 use crate::timeline::{Timeline, snapshot_folders};
 
@@ -88,15 +89,34 @@ pub async fn is_needed(
     now: Ts,
     age: Option<Duration>,
 ) -> Result<bool, Failure> {
-    let is_young = |ts: Ts| age.is_none_or(|age| time::lag(now, ts) < age);
-    let facts = ArchiveFacts::read(timeline).await?;
+    let inventory = timeline.inventory(None).await?;
     // One that was made of the archive lacks what the log lacks, so it satisfies no schedule.
     let counts = |snapshot: &&Snapshot| age.is_none() || snapshot.derivation.is_none();
-    let newest = facts.usable().rfind(counts).map(|snapshot| snapshot.at);
-    let unlogged = timeline.archive().catalog().unlogged.last();
-    let is_outdated = age.is_none() && unlogged.is_some_and(|change| Some(change.to) > newest);
-    let is_there = newest.is_some_and(is_young) && !is_outdated && !facts.window().needs_snapshot();
-    Ok(!is_there)
+    let newest = inventory
+        .usable()
+        .rfind(counts)
+        .map(|snapshot| time::lag(now, snapshot.at));
+    let max_age = match (inventory.facts.needs_snapshot(), age) {
+        (None, age) => age.unwrap_or(Duration::MAX),
+        // Unlogged changes may recur all the time.
+        (Some(Grade::Inexact), Some(age)) => age.min(REPEATED_SNAPSHOT_INTERVAL),
+        (Some(_), _) => return Ok(true),
+    };
+    Ok(newest.is_none_or(|newest| newest >= max_age))
+}
+
+/// Whether the verdict asks for a snapshot, in an archive that gets one without a schedule.
+pub async fn needs_replacement(timeline: &Timeline) -> Result<bool, Failure> {
+    let inventory = timeline.inventory(None).await?;
+    Ok(inventory.facts.needs_snapshot().is_some()
+        && match inventory.snapshots.last() {
+            // Another one of the same keys would be useless too.
+            Some(newest) => !matches!(newest.state, SnapshotState::Unsuited(_)),
+            // If the log began with data and never had a snapshot, its full copy is elsewhere.
+            None => {
+                inventory.facts.starts_empty || !base::list(timeline.storage()).await?.is_empty()
+            }
+        })
 }
 
 /// Takes a snapshot that is due.

@@ -3,4 +3,5 @@
 pub mod backup;
 pub mod derived_snapshot;
 pub mod due;
+pub mod request;
 pub mod snapshot_export;

@@ -15,8 +15,10 @@ use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt};
 use pitr_archive::Archive;
 use pitr_archive::fetch::fetch;
+use pitr_archive::inventory::{Inventory, Query};
 use pitr_archive::plan::Read;
 use pitr_archive::scratch::Scratch;
+use pitr_archive::verdict::Grade;
 use pitr_format::cipher::DataKey;
 use pitr_format::object_name::{BACKUP_LOCK, snapshot_file};
 use pitr_format::{Ts, lock};
@@ -34,6 +36,7 @@ use crate::snapshot::backup::missing_file;
 use crate::storage::{if_exists, is_inside};
 use crate::time;
 use crate::timeline::base;
+use crate::timeline::doubts;
 use crate::timeline::meanwhile::Watch;
 use crate::timeline::snapshot_folders::{self, folder_of, read_list};
 use crate::timeline::snapshot_head::Head;
@@ -116,6 +119,7 @@ impl Export {
     async fn run_unwatched(&self, copied: &Copied) -> Result<ExportedSnapshot, Failure> {
         let began = Instant::now();
         let folder = self.choose().await?;
+        self.refuse_inexact(&folder).await?;
         // A list that was cut short would give a copy that looks complete.
         let (_, key_id) = base::open_list(&self.archive, &folder).await?;
         let key = match (&self.encryption, &key_id) {
@@ -180,6 +184,36 @@ impl Export {
         })
     }
 
+    /// The copy has no catalog, so its restores could not report a defect.
+    async fn refuse_inexact(&self, folder: &str) -> Result<(), Failure> {
+        let mut query = Query::all(&self.archive);
+        query.time = snapshot_folders::folder_of(folder).map(|(at, _)| at);
+        let inventory = Inventory::load(&self.archive, &query).await?;
+        let Some(snapshot) = inventory
+            .snapshots
+            .iter()
+            .find(|snapshot| snapshot.folder == folder)
+        else {
+            return Ok(());
+        };
+        let verdict = inventory
+            .facts
+            .from_origin(snapshot.origin(&self.archive), snapshot.at);
+        let Some(gap) = verdict.gaps().next() else {
+            return Ok(());
+        };
+        let what = format!(
+            "the snapshot of {} may differ from the cluster at that time: {}",
+            time::line(snapshot.at),
+            doubts::describe(gap)
+        );
+        if verdict.grade == Grade::Unproven {
+            tracing::warn!("{what}");
+            return Ok(());
+        }
+        Err(Failure::new(Code::LogNotProven, what).at(&self.archive.info.uri).effect("nothing was written").action("choose another snapshot from `tikv-pitr snapshot list -s URL`, or take one with `tikv-pitr snapshot create -u PD:2379`"))
+    }
+
     /// The folder of the snapshot.
     async fn choose(&self) -> Result<String, Failure> {
         let listed = snapshot_folders::objects(self.archive.storage()).await?;
@@ -229,7 +263,9 @@ impl Export {
             written => written?,
         }
         match head.write(&self.to).await {
-            Err(failure) if Head::read(&self.to, "").await?.as_ref() != Some(head) => Err(failure),
+            Err(failure) if Head::read(&self.to, "").await?.as_ref() != Some(head) => {
+                Err(failure.into())
+            }
             // Another process has just begun the same copy.
             _ => Ok(()),
         }

@@ -9,14 +9,14 @@ use pitr_archive::verify::VerifyError;
 use pitr_env::SystemClock;
 use pitr_format::backup_meta::{self, LogBackupMeta, SCHEMA_VERSION};
 use pitr_format::catalog::Catalog;
+pub(crate) use pitr_format::object_name::oldest_change;
 use pitr_format::start_probe::{self, StartProbe};
-use pitr_format::{Ts, lock, object_name};
+use pitr_format::{lock, object_name};
 use pitr_storage::{SharedStorage, Storage, StorageError, StorageErrorKind};
 
 use super::catalog;
 use crate::codes::Code;
 use crate::failure::Failure;
-use crate::ranges::RawRange;
 use crate::storage::if_exists;
 
 /// What stands in a storage that a task wants to write to.
@@ -81,19 +81,6 @@ pub async fn write_lost_head(
 /// Everything the archive says about itself.
 pub async fn info(storage: &dyn Storage) -> Result<ArchiveInfo, Failure> {
     Ok(ArchiveInfo::read(storage, &SystemClock::new()).await?)
-}
-
-/// The ranges that the archive was begun with. Only our own starts tell them; an archive of others
-/// that holds anything has the two that BR registers. `None` = it holds nothing yet.
-pub fn ranges_of(info: &ArchiveInfo) -> Option<Vec<RawRange>> {
-    if let Some(probe) = &info.start_probe {
-        return Some(probe.ranges.clone());
-    }
-    let range = |start: &'static [u8], end: &'static [u8]| -> RawRange {
-        (Bytes::from_static(start), Bytes::from_static(end))
-    };
-    info.log_max
-        .map(|_| vec![range(b"m", b"n"), range(b"t", b"u")])
 }
 
 /// Refuses an archive that `log start` began, and that has lost the record of its ranges. Taken for one of BR, it would be restored
@@ -190,15 +177,6 @@ async fn record_probe(storage: &SharedStorage, probe: &StartProbe) -> Result<(),
 async fn keep_probe(storage: &SharedStorage, probe: &StartProbe) -> Result<(), Failure> {
     let bytes = start_probe::encode(probe).map_err(Failure::internal)?;
     Ok(storage.put(object_name::START_PROBE, bytes.into()).await?)
-}
-
-/// The ts of the oldest change in a log file, which its name begins with; `None` for other objects.
-pub(crate) fn oldest_change(path: &str) -> Option<Ts> {
-    let name = path
-        .rsplit('/')
-        .next()?
-        .strip_suffix(object_name::LOG_SUFFIX)?;
-    name.split('-').next()?.parse().ok().map(Ts::new)
 }
 
 async fn head(storage: &SharedStorage, path: &str) -> Result<bool, Failure> {

@@ -1,13 +1,15 @@
 //! With what a restore of a log begins: a snapshot, or the log alone.
 
+use pitr_archive::inventory::{Inventory, checkpoint, gaps};
 use pitr_archive::open::ArchiveInfo;
+use pitr_archive::verdict::{Cause, Facts, Origin};
 use pitr_archive::{Archive, PlanError};
-use pitr_format::Ts;
+use pitr_format::{EncodedRange, Ts};
 use pitr_restore_worker::base::Base;
 
-use super::base::{Snapshot, SnapshotState};
-use super::recovery_window::{ArchiveFacts, DamagedSnapshot};
-use super::{Begin, Timeline, When};
+use super::base::SnapshotState;
+use super::recovery_window::DamagedSnapshot;
+use super::{Begin, Timeline, When, doubts};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::failures::plan_failure;
@@ -23,8 +25,10 @@ pub(super) struct Start {
     pub is_in_doubt: bool,
     /// A newer snapshot that would have been chosen if it were not damaged.
     pub avoided: Option<DamagedSnapshot>,
-    /// The newest such snapshot that has all of its files, unless one was asked for.
-    pub repairable: Option<Ts>,
+    /// A newer snapshot to try if the log since `base` has a gap.
+    pub fallback: Option<Ts>,
+    pub facts: Facts,
+    pub origin: Origin,
 }
 
 /// Resolves the time that a restore of these keys goes to, and opens the snapshot with which it begins.
@@ -36,113 +40,126 @@ pub(super) async fn choose(
 ) -> Result<Start, Failure> {
     let (archive, info) = (timeline.archive(), timeline.info());
     let (point, now) = (when.point.as_ref(), when.now);
-    let as_asked = |base: Option<Base>| {
-        Ok(Start {
-            restored: restored_ts(archive, base.as_ref().map(|base| base.ts), point, now)?,
-            base,
-            is_in_doubt: false,
-            avoided: None,
-            repairable: None,
-        })
-    };
+    if info.backup_meta.is_none() {
+        return Err(plan_failure(PlanError::NoBackupMeta {
+            uri: info.uri.clone(),
+        }));
+    }
+    let as_asked = |base, origin| as_asked(archive, ranges, when, base, origin);
     let preferred = match begin {
-        Begin::Given(base) => return as_asked(Some(Base::clone(base))),
-        Begin::LogOnly | Begin::After(_) => return as_asked(None),
+        Begin::Given(base) => {
+            return as_asked(Some(Base::clone(base)), Origin::snapshot(base.ts, base.ts)).await;
+        }
+        Begin::LogOnly => return as_asked(None, Origin::state(info.log_min())).await,
+        Begin::After(at) => return as_asked(None, Origin::state(*at)).await,
         Begin::Preferred(at) => Some(*at),
         Begin::Newest => None,
     };
-    // Which moment is the latest depends on the snapshots.
-    let moment = point.and_then(|point| point.resolve(now, None).ok());
-    let moment = preferred.or(moment).unwrap_or(Ts::MAX);
-    let facts = ArchiveFacts::read_for_restore(timeline, ranges, moment).await?;
-    let newest = facts.usable().next_back().map(|snapshot| snapshot.at);
-    let restored = restored_ts(archive, newest, point, now)?;
-    let is_reached =
-        info.log_max >= Some(restored) || facts.usable().any(|snapshot| snapshot.at == restored);
-    if let Some(newest) = newest.filter(|newest| *newest > restored && !is_reached) {
-        return Err(between_log_and_snapshot(info, restored, newest));
-    }
-    let is_in_doubt = |snapshot: &Snapshot| matches!(snapshot.state, SnapshotState::InDoubt(_));
-    let earlier = || {
-        facts
-            .examined
-            .iter()
-            .rev()
-            .filter(|snapshot| snapshot.at <= restored)
-    };
-    let is_usable = |snapshot: &Snapshot| snapshot.state == SnapshotState::Usable;
-    let chosen = earlier()
-        .find(|snapshot| {
-            Some(snapshot.at) == preferred && (is_usable(snapshot) || is_in_doubt(snapshot))
-        })
-        .or_else(|| earlier().find(|snapshot| is_usable(snapshot)))
-        // It may have been repaired, and nothing else is left.
-        .or_else(|| earlier().find(|snapshot| is_in_doubt(snapshot) && !info.proven_empty()));
-    let damaged = facts
-        .damaged_snapshots
-        .iter()
-        .rfind(|snapshot| snapshot.at.tso <= restored.get());
-    let base = match (chosen, damaged) {
-        (Some(snapshot), _) => Some(timeline.open_snapshot(&snapshot.folder).await?),
-        _ if info.proven_empty() => None,
-        (None, Some(damaged)) => return Err(no_usable_snapshot(info, damaged)),
-        (None, None) if newest.is_some() => {
-            let first = facts.window().stretches().first().map(|(first, _)| *first);
-            return Err(before_first_snapshot(
-                info,
-                restored,
-                first.unwrap_or(restored),
-            ));
+    // Which time is the latest depends on the snapshots.
+    let asked = point.and_then(|point| point.resolve(now, None).ok());
+    let query = timeline.query(ranges, preferred.or(asked).or(Some(Ts::MAX)));
+    let inventory = Inventory::load(archive, &query).await?;
+    let restored = resolve(archive, &inventory.facts, when)?;
+    let facts = &inventory.facts;
+    let newest = inventory.usable().next_back().map(|snapshot| snapshot.at);
+    if facts
+        .at(restored)
+        .gaps()
+        .any(|gap| gap.cause == Cause::OutsideLog)
+        && Some(restored) > facts.log_end
+    {
+        latest(archive, facts)?;
+        if let Some(newest) = newest.filter(|newest| *newest > restored) {
+            return Err(between_log_and_snapshot(info, restored, newest));
         }
-        (None, None) => None,
+    }
+    let choice = inventory.choose(archive, restored, preferred);
+    let earlier = inventory
+        .snapshots
+        .iter()
+        .filter(|snapshot| snapshot.at <= restored);
+    let damaged = earlier.rev().find_map(DamagedSnapshot::of);
+    let base = match (&choice.snapshot, &damaged, facts.origins().next()) {
+        (Some(snapshot), ..) => Some(timeline.open_snapshot(&snapshot.folder).await?),
+        _ if facts.starts_empty => None,
+        (None, Some(damaged), _) => return Err(no_usable_snapshot(info, damaged)),
+        (None, None, Some(first)) => return Err(before_first_snapshot(info, restored, first.at)),
+        (None, None, None) => None,
     };
-    let is_newer = |damaged: &&DamagedSnapshot| {
-        Some(damaged.at.tso) > chosen.map(|snapshot| snapshot.at.get())
-    };
+    let chosen = choice.snapshot.as_ref();
     Ok(Start {
         restored,
         base,
-        is_in_doubt: chosen.is_some_and(is_in_doubt),
-        avoided: damaged.filter(is_newer).cloned(),
-        repairable: earlier()
-            .take_while(|snapshot| preferred.is_none() && Some(*snapshot) != chosen)
-            .find(|snapshot| is_in_doubt(snapshot))
-            .map(|snapshot| snapshot.at),
+        is_in_doubt: chosen
+            .is_some_and(|snapshot| matches!(snapshot.state, SnapshotState::InDoubt(_))),
+        avoided: damaged
+            .filter(|damaged| Some(damaged.at.ts()) > chosen.map(|snapshot| snapshot.at)),
+        fallback: choice.fallback,
+        origin: chosen.map_or(Origin::state(facts.log_start), |snapshot| {
+            snapshot.origin(archive)
+        }),
+        facts: inventory.facts,
     })
 }
 
-/// Resolves `--restored-ts`; the default is the newest moment that can be restored: the end of the log, or a `snapshot` that is
-/// newer. An archive without a head or without any such moment is refused here, before its missing bounds confuse the message.
-fn restored_ts(
+/// A start for which the snapshots of the archive are not read.
+async fn as_asked(
     archive: &Archive,
-    snapshot: Option<Ts>,
-    point: Option<&Point>,
-    now: Ts,
-) -> Result<Ts, Failure> {
-    if archive.info.backup_meta.is_none() {
-        let uri = archive.info.uri.clone();
-        return Err(plan_failure(PlanError::NoBackupMeta { uri }));
+    ranges: &[RawRange],
+    when: &When,
+    base: Option<Base>,
+    origin: Origin,
+) -> Result<Start, Failure> {
+    let mut facts = gaps::of_catalog(archive, EncodedRange::of_user_keys(ranges));
+    facts.lost_end = checkpoint::lost_end(archive).await?;
+    facts.snapshots.extend(origin.is_snapshot.then_some(origin));
+    Ok(Start {
+        restored: resolve(archive, &facts, when)?,
+        base,
+        is_in_doubt: false,
+        avoided: None,
+        fallback: None,
+        facts,
+        origin,
+    })
+}
+
+/// Returns [`Facts::latest`], or explains why there is no such time.
+pub fn latest(archive: &Archive, facts: &Facts) -> Result<Ts, Failure> {
+    let lost = match facts.latest() {
+        Ok(latest) => return latest.ok_or_else(|| no_checkpoint(archive)),
+        Err(lost) => lost,
+    };
+    let effect = match facts.latest_until(Ts::MAX) {
+        Some(last) => format!(
+            "the latest state is unknown; `{last}` is the last point in time that can be specified"
+        ),
+        None => "the latest state is unknown".to_owned(),
+    };
+    Err(Failure::new(Code::NoCheckpoint, doubts::describe(&lost))
+        .at(&archive.info.uri)
+        .effect(effect)
+        .action(doubts::remedy(&lost)))
+}
+
+/// Resolves a point in time; the default is the [`latest`] one.
+pub fn resolve(archive: &Archive, facts: &Facts, when: &When) -> Result<Ts, Failure> {
+    match (&when.point, facts.latest_until(Ts::MAX)) {
+        (None | Some(Point::Latest), _) | (_, None) => latest(archive, facts),
+        (Some(point), end) => Ok(point.resolve(when.now, end)?),
     }
-    resolve(archive, archive.info.log_max.max(snapshot), point, now)
 }
 
 /// Resolves a moment of the log; the default is its end. The archive need not have a head.
 pub fn checkpoint_or(archive: &Archive, point: Option<&Point>, now: Ts) -> Result<Ts, Failure> {
-    resolve(archive, archive.info.log_max, point, now)
+    let end = archive.info.log_max.ok_or_else(|| no_checkpoint(archive))?;
+    Ok(point.unwrap_or(&Point::Latest).resolve(now, Some(end))?)
 }
 
-fn resolve(
-    archive: &Archive,
-    latest: Option<Ts>,
-    point: Option<&Point>,
-    now: Ts,
-) -> Result<Ts, Failure> {
-    let Some(latest) = latest else {
-        let uri = archive.info.uri.clone();
-        return Err(plan_failure(PlanError::NoCheckpoint { uri }));
-    };
-    let point = point.unwrap_or(&Point::Latest);
-    Ok(point.resolve(now, Some(latest))?)
+fn no_checkpoint(archive: &Archive) -> Failure {
+    plan_failure(PlanError::NoCheckpoint {
+        uri: archive.info.uri.clone(),
+    })
 }
 
 /// The changes between the end of the log and a later snapshot were never logged.

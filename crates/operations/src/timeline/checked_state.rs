@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use pitr_archive::verdict::{Gap, Grade, Verdict};
 use pitr_format::catalog::{DamagedObject, UnloggedChange, UnloggedKind};
 use pitr_format::{EncodedRange, Ts, r_keys};
 use pitr_proto::backup::File;
@@ -53,11 +54,6 @@ impl Warning {
     /// Whether the user has asked for what it warns of.
     pub fn is_accepted_risk(&self) -> bool {
         matches!(self, Warning::ChangesOnly(_) | Warning::AcceptedGaps(_))
-    }
-
-    /// Whether the result may be wrong, although the log has no gap.
-    pub fn is_doubt(&self) -> bool {
-        matches!(self, Warning::UnknownCompleteness(_) | Warning::Unlogged(_))
     }
 }
 
@@ -132,6 +128,7 @@ pub struct CheckedState {
 pub(super) struct Origin {
     pub timeline: Timeline,
     pub watch: Watch,
+    pub verdict: Verdict,
     pub warnings: Vec<Warning>,
     pub accept_destroyed: bool,
     /// The snapshot was found to be damaged before, and nothing can replace it. It may have been repaired.
@@ -173,23 +170,31 @@ impl CheckedState {
         self.origin.as_ref().map_or(&[], |origin| &origin.warnings)
     }
 
+    /// The verdict on it; `None` for a snapshot that belongs to no log.
+    pub fn verdict(&self) -> Option<&Verdict> {
+        self.origin.as_ref().map(|origin| &origin.verdict)
+    }
+
+    /// Whether the verdict proves that it equals the cluster.
+    pub fn is_exact(&self) -> bool {
+        self.verdict()
+            .is_none_or(|verdict| verdict.grade == Grade::Exact)
+    }
+
     /// What the restored data lacks for certain: a gap that was accepted, or a change past the log that was not.
     pub fn missing_changes(&self) -> Option<Failure> {
-        let accepts_deletes = self
-            .origin
-            .as_ref()
-            .is_some_and(|origin| origin.accept_destroyed);
-        let is_missing = |change: &UnloggedChange| {
-            change.to <= self.restored
-                && !(accepts_deletes && change.kind == UnloggedKind::RangeDelete)
+        let origin = self.origin.as_ref()?;
+        let is_accepted = |gap: &Gap| {
+            origin.accept_destroyed
+                && gap
+                    .cause
+                    .change()
+                    .is_some_and(|change| change.kind == UnloggedKind::RangeDelete)
         };
-        let mut warnings = self.warnings().iter();
-        let unlogged = warnings.find_map(|warning| match warning {
-            Warning::Unlogged(change) if is_missing(change) => {
-                Some(doubts::describe_unlogged(change))
-            }
-            _ => None,
-        });
+        let mut findings = origin.verdict.findings.iter();
+        let unlogged = findings
+            .find(|(grade, gap)| *grade == Grade::Inexact && !is_accepted(gap))
+            .map(|(_, gap)| doubts::describe(gap));
         let missing = unlogged
             .or_else(|| self.uncaptured_changes())
             .map(|what| Failure::new(Code::RestoredAroundGaps, what).at(&self.slices.uri));

@@ -1,21 +1,24 @@
 //! What of a log a restore reads. Some small requests are enough to know it, however long the log is.
 
+use std::collections::BTreeSet;
+
 use futures::future::OptionFuture;
 use pitr_archive::Archive;
-use pitr_archive::coverage::ProofScope;
-use pitr_archive::plan::{plan_with_scope, readable};
+use pitr_archive::inventory::checkpoint;
+use pitr_archive::plan::{JudgedPlan, WorkFiles};
+use pitr_archive::verdict::{self, Cause, Facts, Gap};
 use pitr_format::EncodedRange;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::{Plan, Window};
 
 use super::checked_state::Origin;
-use super::derivation::Derivation;
+use super::completeness::CompletenessReport;
 use super::meanwhile::Watch;
 use super::plan::{LogState, RestorePlan};
 use super::snapshot_head::Head;
 use super::{
     Begin, CheckedState, Choice, KeySelection, LogSource, Policy, RequestedTime, Timeline,
-    VolumeRename, Warning, When, base, begin, completeness, doubts, rounded,
+    VolumeRename, Warning, When, base, begin, doubts, rounded,
 };
 use crate::cluster::raw_keys;
 use crate::codes::Code;
@@ -26,14 +29,13 @@ use crate::ranges::{self, RawRange};
 /// See the module.
 pub(crate) struct ChosenLog {
     origin: Origin,
-    /// The keys, if the log has others too.
-    narrowed: Option<Vec<RawRange>>,
+    facts: Facts,
+    begin: verdict::Origin,
     accept_gaps: bool,
     changes_only: bool,
     /// The snapshot with which the restore begins: with all files, and with those of the keys.
     whole_base: Option<Base>,
     base: Option<Base>,
-    derivation: Option<Derivation>,
     window: Window,
     requested: RequestedTime,
     volume: Option<VolumeRename>,
@@ -49,6 +51,14 @@ impl ChosenLog {
         keys: &KeySelection,
         policy: &Policy,
     ) -> Result<Self, Failure> {
+        let mut timeline = timeline.clone();
+        let is_extended = policy.accept_gaps
+            && !matches!(policy.begin, Begin::After(_))
+            && checkpoint::lost_end(timeline.archive()).await?.is_some();
+        if is_extended {
+            timeline.archive = checkpoint::with_proven_end(timeline.archive()).await?;
+        }
+        let timeline = &timeline;
         let (archive, logged) = (timeline.archive(), timeline.ranges());
         let uri = &archive.info.uri;
         let (ranges, volume) = match keys {
@@ -70,20 +80,22 @@ impl ChosenLog {
         let watch = watch?;
         let start = watch.explained(start).await?;
         let is_narrowed = ranges != logged;
-        let (base, derivation) = match &start.base {
+        let base = match &start.base {
             Some(whole) => {
                 let head = Head::read(&whole.storage, &whole.folder).await?;
-                let base = base_of(whole, head.as_ref(), archive, &ranges, is_narrowed)?;
-                (
-                    Some(base),
-                    head.and_then(|head| Derivation::of(whole, &head)),
-                )
+                Some(base_of(
+                    whole,
+                    head.as_ref(),
+                    archive,
+                    &ranges,
+                    is_narrowed,
+                )?)
             }
-            None => (None, None),
+            None => None,
         };
         let log_only = matches!(policy.begin, Begin::LogOnly);
         let changes_only = log_only && !archive.info.proven_empty();
-        let fallback = start.repairable.map(|at| LogSource {
+        let fallback = start.fallback.map(|at| LogSource {
             timeline: timeline.clone(),
             when: when.clone(),
             keys: keys.clone(),
@@ -96,17 +108,17 @@ impl ChosenLog {
             rounded.map(Warning::Rounded),
             start.avoided.map(Warning::AvoidedSnapshot),
             changes_only.then(|| Warning::ChangesOnly(archive.info.log_min())),
+is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, so the log is read as far as its metadata proves it. Later changes may be lost".to_owned())),
             stale.flatten().map(Warning::StaleCheckpoint),
         ];
         let after = match policy.begin {
             Begin::After(at) => Some(at),
             _ => base.as_ref().map(|base| base.ts),
         };
-        let unlogged = doubts::unlogged_changes(
-            archive,
-            base.as_ref(),
-            (after.unwrap_or_default(), start.restored),
-        );
+        let verdict = start.facts.from_origin(start.origin, start.restored);
+        let mut kinds = BTreeSet::new();
+        let changes = verdict.gaps().filter_map(|gap| gap.cause.change());
+        let unlogged: Vec<_> = changes.filter(|change| kinds.insert(change.kind)).collect();
         // All other keys of the target are ignored.
         let is_part = is_narrowed || !ranges.iter().any(ranges::is_everything);
         let window = Window {
@@ -123,6 +135,7 @@ impl ChosenLog {
             origin: Origin {
                 timeline: timeline.clone(),
                 watch,
+                verdict,
                 warnings: warnings
                     .into_iter()
                     .flatten()
@@ -131,12 +144,12 @@ impl ChosenLog {
                 accept_destroyed: policy.accept_destroyed,
                 is_snapshot_in_doubt: start.is_in_doubt,
             },
-            narrowed: is_narrowed.then_some(ranges),
+            facts: start.facts,
+            begin: start.origin,
             accept_gaps: policy.accept_gaps,
             changes_only,
             whole_base: start.base,
             base,
-            derivation,
             window,
             requested: RequestedTime::of(when.point.as_ref()),
             volume,
@@ -189,6 +202,7 @@ impl ChosenLog {
             let what = format!("{} ({})", missing.what, missing.place);
             self.origin.warnings.push(Warning::AcceptedGaps(what));
         }
+        self.origin.verdict = log.completeness.answer.clone();
         let doubt = log.completeness.why_unknown();
         self.origin
             .warnings
@@ -198,6 +212,13 @@ impl ChosenLog {
 
     /// The state with slices that [`ChosenLog::check`] has found to be complete before, in the same objects, unless it had a `doubt`.
     pub fn with_cached_slices(mut self, slices: Plan, doubt: Option<String>) -> CheckedState {
+        // The cached proof replaces what earlier checks have recorded.
+        self.facts.gaps.retain(|gap| gap.cause.change().is_some());
+        let times = (self.begin.at, self.window.restored);
+        self.facts
+            .gaps
+            .extend(doubt.is_some().then(|| Gap::new(times, Cause::Unsealed)));
+        self.origin.verdict = self.facts.from_origin(self.begin, self.window.restored);
         self.origin
             .warnings
             .extend(doubt.map(Warning::UnknownCompleteness));
@@ -206,29 +227,20 @@ impl ChosenLog {
 
     async fn plan(&self) -> Result<(Plan, LogState), Failure> {
         let (timeline, archive) = (&self.origin.timeline, self.archive());
-        let (base_ts, restored) = (self.window.start, self.window.restored);
-        let (slices, scope) = if base_ts == Some(restored) {
-            // Nothing of the log is needed. It may end before, or be damaged there.
-            let plan = Plan {
-                ranges: self.window.ranges.clone(),
-                ..Plan::of_snapshot(archive.info.uri.clone(), restored, archive.env())
-            };
-            (plan, ProofScope::of_snapshot(restored))
-        } else {
-            let planning = plan_with_scope(archive, &self.window, timeline.temp_dir.as_deref());
-            let (plan, scope) = planning.await.map_err(plan_failure)?;
-            (readable(archive, plan).await.map_err(plan_failure)?, scope)
+        let files = WorkFiles {
+            temp_dir: timeline.temp_dir.as_deref(),
+            proof_cache: timeline.completeness_cache.as_deref(),
         };
-        let mut completeness = completeness::look_within(timeline, &scope).await?;
-        if let Some(ts) = base_ts {
-            completeness = completeness.since(ts);
-        }
-        if let Some(derivation) = &self.derivation {
-            completeness.begin_with(timeline, derivation);
-        }
-        if let Some(ranges) = &self.narrowed {
-            completeness = completeness.within(ranges);
-        }
+        let judging = JudgedPlan::new(archive, &self.window, self.facts.clone(), self.begin, files);
+        let judged = judging.await.map_err(plan_failure)?;
+        let completeness = CompletenessReport::of(
+            archive,
+            judged.proof,
+            &self.facts,
+            self.begin,
+            judged.verdict,
+        )
+        .await?;
         let log = LogState {
             changes_only: self.changes_only,
             raw_keys: raw_keys::kept(archive.storage()).await,
@@ -236,7 +248,7 @@ impl ChosenLog {
             whole_base: self.whole_base.clone(),
             timeline: timeline.clone(),
         };
-        Ok((slices, log))
+        Ok((judged.plan, log))
     }
 
     fn into_state(self, slices: Plan, log: Option<LogState>) -> CheckedState {

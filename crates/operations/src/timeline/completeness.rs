@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pitr_archive::coverage::{self, Completeness, Coverage, ProofScope, Stretch};
+use pitr_archive::coverage::{Coverage, Proof, Stretch};
+use pitr_archive::inventory::gaps::of_stretch;
 use pitr_archive::open::{MetaWalk, meta_paths};
+use pitr_archive::verdict::{self, Cause, Facts, Grade, Origin};
 use pitr_archive::{Archive, strays};
 use pitr_format::object_name::MetaName;
 use pitr_format::{EncodedRange, Ts};
-use pitr_storage::ObjectVersion;
 use pitr_volume::ranges::{range_of, volume_of};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -19,22 +20,16 @@ use crate::foundation::plural::counted;
 use crate::ranges::{self, RawRange};
 use crate::time;
 use crate::timeline::archive::oldest_change;
-use crate::timeline::base::Snapshot;
+pub use crate::timeline::assessment::find_gaps;
 use crate::timeline::derivation::Derivation;
-use crate::timeline::last_proof::{self, ContentCheck, LastCheck, Look};
-use crate::timeline::recovery_window::{
-    ArchiveFacts, DamagedSnapshot, RecoveryWindow, Stretch as Restorable,
-};
-use crate::timeline::{Timeline, When, doubts, snapshot_folders};
+use crate::timeline::doubts;
+use crate::timeline::recovery_window::{ArchiveFacts, DamagedSnapshot, Stretch as Restorable};
 
 /// Metas on each side of a gap that are asked which volumes were written then.
 const BESIDE: usize = 32;
 /// Gaps that are named in a message.
 const NAMED: usize = 3;
 const DAMAGED_RECORDS: &str = "`verify data` found damaged records in the log, and lists them. Run it again after they are repaired";
-const UNCAPTURED_LOG: &str =
-    "an older version wrote the log, and its sidecars did not capture keys that begin with `r`";
-const UNCAPTURED_SNAPSHOT: &str = "an older version created the snapshot from a log that may lack changes to keys that begin with `r`";
 
 /// The verdict on an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -67,6 +62,8 @@ pub struct CompletenessReport {
     /// Whether every change is there that a restore to `until` needs. It begins with the newest snapshot, so older gaps do not
     /// count.
     pub completeness: Verdict,
+    /// The result of a restore to `until`, or to a newer snapshot at the end of the log. Unlike `completeness`, it includes changes that no log contains.
+    pub verdict: Grade,
     /// Begin of the log, or where it was truncated; null if no object says it.
     pub start: Option<time::Shown>,
     /// Up to where it was looked.
@@ -105,9 +102,9 @@ pub struct CompletenessReport {
     /// [`CompletenessReport::restorable`] as a sentence.
     #[serde(skip)]
     window: Option<String>,
-    /// A restore to `until` needs every change after this.
+    /// The findings for a restore to `until`.
     #[serde(skip)]
-    needed_after: Ts,
+    pub(super) answer: verdict::Verdict,
     /// The log holds changes only, and no snapshot in the archive can be used, though there are some.
     #[serde(skip)]
     lacks_snapshot: bool,
@@ -166,157 +163,6 @@ pub struct Missing {
     pub metas: u64,
 }
 
-/// Looks whether everything is there that one restore needs. What is missing before its scope may or may not be in the report.
-pub async fn look_within(
-    timeline: &Timeline,
-    scope: &ProofScope,
-) -> Result<CompletenessReport, Failure> {
-    let (archive, kept) = (timeline.archive(), timeline.completeness_cache.as_deref());
-    let proof = coverage::examine(archive, scope, kept).await?;
-    let coverage = proof.objects;
-    let mut report = CompletenessReport::new(&archive.info.uri, &coverage);
-    for gap in &mut report.unproven {
-        gap.reason = Some(doubts::why_unproven(archive, gap.times()));
-    }
-    let unproven: Vec<_> = report.unproven.iter().map(Gap::times).collect();
-    report.logs_without_meta = strays::logs_without_meta(archive, &unproven).await?;
-    if let Some(stretch) = proof.uncaptured.first() {
-        let keys = proof
-            .uncaptured
-            .iter()
-            .filter_map(|it| it.range.user_keys());
-        report.add_uncaptured((stretch.from, stretch.to), keys.collect(), UNCAPTURED_LOG);
-    }
-    if let Some(first) = coverage.holes.first() {
-        let volumes = volumes_around(archive, first).await?;
-        for gap in &mut report.gaps {
-            let is_hit = |volume: &&String| ranges::overlap(&gap.raw, &range_of(volume));
-            gap.volumes = volumes.iter().filter(is_hit).cloned().collect();
-        }
-    }
-    Ok(report)
-}
-
-/// What a look at a whole archive found.
-pub struct Assessment {
-    /// What `gaps` prints.
-    pub report: CompletenessReport,
-    /// What the log alone is worth, whatever the snapshots are like.
-    pub log: Verdict,
-    /// What can be restored.
-    pub window: RecoveryWindow,
-    /// The snapshots, whatever their state.
-    pub snapshots: Vec<Snapshot>,
-    /// See [`ArchiveFacts::distorted`].
-    pub distorted: Vec<Ts>,
-    /// The objects in the folders of snapshots, on which all of this is based.
-    pub listed: Vec<ObjectVersion>,
-}
-
-/// What is known of the bytes of records and snapshots.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Content {
-    /// All have just been read. The caller reports what is damaged in the log.
-    JustRead {
-        /// Snapshots with a damaged file.
-        damaged_snapshots: Vec<Ts>,
-    },
-    /// What `verify data` found the last time.
-    AsLastRead,
-}
-
-/// Finds all moments that can be restored, with the snapshots of the archive: a gap ends at the next one. The verdict is that of a
-/// restore to `until`.
-pub async fn assess(
-    timeline: &Timeline,
-    until: Ts,
-    content: Content,
-) -> Result<Assessment, Failure> {
-    let mut report = look_within(timeline, &ProofScope::up_to(until)).await?;
-    let last_check = match content {
-        Content::JustRead { damaged_snapshots } => LastCheck {
-            damaged_snapshots,
-            ..LastCheck::default()
-        },
-        Content::AsLastRead => last_proof::read(timeline).await?,
-    };
-    let listed = snapshot_folders::objects(timeline.storage()).await?;
-    let facts = ArchiveFacts::read_after(timeline, last_check, &listed).await?;
-    if let Some(times) = facts.damaged_time {
-        report.damaged.push(DAMAGED_RECORDS.to_owned());
-        report.damage_times.push(times);
-    }
-    let window = facts.window().with_gaps(until, report.holes());
-    let mut report = report.placed_in(&window, &facts);
-    let begin = report.needed_after;
-    if let Some(snapshot) = facts
-        .made_snapshots
-        .iter()
-        .find(|made| made.at.ts() == begin)
-    {
-        report.begin_with(timeline, snapshot);
-    }
-    let log = report.completeness;
-    let state = facts.state;
-    report.lacks_snapshot = state
-        .recoverable
-        .is_none_or(|window| window.needs_full_copy)
-        && !state.damaged_snapshots.is_empty();
-    report.damaged_snapshots = state.damaged_snapshots;
-    report.made_snapshots = facts.made_snapshots;
-    for change in timeline
-        .archive()
-        .catalog()
-        .unlogged
-        .iter()
-        .filter(|it| it.from < until)
-    {
-        let end = match window.snapshot_after(change.to) {
-            Some(at) => format!("the snapshot of {} has it", time::show(at).local),
-            None => format!("take a snapshot with {}", doubts::TAKE_SNAPSHOT),
-        };
-        report
-            .warnings
-            .push(format!("{}; {end}", doubts::describe_unlogged(change)));
-    }
-    report.judge_again();
-    Ok(Assessment {
-        report,
-        log,
-        window,
-        snapshots: facts.examined,
-        distorted: facts.distorted,
-        listed,
-    })
-}
-
-/// `gaps`: [`assess`] up to a time, or up to the end of the log. The result is left in the archive for `status`.
-pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<CompletenessReport, Failure> {
-    let until = super::checkpoint_or(timeline.archive(), when.point.as_ref(), when.now)?;
-    let mut assessed = assess(timeline, until, Content::AsLastRead).await?;
-    assessed
-        .report
-        .warnings
-        .extend(doubts::stale_checkpoint(timeline.archive()).await);
-    let look = Look {
-        verb: "gaps",
-        until,
-        outcome: assessed.log.as_str(),
-        holes: assessed.report.holes(),
-        is_whole: when.point.is_none(),
-    };
-    if look.is_whole {
-        let content = ContentCheck::NotDone {
-            log_begin: timeline.info().log_min(),
-            newest_snapshot: assessed.window.newest_snapshot(),
-        };
-        last_proof::keep_whole(timeline.storage(), look, content).await;
-    } else {
-        last_proof::keep(timeline.storage(), look).await;
-    }
-    Ok(assessed.report)
-}
-
 /// The volumes of which there are records in the metas before and after a gap.
 async fn volumes_around(archive: &Archive, gap: &Stretch) -> Result<BTreeSet<String>, Failure> {
     let paths = meta_paths(archive.storage()).await?;
@@ -338,56 +184,145 @@ async fn volumes_around(archive: &Archive, gap: &Stretch) -> Result<BTreeSet<Str
 }
 
 impl CompletenessReport {
-    fn new(uri: &str, coverage: &Coverage) -> Self {
+    /// Describes a proof. It lists what affects a restore from `first`, and `answer` decides which of that counts.
+    pub(super) async fn of(
+        archive: &Archive,
+        proof: Proof,
+        facts: &Facts,
+        first: Origin,
+        answer: verdict::Verdict,
+    ) -> Result<Self, Failure> {
+        let (mut coverage, mut uncaptured) = (proof.objects, proof.uncaptured);
+        let until = coverage.until;
+        let is_listed = |gap: verdict::Gap| {
+            facts.concerns(&gap.keys) && gap.effect(&first, until) > Grade::Exact
+        };
+        for stretches in [&mut coverage.holes, &mut coverage.unproven, &mut uncaptured] {
+            stretches.retain(|stretch| is_listed(of_stretch(stretch, Cause::Missing)));
+        }
+        let damage = coverage
+            .damage
+            .iter()
+            .map(ToString::to_string)
+            .zip(coverage.damage_times.iter().copied());
+        let (damaged, damage_times) = damage
+            .filter(|(_, times)| is_listed(verdict::Gap::new(*times, Cause::Missing)))
+            .unzip();
+        let mut unproven = gaps(&coverage.unproven, &coverage);
+        for gap in &mut unproven {
+            gap.reason = Some(doubts::why_unproven(archive, gap.times()));
+        }
+        let times: Vec<_> = unproven.iter().map(Gap::times).collect();
+        let mut logs_without_meta = strays::logs_without_meta(archive, &times).await?;
+        logs_without_meta.retain(|log| oldest_change(log).is_none_or(|oldest| oldest > first.at));
+        let of_snapshot = answer.findings.iter().filter(|(grade, gap)| {
+            *grade == Grade::Unproven
+                && matches!(gap.cause, Cause::UncapturedInSnapshot | Cause::Imported)
+        });
+        let of_log = uncaptured
+            .iter()
+            .map(|stretch| of_stretch(stretch, Cause::Uncaptured));
+        unproven.extend(
+            of_log
+                .chain(of_snapshot.map(|(_, gap)| gap.clone()))
+                .map(|gap| Gap {
+                    reason: Some(gap.cause.to_string()),
+                    is_uncaptured: gap.cause != Cause::Imported,
+                    ..Gap::new(
+                        (gap.after, gap.up_to.min(until.next())),
+                        gap.keys.user_keys().into_iter().collect(),
+                    )
+                }),
+        );
+        unproven.sort_by_key(Gap::times);
+        let mut gaps = gaps(&coverage.holes, &coverage);
+        if let Some(first) = coverage.holes.first() {
+            let volumes = volumes_around(archive, first).await?;
+            for gap in &mut gaps {
+                let is_hit = |volume: &&String| ranges::overlap(&gap.raw, &range_of(volume));
+                gap.volumes = volumes.iter().filter(is_hit).cloned().collect();
+            }
+        }
+        let lacks_begin =
+            coverage.start.is_none() && !answer.origin.is_some_and(|origin| origin.is_snapshot);
+        let completeness = if lacks_begin || answer.grade == Grade::Refused {
+            Verdict::Gaps
+        } else if answer.gaps().any(|gap| gap.cause.change().is_none()) {
+            Verdict::Unknown
+        } else {
+            Verdict::Proven
+        };
         let foreign = coverage.damage.iter().filter(|damage| damage.is_foreign());
-        CompletenessReport {
-            archive: uri.to_owned(),
-            completeness: match coverage.completeness() {
-                Completeness::Proven => Verdict::Proven,
-                Completeness::Unknown => Verdict::Unknown,
-                Completeness::Gaps => Verdict::Gaps,
-            },
+        Ok(CompletenessReport {
+            archive: archive.info.uri.clone(),
+            completeness,
+            verdict: answer.grade,
             start: coverage.start.map(time::show),
-            until: time::show(coverage.until),
+            until: time::show(until),
             complete_until: time::show(coverage.complete_until()),
             metas: coverage.metas,
-            gaps: gaps(&coverage.holes, coverage),
-            unproven: gaps(&coverage.unproven, coverage),
-            damaged: coverage.damage.iter().map(ToString::to_string).collect(),
-            damage_times: coverage.damage_times.clone(),
+            gaps,
+            unproven,
+            damaged,
+            damage_times,
             foreign: foreign.map(ToString::to_string).collect(),
-            logs_without_meta: Vec::new(),
+            logs_without_meta,
             warnings: Vec::new(),
             damaged_snapshots: Vec::new(),
             made_snapshots: Vec::new(),
             restorable: None,
             window: None,
-            needed_after: Ts::ZERO,
+            answer,
             lacks_snapshot: false,
-        }
+        })
     }
 
-    /// Adds what is unproven in a derived snapshot with which the restore begins.
-    pub(super) fn begin_with(&mut self, timeline: &Timeline, snapshot: &Derivation) {
-        let keys = ranges::unproven(timeline.ranges());
-        if !keys.is_empty() && snapshot.may_lack_r_keys(timeline.archive()) {
-            let at = snapshot.at.ts();
-            self.add_uncaptured(
-                (at, self.until.ts().max(at.next())),
-                keys,
-                UNCAPTURED_SNAPSHOT,
-            );
+    /// Adds what is known about the rest of the archive, which begins with `first`.
+    pub(super) fn add_other_times(&mut self, shown: &ArchiveFacts, first: Origin) {
+        let (facts, window, until) = (&shown.inventory.facts, shown.window(), self.until.ts());
+        for gap in &mut self.gaps {
+            gap.ends_at = facts.snapshot_after(gap.to.ts()).map(time::show);
         }
-    }
-
-    fn add_uncaptured(&mut self, times: (Ts, Ts), keys: Vec<RawRange>, reason: &str) {
-        self.unproven.push(Gap {
-            reason: Some(reason.to_owned()),
-            is_uncaptured: true,
-            ..Gap::new(times, keys)
-        });
-        self.unproven.sort_by_key(Gap::times);
-        self.judge_again();
+        for gap in &facts.gaps {
+            if gap.cause == Cause::Corrupt && gap.effect(&first, until) > Grade::Exact {
+                self.damaged.push(DAMAGED_RECORDS.to_owned());
+                self.damage_times.push((gap.after, gap.up_to));
+            } else if gap.cause.change().is_some()
+                && (gap.after < until || self.answer.gaps().any(|found| found == gap))
+            {
+                let end = match facts.snapshot_after(gap.up_to) {
+                    Some(at) => format!("the snapshot of {} has it", time::show(at).local),
+                    None => doubts::remedy(gap),
+                };
+                self.warnings
+                    .push(format!("{}; {end}", doubts::describe(gap)));
+            }
+        }
+        if self.completeness != Verdict::Gaps {
+            self.complete_until = self.until.clone();
+        } else if let Some((_, to)) = window.stretches().iter().rfind(|(from, _)| *from <= until) {
+            self.complete_until = time::show((*to).min(until));
+        }
+        let judged = if Some(until) == facts.log_end {
+            window.latest()
+        } else {
+            Some(until)
+        };
+        self.verdict = judged.map_or(Grade::Refused, |time| facts.at(time).grade);
+        self.damaged_snapshots.clone_from(&shown.damaged_snapshots);
+        self.lacks_snapshot =
+            facts.origins().next().is_none() && !self.damaged_snapshots.is_empty();
+        if self.lacks_snapshot {
+            self.completeness = Verdict::Gaps;
+        }
+        self.made_snapshots = shown
+            .inventory
+            .snapshots
+            .iter()
+            .filter_map(Derivation::of)
+            .collect();
+        self.restorable = Some(window.restorable());
+        self.window = Some(window.sentence(None));
     }
 
     /// Why changes to keys that begin with `r` are probably missing, if the cluster had such keys.
@@ -399,81 +334,14 @@ impl CompletenessReport {
             .as_deref()
     }
 
-    /// Leaves out what a restore does not need that begins with a snapshot at `base`.
-    pub fn since(mut self, base: Ts) -> Self {
-        self.retain(|(_, up_to)| up_to > base, |_| true);
-        self
+    /// The time of the state with which a restore to `until` begins.
+    fn needed_after(&self) -> Ts {
+        self.answer.origin.map_or(Ts::ZERO, |origin| origin.at)
     }
 
-    /// Leaves out what a restore of these keys does not need.
-    pub fn within(mut self, ranges: &[RawRange]) -> Self {
-        let is_needed = |gap: &Gap| ranges.iter().any(|range| ranges::overlap(&gap.raw, range));
-        self.retain(|_| true, is_needed);
-        self
-    }
-
-    /// Keeps gaps and damage by their time, and gaps by what they are.
-    fn retain(&mut self, is_when: impl Fn((Ts, Ts)) -> bool, is_needed: impl Fn(&Gap) -> bool) {
-        self.gaps
-            .retain(|gap| is_when(gap.times()) && is_needed(gap));
-        self.unproven
-            .retain(|gap| is_when(gap.times()) && is_needed(gap));
-        let is_later = |first: Ts| is_when((first.prev(), first));
-        self.logs_without_meta
-            .retain(|log| oldest_change(log).is_none_or(is_later));
-        let damage = std::mem::take(&mut self.damaged).into_iter();
-        let times = std::mem::take(&mut self.damage_times).into_iter();
-        let kept = damage.zip(times).filter(|(_, times)| is_when(*times));
-        (self.damaged, self.damage_times) = kept.unzip();
-        self.judge_again();
-    }
-
-    /// Says of each gap which snapshot ends it, and leaves out what lies before the first moment that can be restored.
-    fn placed_in(mut self, window: &RecoveryWindow, facts: &ArchiveFacts) -> Self {
-        if let Some(whole) = facts
-            .recoverable
-            .as_ref()
-            .filter(|found| !found.needs_full_copy)
-        {
-            self = self.since(whole.from.ts());
-        }
-        let until = self.until.ts();
-        for gap in &mut self.gaps {
-            let next = window.snapshot_after(gap.to.ts());
-            gap.ends_at = next.map(time::show);
-        }
-        self.needed_after = window.snapshot_for(until).unwrap_or_default();
-        self.judge_again();
-        let stretches = window.stretches();
-        if self.completeness != Verdict::Gaps {
-            self.complete_until = self.until.clone();
-        } else if let Some((_, to)) = stretches.iter().rfind(|(from, _)| *from <= until) {
-            self.complete_until = time::show((*to).min(until));
-        }
-        self.restorable = Some(window.restorable());
-        self.window = Some(window.sentence(None));
-        self
-    }
-
-    /// Whether a restore to `until` needs what is missing or damaged in this time.
+    /// Whether a listed interval is among the causes of the result, and not only of older times.
     fn is_needed(&self, (_, up_to): (Ts, Ts)) -> bool {
-        up_to > self.needed_after
-    }
-
-    /// To be called whenever gaps or damage were added or left out.
-    fn judge_again(&mut self) {
-        let gaps = self.gaps.iter().map(Gap::times);
-        let mut missing = gaps.chain(self.damage_times.iter().copied());
-        let mut unproven = self.unproven.iter().map(Gap::times);
-        let lacks_begin = self.start.is_none() && self.needed_after.is_zero();
-        self.completeness =
-            if lacks_begin || self.lacks_snapshot || missing.any(|times| self.is_needed(times)) {
-                Verdict::Gaps
-            } else if unproven.any(|times| self.is_needed(times)) {
-                Verdict::Unknown
-            } else {
-                Verdict::Proven
-            };
+        up_to > self.needed_after()
     }
 
     /// When and why completeness is unknown, if that is the verdict.
@@ -507,7 +375,7 @@ impl CompletenessReport {
                 "complete: the log is proven, but see the warnings".to_owned()
             }
             Verdict::Proven if !self.holes().is_empty() || self.why_uncaptured().is_some() => {
-                let snapshot = time::show(self.needed_after).local;
+                let snapshot = time::show(self.needed_after()).local;
                 format!("complete: yes, proven since the snapshot of {snapshot}")
             }
             Verdict::Proven => "complete: yes, proven".to_owned(),
@@ -526,7 +394,7 @@ impl CompletenessReport {
         let begin = self
             .made_snapshots
             .iter()
-            .find(|made| made.at.tso == self.needed_after.get());
+            .find(|made| made.at.tso == self.needed_after().get());
         lines.extend(begin.map(|made| format!("snapshot: {}", made.line())));
         lines.extend(
             self.gaps
@@ -608,6 +476,15 @@ impl CompletenessReport {
                         "recover the object with `tikv-pitr archive repair -s URL --from COPY` and run `tikv-pitr verify data -s URL`, or take a new \
                          snapshot: `tikv-pitr snapshot create -u PD:2379`",
                     )
+            }
+            _ if self.start.is_some() => {
+                let causes: Vec<_> = self
+                    .answer
+                    .gaps()
+                    .take(NAMED)
+                    .map(doubts::describe)
+                    .collect();
+                Failure::new(Code::ArchiveIncomplete, causes.join("; ")).at(&self.archive)
             }
             _ => {
                 let what = "the start of the log is unknown: `backupmeta` is missing";

@@ -1,31 +1,45 @@
-//! Reasons why a state may be wrong although the archive is not known to lack anything.
+//! Explains to people why a state is not exact, and what to do.
 
-use std::collections::BTreeSet;
-
+use pitr_archive::verdict::{Cause, Gap};
 use pitr_archive::{Archive, strays};
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::object_name::REPLICATION_STATE;
-use pitr_format::{Ts, r_keys};
-use pitr_restore_worker::base::Base;
+use pitr_format::{Ts, difference, r_keys};
 
 use crate::time;
 
 /// How to get a snapshot of the cluster.
 pub(crate) const TAKE_SNAPSHOT: &str = "`tikv-pitr snapshot create -u PD:2379`";
 
-/// The first change of each kind past the log that a restore from `after` to `restored` may lack, or that its snapshot may show too early.
-pub(super) fn unlogged_changes(
-    archive: &Archive,
-    base: Option<&Base>,
-    (after, restored): (Ts, Ts),
-) -> Vec<UnloggedChange> {
-    let catalog = archive.catalog();
-    let entry = base.and_then(|base| catalog.snapshot(&base.folder));
-    let until = entry.map_or(restored, |entry| entry.read_until.max(restored));
-    let mut kinds = BTreeSet::new();
-    let mut changes = catalog.unlogged.clone();
-    changes.retain(|change| after < change.to && change.from < until && kinds.insert(change.kind));
-    changes
+/// What a gap is, and when it was.
+pub fn describe(gap: &Gap) -> String {
+    let local = |ts| time::show(ts).local;
+    match &gap.cause {
+        Cause::Unlogged(change) | Cause::Diverged(change) => describe_unlogged(change),
+        cause @ (Cause::NoSnapshot
+        | Cause::OutsideLog
+        | Cause::Damaged(_)
+        | Cause::UncapturedInSnapshot) => cause.to_string(),
+        cause if gap.after.is_zero() && gap.up_to == Ts::MAX => cause.to_string(),
+        cause if gap.after.is_zero() => format!("{cause} up to {}", local(gap.up_to)),
+        cause if gap.up_to == Ts::MAX => format!("{cause} after {}", local(gap.after)),
+        cause => format!(
+            "{cause} between {} and {}",
+            local(gap.after),
+            local(gap.up_to)
+        ),
+    }
+}
+
+/// How to make later times exact again.
+pub(super) fn remedy(gap: &Gap) -> String {
+    match &gap.cause {
+        Cause::NoCheckpoint => "if the log is running, wait for its next flush. Otherwise recover `v1/global_checkpoint/` with \
+            `tikv-pitr archive repair -s URL --from COPY`, or restore with `--accept-gaps`, which reads as far as the log is proven".to_owned(),
+        cause if cause.is_loss() => format!("`tikv-pitr gaps -s URL` lists what is lost. Recover it with `tikv-pitr archive repair -s URL --from COPY`, or take a snapshot with {TAKE_SNAPSHOT}"),
+        Cause::Imported if gap.up_to == Ts::MAX => "wait until it has ended; `serve` then takes a snapshot".to_owned(),
+        _ => format!("take a snapshot with {TAKE_SNAPSHOT}"),
+    }
 }
 
 /// What happened, and when.
@@ -37,6 +51,9 @@ pub fn describe_unlogged(change: &UnloggedChange) -> String {
         );
     }
     let what = match change.kind {
+        _ if difference::is_entry(change) => {
+            "`verify live` found that the archive differs from the cluster, by a change"
+        }
         UnloggedKind::RangeDelete => "a range of keys was deleted, bypassing the log,",
         UnloggedKind::Ingest => "files were ingested, bypassing the log,",
         UnloggedKind::SchemaChange => "the schema of TiDB changed",
@@ -49,6 +66,7 @@ pub fn describe_unlogged(change: &UnloggedChange) -> String {
 pub(super) fn effect_of(change: &UnloggedChange) -> &'static str {
     match change.kind {
         _ if r_keys::is_loss(change) => "Their changes are missing",
+        _ if difference::is_entry(change) => "Some keys are wrong",
         UnloggedKind::RangeDelete => "The deleted keys reappear",
         UnloggedKind::Ingest => {
             "The ingested keys are missing, such as imported rows or a new index of TiDB"

@@ -10,6 +10,7 @@
 
 use pitr_archive::Archive;
 use pitr_archive::open::truncated_to;
+use pitr_archive::verdict::{Cause, Grade};
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, HoldEntry};
 use pitr_format::object_name::HOLDS_DIR;
@@ -17,8 +18,9 @@ use pitr_storage::{SharedStorage, StorageErrorKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::assessment::{self, Content};
 use super::running::running;
-use super::{catalog, references};
+use super::{Timeline, When, catalog, doubts, references, resolve};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::json;
@@ -44,19 +46,55 @@ pub struct Hold {
     pub made: time::Shown,
 }
 
-/// Holds a moment that can still be restored. A name that holds an earlier one already holds this one too, and stays as it
-/// is; one that holds a later moment is an error.
+/// Pins a point in time, unless a restore to it would be refused. A name that pins an earlier time covers this one too, and stays as
+/// it is; one that pins a later time is an error.
 pub async fn keep(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure> {
+    path(name)?;
+    let timeline = Timeline::of(archive.clone()).await?;
+    let until = at
+        .min(archive.info.log_max.unwrap_or_default())
+        .max(archive.info.log_min());
+    let mut facts = assessment::assess(&timeline, until, Content::AsLastRead)
+        .await?
+        .inventory
+        .facts;
+    resolve(archive, &facts, &When::at(at))?;
+    // An archive that has never had a snapshot is restored with an external one.
+    let needs_external =
+        !facts.starts_empty && archive.catalog().snapshots.is_empty() && facts.snapshots.is_empty();
+    facts.starts_empty |= needs_external;
+    match facts.at(at).findings.first() {
+        Some((Grade::Refused, gap)) => {
+            let code = match gap.cause {
+                Cause::OutsideLog | Cause::NoSnapshot => Code::OutsideWindow,
+                _ => Code::ArchiveIncomplete,
+            };
+            let what = format!(
+                "{} cannot be protected: {}",
+                time::line(at),
+                doubts::describe(gap)
+            );
+            return Err(Failure::new(code, what).at(&archive.info.uri).effect("no pin was created").action("choose a time that `tikv-pitr gaps -s URL` shows as restorable; a pin also retains everything after its time"));
+        }
+        Some((_, gap)) => tracing::warn!(
+            "a restore of the pinned time may be wrong: {}",
+            doubts::describe(gap)
+        ),
+        None if needs_external => {
+            tracing::warn!("a restore of the pinned time needs an external snapshot")
+        }
+        None => {}
+    }
+    keep_log(archive, name, at).await
+}
+
+/// Like [`keep`], for a standby: it has the state at that time, and needs only the log since then.
+pub async fn keep_log(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure> {
     let (info, storage) = (&archive.info, archive.storage());
-    let window = info.recoverable().ok_or_else(|| {
-        Failure::new(Code::NoCheckpoint, "the archive has no checkpoint").at(&info.uri)
-    })?;
-    if at < window.from || at > window.to {
+    if info.backup_meta.is_none() || at < info.log_min() {
         let what = format!(
-            "{} cannot be protected: the archive covers {} to {}",
-            time::line(at),
-            time::line(window.from),
-            time::line(window.to)
+            "{} cannot be protected: the log does not reach back to it",
+            time::line(at)
         );
         return Err(Failure::new(Code::OutsideWindow, what).at(&info.uri));
     }

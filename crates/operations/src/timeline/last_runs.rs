@@ -119,6 +119,7 @@ impl LastRun {
             Err(failure) => match failure.code {
                 Code::ArchiveDamaged
                 | Code::ArchiveIncomplete
+                | Code::RestoredAroundGaps
                 | Code::VolumeReplaced
                 | Code::ClusterDiffers
                 | Code::TargetDiffers => (Outcome::Failed, 0, Some(failure.what.clone())),

@@ -2,16 +2,17 @@
 //!
 //! ```text
 //! Timeline::at(time, keys, policy)
-//! ├─ begin.rs          resolves the time, and chooses the snapshot around known damage, or the log alone
+//! ├─ begin.rs          resolves the time, and opens the snapshot that the verdict chooses
 //! ├─ chosen_log.rs     plans what is read of the log
-//! ├─ completeness.rs   proves that the plan lacks nothing
+//! ├─ completeness.rs   reports what the plan lacks
 //! └─ CheckedState      writes the records to a target; refuses a replaced volume, and records the damage that it finds
 //! ```
 //!
-//! `gaps`, `status` and retention get their [`recovery_window`] from the same snapshots, gaps and [`catalog`].
+//! All decisions are those of [`pitr_archive::verdict`]; [`recovery_window`] presents them in `gaps` and `status`.
 
 pub mod archive;
 pub mod archive_cost;
+pub mod assessment;
 pub mod base;
 mod begin;
 pub mod catalog;
@@ -38,13 +39,13 @@ pub mod restore_time;
 mod rounded;
 pub mod running;
 pub mod snapshot_folders;
-pub mod snapshot_head;
 pub mod volumes_read;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use pitr_archive::inventory::{Inventory, Query};
 use pitr_archive::open::ArchiveInfo;
 use pitr_archive::{Archive, Env};
 use pitr_format::Ts;
@@ -53,7 +54,9 @@ use pitr_restore_worker::base::Base;
 use pitr_restore_worker::sst::Tables;
 use pitr_storage::SharedStorage;
 
-pub use self::begin::checkpoint_or;
+pub use pitr_archive::snapshots::head as snapshot_head;
+
+pub use self::begin::{checkpoint_or, latest, resolve};
 pub use self::checked_state::{CheckedState, Warning, Writing};
 use self::chosen_log::ChosenLog;
 pub use self::request::{
@@ -97,7 +100,7 @@ impl Timeline {
     pub async fn of(archive: Archive) -> Result<Self, Failure> {
         archive::refuse_lost_ranges(&archive).await?;
         Ok(Timeline {
-            ranges: archive::ranges_of(&archive.info).unwrap_or_default(),
+            ranges: archive.info.logged_ranges().unwrap_or_default(),
             damage: Arc::new(Mutex::new(archive.catalog().damage.clone())),
             completeness_cache: None,
             temp_dir: None,
@@ -125,6 +128,17 @@ impl Timeline {
         policy: &Policy,
     ) -> Result<Choice, Failure> {
         Ok(ChosenLog::of(self, when, keys, policy).await?.into_choice())
+    }
+
+    /// Loads the input of the verdict for all keys of the log. With a `time`, it answers only for that and for the latest one.
+    pub async fn inventory(&self, time: Option<Ts>) -> Result<Inventory, Failure> {
+        Ok(Inventory::load(&self.archive, &self.query(&self.ranges, time)).await?)
+    }
+
+    pub(crate) fn query(&self, keys: &[RawRange], time: Option<Ts>) -> Query {
+        let mut query = Query::all(&self.archive);
+        (query.keys, query.damage, query.time) = (keys.to_vec(), self.known_damage(), time);
+        query
     }
 
     /// The snapshot in a folder of the archive.

@@ -6,34 +6,17 @@
 use pitr_archive::coverage::PastLog;
 use pitr_cluster::tasks::imports;
 use pitr_env::SystemClock;
-use pitr_format::EncodedRange;
 use pitr_format::ingested::Ingested;
 use pitr_format::ingested_ssts::is_of_br;
 use pitr_storage::SharedStorage;
 
-use super::{Timeline, ingest_notes};
+use super::ingest_notes;
 use crate::cluster::Cluster;
 use crate::failure::Failure;
-use crate::timeline::last_proof::{Hole, joined};
 
 /// Reads the notes of an archive.
 pub async fn read(archive: &SharedStorage) -> Result<PastLog, Failure> {
     Ok(PastLog::read(archive.as_ref(), &SystemClock::new()).await?)
-}
-
-/// Times in which the log lacks records of its keys, because they bypassed it or were removed from it. A hole that begins
-/// at 0 stands for a note that this version cannot read: anything may be missing.
-pub fn bypasses(past_log: &PastLog, timeline: &Timeline) -> Vec<Hole> {
-    let logged = EncodedRange::of_user_keys(timeline.ranges());
-    let stretches = past_log.stretches(timeline.info().log_min()).into_iter();
-    let concerned = stretches.filter(|stretch| {
-        let mut logged = logged.iter();
-        logged.any(|range| range.intersect(&stretch.range).is_some())
-    });
-    let times = concerned.map(|stretch| (stretch.from.get(), stretch.to.get()));
-    let unread = past_log.damage.first().map(|_| (0, u64::MAX));
-    let holes = joined(times.chain(unread));
-    holes.into_iter().map(Hole::from).collect()
 }
 
 /// Notes the end of restores by BR that were cut off, once nothing is restored any more. The notes of the coordinator

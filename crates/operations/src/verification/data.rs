@@ -2,12 +2,15 @@
 
 use std::path::Path;
 
-use pitr_archive::verify::{VerifyOptions, VerifyReport};
-use pitr_archive::{Archive, ArchiveError, Damage, Env, verify};
+use pitr_archive::inventory::checkpoint::lost_end;
+use pitr_archive::inventory::gaps::last_dependent_commit;
+use pitr_archive::open::meta_paths;
+use pitr_archive::verify::{VerifyOptions, VerifyReport, verify_objects};
+use pitr_archive::{Archive, ArchiveError, Damage, Env};
 use pitr_format::Ts;
-use pitr_format::catalog::{CATALOG_DIR, DamagedObject};
+use pitr_format::catalog::{CATALOG_DIR, DamagedObject, MAX_DAMAGED_OBJECTS};
 use pitr_format::cipher::DataKey;
-use pitr_format::object_name::{BACKUP_META, CHECKPOINT_DIR, START_PROBE};
+use pitr_format::object_name::{BACKUP_META, CHECKPOINT_DIR, MetaName, START_PROBE};
 use pitr_restore_worker::RestoreOptions;
 use pitr_storage::SharedStorage;
 
@@ -15,11 +18,11 @@ use super::snapshots::{self, SnapshotCheck};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::storage::if_exists;
-use crate::timeline::completeness::{self, CompletenessReport, Content};
-use crate::timeline::last_proof::{self, ContentCheck, Look};
+use crate::timeline::assessment::{self, Content};
+use crate::timeline::completeness::CompletenessReport;
 use crate::timeline::meanwhile::Watch;
 use crate::timeline::repair::repair;
-use crate::timeline::{Timeline, base};
+use crate::timeline::{Timeline, base, latest};
 
 /// What was found.
 pub struct DataCheck {
@@ -31,12 +34,15 @@ pub struct DataCheck {
     pub snapshots: Vec<SnapshotCheck>,
     /// Whether every change is there; `None` without a checkpoint, which says up to when.
     pub completeness: Option<CompletenessReport>,
+    /// Why the end of the log is unknown.
+    pub lost_checkpoint: Option<Failure>,
 }
 
 impl DataCheck {
     /// Fails if something is damaged or missing.
     pub fn judge(&self) -> Result<(), Failure> {
         let Some(first) = self.found.problems.first() else {
+            self.lost_checkpoint.clone().map_or(Ok(()), Err)?;
             return self
                 .completeness
                 .as_ref()
@@ -93,6 +99,7 @@ pub async fn check_with_key(
         found: VerifyReport::default(),
         snapshots: Vec::new(),
         completeness: None,
+        lost_checkpoint: None,
     };
     let archive = match Archive::open(storage.clone(), env.clone()).await {
         Err(error) if is_snapshot(&storage, &error).await => {
@@ -105,7 +112,7 @@ pub async fn check_with_key(
         }
         opened => opened?,
     };
-    checked.found = verify(&archive, &VerifyOptions::default()).await?;
+    checked.found = verify_objects(&archive, &VerifyOptions::default()).await?;
     let is_empty = checked.found.metas == 0 && checked.found.is_sound();
     if is_empty && archive.info.backup_meta.is_none() && base::list(&storage).await?.is_empty() {
         return Err(
@@ -129,11 +136,29 @@ pub async fn check_with_key(
     let (snapshots, of_snapshots) = snapshots::check_all(&timeline, temp_dir).await?;
     checked.snapshots = snapshots;
     let log_until = timeline.info().log_max;
-    let of_log = checked.found.problems.iter().map(|damage| DamagedObject {
-        object: damage.object.clone(),
-        what: damage.what.clone(),
-        log_until: log_until.unwrap_or_default(),
-    });
+    let mut metas = Vec::new();
+    if !checked.found.is_sound() {
+        metas.extend(
+            meta_paths(&storage)
+                .await?
+                .iter()
+                .filter_map(|path| MetaName::parse(path).ok()),
+        );
+    }
+    let of_log = checked
+        .found
+        .problems
+        .iter()
+        .enumerate()
+        .map(|(number, damage)| DamagedObject {
+            object: damage.object.clone(),
+            what: damage.what.clone(),
+            log_until: (number < MAX_DAMAGED_OBJECTS)
+                .then(|| last_dependent_commit(&damage.object, &metas))
+                .flatten()
+                .or(log_until)
+                .unwrap_or_default(),
+        });
     let damage = snapshots::damaged_objects(&of_snapshots)
         .chain(of_log)
         .collect();
@@ -161,6 +186,13 @@ pub async fn check_with_key(
         checked.completeness =
             Some(assess(&timeline, until, is_log_sound, damaged_snapshots).await?);
     }
+    if lost_end(timeline.archive()).await?.is_some() {
+        checked.lost_checkpoint = latest(
+            timeline.archive(),
+            &timeline.inventory(Some(Ts::MAX)).await?.facts,
+        )
+        .err();
+    }
     Ok(checked)
 }
 
@@ -171,28 +203,10 @@ pub async fn assess(
     is_log_sound: bool,
     damaged_snapshots: Vec<Ts>,
 ) -> Result<CompletenessReport, Failure> {
-    let content = Content::JustRead {
-        damaged_snapshots: damaged_snapshots.clone(),
-    };
-    let assessed = completeness::assess(timeline, until, content).await?;
-    // Where records are damaged, the holes are not all that is lost.
-    let (outcome, holes) = if is_log_sound {
-        (assessed.log.as_str(), assessed.report.holes())
-    } else {
-        ("damaged", Vec::new())
-    };
-    let look = Look {
-        verb: "verify data",
-        until,
-        outcome,
-        holes,
-        is_whole: true,
-    };
-    last_proof::keep_whole(
-        timeline.storage(),
-        look,
-        ContentCheck::Done { damaged_snapshots },
-    )
-    .await;
+    let assessed =
+        assessment::assess(timeline, until, Content::JustRead { damaged_snapshots }).await?;
+    assessed
+        .record(timeline, "verify data", !is_log_sound)
+        .await;
     Ok(assessed.report)
 }

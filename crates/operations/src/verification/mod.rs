@@ -10,6 +10,7 @@
 //! ```
 
 pub mod data;
+pub mod difference;
 mod live_cluster;
 mod partition_checks;
 pub mod snapshots;
@@ -39,7 +40,7 @@ use crate::timeline::completeness::Verdict;
 use crate::timeline::last_runs::{Kind, LastRun};
 use crate::timeline::recovery_window::ArchiveFacts;
 use crate::timeline::restore_time::ReadAmounts;
-use crate::timeline::{CheckedState, KeySelection, LogSource, Timeline, Writing, last_runs};
+use crate::timeline::{Begin, CheckedState, KeySelection, LogSource, Timeline, Writing, last_runs};
 use live_cluster::LiveCluster;
 use partition_checks::PartitionChecks;
 
@@ -93,6 +94,18 @@ pub async fn run(
     let checked = loop {
         match check(&plan, temp_dir.clone(), live, progress.clone()).await {
             Ok(verified) => break Ok(verified),
+            Err(failure) if failure.code == Code::ClusterDiffers => {
+                // An external snapshot, or the log alone, may differ although the archive is right.
+                if let (Some(cluster), Begin::Newest) = (live, &source.policy.begin)
+                    && let Err(error) = difference::report(cluster, &plan).await
+                {
+                    tracing::warn!(
+                        reason = error.one_line(),
+                        "the difference is not recorded in the archive, so restores will not report it"
+                    );
+                }
+                break Err(failure);
+            }
             Err(failure) => match source.reopen(plan, failure).await {
                 Ok(other) => (read, plan) = (ReadAmounts::of(&other), other),
                 Err(failure) => break Err(failure),
@@ -166,6 +179,13 @@ async fn check(
         }
     };
     checks.judge(uri)?;
+    if live.is_none()
+        && let Some(missing) = plan.missing_changes()
+    {
+        return Err(missing
+            .effect("a restore to this point in time would differ from the cluster")
+            .action("`tikv-pitr gaps -s URL` shows the times that can be restored"));
+    }
     // `verify restore` may have drawn a time before the first write, which is no failure.
     if live.is_some() && report.expected_scan.count() == 0 {
         return Err(plan.nothing_to_read().effect("nothing was verified").action(

@@ -6,6 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use pitr_archive::Damage;
 use pitr_archive::fetch::FetchError;
+use pitr_archive::inventory::Inventory;
 use pitr_archive::stored::{Discard, StoredObject};
 use pitr_format::Ts;
 use pitr_format::catalog::DamagedObject;
@@ -21,8 +22,6 @@ use crate::failure::Failure;
 use crate::foundation::failures::restore_failure;
 use crate::time;
 use crate::timeline::base::SnapshotState;
-use crate::timeline::last_proof::LastCheck;
-use crate::timeline::recovery_window::ArchiveFacts;
 use crate::timeline::snapshot_folders::{self, list_path};
 use crate::timeline::{Timeline, base};
 
@@ -62,9 +61,10 @@ pub(super) async fn check_all(
     let options = RestoreOptions::rocks(temp_dir, archive.env().clone());
     let (mut snapshots, mut damage) = (Vec::new(), Vec::new());
     let listed = snapshot_folders::objects(archive.storage()).await?;
-    let examined = ArchiveFacts::read_after(timeline, LastCheck::default(), &listed)
+    let query = timeline.query(timeline.ranges(), None);
+    let examined = Inventory::load_with(archive, &query, None, &listed)
         .await?
-        .examined;
+        .snapshots;
     for (at, folder) in base::expected(archive, &listed) {
         let broken = |object: String, what: &str| BaseCheck {
             problems: vec![Damage::new(object, what)],

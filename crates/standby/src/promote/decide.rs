@@ -101,14 +101,16 @@ impl Promoter<'_> {
         let is_closed = timeline.archive().closed_at().is_some();
         let latest = self.archive_end.max(state.at().filter(|_| !is_closed));
         let is_same_history = !is_closed && state.lineage(timeline).await?.is_one_history();
-        if let (Point::Latest, Some(end), Some(seen)) =
-            (asked, latest, state.archive_end.map(Ts::new))
-            && end < seen
+        if let (Point::Latest, Some(end), Some(seen)) = (
+            asked,
+            latest,
+            state.archive_end.map(Ts::new).max(self.lost_end),
+        ) && end < seen
             && is_same_history
         {
             return Err(refusal(
                 format!(
-                    "the archive leads only to {}, but the follower has seen it reach {}",
+                    "the archive leads only to {}, but is known to have reached {}",
                     time::show(end).local,
                     time::show(seen).local
                 ),

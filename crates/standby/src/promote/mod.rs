@@ -95,6 +95,7 @@ pub async fn promote(standby: &Standby, options: &PromoteOptions) -> Result<Prom
         began,
         keys: 0,
         archive_end: None,
+        lost_end: None,
         warnings: Vec::new(),
     };
     let promoted = seat.hold(Box::pin(promoter.run())).await;
@@ -109,6 +110,8 @@ struct Promoter<'a> {
     began: Instant,
     keys: u64,
     archive_end: Option<Ts>,
+    /// A later time that the log has reached, if its checkpoint is missing.
+    lost_end: Option<Ts>,
     warnings: Vec<String>,
 }
 
@@ -223,7 +226,9 @@ impl Promoter<'_> {
             .map_err(archive_unreadable)?;
         // A missing key is not a gap in the archive.
         base::data_key(timeline.archive()).await?;
-        self.archive_end = timeline.info().log_max;
+        let facts = timeline.inventory(Some(Ts::MAX)).await?.facts;
+        self.archive_end = facts.latest_until(Ts::MAX);
+        self.lost_end = facts.latest().err().map(|lost| lost.up_to);
         Ok(timeline)
     }
 

@@ -7,7 +7,7 @@ use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_lifecycle::steps::{Command, Reader, Sealing, Time};
 use pitr_lifecycle::{Setup, Step, World};
 use pitr_operations::codes::Code;
-use pitr_operations::timeline::completeness::find_gaps;
+use pitr_operations::timeline::assessment::find_gaps;
 use pitr_operations::timeline::{Timeline, When, catalog, snapshot_folders};
 
 const OWN_LOG: [Step; 2] = [Step::Write(64), Step::Flush];

@@ -1,20 +1,16 @@
-//! Decides which moments of an archive can be restored. Every command, page and metric that shows them gets them here.
+//! Presents the [verdict](pitr_archive::verdict) on an archive to commands, pages and metrics. Nothing is decided here.
 //!
-//! A restore begins with the log if nothing was there before it, else with a snapshot, and needs every change from there on. So
-//! a gap in the log ends at the next snapshot, and a snapshot that is newer than the log can be restored by itself:
-//!
-//! ```text
-//! log         ├────────────┤ gap ├─────────────┤
-//! snapshots       A                  B             C
-//! restorable  ├────────────┤         ├─────────┤   │
-//! ```
-//!
-//! [`ArchiveFacts`] reads what this depends on ([`ArchiveState`], which status documents contain), and [`RecoveryWindow`] decides.
+//! [`ArchiveFacts`] reads an archive, [`ArchiveState`] is its part of a status document, and [`RecoveryWindow`] puts that into words.
 
 mod facts;
+mod report;
 
+use std::sync::Arc;
+
+use pitr_archive::inventory::{LastCheck, gaps};
+pub use pitr_archive::verdict::Grade;
+use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
 use pitr_format::Ts;
-use pitr_format::ts::without;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -24,27 +20,10 @@ use crate::timeline::last_proof::{Hole, LastProof};
 use crate::timeline::last_runs::{LastRun, Outcome};
 
 pub use facts::ArchiveFacts;
+pub use report::{DamagedSnapshot, Defect, Doubt, Stretch, VerdictReport};
 
 /// Stretches of time that a sentence names, the newest ones.
 const NAMED_STRETCHES: usize = 3;
-
-/// Moments between two others, both included. A snapshot that stands alone is one moment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Stretch {
-    /// The first one.
-    pub from: Shown,
-    /// The last one.
-    pub to: Shown,
-}
-
-/// A snapshot that no restore can begin with.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct DamagedSnapshot {
-    /// Its moment.
-    pub at: Shown,
-    /// What is missing or damaged.
-    pub what: String,
-}
 
 /// To which moments an archive can be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -86,39 +65,104 @@ pub struct ArchiveState {
     /// What the archive costs, by the last measurement. Absent in the first hour of a log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cost: Option<LastCost>,
+    /// Which points in time are exact, and why others are not. Absent if the archive does not answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<VerdictReport>,
+    /// The input of `verdict`, in the process that has read the archive.
+    #[serde(skip)]
+    pub facts: Option<Arc<Facts>>,
 }
 
 impl ArchiveState {
-    /// Decides which moments can be restored.
+    /// Returns the points in time that can be restored.
     pub fn window(&self) -> RecoveryWindow {
-        RecoveryWindow::new(self)
+        let of_older_version = || {
+            Some(VerdictReport::of(
+                &self.facts_of_older_version()?,
+                &self.damaged_snapshots,
+            ))
+        };
+        let needs_full_copy = self
+            .recoverable
+            .as_ref()
+            .is_some_and(|window| window.needs_full_copy);
+        RecoveryWindow {
+            log: self
+                .recoverable
+                .as_ref()
+                .map(|window| (window.from.ts(), window.to.ts())),
+            needs_full_copy,
+            has_lost_all_snapshots: needs_full_copy && !self.damaged_snapshots.is_empty(),
+            newest_snapshot: self.snapshots.last().map(Shown::ts),
+            has_loss_of_unknown_time: self
+                .last_proof
+                .as_ref()
+                .is_some_and(|proof| proof.found_a_loss() && proof.holes.is_empty()),
+            verdict: self
+                .verdict
+                .clone()
+                .or_else(of_older_version)
+                .unwrap_or_default(),
+        }
+    }
+
+    /// Takes a checkpoint into account that was published since the archive was read.
+    pub fn advance_to(&mut self, checkpoint: &Shown) {
+        let Some(window) = self
+            .recoverable
+            .as_mut()
+            .filter(|window| window.to.tso < checkpoint.tso)
+        else {
+            return;
+        };
+        window.to = checkpoint.clone();
+        if let Some(facts) = self
+            .facts
+            .as_mut()
+            .map(Arc::make_mut)
+            .filter(|facts| facts.lost_end < Some(checkpoint.ts()))
+        {
+            facts.log_end = Some(checkpoint.ts());
+            self.verdict = Some(VerdictReport::of(facts, &self.damaged_snapshots));
+        }
+    }
+
+    /// The document of a sidecar that has not been upgraded has some facts instead of a verdict.
+    fn facts_of_older_version(&self) -> Option<Facts> {
+        let log = self.recoverable.as_ref()?;
+        let mut facts = Facts::of_log(log.from.ts(), Some(log.to.ts()), !log.needs_full_copy);
+        facts.snapshots.extend(
+            self.snapshots
+                .iter()
+                .map(|at| Origin::snapshot(at.ts(), at.ts())),
+        );
+        facts
+            .gaps
+            .extend(self.bypasses.iter().map(|Hole { from, to }| {
+                let cause = if from.tso == 0 {
+                    Cause::Missing
+                } else {
+                    Cause::Removed
+                };
+                Gap::new((from.ts(), to.ts()), cause)
+            }));
+        if let Some(proof) = &self.last_proof {
+            let holes = proof.holes.iter().map(|hole| (hole.from.tso, hole.to.tso));
+            let check = LastCheck {
+                until: proof.until.tso,
+                outcome: proof.outcome.clone(),
+                holes: holes.collect(),
+                ..LastCheck::default()
+            };
+            gaps::add_recorded(&mut facts, check.missing());
+        }
+        Some(facts)
     }
 
     /// A verification whose last result is a failure.
     pub fn failed_verification(&self) -> Option<&LastRun> {
         let mut runs = self.verifications.iter();
         runs.find(|run| run.outcome == Outcome::Failed)
-    }
-}
-
-/// Changes that are missing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Gap {
-    /// Nothing is missing up to here.
-    after: Ts,
-    /// Nothing is missing after this.
-    up_to: Ts,
-    /// Objects of the archive are missing or damaged; else a restore put keys into the cluster past the log.
-    is_loss: bool,
-}
-
-impl Gap {
-    fn loss((after, up_to): (Ts, Ts)) -> Self {
-        Gap {
-            after,
-            up_to,
-            is_loss: true,
-        }
     }
 }
 
@@ -131,135 +175,44 @@ pub struct RecoveryWindow {
     needs_full_copy: bool,
     /// It had some, and all are damaged.
     has_lost_all_snapshots: bool,
-    /// Snapshots with which a restore can begin, ascending.
-    snapshots: Vec<Ts>,
-    gaps: Vec<Gap>,
+    newest_snapshot: Option<Ts>,
+    verdict: VerdictReport,
     /// Something of unknown age is damaged.
     has_loss_of_unknown_time: bool,
 }
 
 impl RecoveryWindow {
-    fn new(archive: &ArchiveState) -> Self {
-        let ArchiveState {
-            recoverable,
-            last_proof,
-            verifications: _,
-            snapshots,
-            damaged_snapshots,
-            bypasses,
-            restore_seconds: _,
-            cost: _,
-        } = archive;
-        let (recoverable, last_proof) = (recoverable.as_ref(), last_proof.as_ref());
-        let times = |hole: &Hole| (hole.from.ts(), hole.to.ts());
-        let bypasses: Vec<_> = bypasses.iter().map(times).collect();
-        let holes = last_proof.iter().flat_map(|proof| &proof.holes).map(times);
-        let losses = holes.flat_map(|hole| without(hole, &bypasses));
-        let mut gaps: Vec<_> = losses.map(Gap::loss).collect();
-        let unknown = last_proof.filter(|proof| proof.found_a_loss() && proof.holes.is_empty());
-        gaps.extend(unknown.map(|proof| Gap::loss((Ts::ZERO, proof.until.ts()))));
-        gaps.extend(bypasses.iter().map(|(after, up_to)| Gap {
-            after: *after,
-            up_to: *up_to,
-            // An object that cannot be read stands for a loss of anything: see `past_log::bypasses`.
-            is_loss: after.is_zero(),
-        }));
-        let needs_full_copy = recoverable.is_some_and(|window| window.needs_full_copy);
-        RecoveryWindow {
-            log: recoverable.map(|window| (window.from.ts(), window.to.ts())),
-            needs_full_copy,
-            has_lost_all_snapshots: needs_full_copy && !damaged_snapshots.is_empty(),
-            snapshots: snapshots.iter().map(Shown::ts).collect(),
-            gaps,
-            has_loss_of_unknown_time: unknown.is_some(),
-        }
-    }
-
-    /// The same archive, where a look at the log up to `until` has just found these gaps.
-    pub fn with_gaps(mut self, until: Ts, gaps: impl IntoIterator<Item = (Ts, Ts)>) -> Self {
-        self.gaps.retain(|gap| gap.up_to > until);
-        for gap in &mut self.gaps {
-            gap.after = gap.after.max(until);
-        }
-        self.gaps.extend(gaps.into_iter().map(Gap::loss));
-        self.has_loss_of_unknown_time = false;
-        self
-    }
-
-    /// The same archive after a truncation that leaves only these snapshots. `log_alone`: whether a restore can still begin without one.
-    pub fn truncated(&self, snapshots: &[Ts], log_alone: bool) -> Self {
-        let log = self.log.and_then(|(first, end)| {
-            let first = if log_alone {
-                first
-            } else {
-                *snapshots.first()?
-            };
-            Some((first, end.max(first)))
-        });
-        RecoveryWindow {
-            log,
-            snapshots: snapshots.to_vec(),
-            ..self.clone()
-        }
-    }
-
-    /// Whether every time from `from` on that `other` can restore from its archive alone can be restored here too.
-    pub fn includes(&self, other: &RecoveryWindow, from: Ts) -> bool {
-        let own = self.stretches();
-        let is_included = |(first, last): &(Ts, Ts)| {
-            *last < from
-                || own
-                    .iter()
-                    .any(|own| own.0 <= from.max(*first) && *last <= own.1)
-        };
-        other.needs_full_copy || other.stretches().iter().all(is_included)
-    }
-
-    /// All moments that can be restored, ascending: between the two of each pair every one, both included. Where the archive
-    /// has no usable snapshot and the log is not everything, that takes a full copy from elsewhere.
+    /// The periods that are exact or unproven, ascending, with both ends. If the archive needs an external snapshot, one is assumed.
     pub fn stretches(&self) -> Vec<(Ts, Ts)> {
-        self.stretches_around(|_| true)
+        self.verdict
+            .periods
+            .iter()
+            .map(|period| (period.from.ts(), period.to.ts()))
+            .collect()
     }
 
-    /// Those that can be restored from the archive alone, as reports have them.
+    /// Those that can be restored from the archive alone.
     pub fn restorable(&self) -> Vec<Stretch> {
-        let show = |(from, to): (Ts, Ts)| Stretch {
-            from: time::show(from),
-            to: time::show(to),
-        };
-        let stretches = self.stretches().into_iter().map(show);
-        stretches.filter(|_| !self.needs_full_copy).collect()
-    }
-
-    /// [`RecoveryWindow::stretches`] if only gaps of some kind counted.
-    fn stretches_around(&self, counts: impl Fn(&Gap) -> bool) -> Vec<(Ts, Ts)> {
-        let Some((first, end)) = self.log else {
-            return Vec::new();
-        };
-        let mut found: Vec<(Ts, Ts)> = Vec::new();
-        let later = self.snapshots.iter().copied().filter(|at| *at > first);
-        for start in std::iter::once(first).chain(later) {
-            let needed = self
-                .gaps
-                .iter()
-                .filter(|gap| counts(gap) && gap.up_to > start);
-            let whole_until = needed.map(|gap| gap.after).min().unwrap_or(Ts::MAX);
-            let last = whole_until.min(end).max(start);
-            // The begin of a log, without one change, is nothing to go back to.
-            if last == start && first != end && !self.snapshots.contains(&start) {
-                continue;
-            }
-            match found.last_mut() {
-                Some(before) if start <= before.1 => before.1 = before.1.max(last),
-                _ => found.push((start, last)),
-            }
+        if self.needs_full_copy {
+            Vec::new()
+        } else {
+            self.verdict.periods.clone()
         }
-        found
     }
 
-    /// The newest moment that can be restored.
+    /// The periods that can be restored only with a warning.
+    pub fn doubts(&self) -> &[Doubt] {
+        &self.verdict.doubts
+    }
+
+    /// Why a restore of the newest state is not exact.
+    pub fn defect(&self) -> Option<&Defect> {
+        self.verdict.defect.as_ref()
+    }
+
+    /// The point in time that `latest` means, whether it can be restored or not.
     pub fn latest(&self) -> Option<Ts> {
-        self.stretches().last().map(|(_, to)| *to)
+        self.verdict.latest.as_ref().map(Shown::ts)
     }
 
     /// Whether every moment from the first one on can be restored.
@@ -270,56 +223,22 @@ impl RecoveryWindow {
 
     /// Whether the end of the log can be restored, and so what will be written next.
     pub fn reaches_the_end(&self) -> bool {
-        self.reaches_the_end_around(|_| true)
+        self.log.is_none() || self.verdict.reaches_present
     }
 
     /// Whether the end of the log cannot be restored because objects of the archive are missing or damaged.
     pub fn has_lost_the_end(&self) -> bool {
-        self.has_lost_all_snapshots || !self.reaches_the_end_around(|gap| gap.is_loss)
-    }
-
-    fn reaches_the_end_around(&self, counts: impl Fn(&Gap) -> bool) -> bool {
-        let last = self.stretches_around(counts).pop();
-        let end = self.log.map(|(_, end)| end);
-        end.is_none() || last.map(|(_, to)| to) >= end
+        self.verdict.has_open_loss
     }
 
     /// Gaps for which objects are missing or damaged, and which a later snapshot has ended.
     pub fn ended_losses(&self) -> usize {
-        let (begin, newest) = (self.log.map(|(first, _)| first), self.newest_snapshot());
-        let is_ended =
-            |gap: &&Gap| gap.is_loss && Some(gap.up_to) > begin && Some(gap.up_to) <= newest;
-        self.gaps.iter().filter(is_ended).count()
+        self.verdict.ended_losses
     }
 
     /// The newest snapshot with which a restore can begin.
     pub fn newest_snapshot(&self) -> Option<Ts> {
-        self.snapshots.last().copied()
-    }
-
-    /// The snapshot with which a restore to this moment begins: the newest one before it.
-    pub fn snapshot_for(&self, restored: Ts) -> Option<Ts> {
-        let mut snapshots = self.snapshots.iter().rev();
-        snapshots.find(|at| **at <= restored).copied()
-    }
-
-    /// The first snapshot from `gap_end` on that no other gap surrounds: what follows it can be restored.
-    pub fn snapshot_after(&self, gap_end: Ts) -> Option<Ts> {
-        let is_surrounded = |at: Ts| {
-            let mut gaps = self.gaps.iter();
-            gaps.any(|gap| gap.after < at && at < gap.up_to)
-        };
-        let mut later = self.snapshots.iter().copied();
-        later.find(|at| gap_end <= *at && !is_surrounded(*at))
-    }
-
-    /// Whether a new snapshot would make the newest state restorable.
-    pub fn needs_snapshot(&self) -> bool {
-        let newest = self.newest_snapshot();
-        let mut open = self.gaps.iter().filter(|gap| Some(gap.up_to) > newest);
-        // One that is still growing would outlive the snapshot.
-        let would_end = open.all(|gap| gap.up_to != Ts::MAX);
-        self.needs_full_copy || (!self.reaches_the_end() && would_end)
+        self.newest_snapshot
     }
 
     /// The outcome of the last check, as it stands with the snapshots that there are now.

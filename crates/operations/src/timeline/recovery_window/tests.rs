@@ -94,13 +94,10 @@ fn a_snapshot_that_is_newer_than_the_log_can_be_restored_by_itself() {
     assert_eq!(archive.restorable(), [(10, 100), (120, 120)]);
     let window = archive.state().window();
     assert_eq!(window.latest(), Some(Ts::new(at(120).tso)));
-    assert!(window.is_whole() && window.reaches_the_end() && !window.needs_snapshot());
+    assert!(window.is_whole() && window.reaches_the_end());
     let sentence = window.sentence(None);
     let newest = format!(", and to {}.", at(120).to_second());
     assert!(sentence.ends_with(&newest), "{sentence}");
-    let for_second = |second| window.snapshot_for(Ts::new(at(second).tso));
-    assert_eq!(for_second(49), None);
-    assert_eq!(for_second(119), Some(Ts::new(at(50).tso)));
 }
 
 #[test]
@@ -111,7 +108,7 @@ fn only_a_loss_at_the_end_of_the_log_is_an_alarm() {
         (
             window.outcome(&proof).to_owned(),
             window.reaches_the_end(),
-            window.needs_snapshot(),
+            window.defect().is_some(),
             window.ended_losses(),
         )
     };
@@ -121,8 +118,8 @@ fn only_a_loss_at_the_end_of_the_log_is_an_alarm() {
         outcome,
         ..Archive::default()
     };
-    let said = |outcome: &str, reaches_the_end, needs_snapshot, losses| {
-        (outcome.to_owned(), reaches_the_end, needs_snapshot, losses)
+    let said = |outcome: &str, reaches_the_end, has_defect, losses| {
+        (outcome.to_owned(), reaches_the_end, has_defect, losses)
     };
     assert_eq!(judged(loss(&[10], "gaps")), said("gaps", false, true, 0));
     // The snapshot came after the check.
@@ -163,7 +160,7 @@ fn what_this_version_cannot_read_is_an_alarm_and_a_restore_beside_a_loss_hides_n
     };
     for snapshots in [&[][..], &[50]] {
         let window = unread(snapshots);
-        assert!(window.has_lost_the_end() && !window.needs_snapshot());
+        assert!(window.has_lost_the_end());
     }
     // `gaps` joins times that overlap.
     let both = Archive {
@@ -173,32 +170,6 @@ fn what_this_version_cannot_read_is_an_alarm_and_a_restore_beside_a_loss_hides_n
     };
     let window = both.state().window();
     assert!(window.has_lost_the_end());
-    let losses = window.gaps.iter().filter(|gap| gap.is_loss);
-    let losses: Vec<_> = losses.map(|gap| gap.after.physical_ms() / 1000).collect();
-    assert_eq!(losses, [50, 65]);
-}
-
-#[test]
-fn a_gap_ends_with_the_first_snapshot_that_lies_in_no_other_gap() {
-    let ts = |second| Ts::new(at(second).tso);
-    let archive = Archive {
-        bypasses: &[(30, 50), (60, 80)],
-        snapshots: &[55, 70, 90],
-        ..Archive::default()
-    };
-    let ended = [50, 65].map(|end| archive.state().window().snapshot_after(ts(end)));
-    assert_eq!(ended, [Some(ts(55)), Some(ts(90))]);
-}
-
-#[test]
-fn a_new_look_replaces_what_was_known_of_its_time() {
-    let mended = Archive {
-        losses: &[(40, 95)],
-        ..Archive::default()
-    };
-    let until = Ts::new(at(60).tso);
-    let window = mended.state().window().with_gaps(until, []);
-    assert_eq!(window.latest(), Some(until));
 }
 
 #[test]

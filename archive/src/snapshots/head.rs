@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use pitr_format::object_name::SNAPSHOT_HEAD;
 use pitr_format::{EncodedRange, Ts};
-use pitr_storage::SharedStorage;
+use pitr_storage::{SharedStorage, StorageError, if_exists};
 use serde::{Deserialize, Serialize};
 
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::foundation::json;
-use crate::ranges::RawRange;
+use crate::damage::Damage;
+use crate::fetch::FetchError;
+
+/// A half-open range of user keys.
+pub type RawRange = (Bytes, Bytes);
 
 /// The content of [`SNAPSHOT_HEAD`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,19 +58,17 @@ impl Head {
     }
 
     /// Reads it; `None` where there is none.
-    pub async fn read(storage: &SharedStorage, folder: &str) -> Result<Option<Head>, Failure> {
+    pub async fn read(storage: &SharedStorage, folder: &str) -> Result<Option<Head>, FetchError> {
         let path = format!("{folder}{SNAPSHOT_HEAD}");
-        let found = json::read(storage, &path).await?;
-        found.transpose().map_err(|error| {
-            Failure::new(Code::ArchiveDamaged, error.to_string())
-                .at(format!("{path} in {}", storage.uri()))
-        })
+        let text = if_exists(storage.get(&path).await)?;
+        let head = text.map(|text| serde_json::from_slice(&text)).transpose();
+        Ok(head.map_err(|error| Damage::new(path, error))?)
     }
 
     /// Writes it at the root of a storage that has none.
-    pub async fn write(&self, storage: &SharedStorage) -> Result<(), Failure> {
-        let text = json::encode(self);
-        Ok(storage.put_new(SNAPSHOT_HEAD, text.into()).await?)
+    pub async fn write(&self, storage: &SharedStorage) -> Result<(), StorageError> {
+        let text = serde_json::to_vec(self).unwrap_or_default();
+        storage.put_new(SNAPSHOT_HEAD, text.into()).await
     }
 }
 
@@ -81,18 +80,40 @@ pub fn wanted(ranges: &[RawRange]) -> Vec<EncodedRange> {
     }
 }
 
+/// Whether every key of `wanted` is in one of `held`; none means all keys.
+pub fn has_all(held: &[RawRange], wanted: &[RawRange]) -> bool {
+    let is_in = |wanted: &RawRange| {
+        let holds = |held: &RawRange| {
+            let ends = held.1.is_empty() || (!wanted.1.is_empty() && wanted.1 <= held.1);
+            held.0 <= wanted.0 && ends
+        };
+        held.iter().any(holds)
+    };
+    held.is_empty() || (!wanted.is_empty() && wanted.iter().all(is_in))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_snapshot_of_fewer_keys_is_no_begin() {
+        let range = |start: &'static str, end: &'static str| (Bytes::from(start), Bytes::from(end));
+        let log = [range("a", "c"), range("e", "f")];
+        assert!(has_all(&[], &log) && has_all(&[range("", "")], &log));
+        assert!(has_all(&[range("a", "g")], &log) && has_all(&log, &log));
+        assert!(!has_all(&[range("a", "e")], &log) && !has_all(&log, &[]));
+        assert!(!has_all(&[range("a", "z")], &[range("b", "")]));
+    }
+
     #[tokio::test]
     async fn a_head_is_read_back() {
         let storage = pitr_storage::open_url("memory://").unwrap();
-        assert_eq!(Head::read(&storage, "").await, Ok(None));
+        assert_eq!(Head::read(&storage, "").await.unwrap(), None);
         let ranges = vec![(Bytes::from("a"), Bytes::new())];
         let head = Head::new(7, Ts::new(9), &ranges);
         head.write(&storage).await.unwrap();
-        assert_eq!(Head::read(&storage, "").await, Ok(Some(head.clone())));
+        assert_eq!(Head::read(&storage, "").await.unwrap(), Some(head.clone()));
         assert_eq!(head.ranges(), ranges);
     }
 }

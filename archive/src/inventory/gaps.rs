@@ -1,0 +1,176 @@
+//! Converts each kind of record and proof in an archive to [`Gap`]s.
+
+use pitr_format::catalog::{DamagedObject, MAX_DAMAGED_OBJECTS};
+use pitr_format::object_name::{FLAG_EMPTY, MetaName, oldest_change};
+use pitr_format::{EncodedRange, Ts, ts};
+
+use super::last_check::{LastCheck, interval};
+use crate::coverage::{PastLog, Proof, Stretch};
+use crate::open::{Archive, ArchiveError};
+use crate::snapshots::head::RawRange;
+use crate::verdict::{Cause, Facts, Gap};
+
+/// Returns the facts that opening the archive has already read: the bounds of the log, and the unlogged changes.
+pub fn of_catalog(archive: &Archive, keys: Vec<EncodedRange>) -> Facts {
+    let info = &archive.info;
+    let mut facts = Facts::of_log(info.log_min(), info.log_max, info.proven_empty()).for_keys(keys);
+    facts.gaps.extend(
+        archive
+            .catalog()
+            .unlogged
+            .iter()
+            .copied()
+            .map(Gap::of_change),
+    );
+    facts
+}
+
+/// Like [`of_catalog`], with the notes of restores and other tools: everything that is known to have bypassed the log.
+pub async fn of_records(archive: &Archive, keys: &[RawRange]) -> Result<Facts, ArchiveError> {
+    let mut facts = of_catalog(archive, EncodedRange::of_user_keys(keys));
+    facts.gaps.extend(of_notes(&PastLog::of(archive).await?));
+    Ok(facts)
+}
+
+fn of_notes(notes: &PastLog) -> Vec<Gap> {
+    let imported = notes.ingested.iter().flat_map(|note| {
+        let times = (note.begin, note.end.unwrap_or(Ts::MAX));
+        let ranges = EncodedRange::of_user_keys(&note.ranges).into_iter();
+        ranges.map(move |keys| Gap {
+            keys,
+            ..Gap::new(times, Cause::Imported)
+        })
+    });
+    let removed = notes
+        .moved
+        .iter()
+        .map(|(_, times)| Gap::new((times.from, times.to), Cause::Removed));
+    // An unreadable note may concern any key and time.
+    let unreadable = notes
+        .damage
+        .iter()
+        .map(|damage| Gap::new((Ts::ZERO, Ts::MAX), Cause::Damaged(damage.clone())));
+    imported
+        .chain(removed)
+        .chain(unreadable)
+        .filter(|gap| gap.after < gap.up_to)
+        .collect()
+}
+
+/// Adds the missing intervals that a check has recorded, as far as the notes in `facts` do not explain them.
+pub fn add_recorded(facts: &mut Facts, missing: Vec<(Ts, Ts)>) {
+    let noted = facts.gaps.iter().filter(|gap| {
+        matches!(gap.cause, Cause::Imported | Cause::Removed) && facts.concerns(&gap.keys)
+    });
+    let noted = ts::joined(noted.map(|gap| (gap.after, gap.up_to)));
+    let lost = missing
+        .into_iter()
+        .flat_map(|times| ts::without(times, &noted));
+    facts
+        .gaps
+        .extend(lost.map(|times| Gap::new(times, Cause::Missing)));
+}
+
+/// Replaces what earlier checks have recorded about the metadata by the result of a new proof, as far as that reaches.
+pub fn add_proof(facts: &mut Facts, proof: &Proof) {
+    let found = &proof.objects;
+    facts.gaps.retain_mut(|gap| {
+        if matches!(gap.cause, Cause::Missing | Cause::Unsealed) {
+            gap.after = gap.after.max(found.until);
+            return gap.after < gap.up_to;
+        }
+        true
+    });
+    let damage = found.damage.iter().zip(&found.damage_times);
+    facts
+        .gaps
+        .extend(damage.map(|(damage, times)| Gap::new(*times, Cause::Damaged(damage.clone()))));
+    for (stretches, cause) in [
+        (&found.holes, Cause::Missing),
+        (&found.unproven, Cause::Unsealed),
+        (&proof.uncaptured, Cause::Uncaptured),
+    ] {
+        facts.gaps.extend(
+            stretches
+                .iter()
+                .map(|stretch| of_stretch(stretch, cause.clone())),
+        );
+    }
+}
+
+/// Returns the gap with the keys and times of a stretch.
+pub fn of_stretch(stretch: &Stretch, cause: Cause) -> Gap {
+    Gap {
+        keys: stretch.range.clone(),
+        ..Gap::new((stretch.from, stretch.to), cause)
+    }
+}
+
+/// Returns what the seals and the last check leave unproven, and the losses that were sealed since that check.
+pub(super) fn of_seals(archive: &Archive, check: &LastCheck) -> Vec<Gap> {
+    let seals = &archive.catalog().seals;
+    let mut unproven: Vec<_> = check.unproven.iter().copied().map(interval).collect();
+    unproven.extend(seals.uncounted.iter().map(|times| (times.from, times.to)));
+    if archive.claim().is_some_and(|claim| claim.by_stores) {
+        let mut checked = Ts::new(check.until);
+        if !seals.is_empty() {
+            checked = checked.min(seals.until);
+        }
+        let unchecked = (
+            checked.max(archive.info.log_min()),
+            archive.info.log_max.unwrap_or_default(),
+        );
+        unproven.extend(ts::without(unchecked, &[(seals.from, seals.until)]));
+    }
+    // Only a proof shows whether an earlier one was repaired.
+    let losses = seals.losses.iter().filter(|loss| loss.to.get() > check.at);
+    let losses = losses.map(|loss| Gap::new((loss.from, loss.to), Cause::Missing));
+    ts::joined(unproven)
+        .into_iter()
+        .map(|times| Gap::new(times, Cause::Unsealed))
+        .chain(losses)
+        .collect()
+}
+
+/// Returns the gaps of the damaged objects of the log. The last check stands in for a catalog that does not have all of them.
+pub(super) fn of_damage(damage: &[DamagedObject], check: &LastCheck) -> Vec<Gap> {
+    let of_log = damage.iter().filter(|object| !object.log_until.is_zero());
+    let mut times: Vec<_> = of_log
+        .map(|object| (oldest_record(&object.object).prev(), object.log_until))
+        .collect();
+    if times.is_empty() || damage.len() >= MAX_DAMAGED_OBJECTS {
+        times.extend(check.damaged_interval().map(interval));
+    }
+    ts::joined(times)
+        .into_iter()
+        .map(|times| Gap::new(times, Cause::Corrupt))
+        .collect()
+}
+
+/// Returns the last commit that may need a log file or a meta, by the names of all metas; `None` if these do not show it.
+pub fn last_dependent_commit(object: &str, metas: &[MetaName]) -> Option<Ts> {
+    let first = oldest_record(object);
+    let metas = metas
+        .iter()
+        .filter(|name| name.flags.is_none_or(|flags| flags & FLAG_EMPTY == 0));
+    if metas.clone().any(|name| name.max_ts.is_zero()) {
+        return None;
+    }
+    let flushes = metas
+        .clone()
+        .filter(|name| (name.min_ts..=name.max_ts).contains(&first));
+    let newest_record = flushes.map(|name| name.max_ts).max()?;
+    // A transaction that commits later may have its values there.
+    let dependent = metas.filter(|name| name.min_begin_ts <= newest_record);
+    Some(
+        dependent
+            .map(|name| name.max_ts)
+            .fold(newest_record, Ts::max),
+    )
+}
+
+/// Zero if the name does not show it.
+fn oldest_record(object: &str) -> Ts {
+    let of_meta = MetaName::parse(object).ok().map(|name| name.min_ts);
+    of_meta.or(oldest_change(object)).unwrap_or_default()
+}

@@ -1,0 +1,10 @@
+//! Loads the [`Facts`](crate::verdict::Facts) of an archive. It reads no meta, no log file and no file of a snapshot; a caller that
+//! proves the log adds the result with [`gaps::add_proof`].
+
+pub mod checkpoint;
+pub mod gaps;
+mod last_check;
+mod load;
+
+pub use last_check::LastCheck;
+pub use load::{Choice, Inventory, Query};

@@ -1,0 +1,74 @@
+//! Proves a plan, and asks the [verdict](crate::verdict) about its result.
+
+use std::path::Path;
+
+use super::error::PlanError;
+use super::model::{Plan, Window};
+use super::unproven::{plan_with_scope, readable};
+use crate::coverage::{self, ProofScope};
+use crate::inventory::gaps;
+use crate::open::Archive;
+use crate::verdict::{Cause, Facts, Grade, Origin, Verdict};
+
+/// A plan with the proof of exactly the metas that it has read.
+#[non_exhaustive]
+pub struct JudgedPlan {
+    /// What a restore reads of the log.
+    pub plan: Plan,
+    /// The proof.
+    pub proof: coverage::Proof,
+    /// How far its result can be trusted.
+    pub verdict: Verdict,
+}
+
+impl JudgedPlan {
+    /// Plans a window that begins at `origin`, and judges it.
+    pub async fn new(
+        archive: &Archive,
+        window: &Window,
+        mut facts: Facts,
+        origin: Origin,
+        files: WorkFiles<'_>,
+    ) -> Result<Self, PlanError> {
+        let (plan, scope) = if origin.is_snapshot && origin.at == window.restored {
+            // Nothing of the log is needed. It may end earlier, or be damaged there.
+            let plan = Plan::of_snapshot(archive.info.uri.clone(), origin.at, archive.env());
+            (
+                Plan {
+                    ranges: window.ranges.clone(),
+                    ..plan
+                },
+                ProofScope::of_snapshot(origin.at),
+            )
+        } else {
+            let (plan, scope) = plan_with_scope(archive, window, files.temp_dir).await?;
+            (readable(archive, plan).await?, scope)
+        };
+        let proof = coverage::examine(archive, &scope, files.proof_cache).await?;
+        // A restore checks every byte that it reads, and the objects may have been repaired.
+        facts.gaps.retain(|gap| gap.cause != Cause::Corrupt);
+        gaps::add_proof(&mut facts, &proof);
+        Ok(JudgedPlan {
+            plan,
+            proof,
+            verdict: facts.from_origin(origin, window.restored),
+        })
+    }
+
+    /// Fails if the result would be wrong.
+    pub fn refuse_gaps(self) -> Result<Self, PlanError> {
+        match self.verdict.findings.first() {
+            Some((Grade::Inexact | Grade::Refused, gap)) => Err(gap.to_damage().into()),
+            _ => Ok(self),
+        }
+    }
+}
+
+/// Local files that a plan may use.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WorkFiles<'a> {
+    /// For the slices that do not fit into memory; without it, a long log is refused.
+    pub temp_dir: Option<&'a Path>,
+    /// Caches what proofs have read of the metas.
+    pub proof_cache: Option<&'a Path>,
+}

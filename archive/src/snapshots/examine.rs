@@ -1,0 +1,344 @@
+//! Checks by their metadata whether the snapshots of an archive are intact and match its log.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use futures::stream::{self, StreamExt, TryStreamExt};
+use parking_lot::Mutex;
+use pitr_format::Ts;
+use pitr_format::catalog::DamagedObject;
+use pitr_format::key_ring::KEYS_DIR;
+use pitr_format::object_name::{SNAPSHOT_HEAD, snapshot_file};
+use pitr_format::snapshot_meta::SnapshotMeta;
+use pitr_storage::{ObjectVersion, StorageError};
+
+use super::folders::{self, is_referring, list_path};
+use super::head::{Head, RawRange, has_all};
+use super::list::{FileList, ListError, list_digest};
+use crate::encryption::key_rings;
+use crate::fetch::FetchError;
+use crate::open::Archive;
+use crate::verdict::Origin;
+
+/// Why a snapshot of other ranges is [unsuited](SnapshotState::Unsuited).
+pub const FEWER_KEYS: &str = "the snapshot does not have all keys of the log";
+
+/// Snapshots that are examined at the same time. Each takes the memory of its `backupmeta`.
+const EXAMINED_AT_ONCE: usize = 2;
+
+/// Results for the folder of each snapshot, by its URL, with the digest of its listing. Sidecars ask every few minutes, a
+/// `backupmeta` may have hundreds of megabytes, and a finished snapshot does not change.
+static EXAMINED: Mutex<BTreeMap<String, (u64, Snapshot)>> = Mutex::new(BTreeMap::new());
+
+/// A finished snapshot in an archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Snapshot {
+    /// Its moment.
+    pub at: Ts,
+    /// Its folder.
+    pub folder: String,
+    /// Size of its files, wherever they lie.
+    pub bytes: u64,
+    /// Whether a restore of the log can begin with it.
+    pub state: SnapshotState,
+    /// Of what it was made, if `base make` made it.
+    pub derivation: Option<Derivation>,
+}
+
+impl Snapshot {
+    /// Returns what the verdict needs to know about it.
+    pub fn origin(&self, archive: &Archive) -> Origin {
+        let catalog = archive.catalog();
+        let entry = catalog.snapshot(&self.folder);
+        let mut origin =
+            Origin::snapshot(self.at, entry.map_or(Ts::ZERO, |entry| entry.read_until));
+        if let Some(derivation) = &self.derivation {
+            let mut earlier = catalog
+                .snapshots
+                .iter()
+                .filter(|entry| entry.at <= derivation.began_with);
+            let of_cluster = earlier.rfind(|entry| !entry.read_until.is_zero());
+            origin.based_on = of_cluster.map_or(archive.info.log_min(), |entry| entry.at);
+            // Only logs that TiKV writes have seals, and they have every key.
+            let is_sealed = (catalog.seals.from..=catalog.seals.until).contains(&self.at);
+            origin.may_lack_r_keys = !derivation.proves_r_keys && !is_sealed;
+        }
+        origin
+    }
+}
+
+/// Whether a restore can begin with a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SnapshotState {
+    /// Every file is there in its size. Only `verify data` and a restore compare their bytes.
+    Usable,
+    /// Every file is there in its size, but one was found to be damaged: which one, and why. It may have been repaired since.
+    InDoubt(String),
+    /// An object is missing or damaged: which one, and why.
+    Damaged(String),
+    /// Only the catalog knows it: it was lost completely, or an older version removed it.
+    Vanished,
+    /// It is whole, but not of the log's cluster, or not of all its keys.
+    Unsuited(String),
+}
+
+/// How a snapshot was derived from the archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Derivation {
+    /// The snapshot with which it began; zero for the log alone.
+    pub began_with: Ts,
+    /// The older snapshots in whose folders some of its files are.
+    pub uses_files_of: BTreeSet<Ts>,
+    /// See [`Head::proves_r_keys`].
+    pub proves_r_keys: bool,
+}
+
+impl Derivation {
+    fn of(folder: &str, meta: &SnapshotMeta, head: &Head) -> Option<Self> {
+        let paths = meta
+            .files
+            .iter()
+            .map(|file| snapshot_file(folder, &file.name));
+        let times = paths.filter_map(|path| Some(folders::folder_of(&path)?.0));
+        Some(Derivation {
+            began_with: Ts::new(head.made_from?),
+            uses_files_of: times.filter(|at| *at != meta.ts).collect(),
+            proves_r_keys: head.proves_r_keys,
+        })
+    }
+}
+
+/// What a snapshot is examined against.
+#[derive(Hash)]
+struct Criteria<'a> {
+    /// The cluster of the log; `None` = any.
+    cluster_id: Option<u64>,
+    /// The keys that are read.
+    ranges: &'a [RawRange],
+    /// Files that are known to be damaged, with the reason.
+    damage: BTreeMap<String, String>,
+}
+
+/// The snapshots that an archive should have, by time, with their folders: those that are `listed` as finished, and those that were
+/// finished by the catalog.
+pub fn expected(archive: &Archive, listed: &[ObjectVersion]) -> Vec<(Ts, String)> {
+    let recorded = archive.catalog().snapshots.iter();
+    let mut all: BTreeSet<_> = recorded
+        .filter(|entry| entry.list_digest.is_some())
+        .map(|entry| (entry.at, entry.folder.clone()))
+        .chain(folders::finished(listed))
+        .collect();
+    // Also without a catalog: a log is truncated only up to a snapshot that was finished.
+    let start = archive.info.truncate_safepoint;
+    if all.iter().all(|(at, _)| *at != start) {
+        let folders = listed
+            .iter()
+            .filter_map(|listed| folders::folder_of(&listed.object.path));
+        all.extend(folders.filter(|(at, _)| *at == start));
+    }
+    all.retain(|(_, folder)| !archive.catalog().is_foreign(folder));
+    all.into_iter().collect()
+}
+
+/// Examines the [`expected`] snapshots whose times are wanted, ascending, for a restore of `ranges`. Reads the list of each that is new or
+/// has changed.
+pub async fn examine(
+    archive: &Archive,
+    damage: &[DamagedObject],
+    ranges: &[RawRange],
+    listed: &[ObjectVersion],
+    is_wanted: impl Fn(Ts) -> bool,
+) -> Result<Vec<Snapshot>, StorageError> {
+    let criteria = &Criteria {
+        cluster_id: archive
+            .info
+            .backup_meta
+            .as_ref()
+            .map(|meta| meta.cluster_id),
+        ranges,
+        damage: damage
+            .iter()
+            .map(|damage| (damage.object.clone(), damage.what.clone()))
+            .collect(),
+    };
+    let objects = listed.iter().map(|listed| &listed.object);
+    let sizes: &HashMap<_, _> = &objects.map(|o| (o.path.as_str(), o.size)).collect();
+    let mut wanted = expected(archive, listed);
+    wanted.retain(|(at, _)| is_wanted(*at));
+    let examined = wanted.into_iter().map(|(at, folder)| async move {
+        let place = format!("{}/{folder}", archive.info.uri);
+        let is_listed = sizes.contains_key(list_path(&folder).as_str());
+        let digest = digest_of(archive, &folder, criteria, listed).filter(|_| is_listed);
+        let known = EXAMINED.lock().get(&place).cloned();
+        let examined = match known.filter(|(of, _)| Some(*of) == digest) {
+            Some((_, examined)) => examined,
+            None => examine_one(archive, at, folder, criteria, sizes).await?,
+        };
+        if let Some(digest) = digest {
+            EXAMINED.lock().insert(place, (digest, examined.clone()));
+        }
+        Ok::<_, StorageError>(examined)
+    });
+    let examined: Vec<_> = examined.collect();
+    let mut found: Vec<_> = stream::iter(examined)
+        .buffered(EXAMINED_AT_ONCE)
+        .try_collect()
+        .await?;
+    // Two processes may have made one of the same time in both kinds of folder.
+    found.sort_by_key(|snapshot| (snapshot.at, snapshot.state != SnapshotState::Usable));
+    found.dedup_by_key(|snapshot| snapshot.at);
+    Ok(found)
+}
+
+/// Differs once an object of the snapshot or what is asked of it changes; `None` if the storage lists no versions.
+fn digest_of(
+    archive: &Archive,
+    folder: &str,
+    criteria: &Criteria<'_>,
+    listed: &[ObjectVersion],
+) -> Option<u64> {
+    let mut digest = DefaultHasher::new();
+    let key_id = archive.catalog().key_ring.as_ref().map(|ring| &ring.key_id);
+    (criteria, list_digest(archive, folder), key_id).hash(&mut digest);
+    // Files of one that refers to others may lie in any of the folders.
+    let places = if is_referring(folder) { "" } else { folder };
+    for listed in objects_of(places, listed) {
+        let (object, version) = (&listed.object, listed.version.as_ref()?);
+        (&object.path, object.size, version).hash(&mut digest);
+    }
+    Some(digest.finish())
+}
+
+fn objects_of<'a>(
+    folder: &'a str,
+    listed: &'a [ObjectVersion],
+) -> impl Iterator<Item = &'a ObjectVersion> {
+    let first = listed.partition_point(|listed| listed.object.path.as_str() < folder);
+    let objects = listed[first..].iter();
+    objects.take_while(move |listed| listed.object.path.starts_with(folder))
+}
+
+/// Which older snapshot a file came from, if it is not one of the snapshot's own.
+fn origin_of(path: &str, snapshot: Ts) -> String {
+    match folders::folder_of(path) {
+        Some((older, _)) if older != snapshot => {
+            format!("; the file came from the snapshot of TSO {older}")
+        }
+        _ => String::new(),
+    }
+}
+
+async fn examine_one(
+    archive: &Archive,
+    at: Ts,
+    folder: String,
+    log: &Criteria<'_>,
+    sizes: &HashMap<&str, u64>,
+) -> Result<Snapshot, StorageError> {
+    let (mut bytes, mut derivation) = (0, None);
+    let state = match FileList::of_archive(archive, &folder).await {
+        Err(ListError::Missing(_)) => {
+            // A removal on purpose takes the head too.
+            let has_head = sizes.contains_key(format!("{folder}{SNAPSHOT_HEAD}").as_str());
+            let is_lost = has_head && !sizes.contains_key(list_path(&folder).as_str());
+            if is_lost {
+                SnapshotState::Damaged(format!("{} is missing", list_path(&folder)))
+            } else {
+                SnapshotState::Vanished
+            }
+        }
+        Err(ListError::Storage(error)) if !error.is_archived() => return Err(error),
+        Err(error) => SnapshotState::Damaged(format!("{}: {error}", list_path(&folder))),
+        Ok(FileList { meta, key_id }) => {
+            bytes = meta.files.iter().map(|file| file.size).sum();
+            match key_id {
+                Some(key_id) if !has_key(archive, &key_id).await? => SnapshotState::Damaged(
+                    format!("its key is lost: `{KEYS_DIR}` is missing, damaged or replaced"),
+                ),
+                _ => {
+                    let head = Head::read(archive.storage(), &folder).await;
+                    derivation = head
+                        .iter()
+                        .flatten()
+                        .find_map(|head| Derivation::of(&folder, &meta, head));
+                    state_of(archive, &folder, &meta, head, log, sizes).await?
+                }
+            }
+        }
+    };
+    Ok(Snapshot {
+        at,
+        folder,
+        bytes,
+        state,
+        derivation,
+    })
+}
+
+async fn state_of(
+    archive: &Archive,
+    folder: &str,
+    base: &SnapshotMeta,
+    head: Result<Option<Head>, FetchError>,
+    log: &Criteria<'_>,
+    sizes: &HashMap<&str, u64>,
+) -> Result<SnapshotState, StorageError> {
+    if log.cluster_id.is_some_and(|id| id != base.cluster_id) {
+        let what = format!("it belongs to cluster {}", base.cluster_id);
+        return Ok(SnapshotState::Unsuited(what));
+    }
+    let damaged = |what| {
+        Ok(SnapshotState::Damaged(format!(
+            "{folder}{SNAPSHOT_HEAD}: {what}"
+        )))
+    };
+    let head = match head {
+        Ok(head) => head,
+        Err(FetchError::Damage(damage)) => return damaged(damage.what),
+        Err(FetchError::Storage(error)) if error.is_archived() => {
+            return damaged(error.to_string());
+        }
+        Err(FetchError::Storage(error)) => return Err(error),
+    };
+    if head.is_some_and(|head| !has_all(&head.ranges(), log.ranges)) {
+        return Ok(SnapshotState::Unsuited(FEWER_KEYS.to_owned()));
+    }
+    for file in &base.files {
+        let path = snapshot_file(folder, &file.name);
+        if sizes.get(path.as_str()) == Some(&file.size) {
+            continue;
+        }
+        // A snapshot that was finished during the listing may have files that are not in it.
+        let what = match archive.storage().head(&path).await? {
+            Some(found) if found.size == file.size => continue,
+            Some(found) => format!("{path} has {} bytes instead of {}", found.size, file.size),
+            None => format!("{path} is missing"),
+        };
+        return Ok(SnapshotState::Damaged(what + &origin_of(&path, base.ts)));
+    }
+    let mut paths = base
+        .files
+        .iter()
+        .map(|file| snapshot_file(folder, &file.name));
+    let known = paths.find_map(|path| log.damage.get(&path).map(|what| format!("{path}: {what}")));
+    Ok(known.map_or(SnapshotState::Usable, SnapshotState::InDoubt))
+}
+
+/// Whether a key ring of the archive has this data key.
+async fn has_key(archive: &Archive, key_id: &str) -> Result<bool, StorageError> {
+    if archive
+        .catalog()
+        .key_ring
+        .as_ref()
+        .is_some_and(|ring| ring.key_id == key_id)
+    {
+        return Ok(true);
+    }
+    match key_rings(archive.storage().as_ref(), archive.env().clock.as_ref()).await {
+        Err(FetchError::Damage(_)) => Ok(false),
+        Err(FetchError::Storage(error)) => Err(error),
+        Ok(rings) => Ok(rings.iter().any(|ring| ring.key_id == key_id)),
+    }
+}

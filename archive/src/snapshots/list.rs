@@ -1,0 +1,81 @@
+//! The list of the files of a finished snapshot.
+
+use pitr_format::catalog;
+use pitr_format::cipher::DataKey;
+use pitr_format::snapshot_meta::{self, SnapshotMeta};
+use pitr_storage::{SharedStorage, StorageError, if_exists};
+
+use super::folders::{self, list_path};
+use crate::open::Archive;
+
+/// Why a file list cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum ListError {
+    /// There is no object of this name in the folder.
+    #[error("there is no finished snapshot: `{0}` is missing")]
+    Missing(String),
+    /// The object is damaged, or is not a file list.
+    #[error("{0}")]
+    Invalid(String),
+    /// The storage failed.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+/// A decoded file list.
+#[non_exhaustive]
+pub struct FileList {
+    /// The cluster, the time and the files.
+    pub meta: SnapshotMeta,
+    /// The ID of the data key, if the list states that the files are encrypted.
+    pub key_id: Option<String>,
+}
+
+impl FileList {
+    /// Reads the list in a folder of an archive, and compares it with its digest in the catalog.
+    pub async fn of_archive(archive: &Archive, folder: &str) -> Result<Self, ListError> {
+        Self::read_checked(
+            archive.storage(),
+            folder,
+            None,
+            list_digest(archive, folder),
+        )
+        .await
+    }
+
+    /// Reads a list without a catalog. `key` is needed if BR has encrypted it.
+    pub async fn read(
+        storage: &SharedStorage,
+        folder: &str,
+        key: Option<&DataKey>,
+    ) -> Result<Self, ListError> {
+        Self::read_checked(storage, folder, key, None).await
+    }
+
+    async fn read_checked(
+        storage: &SharedStorage,
+        folder: &str,
+        key: Option<&DataKey>,
+        digest: Option<&str>,
+    ) -> Result<Self, ListError> {
+        let path = list_path(folder);
+        let Some(bytes) = if_exists(storage.get(&path).await)? else {
+            return Err(ListError::Missing(path[folder.len()..].to_owned()));
+        };
+        if digest.is_some_and(|digest| digest != catalog::digest(&bytes)) {
+            let what = "the file list has changed: its SHA-256 does not match the catalog";
+            return Err(ListError::Invalid(what.to_owned()));
+        }
+        let key_id = folders::key_id(folder, &bytes);
+        let meta = match (key, &key_id) {
+            (Some(key), None) => snapshot_meta::decode_encrypted(&bytes, key),
+            _ => folders::decode(folder, &bytes),
+        };
+        let meta = meta.map_err(|error| ListError::Invalid(error.to_string()))?;
+        Ok(FileList { meta, key_id })
+    }
+}
+
+pub(super) fn list_digest<'a>(archive: &'a Archive, folder: &str) -> Option<&'a str> {
+    archive.catalog().snapshot(folder)?.list_digest.as_deref()
+}

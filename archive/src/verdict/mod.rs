@@ -1,0 +1,18 @@
+//! Decides what an archive can restore. All functions are pure; [`inventory`](crate::inventory) loads their [`Facts`].
+//!
+//! A restore applies the log to an [`Origin`]: a snapshot, or the empty start of the log. Everything that can make it wrong is a
+//! [`Gap`], and [`Gap::effect`] is the only rule. All other answers are derived from it.
+//!
+//! ```text
+//! log         ├────────────┤ gap ├─────────────┤
+//! snapshots       A                  B             C
+//! exact       ├────────────┤         ├─────────┤   │
+//! ```
+
+mod facts;
+mod gap;
+#[cfg(test)]
+mod tests;
+
+pub use facts::{Facts, Period, Verdict};
+pub use gap::{Cause, Gap, Grade, Origin};

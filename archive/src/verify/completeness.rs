@@ -1,0 +1,46 @@
+//! Finds what is missing from an archive whose remaining objects are intact.
+
+use crate::coverage::{self, ProofScope};
+use crate::damage::Damage;
+use crate::inventory::{Inventory, Query, gaps};
+use crate::open::{Archive, ArchiveError};
+use crate::verdict::{Cause, Grade, Origin};
+
+/// Returns what makes a restore to the end of the log fail, and warnings about other times or inexact results.
+pub(super) async fn find_gaps(
+    archive: &Archive,
+) -> Result<(Option<Damage>, Vec<String>), ArchiveError> {
+    let mut facts = Inventory::load(archive, &Query::all(archive))
+        .await?
+        .facts
+        .for_keys(Vec::new());
+    if let Err(lost) = facts.latest() {
+        return Ok((Some(lost.to_damage()), Vec::new()));
+    }
+    let (Some(end), Some(_)) = (facts.log_end, &archive.info.backup_meta) else {
+        return Ok(Default::default());
+    };
+    // The caller has just read every byte.
+    facts.gaps.retain(|gap| gap.cause != Cause::Corrupt);
+    gaps::add_proof(
+        &mut facts,
+        &coverage::examine(archive, &ProofScope::up_to(end), None).await?,
+    );
+    // The embedder may have the older data elsewhere.
+    facts.starts_empty = true;
+    let verdict = facts.at(end.max(facts.log_start));
+    let refusal = verdict
+        .findings
+        .first()
+        .filter(|(grade, _)| *grade == Grade::Refused);
+    let all = facts
+        .from_origin(Origin::state(facts.log_start), end)
+        .findings;
+    let warning = all
+        .iter()
+        .find(|found| found.0 >= Grade::Inexact && Some(*found) != refusal);
+    Ok((
+        refusal.map(|(_, gap)| gap.to_damage()),
+        warning.iter().map(|(_, gap)| gap.to_string()).collect(),
+    ))
+}

@@ -1,0 +1,100 @@
+//! Plans the restore of a point in time as the command line does: it chooses the snapshot, proves the log, and refuses gaps.
+
+use std::path::Path;
+
+use pitr_archive::inventory::{Inventory, Query};
+use pitr_archive::plan::{JudgedPlan, WorkFiles};
+use pitr_archive::snapshots::folders::list_path;
+use pitr_archive::snapshots::{ListError, Snapshot};
+use pitr_archive::verdict::{Facts, Origin, Verdict};
+use pitr_archive::{Archive, Damage, Plan, PlanError, Window};
+use pitr_format::Ts;
+
+use crate::base::Base;
+use crate::sst::Tables;
+
+/// The arguments of [`restore_onto`](crate::restore_onto).
+#[non_exhaustive]
+pub struct PointPlan {
+    /// The snapshot; `None` if the log has everything.
+    pub base: Option<Base>,
+    /// The log since then.
+    pub plan: Plan,
+    /// Exact, or unproven with the cause.
+    pub verdict: Verdict,
+}
+
+/// Plans the restore of all keys of the log to `time`, or to the latest time. Fails if the result would be inexact.
+pub async fn plan_point(
+    archive: &Archive,
+    time: Option<Ts>,
+    tables: &Tables,
+    temp_dir: &Path,
+) -> Result<PointPlan, PlanError> {
+    let mut query = Query::all(archive);
+    query.time = time.or(Some(Ts::MAX));
+    let inventory = Inventory::load(archive, &query).await?;
+    let Some(time) = time.or(inventory.facts.latest().ok().flatten()) else {
+        return Err(PlanError::NoCheckpoint {
+            uri: archive.info.uri.clone(),
+        });
+    };
+    let plan = |snapshot| plan_from(archive, &inventory.facts, snapshot, time, tables, temp_dir);
+    let choice = inventory.choose(archive, time, None);
+    match plan(choice.snapshot).await {
+        Err(refusal @ PlanError::Damage(_)) if choice.fallback.is_some() => {
+            plan(inventory.choose(archive, time, choice.fallback).snapshot)
+                .await
+                .or(Err(refusal))
+        }
+        planned => planned,
+    }
+}
+
+async fn plan_from(
+    archive: &Archive,
+    facts: &Facts,
+    snapshot: Option<Snapshot>,
+    time: Ts,
+    tables: &Tables,
+    temp_dir: &Path,
+) -> Result<PointPlan, PlanError> {
+    // Without a record of its ranges, the log of an embedder may have any keys.
+    let ranges = pitr_archive::coverage::ranges_of(&archive.info).unwrap_or_default();
+    let (mut base, mut origin) = (None, Origin::state(facts.log_start));
+    if let Some(snapshot) = snapshot {
+        let opened = match Base::open(archive, &snapshot.folder, tables.clone()).await {
+            Err(ListError::Storage(error)) => return Err(error.into()),
+            opened => opened.map_err(|error| Damage::new(list_path(&snapshot.folder), error))?,
+        };
+        base = Some(Base {
+            ranges: facts.keys.clone(),
+            ..opened
+        });
+        origin = snapshot.origin(archive);
+    }
+    let window = Window {
+        start: base.as_ref().map(|base| base.ts),
+        restored: time,
+        ranges: ranges.clone(),
+        log_only: base.is_some(),
+    };
+    let files = WorkFiles {
+        temp_dir: Some(temp_dir),
+        proof_cache: None,
+    };
+    let judged = JudgedPlan::new(
+        archive,
+        &window,
+        facts.clone().for_keys(ranges),
+        origin,
+        files,
+    )
+    .await?
+    .refuse_gaps()?;
+    Ok(PointPlan {
+        base,
+        plan: judged.plan,
+        verdict: judged.verdict,
+    })
+}
