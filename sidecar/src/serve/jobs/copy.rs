@@ -87,12 +87,12 @@ impl Job<TaskHost> for CopyJob {
                 loop {
                     let opened = async {
                         host.check_owner().await?;
-                        Ok(Copier::new(
-                            (runner.open_storage)(&task.info)?,
-                            storage::open_copy(url.with_credentials())?,
-                            options.clone(),
+                        let copy = storage::open_copy(url.with_credentials())?;
+                        let cache = storage::cache_file(&copy.uri());
+                        Ok(
+                            Copier::new((runner.open_storage)(&task.info)?, copy, options.clone())
+                                .with_cache(cache),
                         )
-                        .with_cache(Some(options.temp_dir.join("copy-metas"))))
                     };
                     match opened.await {
                         Ok(copier) => match copier.follow(schedule, &report).await {},
