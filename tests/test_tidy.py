@@ -136,7 +136,7 @@ class Tidy(unittest.TestCase):
 
     def test_the_files_of_archive_have_no_import_cycle(self) -> None:
         graph = imports(pathlib.Path("archive/src"))
-        self.assertIn(("plan", "passes"), graph[("plan",)])
+        self.assertIn(("damage",), graph[("error",)], "imports are not recognized")
         # The root declares every module, so the use of one of its re-exports is a cycle too.
         graph[()] = set(graph)
         try:
