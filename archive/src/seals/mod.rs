@@ -3,9 +3,10 @@
 //! A flush writes its log files, then its meta, then counts the files, and then reports its progress. So metas that are listed after the
 //! counters were read must name every counted file, and the progress that was reported before needs no others.
 //!
-//! `tally` compares, and `parts` keeps the catalog small.
+//! `tally` compares, `recount` delays a seal that newer counters would improve, and `parts` keeps the catalog small.
 
 pub(crate) mod parts;
+mod recount;
 mod tally;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -22,7 +23,8 @@ use pitr_proto::backup::DataFileInfo;
 use pitr_storage::{SharedStorage, StorageError};
 
 use self::parts::{PartCache, name_hash};
-use self::tally::{Flushed, compare};
+use self::recount::{Flushed, Recounts};
+use self::tally::{Comparison, compare};
 use crate::catalog;
 use crate::env::Env;
 use crate::open::names::flushed_since;
@@ -43,6 +45,7 @@ pub struct Sealer {
     storage: SharedStorage,
     env: Env,
     cache: PartCache,
+    recounts: Recounts,
     /// The newest record of each meta whose name has no date, by [`name_hash`]. Every listing includes these metas, however old they are.
     dates: HashMap<u64, Ts>,
     /// See [`RECENT_METAS`].
@@ -56,6 +59,7 @@ impl Sealer {
             storage,
             env,
             cache: PartCache::default(),
+            recounts: Recounts::default(),
             dates: HashMap::new(),
             recent_metas: RECENT_METAS,
         }
@@ -63,6 +67,20 @@ impl Sealer {
 
     /// Seals the log up to the candidate of a round, and returns the losses that this has found.
     pub async fn seal(&mut self, round: &Round) -> Result<Vec<Loss>, ArchiveError> {
+        Ok(self.attempt(round, false).await?.unwrap_or_default())
+    }
+
+    /// Like [`Sealer::seal`], but writes nothing and returns `None` if a flush may have ended after the counters were read, and that
+    /// would cost the proof. Call it again with new counters. This happens only a few times for one seal.
+    pub async fn try_seal(&mut self, round: &Round) -> Result<Option<Vec<Loss>>, ArchiveError> {
+        self.attempt(round, true).await
+    }
+
+    async fn attempt(
+        &mut self,
+        round: &Round,
+        can_recount: bool,
+    ) -> Result<Option<Vec<Loss>>, ArchiveError> {
         let (storage, clock) = (self.storage.clone(), self.env.clock.clone());
         for _ in 0..CONTENDED_ROUNDS {
             let before = catalog::read(storage.as_ref(), clock.as_ref())
@@ -71,9 +89,12 @@ impl Sealer {
                 .seals;
             // The counters are older than that seal.
             if before.registration == round.registration && before.until >= round.candidate {
-                return Ok(Vec::new());
+                return Ok(Some(Vec::new()));
             }
-            let (mut next, losses) = self.next_seal(&before, round).await?;
+            let (mut next, comparison, flushed) = self.next_seal(&before, round).await?;
+            if can_recount && comparison.needs_recount && self.recounts.request(round, &flushed) {
+                return Ok(None);
+            }
             let has_new_part = next.recent.len() >= self.recent_metas;
             if has_new_part {
                 parts::store_recent(&storage, clock.as_ref(), &mut next, round.now).await?;
@@ -87,7 +108,8 @@ impl Sealer {
                 if has_new_part {
                     parts::remove_replaced(&storage, &next, round.now).await;
                 }
-                return Ok(losses);
+                self.recounts = Recounts::default();
+                return Ok(Some(comparison.losses));
             }
         }
         Err(catalog::contended(storage.as_ref(), "write").into())
@@ -97,7 +119,7 @@ impl Sealer {
         &mut self,
         before: &Seals,
         round: &Round,
-    ) -> Result<(Seals, Vec<Loss>), ArchiveError> {
+    ) -> Result<(Seals, Comparison, Flushed), ArchiveError> {
         let continued = tally::continue_for(before, round);
         let mut since = continued.until.earlier(UPLOAD_MS);
         let oldest = continued.from.earlier(UPLOAD_MS);
@@ -107,9 +129,15 @@ impl Sealer {
             let mut next = continued.clone();
             let (metas, flushed) = self.read_new(&next, since, round.now).await?;
             next.recent.extend(metas);
-            let losses = compare(&mut next, round, &flushed, is_truncated == Some(true));
-            if losses.is_empty() || is_truncated.is_some() {
-                return Ok((next, losses));
+            let comparison = compare(
+                &mut next,
+                round,
+                &flushed,
+                &self.recounts,
+                is_truncated == Some(true),
+            );
+            if comparison.losses.is_empty() || is_truncated.is_some() {
+                return Ok((next, comparison, flushed));
             }
             // After the listing: a truncation states its end before it removes anything.
             let info = ArchiveInfo::read(self.storage.as_ref(), self.env.clock.as_ref()).await?;

@@ -4,14 +4,20 @@ use std::collections::BTreeMap;
 
 use pitr_format::Ts;
 use pitr_format::seal::{
-    Counters, Loss, PendingFile, Round, Seals, StoreReading, StoreTally, UPLOAD_MS, find_run,
+    Loss, PendingFile, Round, Seals, StoreReading, StoreTally, UPLOAD_MS, find_run,
 };
+
+use super::recount::{Flushed, Recounts, has_restarted};
 
 /// Uncounted files of a store that are remembered at most.
 const MAX_PENDING: usize = 1_000;
 
-/// The log files of new metas, by store.
-pub(super) type Flushed = BTreeMap<u64, Vec<PendingFile>>;
+/// The result of [`compare`].
+pub(super) struct Comparison {
+    pub losses: Vec<Loss>,
+    /// A file was discarded or marked as doubtful, although newer counters may include it.
+    pub needs_recount: bool,
+}
 
 /// What the comparison says of a store.
 #[derive(Debug, PartialEq, Eq)]
@@ -47,19 +53,20 @@ pub(super) fn continue_for(before: &Seals, round: &Round) -> Seals {
     seals
 }
 
-/// Moves the seals up to the candidate of the round, and returns the new losses. `is_truncated`: past the newest seal.
+/// Moves the seals up to the candidate of the round. `is_truncated`: past the newest seal.
 pub(super) fn compare(
     seals: &mut Seals,
     round: &Round,
     flushed: &Flushed,
+    recounts: &Recounts,
     is_truncated: bool,
-) -> Vec<Loss> {
+) -> Comparison {
     let (from, mut losses) = (seals.until, Vec::new());
     // Progress that nobody has checked is part of the checkpoint, so flushes may be needed that only an earlier process has counted.
     let is_overtaken = round.stored > from;
     let tallies = std::mem::take(&mut seals.stores).into_iter();
     let mut tallies: BTreeMap<_, _> = tallies.map(|tally| (tally.store, tally)).collect();
-    let mut interrupted = None;
+    let (mut interrupted, mut needs_recount) = (None, false);
     for reading in &round.stores {
         let store = reading.store;
         let mut tally = tallies.remove(&store).unwrap_or(StoreTally {
@@ -88,7 +95,16 @@ pub(super) fn compare(
                 to,
             });
         };
-        match compare_store(&mut tally, reading, &new, round, from == round.begin) {
+        let (finding, is_premature) = compare_store(
+            &mut tally,
+            reading,
+            &new,
+            round,
+            recounts,
+            from == round.begin,
+        );
+        needs_recount |= is_premature;
+        match finding {
             Finding::Counted => {}
             Finding::Uncounted(why) => {
                 if doubtful_from < from {
@@ -107,7 +123,7 @@ pub(super) fn compare(
         }
         seals.stores.push(tally);
     }
-    let removed = tallies.into_values().find(|tally| !tally.is_down);
+    let removed = tallies.values().find(|tally| !tally.is_down);
     if let Some(store) = interrupted
         .or(removed.map(|tally| tally.store))
         .filter(|_| is_overtaken)
@@ -117,9 +133,42 @@ pub(super) fn compare(
         );
         seals.add_uncounted(from, round.stored, reason);
     }
+    seals.stores.extend(joining_stores(tallies, flushed, round));
     losses.iter().for_each(|loss| seals.add_loss(loss.clone()));
     seals.until = round.candidate.max(from);
-    losses
+    Comparison {
+        losses,
+        needs_recount,
+    }
+}
+
+/// A new store can flush before the coordinator knows it. Its metas are listed only once, so their files must wait for its counters.
+fn joining_stores(
+    mut absent: BTreeMap<u64, StoreTally>,
+    flushed: &Flushed,
+    round: &Round,
+) -> Vec<StoreTally> {
+    absent.retain(|_, tally| tally.counters.is_none() && tally.is_down);
+    for (&store, files) in flushed {
+        if round.stores.iter().all(|reading| reading.store != store) {
+            let tally = absent.entry(store).or_insert(StoreTally {
+                store,
+                is_down: true,
+                ..StoreTally::default()
+            });
+            tally.pending.extend(files);
+        }
+    }
+    absent.retain(|_, tally| {
+        expire(&mut tally.pending, round.now);
+        !tally.pending.is_empty()
+    });
+    absent.into_values().collect()
+}
+
+fn expire(pending: &mut Vec<PendingFile>, now: Ts) {
+    pending.retain(|file| file.listed >= now.earlier(UPLOAD_MS));
+    pending.drain(..pending.len().saturating_sub(MAX_PENDING));
 }
 
 /// The start of the first loss that readers may take this file to have ended.
@@ -141,17 +190,17 @@ fn is_interrupted(tally: &StoreTally, reading: &StoreReading, new_files: u64) ->
     }
 }
 
-fn has_restarted(before: Counters, now: Counters) -> bool {
-    before.started != now.started || now.files < before.files || now.bytes < before.bytes
-}
-
+/// Also returns whether the store [needs a recount](Comparison::needs_recount).
 fn compare_store(
     tally: &mut StoreTally,
     reading: &StoreReading,
     new: &[PendingFile],
     round: &Round,
+    recounts: &Recounts,
     is_first_round: bool,
-) -> Finding {
+) -> (Finding, bool) {
+    let is_newly_listed =
+        |file: &PendingFile| new.contains(file) && !recounts.has_listed(reading.store, file);
     let had_pending = !tally.pending.is_empty();
     tally.pending.extend(new);
     tally.pending.sort_by_key(|file| file.flush_ts);
@@ -159,9 +208,12 @@ fn compare_store(
     let Some(now) = reading.counters else {
         if reading.is_unchecked || tally.pending.len() > MAX_PENDING {
             (tally.counters, tally.pending) = (None, Vec::new());
-            return Finding::Uncounted("does not show its metrics to the coordinator");
+            return (
+                Finding::Uncounted("does not show its metrics to the coordinator"),
+                false,
+            );
         }
-        return Finding::Counted;
+        return (Finding::Counted, false);
     };
     let before = tally.counters.replace(now);
     let same_process = before.filter(|before| !has_restarted(*before, now));
@@ -176,15 +228,23 @@ fn compare_store(
     let sizes: Vec<_> = tally.pending.iter().map(|file| file.bytes).collect();
     if let Some(end) = find_run(&sizes, files, bytes).filter(|_| !is_silent) {
         // Earlier ones will never be counted: their flush failed after the upload, or an earlier process wrote them.
+        let skipped = &tally.pending[..end - files as usize];
+        let mut needs_recount = skipped.iter().any(is_newly_listed);
         tally.pending.drain(..end);
-        let expired = round.now.earlier(UPLOAD_MS);
-        tally.pending.retain(|file| file.listed >= expired);
-        let surplus = tally.pending.len().saturating_sub(MAX_PENDING);
-        tally.pending.drain(..surplus);
-        for file in &mut tally.pending {
-            file.is_doubtful |= may_have_surplus || is_first_round;
+        expire(&mut tally.pending, round.now);
+        if may_have_surplus || is_first_round {
+            // The last attempt has then listed every meta from before the error or restart.
+            let is_stable = recounts.is_stable(reading.store, now);
+            for file in tally
+                .pending
+                .iter_mut()
+                .filter(|file| !(is_stable && is_newly_listed(file)))
+            {
+                needs_recount |= !file.is_doubtful;
+                file.is_doubtful = true;
+            }
         }
-        return Finding::Counted;
+        return (Finding::Counted, needs_recount);
     }
     // Only the last flush may still be counted.
     tally
@@ -199,7 +259,7 @@ fn compare_store(
         .fold(0, |sum: u64, size| sum.saturating_add(*size));
     let missing_files = files.saturating_sub(sizes.len() as u64);
     let missing_bytes = bytes.saturating_sub(listed_bytes);
-    if is_silent {
+    let finding = if is_silent {
         Finding::Uncounted("does not count its log files")
     } else if before.is_none() {
         Finding::Uncounted("had flushed before the coordinator read its counters")
@@ -209,11 +269,14 @@ fn compare_store(
         Finding::Uncounted("wrote metas that it did not count")
     } else {
         Finding::Missing(missing_files, missing_bytes)
-    }
+    };
+    (finding, new.iter().any(is_newly_listed))
 }
 
 #[cfg(test)]
 mod tests {
+    use pitr_format::seal::Counters;
+
     use super::*;
 
     /// One store, whose rounds are a second apart.
@@ -224,6 +287,9 @@ mod tests {
         is_truncated: bool,
         /// 1 if the first listed file was flushed before the last round, else 0.
         returned: u64,
+        /// `None` seals every round at once.
+        recounts: Option<Recounts>,
+        unsealed: Vec<PendingFile>,
     }
 
     impl Log {
@@ -234,6 +300,15 @@ mod tests {
                 second: 1,
                 is_truncated: false,
                 returned: 0,
+                recounts: None,
+                unsealed: Vec::new(),
+            }
+        }
+
+        fn recounting() -> Self {
+            Log {
+                recounts: Some(Recounts::default()),
+                ..Log::new()
             }
         }
 
@@ -252,7 +327,7 @@ mod tests {
             let mut round = Round {
                 registration: 1,
                 begin: at(1),
-                stored,
+                stored: self.seals.until.max(at(1)),
                 candidate: now,
                 now,
                 stores: vec![StoreReading {
@@ -269,13 +344,26 @@ mod tests {
                 bytes: *bytes,
                 is_doubtful: false,
             });
-            self.seals = continue_for(&self.seals, &round);
-            let losses = compare(
-                &mut self.seals,
+            self.unsealed.extend(files);
+            let flushed = [(1, self.unsealed.clone())].into();
+            let mut next = continue_for(&self.seals, &round);
+            let Comparison {
+                losses,
+                needs_recount,
+            } = compare(
+                &mut next,
                 &round,
-                &[(1, files.collect())].into(),
+                &flushed,
+                self.recounts.as_ref().unwrap_or(&Recounts::default()),
                 self.is_truncated,
             );
+            if let Some(recounts) = &mut self.recounts {
+                if needs_recount && recounts.request(&round, &flushed) {
+                    return Vec::new();
+                }
+                *recounts = Recounts::default();
+            }
+            (self.seals, self.unsealed) = (next, Vec::new());
             losses.iter().map(|loss| (loss.files, loss.bytes)).collect()
         }
 
@@ -297,6 +385,88 @@ mod tests {
 
     fn at(second: u64) -> Ts {
         Ts::compose(second * 1000, 0)
+    }
+
+    #[test]
+    fn flushes_between_every_reading_and_its_listing_are_proven_by_one_recount() {
+        for event in ["first round", "error", "restart"] {
+            for mut log in [Log::new(), Log::recounting()] {
+                if event != "first round" {
+                    log.flush(&[5], &[5]);
+                }
+                log.counters.errors += u64::from(event == "error");
+                if event == "restart" {
+                    log.restart();
+                }
+                log.flush(&[10], &[10, 11]);
+                for size in 11..15 {
+                    log.flush(&[size], &[size + 1]);
+                    assert_eq!(log.is_proven(), log.recounts.is_some(), "{event}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_file_that_no_recount_includes_hides_no_loss_of_its_size() {
+        for fails_during_recount in [false, true] {
+            let mut log = Log::recounting();
+            log.counters.errors = 1;
+            log.flush(&[], &[10]);
+            if fails_during_recount {
+                log.counters.errors = 2;
+                log.flush(&[10], &[10]);
+            }
+            for _ in 0..3 {
+                log.flush(&[], &[]);
+            }
+            assert!(log.is_proven());
+            log.flush(&[10], &[]);
+            assert_eq!(log.seals.uncounted.len(), 1);
+        }
+    }
+
+    #[test]
+    fn a_recount_hides_no_loss() {
+        let mut log = Log::recounting();
+        log.flush(&[], &[10]);
+        assert_eq!(log.flush(&[10, 10], &[]), [(1, 10)]);
+    }
+
+    #[test]
+    fn a_flush_from_before_a_pause_may_end_after_a_later_one() {
+        for (counted, listed) in [(&[20][..], &[10, 20][..]), (&[7, 20], &[7, 10, 20])] {
+            let mut log = Log::recounting();
+            log.flush(&[5], &[5]);
+            log.flush(counted, listed);
+            log.flush(&[10], &[]);
+            assert!(log.is_proven(), "{listed:?}");
+        }
+    }
+
+    #[test]
+    fn the_first_flush_after_a_kill_may_end_during_a_round() {
+        let mut log = Log::recounting();
+        log.flush(&[5], &[5]);
+        log.restart();
+        log.flush(&[], &[10]);
+        for _ in 0..3 {
+            log.flush(&[], &[]);
+        }
+        log.flush(&[], &[20]);
+        log.flush(&[20], &[]);
+        assert!(log.is_proven());
+    }
+
+    #[test]
+    fn a_new_store_may_flush_before_the_coordinator_knows_it() {
+        for (listed, is_proven) in [(&[20][..], true), (&[], false)] {
+            let mut log = Log::new();
+            log.round(&[10], &[10], |round| round.stores.clear());
+            log.round(&[20], listed, |round| round.stores.clear());
+            log.flush(&[30], &[30]);
+            assert_eq!(log.is_proven(), is_proven);
+        }
     }
 
     #[test]

@@ -13,7 +13,10 @@ use std::time::Duration;
 use pitr_format::Ts;
 use pitr_format::seal::Counters;
 
-/// How long a store has to report progress without showing its metrics until it is believed all the same.
+/// How long a store has to report progress without showing its metrics until it is believed all the same. Just below TiKV's default
+/// flush interval, so that unreachable metrics delay the checkpoint by one flush.
+const METRICS_WAIT: Duration = Duration::from_secs(150);
+/// A store that shows neither metrics nor progress for so long is assumed to have ended.
 const METRICS_OUTAGE: Duration = Duration::from_secs(60);
 /// A store that has reported nothing for so long is down.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -25,6 +28,13 @@ pub struct Reading {
     pub counters: Counters,
     /// Flushes that succeeded, idle ones too.
     pub flushes: u64,
+}
+
+impl Reading {
+    /// Whether both are readings of the same process.
+    pub(crate) fn follows(&self, earlier: &Reading) -> bool {
+        earlier.counters.started == self.counters.started && earlier.flushes <= self.flushes
+    }
 }
 
 /// See [`FlushGuard::judge`].
@@ -46,6 +56,8 @@ struct Store {
     /// The number of successful flushes at which it has flushed all that it reports.
     safe_at: u64,
     unreadable_since: Option<Duration>,
+    /// The first report after which its metrics could not be read.
+    unverified_since: Option<Duration>,
     reported_at: Option<Duration>,
     /// It has reported progress that is not known to be true yet.
     is_unconfirmed: bool,
@@ -67,20 +79,24 @@ impl Store {
         let was_behind = self.is_behind();
         let Some(reading) = reading else {
             let since = *self.unreadable_since.get_or_insert(now);
-            let outage = self.last.map_or(Duration::ZERO, |_| METRICS_OUTAGE);
-            let is_running = |at: Duration| at > since + outage && now < at + REPORT_TIMEOUT;
-            self.is_unchecked = self.reported_at.is_some_and(is_running);
+            // The time for which a store was down does not count: its first reading after a restart is likely to be slow.
+            let reported_at = self
+                .reported_at
+                .filter(|at| *at > since && now < *at + REPORT_TIMEOUT);
+            self.unverified_since = reported_at.map(|at| self.unverified_since.unwrap_or(at));
+            self.is_unchecked = reported_at
+                .zip(self.unverified_since)
+                .is_some_and(|(last, first)| last >= first + METRICS_WAIT);
+            let is_running = reported_at.is_some_and(|at| at > since + METRICS_OUTAGE);
             self.may_have_left_early |= was_behind;
             // One failed request does not mean that it is down.
             self.has_left_early |=
-                self.may_have_left_early && !self.is_unchecked && now > since + METRICS_OUTAGE;
+                self.may_have_left_early && !is_running && now > since + METRICS_OUTAGE;
             self.may_have_left_early &= !self.has_left_early;
             return !self.is_unchecked;
         };
-        let is_same_process = |last: &Reading| {
-            last.counters.started == reading.counters.started && last.flushes <= reading.flushes
-        };
-        let same = self.last.filter(is_same_process);
+        self.unverified_since = None;
+        let same = self.last.filter(|last| reading.follows(last));
         let may_have_restarted =
             same.is_none() && (self.last.is_some() || self.unreadable_since.is_some());
         let was_behind = std::mem::take(&mut self.may_have_left_early) || was_behind;
@@ -261,8 +277,22 @@ mod tests {
 
     #[test]
     fn a_running_store_without_metrics_does_not_stop_the_checkpoint() {
-        assert_eq!(verdicts(None, &[None]), [raise(1)]);
-        let expected = [Forget(7), Forget(7), raise(3)];
-        assert_eq!(verdicts(Some((1, 0, 0)), &[None; 3]), expected);
+        for (first, waits) in [(None, 4), (Some((1, 0, 0)), 5)] {
+            let mut expected = vec![Forget(7); waits];
+            expected.push(raise(waits as u64 + 1));
+            assert_eq!(verdicts(first, &vec![None; waits + 1]), expected);
+        }
+    }
+
+    #[test]
+    fn one_failed_reading_after_a_long_downtime_does_not_cost_the_proof() {
+        let (mut guard, at) = (FlushGuard::default(), Duration::from_secs);
+        let unreadable = BTreeMap::from([(7, None)]);
+        guard.judge(Ts::ZERO, &[(7, Some(Reading::default()))].into(), at(0));
+        guard.add_report(7, at(5));
+        guard.judge(Ts::new(1), &unreadable, at(10));
+        guard.add_report(7, at(400));
+        assert_eq!(guard.judge(Ts::new(2), &unreadable, at(401)), Forget(7));
+        assert!(!guard.is_unchecked(7));
     }
 }

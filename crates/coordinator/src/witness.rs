@@ -11,7 +11,7 @@ use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
 use pitr_format::seal::{Counters, Round, StoreReading};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::CoordinatorError;
 use crate::flush_guard::{FlushGuard, Reading, Verdict};
@@ -25,14 +25,30 @@ const PAGES_AT_ONCE: usize = 16;
 const MAX_ROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a round waits for its seal, which then continues in the background.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// A store removes its temporary files between the upload of a meta and counting it.
+const RECOUNT_DELAY: Duration = Duration::from_secs(2);
 
 /// A task that appears later than this in a leadership was registered just now.
 const TASKS_LISTED: Duration = Duration::from_secs(2);
 
-/// Seals one archive, and returns whether it has. Reports its own failures.
-pub type Seal = Box<dyn Fn(Round) -> BoxFuture<'static, bool> + Send + Sync>;
+/// The result of a [`Seal`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SealOutcome {
+    /// The log is sealed up to this checkpoint.
+    Sealed(Ts),
+    /// The round has to be repeated with new counters. The sealer limits how often.
+    Recount,
+    /// The archive is unavailable.
+    #[default]
+    Failed,
+}
+
+/// Seals one archive. Reports its own failures.
+pub type Seal = Box<dyn Fn(Round) -> BoxFuture<'static, SealOutcome> + Send + Sync>;
 /// Makes the [`Seal`] of a task.
 pub type Sealers = Arc<dyn Fn(&Task) -> Seal + Send + Sync>;
+
+type Readings = BTreeMap<u64, Option<Reading>>;
 
 /// See the module.
 pub(crate) struct Witness {
@@ -40,7 +56,7 @@ pub(crate) struct Witness {
     task: Task,
     registered: i64,
     seal: Seal,
-    sealing: JoinSet<bool>,
+    sealing: JoinSet<SealOutcome>,
     seal_wait: SealWait,
     /// The stores whose lost flush no seal has recorded yet.
     lost: BTreeSet<u64>,
@@ -111,6 +127,10 @@ impl Witness {
 
     /// Judges a candidate, and seals the log up to what may become the checkpoint. `None` if the last round was too recent.
     pub async fn check(&mut self, candidate: Ts) -> Result<Option<Verdict>, CoordinatorError> {
+        // Otherwise an archive that is always slow would only ever get unsealed checkpoints.
+        if let Some(Ok(SealOutcome::Sealed(until))) = self.sealing.try_join_next() {
+            return Ok(Some(self.conclude(until, true)));
+        }
         let stores = self.shared.endpoints.borrow().len() as u64;
         let interval = if self.has_new_reports {
             MAX_ROUND_INTERVAL.min(Duration::from_secs(stores))
@@ -121,40 +141,59 @@ impl Witness {
             return Ok(None);
         }
         (self.last_round, self.has_new_reports) = (Some(Instant::now()), false);
-        let read = self.read_stores().await.into_iter();
-        let readings = read
-            .map(|(store, read)| (store, read.map(|(reading, _)| reading)))
-            .collect();
+        let mut readings = self.readings().await;
         let stored = self.shared.tasks.global_checkpoint(&self.task.name).await?;
         let now = self.shared.pd.tso().await?;
         let verdict = self.guard.judge(candidate, &readings, self.began.elapsed());
-        if let Verdict::Raise(candidate) = verdict {
-            let round = Round {
-                registration: self.registered,
-                begin: self.begin,
-                stored: stored.unwrap_or(self.begin),
-                candidate,
-                now,
-                stores: Vec::new(),
-            };
-            let is_sealed = self.seal(round, readings).await;
-            if !self.seal_wait.allows_raise(is_sealed, self.began.elapsed()) {
-                return Ok(Some(Verdict::Unsealed));
+        let Verdict::Raise(candidate) = verdict else {
+            return Ok(Some(verdict));
+        };
+        let mut round = Round {
+            registration: self.registered,
+            begin: self.begin,
+            stored: stored.unwrap_or(self.begin),
+            candidate,
+            now,
+            stores: Vec::new(),
+        };
+        loop {
+            match self.seal(round.clone(), &readings).await {
+                SealOutcome::Sealed(until) => return Ok(Some(self.conclude(until, true))),
+                SealOutcome::Failed => return Ok(Some(self.conclude(candidate, false))),
+                SealOutcome::Recount => sleep(RECOUNT_DELAY).await,
             }
-            self.approved = self.approved.max(candidate);
+            tracing::info!(
+                task = self.task.name,
+                "reading the counters of the stores again, because a flush is not counted yet"
+            );
+            if let Err(store) = update_readings(&mut readings, &self.readings().await) {
+                return Ok(Some(Verdict::Forget(store)));
+            }
+            // An error would retain the reports, which the guard no longer checks.
+            let stored = self.shared.tasks.global_checkpoint(&self.task.name).await;
+            let (Ok(stored), Ok(now)) = (stored, self.shared.pd.tso().await) else {
+                return Ok(Some(Verdict::Unsealed));
+            };
+            (round.stored, round.now) = (stored.unwrap_or(self.begin), now);
         }
-        Ok(Some(verdict))
     }
 
-    /// Returns whether this round was sealed in time.
-    async fn seal(&mut self, mut round: Round, readings: BTreeMap<u64, Option<Reading>>) -> bool {
-        if let Some(Ok(true)) = self.sealing.try_join_next() {
+    fn conclude(&mut self, candidate: Ts, is_sealed: bool) -> Verdict {
+        if is_sealed {
             self.lost.clear();
         }
-        if !self.sealing.is_empty() {
-            return false;
+        if !self.seal_wait.allows_raise(is_sealed, self.began.elapsed()) {
+            return Verdict::Unsealed;
         }
-        for (store, reading) in readings {
+        self.approved = self.approved.max(candidate);
+        Verdict::Raise(candidate)
+    }
+
+    async fn seal(&mut self, mut round: Round, readings: &Readings) -> SealOutcome {
+        if !self.sealing.is_empty() {
+            return SealOutcome::Failed;
+        }
+        for (&store, reading) in readings {
             if self.guard.take_left_early(store) && round.stored > self.approved {
                 self.lost.insert(store);
             }
@@ -169,13 +208,15 @@ impl Witness {
         self.sealing.spawn((self.seal)(round));
         let Ok(result) = timeout(SEAL_TIMEOUT, self.sealing.join_next()).await else {
             tracing::warn!(task = self.task.name, "sealing the log is slow");
-            return false;
+            return SealOutcome::Failed;
         };
-        let is_sealed = matches!(result, Some(Ok(true)));
-        if is_sealed {
-            self.lost.clear();
-        }
-        is_sealed
+        result.and_then(Result::ok).unwrap_or(SealOutcome::Failed)
+    }
+
+    async fn readings(&self) -> Readings {
+        let read = self.read_stores().await.into_iter();
+        read.map(|(store, read)| (store, read.map(|(reading, _)| reading)))
+            .collect()
     }
 
     async fn read_stores(&self) -> Vec<(u64, Option<(Reading, OwnLog)>)> {
@@ -193,5 +234,45 @@ impl Witness {
             });
         }
         iter(reads).buffer_unordered(PAGES_AT_ONCE).collect().await
+    }
+}
+
+/// Fails with a store that has restarted or no longer responds: the candidate may need flushes that only its earlier counters include.
+fn update_readings(readings: &mut Readings, newer: &Readings) -> Result<(), u64> {
+    for (store, reading) in readings {
+        if let Some(reading) = reading {
+            *reading = newer
+                .get(store)
+                .copied()
+                .flatten()
+                .filter(|newer| newer.follows(reading))
+                .ok_or(*store)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recount_accepts_only_counters_of_the_same_process() {
+        let reading = |started, flushes| {
+            Some(Reading {
+                counters: Counters {
+                    started,
+                    ..Counters::default()
+                },
+                flushes,
+            })
+        };
+        let mut readings = Readings::from([(7, reading(1, 5)), (8, None)]);
+        for newer in [None, reading(2, 6), reading(1, 0)] {
+            assert_eq!(update_readings(&mut readings, &[(7, newer)].into()), Err(7));
+        }
+        let newer = Readings::from([(7, reading(1, 6)), (8, None)]);
+        assert_eq!(update_readings(&mut readings, &newer), Ok(()));
+        assert_eq!(readings, newer);
     }
 }

@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use pitr_archive::{Archive, Env};
 use pitr_format::Ts;
+use pitr_format::meta::{decode_metadata, encode_metadata};
+use pitr_format::object_name::MetaName;
 use pitr_proto::kvrpcpb::ScanLockRequest;
 use pitr_proto::logbackup::log_backup_server::{LogBackup, LogBackupServer};
 use pitr_proto::logbackup::*;
@@ -22,6 +25,7 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
+use crate::bucket::Bucket;
 use crate::command::Ran;
 use crate::coordination::page;
 use crate::pauses::Keys;
@@ -30,6 +34,9 @@ use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 use crate::troubles::run_gc;
 
 const TRANSCRIPT: &str = include_str!("../../../tests/golden/log-backup-transcript.json");
+const META: &[u8] = include_bytes!(
+    "../../../tests/golden/log-basic/archive/v1/backupmeta/06880421935400010000000000000001-d0688042131A80001l0688042131A80002u068804217734001Dp0000000000000000.meta"
+);
 const GLOBAL: &str = "/tidb/br-stream/checkpoint/t/central_global";
 
 /// The events that a real TiKV sent first: regions that cover everything.
@@ -84,6 +91,19 @@ impl StockTikv {
             let told = Ok(SubscribeFlushEventResponse { events });
             subscriber.try_send(told).is_ok()
         });
+    }
+
+    /// Uploads a recorded meta, and counts its log files.
+    fn upload(&self, archive: &std::path::Path, now: Ts) {
+        let metadata = decode_metadata(&Bytes::from_static(META)).unwrap();
+        let path = archive.join(MetaName::of_flush(now, &metadata).write());
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, encode_metadata(&metadata)).unwrap();
+        for group in &metadata.file_groups {
+            // Series of the same name are added up.
+            let size = "tikv_log_backup_flush_file_size";
+            self.0.lock().metrics += &format!("{size}_count 1\n{size}_sum {}\n", group.length);
+        }
     }
 
     /// A flush that the storage refuses.
@@ -445,15 +465,67 @@ fn the_progress_of_a_flush_that_was_retried_counts_only_after_the_next_flush() {
     world.daemon.stop();
 }
 
+fn logging_into(bucket: &Bucket) -> World {
+    World::start_by("", |cluster, _| {
+        start_into(cluster, &bucket.url(), &[]).json();
+    })
+}
+
+#[test]
+fn a_flush_between_the_reading_of_the_counters_and_the_listing_is_proven() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = Bucket::of(dir.path());
+    let world = logging_into(&bucket);
+    bucket.hold("GET", "backupmeta");
+    let first = world.client.now();
+    world.tikv.flush(first, first);
+    bucket.wait_held(1);
+    world.tikv.upload(dir.path(), world.client.now());
+    bucket.release();
+    let last = world.client.now();
+    wait_until("the flush is sealed", || {
+        world.tikv.flush(last, last);
+        world.global() == Some(last.get())
+    });
+    world.daemon.stop();
+    let storage = pitr_storage::open_url(&format!("local://{}", dir.path().display())).unwrap();
+    let archive = Runtime::new()
+        .unwrap()
+        .block_on(Archive::open(storage, Env::default()))
+        .unwrap();
+    let seals = &archive.catalog().seals;
+    assert!(
+        seals.recent.len() == 1 && seals.proves(seals.from, last),
+        "{seals:?}"
+    );
+}
+
+#[test]
+fn a_slow_seal_raises_the_checkpoint_when_it_ends() {
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = Bucket::of(dir.path());
+    let world = logging_into(&bucket);
+    bucket.hold("GET", "backupmeta");
+    let sealed = world.client.now();
+    world.tikv.flush(sealed, sealed);
+    world.daemon.wait_status("the log cannot be sealed");
+    assert_eq!(world.global(), None);
+    bucket.release();
+    // The progress of a retry does not count, so no later seal can raise it.
+    world.tikv.fail_to_flush();
+    let retried = world.client.now();
+    world.tikv.flush(retried, retried);
+    wait_until("the checkpoint is raised", || {
+        world.global() == Some(sealed.get())
+    });
+    world.daemon.stop();
+}
+
 #[test]
 fn the_checkpoint_waits_for_its_seal_while_the_archive_is_unavailable() {
     let dir = tempfile::tempdir().unwrap();
-    let bucket = crate::bucket::Bucket::of(dir.path());
-    let world = World::start_by("", |cluster, _| {
-        let args = ["log", "start", "--task-name", "t", "--source", "builtin"];
-        let storage = ["-s", &bucket.url(), "--json"];
-        cluster.run(&[&args[..], &storage].concat()).json();
-    });
+    let bucket = Bucket::of(dir.path());
+    let world = logging_into(&bucket);
     let flush = || {
         let now = world.client.now();
         world.tikv.flush(now, now);
@@ -544,7 +616,7 @@ fn where_tikv_logs_by_itself_the_status_says_so() {
     let on_store = world.cluster.log_status()["tasks"][0]["stores"][0].clone();
     assert_eq!(on_store["state"], "logged_by_tikv", "{on_store}");
     let text = world.cluster.run(&["log", "status"]);
-    assert!(text.stdout.starts_with("protected: yes"), "{}", text.stdout);
+    text.fails_with(21, &["waiting for the first flush"]);
     world.daemon.stop();
 }
 

@@ -30,8 +30,8 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const LARGEST: usize = 1 << 20;
 /// Largest metrics of a store that are read: a TiKV has thousands of series.
 const LARGEST_METRICS: usize = 64 << 20;
-/// A busy store needs several seconds to render them.
-const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
+/// An overloaded store renders them slowly, and a seal proves nothing without them.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asks the sidecar at `address` (`host:port`) for its page.
 pub async fn status<T: DeserializeOwned>(security: &Security, address: &str) -> Result<T, Failure> {

@@ -7,7 +7,7 @@ use pitr_archive::Env;
 use pitr_archive::seals::Sealer;
 use pitr_authority::archive_identity;
 use pitr_cluster::tasks::Task;
-use pitr_coordinator::witness::Sealers;
+use pitr_coordinator::witness::{SealOutcome, Sealers};
 use pitr_format::seal::{Loss, Round};
 use pitr_operations::cluster::Cluster;
 use pitr_operations::failure::Failure;
@@ -48,7 +48,7 @@ pub(super) fn sealers(cluster: &Cluster, open_storage: OpenStorage) -> Sealers {
                     on_own_thread(async move || Ok(sealer.lock().await.run(&round).await));
                 sealing.await.unwrap_or_else(|failure| {
                     tracing::error!(reason = failure.one_line(), "the log is not sealed");
-                    false
+                    SealOutcome::Failed
                 })
             })
         })
@@ -66,12 +66,12 @@ struct TaskSealer {
 }
 
 impl TaskSealer {
-    async fn run(&mut self, round: &Round) -> bool {
+    async fn run(&mut self, round: &Round) -> SealOutcome {
         if self
             .failed_at
             .is_some_and(|at| at.elapsed() < RETRY_INTERVAL)
         {
-            return false;
+            return SealOutcome::Failed;
         }
         let sealed = self.seal(round).await;
         if let (Err(failure), None) = (&sealed, self.failed_at) {
@@ -83,10 +83,10 @@ impl TaskSealer {
             );
         }
         self.failed_at = sealed.is_err().then(Instant::now);
-        sealed.is_ok()
+        sealed.unwrap_or(SealOutcome::Failed)
     }
 
-    async fn seal(&mut self, round: &Round) -> Result<(), Failure> {
+    async fn seal(&mut self, round: &Round) -> Result<SealOutcome, Failure> {
         let (storage, sealer) = match &mut self.open {
             Some(open) => open,
             closed => {
@@ -97,11 +97,14 @@ impl TaskSealer {
         };
         // Where a directory is not mounted, every meta would seem to be lost.
         archive_identity::check_presence(storage).await?;
-        let (storage, losses) = (storage.clone(), sealer.seal(round).await?);
-        match losses.first() {
-            Some(loss) => self.report(storage, loss).await,
-            None => Ok(()),
+        let Some(losses) = sealer.try_seal(round).await? else {
+            return Ok(SealOutcome::Recount);
+        };
+        if let Some(loss) = losses.first() {
+            let storage = storage.clone();
+            self.report(storage, loss).await?;
         }
+        Ok(SealOutcome::Sealed(round.candidate))
     }
 
     async fn report(&mut self, storage: SharedStorage, loss: &Loss) -> Result<(), Failure> {
