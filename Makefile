@@ -2,7 +2,7 @@
 include scripts/env.mk
 SHELL := bash
 
-.PHONY: setup build package test embedded lint demo playground soak bench bench-history bench-volume bench-standby bench-polling sim fuzz interop interop-build chaos
+.PHONY: setup build package test embedded lint demo playground soak bench bench-history bench-volume bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
 
 setup:
 	@scripts/setup
@@ -97,6 +97,10 @@ bench-standby: build
 bench-polling: build
 	scripts/interop build pd
 	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.polled_volume $(FLAGS)
+
+bench-empty-range: build
+	scripts/interop build pd
+	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.empty_range $(FLAGS)
 
 # What each path costs against what the machine allows; BENCH=capture-grpc runs what begins so.
 # Seconds per bench: BENCH_SECONDS.

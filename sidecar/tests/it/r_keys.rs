@@ -1,11 +1,12 @@
 //! Keys that begin with `r`: what polling does to a cluster, and archives of sidecars that did not poll. `tests/test_polling.py` checks
 //! that every version is logged.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
 use pitr_format::chain::ChainLink;
-use pitr_format::{EncodedKey, r_keys};
+use pitr_format::{EncodedKey, EncodedRange, r_keys};
 use serde_json::{Value, json};
 
 use crate::command::{Ran, tikv_pitr};
@@ -74,6 +75,61 @@ fn a_large_region_is_scanned_if_the_store_does_not_answer_backups() {
     assert_restores(&cluster, &archive, &Cluster::start());
 }
 
+/// A logged region with three segments, and a change in the last one. Returns the calls, and where `write` was scanned for the change.
+fn change_last_segment(raw_key: Option<&[u8]>) -> (BTreeSet<String>, Vec<EncodedRange>) {
+    let (mut cluster, archive) = (Cluster::start(), Storage::new());
+    let client = Client::of(&cluster);
+    let recorder = Recorder::before(&mut cluster);
+    cluster.log_start(&archive.url()).json();
+    if let Some(key) = raw_key {
+        client.put_raw(key);
+    }
+    let filler: Vec<_> = (0..2500).map(|n| format!("r{n:04}").into_bytes()).collect();
+    client.delete_together(&filler);
+    let sidecar = Sidecar::start(&cluster);
+    wait_until("the region is split", || {
+        client.region_of(b"sales").meta.start_key == r_keys::range().end
+    });
+    // The subscription after the split learns its segments from the first change.
+    for value in [b"1", b"2"] {
+        cluster.wait_checkpoint(client.now());
+        recorder.take_scans();
+        client.put(b"r2400", value);
+    }
+    cluster.wait_checkpoint(client.now());
+    sidecar.stop();
+    let scans = recorder
+        .take_scans()
+        .into_iter()
+        .filter(|scan| scan.cf == "write" && !scan.key_only);
+    let scanned = scans
+        .map(|scan| EncodedRange::new(scan.start_key, scan.end_key))
+        .collect();
+    assert_restores(&cluster, &archive, &Cluster::start());
+    (recorder.end(), scanned)
+}
+
+#[test]
+fn only_the_changed_segment_of_a_large_region_is_scanned() {
+    let (calls, scanned) = change_last_segment(None);
+    assert!(calls.contains(BACKUP_CALL));
+    let is_scanned = |key: &[u8; 5]| {
+        scanned
+            .iter()
+            .any(|range| range.contains(EncodedKey::encode(key).as_bytes()))
+    };
+    assert_eq!(
+        [b"r0500", b"r1500", b"r2400"].map(is_scanned),
+        [false, false, true]
+    );
+}
+
+#[test]
+fn a_region_that_tikv_may_split_at_a_raw_key_gets_no_backup_request() {
+    let (calls, _) = change_last_segment(Some(b"r1200-is-a-raw-key"));
+    assert!(!calls.contains(BACKUP_CALL));
+}
+
 #[test]
 fn a_dead_clients_lock_is_resolved_and_a_live_one_is_reported() {
     let (cluster, archive) = (Cluster::start(), Storage::new());
@@ -139,7 +195,7 @@ fn logged(key: &[u8], flags: &[&str]) -> (Cluster, Storage) {
 }
 
 /// Gives the metas the writer ID that an older sidecar would have drawn.
-fn attribute_to_older_sidecar(archive: &Storage) {
+pub fn attribute_to_older_sidecar(archive: &Storage) {
     let older = format!("W{:016X}", uuid::Uuid::new_v4().as_u64_pair().1);
     for entry in fs::read_dir(archive.dir().join("v1/backupmeta")).unwrap() {
         let path = entry.unwrap().path().to_str().unwrap().to_owned();
@@ -199,6 +255,24 @@ fn an_upgrade_records_keys_that_never_reached_the_archive_and_takes_a_snapshot()
     );
     let earlier = found["until"]["tso"].to_string();
     restore(&archive, &["--at", &earlier]).fails_with(23, &["keys that begin with `r`"]);
+}
+
+#[test]
+fn a_search_that_fails_during_the_upgrade_is_repeated_and_records_no_loss() {
+    let (mut cluster, archive) = logged(b"papers", &[]);
+    attribute_to_older_sidecar(&archive);
+    let earlier = gaps(&archive)["until"]["tso"].to_string();
+    let recorder = Recorder::before(&mut cluster);
+    recorder.refuse("tikvpb.Tikv/RawScan");
+    let sidecar = Sidecar::start(&cluster);
+    wait_until("the search fails", || {
+        sidecar.said().contains("retrying the search")
+    });
+    recorder.mend();
+    cluster.wait_checkpoint(Client::of(&cluster).now());
+    sidecar.stop();
+    let restored = restore(&archive, &["--at", &earlier]);
+    assert_eq!(restored.code, 0, "{}", restored.stderr);
 }
 
 #[test]

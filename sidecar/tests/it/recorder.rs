@@ -18,7 +18,8 @@ use pitr_format::{EncodedKey, EncodedRange};
 use pitr_proto::etcdserverpb as etcd;
 use pitr_proto::etcdserverpb::request_op;
 use pitr_proto::import_sstpb::MultiIngestRequest;
-use pitr_proto::kvrpcpb::PrewriteRequest;
+use pitr_proto::kvrpcpb::{PrewriteRequest, RawScanRequest};
+use pitr_proto::metapb::Store;
 use pitr_proto::pdpb::pd_client::PdClient;
 use pitr_proto::pdpb::{
     GetAllStoresRequest, GetAllStoresResponse, GetMembersRequest, GetMembersResponse,
@@ -51,6 +52,8 @@ enum Fault {
 
 /// The proxy; it ends when this is dropped.
 pub struct Recorder {
+    scans: Arc<Mutex<Vec<RawScanRequest>>>,
+    added_stores: Arc<Mutex<Vec<Store>>>,
     calls: Calls,
     faults: Faults,
     held_keys: watch::Sender<Vec<EncodedRange>>,
@@ -63,6 +66,8 @@ struct Relay {
     upstream: Channel,
     pd: SocketAddr,
     store: SocketAddr,
+    scans: Arc<Mutex<Vec<RawScanRequest>>>,
+    added_stores: Arc<Mutex<Vec<Store>>>,
     calls: Calls,
     faults: Faults,
     held_keys: watch::Receiver<Vec<EncodedRange>>,
@@ -73,6 +78,7 @@ impl Recorder {
     pub fn before(cluster: &mut Cluster) -> Recorder {
         let runtime = Runtime::new().unwrap();
         let (calls, faults) = (Calls::default(), Faults::default());
+        let (scans, added_stores) = (Arc::default(), Arc::default());
         let held_keys = watch::Sender::new(Vec::new());
         let playground = &cluster.playground;
         let upstreams = [playground.pd_addr(), playground.store_addr()];
@@ -86,6 +92,8 @@ impl Recorder {
                     upstream: endpoint.connect_lazy(),
                     pd,
                     store,
+                    scans: Arc::clone(&scans),
+                    added_stores: Arc::clone(&added_stores),
                     calls: calls.clone(),
                     faults: faults.clone(),
                     held_keys: held_keys.subscribe(),
@@ -97,11 +105,23 @@ impl Recorder {
         });
         cluster.put_behind(pd, store);
         Recorder {
+            scans,
+            added_stores,
             calls,
             faults,
             held_keys,
             _runtime: runtime,
         }
+    }
+
+    /// Adds a store without regions to PD's list.
+    pub fn add_store(&self, store: Store) {
+        self.added_stores.lock().push(store);
+    }
+
+    /// Returns the raw scans since the last call.
+    pub fn take_scans(&self) -> Vec<RawScanRequest> {
+        std::mem::take(&mut self.scans.lock())
     }
 
     /// Refuses a call from now on.
@@ -171,6 +191,18 @@ impl Relay {
                     files.filter_map(|file| Some(file.range?.start)).collect()
                 };
                 relay.write(request, first_keys).await
+            }
+            "tikvpb.Tikv/RawScan" => {
+                relay.note(call);
+                let (head, body) = request.into_parts();
+                let body = to_bytes(body, usize::MAX).await.unwrap();
+                relay
+                    .scans
+                    .lock()
+                    .push(RawScanRequest::decode(&body[5..]).unwrap());
+                relay
+                    .pass(Request::from_parts(head, Body::from(body)))
+                    .await
             }
             "tikvpb.Tikv/KvPrewrite" => {
                 relay.note(call);
@@ -278,8 +310,10 @@ impl Relay {
         let codec = ProstCodec::<GetAllStoresResponse, GetAllStoresRequest>::default();
         let answer = service_fn(move |request: tonic::Request<GetAllStoresRequest>| {
             let (mut pd, address) = (PdClient::new(self.upstream.clone()), self.store);
+            let added = self.added_stores.lock().clone();
             async move {
                 let mut answer = pd.get_all_stores(request).await?;
+                answer.get_mut().stores.extend(added);
                 for store in &mut answer.get_mut().stores {
                     store.address = address.to_string();
                 }

@@ -5,6 +5,7 @@
 
 mod error;
 mod leftovers;
+pub(crate) mod lock_page;
 mod locks;
 mod raw;
 mod record_page;
@@ -21,7 +22,7 @@ mod written_since;
 pub use error::{ApiSetting, KvError, region_error_text};
 pub use leftovers::{Leftover, LeftoverKind};
 pub use raw::{RawKey, RawScope, RawSearch, SHORT_KEY, find_raw_keys};
-pub(crate) use region_call::{RegionAnswer, end_at};
+pub(crate) use region_call::RegionAnswer;
 pub(crate) use resolve::holds_resolved_ts;
 pub use resolve::{HeldLock, LockMode, LockReport, resolve_locks};
 pub use scan::{KvClient, Scan};

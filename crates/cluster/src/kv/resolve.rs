@@ -15,18 +15,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pitr_format::{EncodedRange, Ts};
-use pitr_proto::kvrpcpb::{self, LockInfo, Op};
+use pitr_proto::kvrpcpb::{LockInfo, Op};
 use tokio::time::sleep;
 
 use super::error::{KvError, refused};
+use super::lock_page;
 use super::locks::{Resolver, TxnLocks, Verdict};
-use super::region_call::{RegionCaller, end_at, start_behind};
+use super::region_call::{RegionCaller, start_behind};
 use crate::backoff::Backoff;
 use crate::pd::Region;
 use crate::stores::StoreChannels;
 
-/// Locks asked for at once.
-const PAGE: u32 = 1024;
 /// Times that a page is asked for again while a prewrite is under way in its range.
 const PREWRITES: u32 = 10;
 /// Times that a range is cleared for GC before the locks in it count as left. A client that lives may
@@ -125,12 +124,7 @@ impl Work {
             let mut next = Some(start.clone());
             while let Some(start) = next {
                 let (locks, region) = self.page(&start, end).await?;
-                next = match locks.last() {
-                    Some(last) if locks.len() >= PAGE as usize => {
-                        Some([&last.key[..], &[0]].concat().into())
-                    }
-                    _ => start_behind(&region, end),
-                };
+                next = lock_page::next_start(&locks).or_else(|| start_behind(&region, end));
                 if !locks.is_empty() {
                     locked.push((start, next.clone().unwrap_or_else(|| end.clone())));
                     self.settle(locks).await?;
@@ -147,13 +141,8 @@ impl Work {
             let asked = self
                 .caller
                 .call("KvScanLock", start, |mut stub, context, region| {
-                    let request = kvrpcpb::ScanLockRequest {
-                        context: Some(context),
-                        max_version: self.max_version.get(),
-                        start_key: start.clone(),
-                        end_key: end_at(region, end),
-                        limit: PAGE,
-                    };
+                    let request =
+                        lock_page::request(Some(context), region, start, end, self.max_version);
                     async move { stub.kv_scan_lock(request).await }
                 });
             let (answer, region) = asked.await?;

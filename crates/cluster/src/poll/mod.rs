@@ -14,6 +14,7 @@ mod isolate;
 mod reader;
 mod region;
 mod segments;
+mod value_slots;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pitr_budget::MemoryBudget;
 use pitr_format::{EncodedRange, RecordBatch, Ts};
 use pitr_proto::metapb;
 use tokio::sync::{Semaphore, mpsc};
@@ -72,6 +74,7 @@ pub(crate) enum PollEvent {
 struct Shared {
     events: mpsc::Sender<(SubId, PollEvent)>,
     permits: Semaphore,
+    budget: Arc<MemoryBudget>,
     max_interval: Duration,
     regions: AtomicU32,
     /// No backup is requested before this.
@@ -97,7 +100,12 @@ pub(crate) struct Poller {
 
 impl Poller {
     /// `max_interval` is the time between two polls of a large region.
-    pub fn new(stores: Arc<StoreChannels>, store_id: u64, max_interval: Duration) -> Self {
+    pub fn new(
+        stores: Arc<StoreChannels>,
+        store_id: u64,
+        max_interval: Duration,
+        budget: Arc<MemoryBudget>,
+    ) -> Self {
         let (sender, events) = mpsc::channel(CONCURRENT_POLLS);
         Poller {
             stores,
@@ -105,6 +113,7 @@ impl Poller {
             shared: Arc::new(Shared {
                 events: sender,
                 permits: Semaphore::new(CONCURRENT_POLLS),
+                budget,
                 max_interval,
                 regions: AtomicU32::new(0),
                 backups_resume: Mutex::new(Instant::now()),

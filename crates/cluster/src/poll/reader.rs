@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pitr_format::key::split_versioned;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_proto::backup::backup_client::BackupClient;
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{BackupRequest, CipherInfo, Noop, StorageBackend};
 use pitr_proto::encryptionpb::EncryptionMethod;
-use pitr_proto::kvrpcpb::{
-    Context, KeyRange, KvPair, LockInfo, RawGetRequest, RawScanRequest, ScanLockRequest,
-};
+use pitr_proto::kvrpcpb::{Context, KeyRange, KvPair, LockInfo, RawGetRequest, RawScanRequest};
 use pitr_proto::rawkv::tikv_client::TikvClient as RawClient;
 use pitr_proto::tikvpb::tikv_client::TikvClient;
 use pitr_proto::{cdcpb, errorpb, metapb};
@@ -22,13 +21,15 @@ use tonic::{Response, Status};
 
 use crate::backoff::Backoff;
 use crate::cdc::{EndKind, EndReason};
-use crate::kv::{RegionAnswer, end_at, holds_resolved_ts, region_error_text};
+use crate::kv::{RegionAnswer, holds_resolved_ts, lock_page, region_error_text};
 use crate::net::describe;
 use crate::pd::Region;
 use crate::stores::{CALL_TIMEOUT, MAX_MESSAGE, StoreChannels};
 
-/// Records or locks in one response.
+/// Records in one response.
 pub(super) const PAGE_RECORDS: usize = 1024;
+/// Keys of long values in one response. The store reads their values too.
+const PAGE_VALUES: usize = 256;
 /// Attempts to list locks while a prewrite has its lock in memory only.
 const LOCK_ATTEMPTS: u32 = 6;
 /// A snapshot can occupy the store's backup threads for hours. After this time, scanning is the faster way.
@@ -102,11 +103,7 @@ impl RegionReader {
                 .map(|lock| Ts::new(lock.lock_version))
                 .chain(oldest)
                 .min();
-            match locks
-                .last()
-                .filter(|_| locks.len() >= PAGE_RECORDS)
-                .map(|last| successor(&last.key))
-            {
+            match lock_page::next_start(&locks) {
                 Some(next) if next < end => start = next,
                 _ => return Ok(oldest),
             }
@@ -123,13 +120,7 @@ impl RegionReader {
         let mut client =
             TikvClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE);
         loop {
-            let request = ScanLockRequest {
-                context: self.context(),
-                max_version: now.get(),
-                start_key: start.clone(),
-                end_key: end_at(&self.region, end),
-                limit: PAGE_RECORDS as u32,
-            };
+            let request = lock_page::request(self.context(), &self.region, start, end, now);
             let response = self.checked(client.kv_scan_lock(request)).await?;
             match response.error {
                 None => return Ok(response.locks),
@@ -156,6 +147,27 @@ impl RegionReader {
             ..self.scan_request(cf, range, limit)
         };
         Ok(self.scan(request).await?.len())
+    }
+
+    /// Returns whether the ranges contain a RawKV key.
+    pub async fn has_raw_keys(&self, ranges: &[EncodedRange]) -> Result<bool, ReadError> {
+        for mut rest in ranges.iter().cloned() {
+            while !rest.is_empty() {
+                let request = RawScanRequest {
+                    key_only: true,
+                    ..self.scan_request("default", &rest, PAGE_VALUES)
+                };
+                let page = self.scan(request).await?;
+                if page.iter().any(|record| user_key(&record.key).is_none()) {
+                    return Ok(true);
+                }
+                let Some(last) = page.get(PAGE_VALUES - 1) else {
+                    break;
+                };
+                rest.start = successor(&last.key);
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the first [`PAGE_RECORDS`] write records of a range.
@@ -318,4 +330,12 @@ impl RegionReader {
 /// Returns the smallest key after `key`.
 pub(super) fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
+}
+
+/// Decodes the key of a record; `None` for a RawKV key.
+pub(super) fn user_key(versioned: &Bytes) -> Option<Vec<u8>> {
+    let (encoded, _) = split_versioned(versioned).ok()?;
+    EncodedKey::from_encoded(versioned.slice_ref(encoded))
+        .decode()
+        .ok()
 }

@@ -8,12 +8,13 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use pitr_format::key::split_versioned;
 use pitr_format::write_cf::{WriteType, WriteView};
-use pitr_format::{EncodedKey, EncodedRange, Ts};
+use pitr_format::{EncodedRange, Ts};
 use pitr_proto::kvrpcpb::KvPair;
 use tokio::time::{Instant, sleep_until};
 
-use super::reader::{PAGE_RECORDS, ReadError, RegionReader, successor};
+use super::reader::{PAGE_RECORDS, ReadError, RegionReader, successor, user_key};
 use super::segments::{self, Segment};
+use super::value_slots::ValueSlots;
 use super::{PollEvent, PollRequest, Shared};
 use crate::cdc::{Batch, Commit, SubId};
 use crate::kv::{LockMode, resolve_locks};
@@ -22,8 +23,8 @@ use crate::regions::{Holder, STALL};
 
 /// Records are handed over in batches of about this size.
 const BATCH_BYTES: usize = 256 << 10;
-/// Long values that are requested concurrently. Their sizes are unknown beforehand, and each can have several megabytes.
-const CONCURRENT_VALUES: usize = 4;
+/// How long the result of a search for RawKV keys is used. The search reads all long values of the region.
+const RAW_SEARCH_INTERVAL: Duration = Duration::from_secs(3600);
 /// A backup that timed out stays in the queue of the store, so the next one must not follow at once.
 const BACKUP_RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -38,6 +39,8 @@ pub(super) struct RegionPoll {
     resolved: Ts,
     /// The last poll found no change, so the next one probably finds none either.
     is_idle: bool,
+    /// The time of the last search for RawKV keys, and whether it found one.
+    raw_search: Option<(Instant, bool)>,
 }
 
 /// A committed version of a key.
@@ -61,6 +64,7 @@ impl RegionPoll {
             segments: Vec::new(),
             resolved: request.after,
             is_idle: true,
+            raw_search: None,
         }
     }
 
@@ -123,10 +127,7 @@ impl RegionPoll {
         read?;
         self.resolved = self.resolved.max(until);
         self.send(PollEvent::Resolved(self.resolved)).await;
-        let stale = Ts::compose(
-            now.physical_ms().saturating_sub(STALL.as_millis() as u64),
-            0,
-        );
+        let stale = now.earlier(STALL.as_millis() as u64);
         if until <= stale {
             self.resolve_locks(stale).await?;
         }
@@ -183,8 +184,20 @@ impl RegionPoll {
         Ok(segments)
     }
 
-    async fn unchanged_segments(&self, until: Ts) -> HashSet<EncodedRange> {
-        if !self.is_large() {
+    /// TiKV may split a region at a RawKV key at any time, and aborts if a queued backup then meets that bound.
+    async fn may_have_raw_keys(&mut self) -> bool {
+        if self
+            .raw_search
+            .is_none_or(|(at, _)| at.elapsed() >= RAW_SEARCH_INTERVAL)
+        {
+            let found = self.reader.has_raw_keys(&self.ranges).await;
+            self.raw_search = found.ok().map(|found| (Instant::now(), found));
+        }
+        self.raw_search.is_none_or(|(_, found)| found)
+    }
+
+    async fn unchanged_segments(&mut self, until: Ts) -> HashSet<EncodedRange> {
+        if !self.is_large() || self.may_have_raw_keys().await {
             return HashSet::new();
         }
         let segments: Vec<_> = self
@@ -247,7 +260,7 @@ impl RegionPoll {
 
     async fn deliver(&self, versions: Vec<Version>) -> Result<(), ReadError> {
         let with_value = |mut version: Version| async move {
-            if version.is_put && version.value.is_none() {
+            if version.lacks_value() {
                 version.value = Some(
                     self.reader
                         .long_value(&version.key, version.start_ts)
@@ -256,9 +269,14 @@ impl RegionPoll {
             }
             Ok::<_, ReadError>(version)
         };
+        let long_values = versions
+            .iter()
+            .filter(|version| version.lacks_value())
+            .count();
+        let slots = ValueSlots::reserve(&self.shared.budget, long_values);
         let mut complete = stream::iter(versions)
             .map(with_value)
-            .buffered(CONCURRENT_VALUES);
+            .buffered(slots.count());
         let mut batch = Batch::default();
         while let Some(version) = complete.try_next().await? {
             version.append_to(&mut batch)?;
@@ -304,6 +322,10 @@ impl Version {
         }))
     }
 
+    fn lacks_value(&self) -> bool {
+        self.is_put && self.value.is_none()
+    }
+
     fn append_to(&self, batch: &mut Batch) -> Result<(), ReadError> {
         let commit = Commit {
             key: &self.key,
@@ -317,11 +339,4 @@ impl Version {
         };
         appended.map_err(ReadError::failed)
     }
-}
-
-fn user_key(versioned: &Bytes) -> Option<Vec<u8>> {
-    let (encoded, _) = split_versioned(versioned).ok()?;
-    EncodedKey::from_encoded(versioned.slice_ref(encoded))
-        .decode()
-        .ok()
 }

@@ -53,7 +53,12 @@ impl RegionTracker {
         let stores = StoreChannels::new(pd.clone());
         RegionTracker {
             core: Core::new(&options, Instant::now()),
-            poller: Poller::new(stores.clone(), options.store_id, options.poll_interval),
+            poller: Poller::new(
+                stores.clone(),
+                options.store_id,
+                options.poll_interval,
+                options.cdc.budget.clone(),
+            ),
             stores,
             pd,
             cdc,

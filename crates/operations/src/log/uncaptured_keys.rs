@@ -5,7 +5,7 @@ use std::time::Duration;
 use pitr_cluster::tasks::Task;
 use pitr_format::{Ts, r_keys};
 use pitr_storage::SharedStorage;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::lost_history::{self, SnapshotDue};
 use crate::cluster::members::{self, StoreStatus};
@@ -16,7 +16,9 @@ use crate::ranges::{self, RawRange};
 use crate::storage;
 use crate::timeline::{base, catalog};
 
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longer than an election, because the store is often restarted together with its sidecar.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Refuses ranges with such keys while an older sidecar runs.
 pub(super) async fn refuse_older_sidecars(
@@ -45,10 +47,7 @@ pub async fn request_snapshot(
         return Ok(());
     }
     let now = cluster.now().await?;
-    // A region that is down must not keep the log from starting, and may have such keys.
-    let search = timeout(SEARCH_TIMEOUT, has_records(cluster, affected));
-    let has_keys = !matches!(search.await, Ok(Ok(false)));
-    if has_keys {
+    if may_have_records(cluster, affected).await {
         record_loss(archive, now).await?;
     } else if base::newest(archive).await?.is_none() {
         return Ok(());
@@ -63,6 +62,26 @@ pub async fn request_snapshot(
             && has_older_sidecars(cluster).await?,
     };
     lost_history::require(cluster, &uri, &due).await
+}
+
+/// A recorded loss is permanent, so the search is retried. But a region that stays down must not keep the log from starting.
+async fn may_have_records(cluster: &Cluster, ranges: Vec<RawRange>) -> bool {
+    let search = async {
+        loop {
+            match has_records(cluster, ranges.clone()).await {
+                Ok(found) => return found,
+                Err(failure) => tracing::info!(
+                    reason = failure.one_line(),
+                    "retrying the search for keys that begin with `r`"
+                ),
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    timeout(SEARCH_TIMEOUT, search).await.unwrap_or_else(|_| {
+tracing::warn!("cannot search for keys that begin with `r`; assuming that the older sidecar has lost some");
+true
+})
 }
 
 /// Unlike a read, this also finds deleted keys, until GC removes them.
