@@ -67,6 +67,16 @@ pub trait TaskRecovery: Send + Sync {
     ) -> BoxFuture<'a, Result<Option<Ts>, String>>;
 }
 
+/// Without its archive, a task that lagged would only hold GC again, and an unsafe one would abort the stores.
+pub(crate) async fn is_safe_to_resume(
+    recovery: &dyn TaskRecovery,
+    task: &Task,
+    cause: PauseCause,
+) -> bool {
+    let needs_archive = cause == PauseCause::Lag || recovery.check_safe_change(task).await.is_err();
+    !needs_archive || recovery.is_archive_writable(task).await
+}
+
 /// Resolves locks of ranges up to a ts.
 pub type Locks = Arc<
     dyn Fn(Vec<EncodedRange>, Ts) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>>
@@ -116,4 +126,73 @@ pub(crate) struct Leadership {
     pub needs: Mutex<BTreeMap<String, Need>>,
     /// A write was refused: do we still lead?
     pub doubt: mpsc::Sender<()>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Recovery {
+        can_abort: bool,
+        has_archive: bool,
+    }
+
+    impl TaskRecovery for Recovery {
+        fn pause_value(&self, _: &str) -> Vec<u8> {
+            unreachable!()
+        }
+
+        fn pause_cause(&self, _: &[u8]) -> PauseCause {
+            unreachable!()
+        }
+
+        fn check_safe_change<'a>(&'a self, _: &'a Task) -> BoxFuture<'a, Result<(), String>> {
+            Box::pin(async {
+                if self.can_abort {
+                    Err("a KMS key".to_owned())
+                } else {
+                    Ok(())
+                }
+            })
+        }
+
+        fn is_archive_writable<'a>(&'a self, _: &'a Task) -> BoxFuture<'a, bool> {
+            Box::pin(async { self.has_archive })
+        }
+
+        fn skip_lost_history<'a>(
+            &'a self,
+            _: &'a Task,
+            _: LostHistory,
+        ) -> BoxFuture<'a, Result<Option<Ts>, String>> {
+            unreachable!()
+        }
+    }
+
+    #[tokio::test]
+    async fn a_task_that_can_abort_a_store_is_resumed_only_with_its_archive() {
+        let task = Task {
+            name: "t".to_owned(),
+            info: Default::default(),
+            ranges: Vec::new(),
+            paused: true,
+        };
+        for (cause, can_abort, has_archive, expected) in [
+            (PauseCause::TemporaryFailure, true, false, false),
+            (PauseCause::TemporaryFailure, true, true, true),
+            (PauseCause::TemporaryFailure, false, false, true),
+            (PauseCause::Lag, false, false, false),
+            (PauseCause::Lag, false, true, true),
+        ] {
+            let recovery = Recovery {
+                can_abort,
+                has_archive,
+            };
+            assert_eq!(
+                is_safe_to_resume(&recovery, &task, cause).await,
+                expected,
+                "{cause:?} {can_abort} {has_archive}"
+            );
+        }
+    }
 }

@@ -32,7 +32,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, tim
 use crate::CoordinatorError;
 use crate::directory::Endpoint;
 use crate::flush_guard::Verdict;
-use crate::leadership::{Coordinated, Leadership, LostHistory, PauseCause};
+use crate::leadership::{Coordinated, Leadership, LostHistory, PauseCause, is_safe_to_resume};
 use crate::own_log::{NO_LOG, NOT_KNOWN_YET, Registration, SpeaksSince};
 use crate::policy::{LAG_MESSAGE, LagStage};
 use crate::poll::{Polled, poll};
@@ -581,10 +581,7 @@ impl TaskCoordinator {
         if !is_allowed {
             return;
         }
-        // Without its archive, the task would only hold GC again, or abort the stores.
-        let needs_archive = cause == PauseCause::Lag
-            || shared.recovery.check_safe_change(&self.task).await.is_err();
-        if needs_archive && !shared.recovery.is_archive_writable(&self.task).await {
+        if !is_safe_to_resume(shared.recovery.as_ref(), &self.task, cause).await {
             return self.checkpoint.resume_attempted();
         }
         if !self.is_history_there(true).await {

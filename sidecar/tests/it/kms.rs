@@ -135,7 +135,7 @@ impl Emulator {
         )
     }
 
-    fn google(&self, key: &str) -> String {
+    pub fn google(&self, key: &str) -> String {
         let file = self.dir.path().join("account.json");
         let account = json!({"type": "service_account", "disable_oauth": true, "client_email": "", "private_key_id": "", "private_key": ""});
         std::fs::write(&file, account.to_string()).unwrap();

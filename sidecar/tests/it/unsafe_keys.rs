@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use pitr_cluster::tasks::keys;
+use pitr_proto::metapb::Store;
 use serde_json::Value;
 
 use crate::builtin::{BACKS_UP, start_into};
@@ -10,6 +11,7 @@ use crate::command::{Ran, tikv_pitr};
 use crate::encryption::{KeyFile, files_below, log_for_a_while};
 use crate::kms::Emulator;
 use crate::pauses::Keys;
+use crate::recorder::Recorder;
 use crate::stores::always_answering;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
@@ -58,6 +60,7 @@ fn settings(archive: &Storage, key: &str) -> String {
 fn a_new_task_with_an_unsafe_key_is_refused_before_anything_is_written() {
     let (file, kms) = (KeyFile::new(1), Emulator::start());
     let (file_url, path, kms_url) = (file.url(), file.path(), kms.aws("right"));
+    let google = kms.google("right");
     let both = format!("{file_url},{kms_url}");
     let data_key = [
         "--log.crypter.method",
@@ -71,6 +74,11 @@ fn a_new_task_with_an_unsafe_key_is_refused_before_anything_is_written() {
         ("8.3.0", &["--master-key", &kms_url], "plaintext"),
         ("8.5.7", &["--master-key", &kms_url], "abort"),
         ("8.5.7", &["--master-key", &both], "abort"),
+        (
+            "8.5.7",
+            &["--master-key", &google],
+            "cloudkms.locations.generateRandomBytes",
+        ),
     ] {
         let (cluster, archive) = (with_own_log(version), Storage::new());
         let url = archive.url();
@@ -92,6 +100,7 @@ fn the_recommended_alternatives_are_accepted() {
         ("8.4.0", BACKS_UP, file.url()),
         ("7.5.7", OWN_LOG_OFF, file.url()),
         ("8.5.7", OWN_LOG_OFF, kms.aws("right")),
+        ("8.5.7", OWN_LOG_OFF, kms.google("right")),
     ] {
         let (cluster, archive) = (reconfigured(with_own_log(version), page), Storage::new());
         cluster
@@ -150,6 +159,27 @@ fn an_adopted_task_continues_and_is_reported_until_its_store_is_upgraded() {
     let cluster = cluster.again_with(|config| config.store_version = "8.5.7".to_owned());
     wait_metric(&serve, "version_hazards", 0);
     assert!(hazards(&cluster).is_empty());
+    serve.stop();
+}
+
+#[test]
+fn a_store_that_joins_with_an_unsafe_version_is_reported() {
+    let (mut cluster, archive, key) = (with_own_log("8.5.7"), Storage::new(), KeyFile::new(1));
+    let recorder = Recorder::before(&mut cluster);
+    start_into(&cluster, &archive.url(), &["--master-key", &key.url()]).json();
+    let serve = Sidecar::start_builtin(&cluster, "");
+    wait_metric(&serve, "version_hazards", 0);
+    recorder.add_store(Store {
+        id: 77,
+        version: "8.1.2".to_owned(),
+        status_address: always_answering(BACKS_UP).to_string(),
+        ..Store::default()
+    });
+    wait_metric(&serve, "version_hazards", 1);
+    assert_eq!(hazards(&cluster), ["ignores_log_key"]);
+    let task = &cluster.log_status()["tasks"][0];
+    assert_eq!(task["status"], "NORMAL");
+    assert!(task["hazards"].to_string().contains("8.1.2"), "{task}");
     serve.stop();
 }
 

@@ -24,6 +24,8 @@ const LEAVE_RUNNING_KMS_TASK: &str = "Restart the TiKVs one at a time with `log-
     safely, or sidecars can continue it with the same key (`serve --store-address`). See docs/guides/encryption.md";
 const LEAVE_PAUSED_KMS_TASK: &str = "A paused task can be stopped safely: add a key file with `tikv-pitr key add`, run `tikv-pitr log stop`, and \
     start `serve` with that file, which continues the archive. See docs/guides/encryption.md";
+/// Our own check of a key cannot show that this is missing: it makes no such call, and has other credentials.
+const GOOGLE_PERMISSION: &str = "; its flushes also fail unless it has the permission `cloudkms.locations.generateRandomBytes` on the location of the key";
 
 /// A way in which a task can crash a store or expose data, although its log advances.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -54,7 +56,10 @@ pub async fn refuse_unsafe_key(
         stores = Writers::read(cluster, stores).await?.tikv;
     }
     limitations.into_iter().try_for_each(|limitation| {
-        refuse(&stores, limitation, Code::UnsafeTikvVersion).map_err(|failure| {
+        refuse(&stores, limitation, Code::UnsafeTikvVersion).map_err(|mut failure| {
+            if *limitation == KMS_ABORTS && key.is_some_and(uses_google_kms) {
+                failure.what.push_str(GOOGLE_PERMISSION);
+            }
             failure.action(format!(
                 "{}. To start anyway, add `--allow-unsafe-version`",
                 alternatives(limitation)
@@ -106,6 +111,16 @@ pub async fn refuse_unsafe_change(cluster: &Cluster, task: &Task) -> Result<(), 
     refuse(&writers.unknown, &KMS_ABORTS, Code::UnsafeTikvVersion).map_err(|failure| {
         failure.action(advise("Make the status address of these stores reachable, to show that `log-backup.enable` is false there"))
     })
+}
+
+fn uses_google_kms(key: &StreamBackupTaskSecurityConfig) -> bool {
+    let Some(Encryption::MasterKeyConfig(config)) = &key.encryption else {
+        return false;
+    };
+    config
+        .master_keys
+        .iter()
+        .any(|key| matches!(&key.backend, Some(Backend::Kms(kms)) if kms.vendor.starts_with("gcp")))
 }
 
 fn way_out(task: &Task) -> &'static str {
