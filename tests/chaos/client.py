@@ -6,8 +6,8 @@ import subprocess
 
 from chaos.journal import Journal
 from chaos.oracle import State
-from chaos.settings import Settings
-from harness.workplace import Failure, Workplace, end
+from chaos.settings import PROGRESS_SECONDS, Settings
+from harness.workplace import Failure, Workplace, end, say
 from interop.launchers.programs import program
 
 
@@ -41,14 +41,18 @@ class Client:
         return sorted(txn.commit for txn in self.journal.read() if txn.commit)
 
     def dump(self, pd: str, ts: int | None = None) -> State:
-        state: State = json.loads(self.place.run(self.program, "dump", pd, ts or "now"))
+        state: State = json.loads(self.read("dump", pd, ts or "now"))
         return state
 
     def commit_times(self, until: int, markers: list[str]) -> list[int]:
-        command = self.program, "commit-times", self.pd, until, *markers
+        return [int(line) for line in self.read("commit-times", self.pd, until, *markers).split()]
+
+    def read(self, *args: object, attempts: int = 4) -> str:
+        """client-go gives up on PD or a region without a leader sooner than a busy machine may elect one."""
         try:
-            output = self.place.run(*command)
-        except Failure:
-            # client-go gives up on a region without a leader sooner than a busy machine may elect one.
-            output = self.place.run(*command)
-        return [int(line) for line in output.split()]
+            return str(self.place.run(self.program, *args, timeout=PROGRESS_SECONDS))
+        except Failure as failure:
+            if attempts == 1:
+                raise
+            say(f"repeating a read: {str(failure)[-300:]}")
+            return self.read(*args, attempts=attempts - 1)

@@ -102,7 +102,7 @@ class Run:
         last = min(self.offers.latest, self.deployment.copy_offers.latest) if self.product.copy else self.offers.latest
         if first < last:
             until = first + (last - first) * 2 // 3
-            report = self.product.report("log", "truncate", "-s", self.product.archive, "--until", until, "--yes", *self.product.key_flags)
+            report = self.product.report("log", "truncate", "-s", self.product.archive, "--until", until, "--yes", *self.product.key_flags, attempts=5)
             say(f"  truncated until {until}: {report['log_files']} log files deleted")
             self.tally.truncated_files += report["log_files"]
             self.offers.release_before(until)
@@ -120,7 +120,7 @@ class Run:
             deployment.wait("the copy advances", lambda: deployment.read_status() and deployment.copy_offers.latest >= after_faults, 3)
             self.compare(restore(deployment, deployment.copy_offers.latest, from_copy=True))
         # Without this, a product could pass by never offering the times around a fault.
-        gaps = self.product.report("gaps", "-s", self.product.archive)["gaps"]
+        gaps = self.product.report("gaps", "-s", self.product.archive, attempts=5)["gaps"]
         if gaps or self.offers.spans[0][1] < last:
             raise Failure(f"the faults have left gaps: `status` offered {self.offers.spans}, and `gaps` reports {gaps}")
         deployment.check_alive()

@@ -12,7 +12,7 @@ VARIED = {
     "existing_keys": ("none", "some", "all"),
 }
 # Only ends a wait that would never end: a busy machine must not reach it.
-PROGRESS_SECONDS = 420
+PROGRESS_SECONDS = 900
 
 
 @dataclasses.dataclass(frozen=True)

@@ -14,6 +14,8 @@ JUICEFS = pathlib.Path(os.environ.get("PITR_VENV") or sys.prefix) / "bin" / "jui
 STARTED = time.monotonic()
 # The timeout of a request that is not retried. It only ends a test that hangs: a busy machine must not reach it.
 ANSWER_SECONDS = 120
+# The same for the start of a server.
+START_SECONDS = 280
 
 
 class Failure(Exception):

@@ -5,7 +5,7 @@ import sys
 import urllib.request
 
 from harness.ports import free_port
-from harness.workplace import Workplace, wait_until
+from harness.workplace import START_SECONDS, Workplace, wait_until
 from interop.launchers.programs import program
 
 
@@ -29,5 +29,5 @@ class Kms:
             except OSError:
                 return None
 
-        key = wait_until("the KMS creates a key", 120, create)
+        key = wait_until("the KMS creates a key", START_SECONDS, create)
         return f"aws-kms:///{key}?REGION=us-east-1&ENDPOINT={self.endpoint}&AWS_ACCESS_KEY_ID=id&AWS_SECRET_ACCESS_KEY=secret"

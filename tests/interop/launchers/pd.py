@@ -7,7 +7,7 @@ import urllib.parse
 import urllib.request
 
 from harness.ports import free_port
-from harness.workplace import Failure, end, wait_until
+from harness.workplace import START_SECONDS, Failure, end, wait_until
 from interop.launchers.programs import program
 
 
@@ -46,7 +46,7 @@ class RealPd:
         try:
             url = f"{self.scheme}://{self.addr}/pd/api/v1/health"
             context = self.security.context if self.security else None
-            with urllib.request.urlopen(url, timeout=2, context=context) as r:
+            with urllib.request.urlopen(url, timeout=10, context=context) as r:
                 members = json.load(r)
             return len(members) >= len(self.founders) and all(member["health"] for member in members)
         except OSError:
@@ -67,4 +67,4 @@ def start_together(members: list[RealPd]) -> None:
 
 def wait_healthy(members: list[RealPd]) -> None:
     for member in members:
-        wait_until(f"PD {member.name} is healthy", 60, member.healthy)
+        wait_until(f"PD {member.name} is healthy", START_SECONDS, member.healthy)

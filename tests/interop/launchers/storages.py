@@ -10,7 +10,7 @@ import urllib.parse
 import urllib.request
 
 from harness.ports import free_port
-from harness.workplace import ANSWER_SECONDS, Failure, wait_until
+from harness.workplace import ANSWER_SECONDS, START_SECONDS, Failure, wait_until
 from interop.launchers.programs import program
 
 
@@ -26,13 +26,13 @@ class StorageServer:
 
     def start(self):
         self.process = self.place.spawn(self.NAME, *self.command())
-        wait_until(f"{self.NAME} serves", 60, self.serves)
+        wait_until(f"{self.NAME} serves", START_SECONDS, self.serves)
         return self
 
     def serves(self):
         method, path = self.GREETING
         try:
-            with urllib.request.urlopen(urllib.request.Request(f"http://{self.addr}{path}", method=method), timeout=2) as answer:
+            with urllib.request.urlopen(urllib.request.Request(f"http://{self.addr}{path}", method=method), timeout=10) as answer:
                 return answer.status in (200, 201)
         except OSError:
             return False

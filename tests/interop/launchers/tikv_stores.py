@@ -91,7 +91,7 @@ class TikvServer:
     def answers(self):
         self.must_live()
         try:
-            return http(f"http://{self.status}/status", timeout=2) is not None
+            return http(f"http://{self.status}/status", timeout=10) is not None
         except OSError:
             return False
 
