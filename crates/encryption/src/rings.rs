@@ -18,6 +18,8 @@ use crate::{KeyError, Keys, MasterKey};
 /// Metadata of an entry that was added by an alias of AWS KMS: the URL of the alias, and the ARN of its key at that time.
 const KMS_ALIAS: &str = "kms_alias";
 const KMS_ARN: &str = "kms_key_arn";
+/// Metadata of the entries of a ring that began with a plain data key, which has no entry itself.
+const PLAIN_KEY: &str = "plain_data_key";
 
 /// A key ring that a key has opened.
 #[derive(Clone)]
@@ -116,9 +118,7 @@ impl OpenRing {
     /// Whether another key of the ring could not open what only this one wraps. A single key is not shared until a second one is
     /// added: after a rotation, the removed key still opens older generations of the ring.
     pub fn needs_sharing(&self, key: &WrappingKey) -> bool {
-        // A plain data key has no entry, and adding a master key to it shares nothing.
-        let has_plain_key = self.ring.generation > 1 && self.ring.retired.is_empty();
-        (self.ring.wrapped.len() > 1 || has_plain_key)
+        has_several_keys(&self.ring)
             && self
                 .shared_keys()
                 .iter()
@@ -180,6 +180,35 @@ impl OpenRing {
             origin: None,
         }
     }
+}
+
+pub(crate) fn has_several_keys(ring: &KeyRing) -> bool {
+    ring.wrapped.len() + usize::from(has_plain_key(ring)) > 1
+}
+
+fn has_plain_key(ring: &KeyRing) -> bool {
+    let mut entries = ring
+        .wrapped
+        .iter()
+        .filter_map(|entry| decode(&entry.content));
+    // Release f2dccb1b wrote no mark, but only adding a master key to a plain one shares nothing.
+    ring.wrapped.is_empty()
+        || (ring.generation > 1 && ring.retired.is_empty())
+        || entries.any(|content| content.metadata.contains_key(PLAIN_KEY))
+}
+
+/// Turns a changed copy of `before` into its successor.
+pub(crate) fn next_generation(before: &KeyRing, mut ring: KeyRing) -> KeyRing {
+    ring.generation += 1;
+    if has_plain_key(before) {
+        for entry in &mut ring.wrapped {
+            if let Some(mut content) = decode(&entry.content) {
+                content.metadata.insert(PLAIN_KEY.to_owned(), "1".into());
+                entry.content = encode(&content);
+            }
+        }
+    }
+    ring
 }
 
 /// An alias opens the entries that were added by it, wherever it points now, and those of its current key.

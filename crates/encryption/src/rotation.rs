@@ -105,9 +105,8 @@ pub async fn record_arns(storage: &SharedStorage, keys: &Keys) -> Result<(), Key
         {
             open.ring.wrapped[index] = rings::wrap_for(master, &wrapping_key, &open.data_key)?;
             open.share(&[wrapping_key])?;
-            open.ring.generation += 1;
             // If another process was first, the next call records what is still missing.
-            rings::store(storage, &open.ring).await?;
+            rings::store(storage, &rings::next_generation(before, open.ring)).await?;
         }
     }
     Ok(())
@@ -188,7 +187,7 @@ pub async fn remove(
         )));
     }
     // Each key that remains has to open what TiKV has written with these.
-    if open.ring.wrapped.len() > 1 {
+    if rings::has_several_keys(&open.ring) {
         let used = unshared_keys(storage, keys, &open, None).await?;
         open.share(&used)?;
     }
@@ -247,12 +246,12 @@ pub(crate) async fn open_newest(
 pub(crate) async fn replace(
     storage: &SharedStorage,
     before: &KeyRing,
-    mut ring: KeyRing,
+    ring: KeyRing,
 ) -> Result<KeyRing, KeyError> {
     if ring == *before {
         return Ok(ring);
     }
-    ring.generation += 1;
+    let ring = rings::next_generation(before, ring);
     if rings::store(storage, &ring).await? {
         return Ok(ring);
     }

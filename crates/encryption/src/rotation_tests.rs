@@ -158,6 +158,20 @@ async fn sidecars_find_a_plain_data_key_that_is_not_in_the_task() {
     archive.read(&archive.keys(&[1]), &written).await.unwrap();
     let with_master = archive.write(&archive.keys(&[1])).await;
     archive.read(&given, &with_master).await.unwrap();
+
+    for old in [1, 2] {
+        let new = archive.keys(&[old + 1]);
+        rotation::add(&archive.storage, &archive.keys(&[old]), &new.masters[0])
+            .await
+            .unwrap();
+        rotation::remove(&archive.storage, &new, &archive.master(old))
+            .await
+            .unwrap();
+        archive
+            .read(&given, &archive.write(&new).await)
+            .await
+            .unwrap();
+    }
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use pitr_format::{Class, Ts};
 use pitr_proto::encryptionpb::file_encryption_info::Mode;
 use pitr_storage::SharedStorage;
 
-use crate::rings::OpenRing;
+use crate::rings::{OpenRing, has_several_keys};
 use crate::rotation::{open_newest, replace};
 use crate::slice_walk::SliceWalk;
 use crate::wrapping_key::{KmsOrigin, WrappingKey};
@@ -32,7 +32,7 @@ pub async fn share_used_keys(
     since: Option<Ts>,
 ) -> Result<(), KeyError> {
     let rings = key_rings(storage.as_ref(), &SystemClock::new()).await?;
-    if rings.first().is_none_or(|ring| ring.wrapped.len() < 2) {
+    if !rings.first().is_some_and(has_several_keys) {
         return Ok(());
     }
     let open = OpenRing::open(keys, &rings).await?;
