@@ -114,6 +114,24 @@ groups:
             Data outside the retention period of task {{ $labels.task }} cannot be deleted, so its archive keeps growing. See the
             log of `serve` for the cause.
           runbook_url: docs/alerts.md#tikvpitrretentionfails
+      - alert: TikvPitrPinned
+        expr: max by (job, task, pin) (tikv_pitr_pinned_bytes) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The pin {{ $labels.pin }} retains {{ $value | humanize1024 }}B outside the retention period of task {{ $labels.task }}.
+            If it is no longer needed, run `tikv-pitr release NAME -s URL`.
+          runbook_url: docs/alerts.md#tikvpitrpinned
+      - alert: TikvPitrNotRestorable
+        expr: min by (job, task) (tikv_pitr_protected{cause=~"refused|inexact|no_snapshot|unreadable"}) == 0
+        for: 1h
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The log of task {{ $labels.task }} is running, but its latest state cannot be restored exactly. Run
+            `tikv-pitr status -u PD:2379` for the cause and the fix.
+          runbook_url: docs/alerts.md#tikvpitrnotrestorable
       - alert: TikvPitrStandbyLag
         expr: max by (job) (tikv_pitr_standby_lag_seconds - tikv_pitr_standby_delay_seconds) > 600
         for: 5m

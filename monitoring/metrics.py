@@ -70,6 +70,15 @@ SECTIONS = {
             "tikv_pitr_version_hazards", "gauge", "limitations", ("task",),
             "[limitations](tikv-versions.md) of the stores' versions by which the task can crash a store or write plaintext",
         ),
+        Metric(
+            "tikv_pitr_protected", "gauge", "0 or 1", ("task", "cause"),
+            "1 if new writes will be restorable, as in `status`. `cause` is the most important finding, such as `paused`, `lag`, `first_flush`, "
+            "`no_snapshot`, `unreadable`, `refused` or `inexact`, or `none`",
+        ),
+        Metric(
+            "tikv_pitr_pinned_bytes", "gauge", "bytes", ("task", "pin"),
+            "size of the data that the last truncation retained only because of pins; `pin` is the earliest one",
+        ),
         Metric("tikv_pitr_plaintext_written", "gauge", "0 or 1", ("task",), "1 if plaintext was written to the encrypted archive in the last day"),
         Metric("tikv_log_backup_task_status", "gauge", "state", ("task",), "0 running, 1 paused, 2 error"),
         Metric("tikv_log_backup_store_checkpoint_ts", "gauge", "TSO", ("task",), "the global checkpoint"),

@@ -6,6 +6,8 @@
 #[global_allocator]
 static ALLOCATOR: pitr_allocator::Jemalloc = pitr_allocator::Jemalloc;
 
+#[path = "it/agreement/mod.rs"]
+mod agreement;
 #[path = "it/alarms.rs"]
 mod alarms;
 #[path = "it/archive_verbs.rs"]

@@ -1,7 +1,7 @@
 //! Finds the archive that a Restore or a PastView names.
 
 use crate::api::{ApiError, KubernetesApi};
-use crate::kinds::{ArchiveSource, ProtectedCluster, Recoverable, StorageLocation};
+use crate::kinds::{ArchiveSource, ProtectedCluster, StorageLocation};
 use crate::location::Location;
 use crate::problem::Problem;
 
@@ -12,8 +12,6 @@ pub struct Source {
     pub location: Location,
     /// Whose it is, if a ProtectedCluster was named.
     pub cluster: Option<ProtectedCluster>,
-    /// What can be restored.
-    pub recoverable: Recoverable,
 }
 
 impl Source {
@@ -46,17 +44,13 @@ impl Source {
                 .as_ref()
                 .and_then(|status| status.recoverable.clone()),
         };
-        let Some(recoverable) = recoverable else {
+        if recoverable.is_none() {
             let what = format!("nothing can be restored yet from StorageLocation {name:?}");
             let next_step = "wait: this starts automatically after the first snapshot";
             return Ok(Err(Problem::new(what, next_step)));
-        };
+        }
         let location = Location::of(api, &found).await?;
-        Ok(location.map(|location| Source {
-            location,
-            cluster,
-            recoverable,
-        }))
+        Ok(location.map(|location| Source { location, cluster }))
     }
 }
 

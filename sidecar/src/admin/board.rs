@@ -2,11 +2,13 @@
 //! read by the HTTP server; nothing decides anything by reading it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use pitr_operations::cluster::pause_key::Pause;
 use pitr_operations::cluster::task_state::TaskState;
+use pitr_operations::status::health::{self, Severity, TaskFacts};
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 use pitr_operations::time;
 use tokio::time::Instant;
@@ -21,6 +23,10 @@ pub struct Board {
     loading: Mutex<BTreeMap<String, Instant>>,
     /// Since when tasks fail, until something is written again. A retry that has just begun does not end an outage.
     outages: Mutex<BTreeMap<String, Instant>>,
+    /// Whether a task was removed. A process that never had one waits for `log start`, which may in turn wait for its health.
+    has_lost_task: AtomicBool,
+    /// Whether the archives should be read before their interval has passed.
+    wants_refresh: AtomicBool,
     /// Lag above which the sidecar is not healthy.
     lag_limit: Duration,
 }
@@ -38,13 +44,55 @@ impl Board {
             log_start: Mutex::default(),
             loading: Mutex::default(),
             outages: Mutex::default(),
+            has_lost_task: AtomicBool::new(false),
+            wants_refresh: AtomicBool::new(false),
             lag_limit,
         }
     }
 
-    /// Whether everything that should run does and keeps up; the text says what does not.
-    pub fn health(&self) -> Result<(), String> {
-        self.snapshot().health(self.lag_limit)
+    /// Returns the faults of this process and its tasks. Without any, returns why new writes are not protected, if they are not.
+    pub fn health(&self) -> Result<Option<String>, String> {
+        let page = self.snapshot();
+        if !page.waiting_for.is_empty() {
+            return Err(format!("waiting for {}", page.waiting_for));
+        }
+        let (mut faults, mut waiting) = (Vec::new(), Vec::new());
+        if page.tasks.is_empty() && self.has_lost_task.load(Relaxed) {
+            faults
+                .push("the log was stopped, and there is no task: nothing is captured".to_owned());
+        } else if page.tasks.is_empty() {
+            waiting.push("there is no task: nothing is captured".to_owned());
+        }
+        for task in page.tasks.values() {
+            let facts = TaskFacts::of_process(&page, task);
+            for cause in health::assess(&facts, self.lag_limit) {
+                match cause.severity() {
+                    Severity::Fault => {
+                        faults.push(format!("{}: {cause}; {}", task.name, cause.action(&facts)))
+                    }
+                    Severity::Waiting => {
+                        waiting.push(format!("{} is not protected: {cause}", task.name))
+                    }
+                    Severity::Warning => {}
+                }
+            }
+        }
+        faults.extend(page.temp_disk_problem);
+        if faults.is_empty() {
+            Ok(waiting.into_iter().next())
+        } else {
+            Err(faults.join("; "))
+        }
+    }
+
+    /// Asks for the archives to be read again soon.
+    pub fn request_refresh(&self) {
+        self.wants_refresh.store(true, Relaxed);
+    }
+
+    /// Returns whether that was requested since the last call.
+    pub fn take_refresh_request(&self) -> bool {
+        self.wants_refresh.swap(false, Relaxed)
     }
 
     /// Lag above which the sidecar is not healthy.
@@ -149,6 +197,7 @@ impl Board {
 
     /// Takes a task off.
     pub fn remove(&self, name: &str) {
+        self.has_lost_task.store(true, Relaxed);
         self.page.lock().tasks.remove(name);
         self.loading.lock().remove(name);
         self.outages.lock().remove(name);
@@ -186,9 +235,24 @@ mod tests {
         assert_eq!(board.health(), Err("waiting for PD".to_owned()));
         board.update(|page| page.waiting_for.clear());
         board.set_state("t", 7, TaskState::Paused);
-        assert_eq!(board.health(), Ok(()));
+        assert_eq!(board.health().err(), None);
         board.set_failing("t", "disk full", false);
-        assert_eq!(board.health(), Err("t: disk full".to_owned()));
+        assert_eq!(
+            board.health(),
+            Err("t: disk full; fix the reported cause".to_owned())
+        );
+        board.set_state("t", 7, TaskState::Running);
+        board.task("t", |task| {
+            task.archive_problem = Some("timeout".to_owned())
+        });
+        assert!(
+            board
+                .health()
+                .unwrap_err()
+                .contains("cannot be read: timeout")
+        );
+        board.remove("t");
+        assert!(board.health().unwrap_err().contains("the log was stopped"));
     }
 
     #[test]
@@ -196,14 +260,14 @@ mod tests {
         let board = Board::new(LIMIT);
         board.update(|page| page.waiting_for.clear());
         board.set_state("t", 7, TaskState::Loading);
-        assert_eq!(board.health(), Ok(()));
+        assert_eq!(board.health().err(), None);
         *board.loading.lock().get_mut("t").unwrap() -= LIMIT + Duration::from_secs(1);
         // Told again, it is the same load.
         board.set_state("t", 7, TaskState::Loading);
         let why = board.health().unwrap_err();
         assert!(why.contains("10m 1s"), "{why}");
         board.set_state("t", 7, TaskState::Running);
-        assert_eq!(board.health(), Ok(()));
+        assert_eq!(board.health().err(), None);
     }
 
     #[test]
@@ -211,12 +275,12 @@ mod tests {
         let board = Board::new(LIMIT);
         board.update(|page| page.waiting_for.clear());
         board.set_paused("t", 7, Some(Pause::by_us(None)));
-        assert_eq!(board.health(), Ok(()));
+        assert_eq!(board.health().err(), None);
         board.set_paused("t", 7, Some(Pause::by_failure("it lags by 48 h")));
         let why = board.health().unwrap_err();
-        assert!(why.contains("abandoned") && why.contains("48 h"), "{why}");
+        assert!(why.contains("paused") && why.contains("48 h"), "{why}");
         board.set_state("t", 7, TaskState::Loading);
-        assert_eq!(board.health(), Ok(()), "it was resumed");
+        assert_eq!(board.health().err(), None, "it was resumed");
     }
 
     #[test]
@@ -241,10 +305,10 @@ mod tests {
             "{why}"
         );
         board.task("t", |task| task.lag_seconds = Some(600.0));
-        assert_eq!(board.health(), Ok(()));
+        assert_eq!(board.health().err(), None);
         board.task("t", |task| task.lag_seconds = Some(1e6));
         board.set_state("t", 7, TaskState::Paused);
-        assert_eq!(board.health(), Ok(()), "a pause is wanted");
+        assert_eq!(board.health().err(), None, "a pause is wanted");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! The admin HTTP server: `/` for people, `/status.json`, `/metrics`, `/healthz` (everything runs
-//! and keeps up; not a reason to restart the process), `/readyz` (it can do its work), `/config`,
+//! The admin HTTP server: `/` for people, `/status.json`, `/metrics`, `/healthz` (no task
+//! has a fault; not a reason to restart the process), `/readyz` (it can do its work), `/config`,
 //! `/loglevel` (GET shows, PUT sets), `/log` (its last lines).
 
 use std::collections::BTreeMap;
@@ -155,7 +155,9 @@ impl Drop for AdminServer {
 }
 
 async fn metrics_page(State(pages): State<Pages>) -> impl IntoResponse {
-    pages.metrics.show_tasks(pages.board.snapshot().tasks.len());
+    pages
+        .metrics
+        .show_tasks(&pages.board.snapshot(), pages.board.lag_limit());
     match pages.metrics.text() {
         Ok(text) => (
             StatusCode::OK,
@@ -185,6 +187,7 @@ async fn note_lags(board: &Board, history: &History) {
 }
 
 async fn human_page(State(pages): State<Pages>) -> Html<String> {
+    pages.board.request_refresh();
     let status = pages.status();
     let sidecars = pages.sidecars(&status).await;
     Html(page::render(&Overview {
@@ -198,10 +201,11 @@ async fn human_page(State(pages): State<Pages>) -> Html<String> {
 
 /// With `?verbose` also from when to when each archive can be restored.
 async fn health_page(State(pages): State<Pages>, asked: Uri) -> (StatusCode, String) {
-    let (status, mut text) = yes_or_no(pages.board.health());
-    if status == StatusCode::OK && pages.board.snapshot().tasks.is_empty() {
-        text = "ok, but there is no task: nothing is captured\n".to_owned();
-    }
+    pages.board.request_refresh();
+    let (status, mut text) = match pages.board.health() {
+        Ok(Some(reason)) => (StatusCode::OK, format!("ok, but {reason}\n")),
+        health => yes_or_no(health.map(drop)),
+    };
     let is_verbose = |query: &str| query.split('&').any(|word| word.starts_with("verbose"));
     if asked.query().is_some_and(is_verbose) {
         text.push_str(&pages.board.snapshot().windows());

@@ -18,10 +18,12 @@ use pitr_archive::sorted::SortedReport;
 use pitr_authority::history::FORK_CODE;
 use pitr_operations::cluster::members::StoreStatus;
 use pitr_operations::log::status::GAP_CODE;
+use pitr_operations::status::sidecar_status::SidecarStatus;
 use pitr_operations::timeline::last_runs::LastRun;
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
 
 use super::copy_metrics::CopyMetrics;
+use super::health_metrics::HealthMetrics;
 use crate::stderr;
 
 /// Handles of all metrics.
@@ -31,6 +33,8 @@ pub struct Metrics {
     pub observer: pitr_observer::Metrics,
     /// Those of the second copy.
     pub copy: CopyMetrics,
+    /// Locked so that a concurrent scrape misses no series.
+    health: Mutex<HealthMetrics>,
     flush_interval: IntGauge,
     dropped_log_lines: Mutex<IntCounter>,
     metadata_events: IntCounterVec,
@@ -267,6 +271,7 @@ impl Metrics {
                 false => None,
             },
             observer,
+            health: Mutex::new(HealthMetrics::new(&registry)?),
             copy: CopyMetrics::new(&registry)?,
             flush_interval,
             metadata_events,
@@ -280,9 +285,10 @@ impl Metrics {
         self.metadata_events.with_label_values(&[kind]).inc();
     }
 
-    /// Shows how many tasks there are.
-    pub fn show_tasks(&self, count: usize) {
-        self.tasks.set(count as i64);
+    /// Shows how many tasks there are, and their health.
+    pub fn show_tasks(&self, process: &SidecarStatus, lag_limit: Duration) {
+        self.tasks.set(process.tasks.len() as i64);
+        self.health.lock().show(process, lag_limit);
     }
 
     /// Shows the longest time between two flushes, by which a lag is judged.
@@ -486,6 +492,7 @@ impl Metrics {
             let shown = self.dropped_log_lines.lock();
             shown.inc_by(stderr::dropped_lines().saturating_sub(shown.get()));
         }
+        let _complete = self.health.lock();
         let mut out = Vec::new();
         TextEncoder::new().encode(&self.registry.gather(), &mut out)?;
         String::from_utf8(out).map_err(|error| prometheus::Error::Msg(error.to_string()))

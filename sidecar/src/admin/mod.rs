@@ -5,6 +5,7 @@
 
 pub mod board;
 pub mod copy_metrics;
+mod health_metrics;
 mod history;
 pub mod http;
 pub mod log_level;

@@ -73,7 +73,7 @@ pub async fn run(args: Args) -> Outcome {
         notes,
     };
     args.output.show(&report, || text(&report))?;
-    status::judge(&report.tasks, args.max_lag)?;
+    report.protection.judge_history_and_lag()?;
     report.protection.judge()?;
     Ok(Exit::Ok)
 }

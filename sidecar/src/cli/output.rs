@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
+pub use pitr_operations::foundation::size::bytes;
 
 use super::{Outcome, result_file};
 use crate::json;
@@ -132,21 +133,6 @@ pub fn failure(failure: &Failure, as_json: bool) {
 /// Whether stderr is a terminal that may be drawn and coloured on (`NO_COLOR` says no).
 pub fn lively_stderr() -> bool {
     io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none()
-}
-
-/// `1.5 MiB`, `2.0 GiB`.
-pub fn bytes(n: u64) -> String {
-    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
-    if n < 1024 {
-        return format!("{n} B");
-    }
-    let mut value = n as f64 / 1024.0;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    format!("{value:.1} {}", UNITS[unit])
 }
 
 /// Prints warnings about what is read, whatever the form of the result.

@@ -6,13 +6,13 @@ use std::time::Duration;
 use pitr_operations::cluster::members::StoreStatus;
 use pitr_operations::cluster::task_state::{self, StateOnStore};
 use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::log::status::{self as log_status, TaskReport};
+use pitr_operations::log::status::TaskReport;
+use pitr_operations::status::health::{self, LAG_LIMIT, TaskFacts};
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 use pitr_operations::status::{self, copies};
 use pitr_operations::status::{Report, Request, SidecarReport, WithoutPd};
-use pitr_operations::storage::quoted;
 use pitr_operations::timeline::archive_cost::StoredBytes;
-use pitr_operations::timeline::last_proof::{LOSS, LastProof};
+use pitr_operations::timeline::last_proof::LastProof;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -150,7 +150,7 @@ async fn show_without_pd(args: &Args, failure: &Failure) -> Result<(), Failure> 
 }
 
 fn judge(args: &Args, report: &Report, silent: Option<Failure>) -> Outcome {
-    log_status::judge(&report.tasks, args.max_lag)?;
+    report.protection.judge_history_and_lag()?;
     if let Some(limit) = args.max_copy_lag {
         copies::judge(&report.copies, limit)?;
     }
@@ -260,11 +260,13 @@ fn task_lines(task: &TaskReport, because: &str, lines: &mut Vec<String>) {
     lines.push(format!("task {}: {}", task.name, task.status));
     lines.push(format!("  {}", task.window_sentence()));
     let proof = task.archive.last_proof.as_ref();
-    if task.window().has_lost_the_end() {
-        lines.push(format!(
-            "  {LOSS} See `tikv-pitr gaps -s {}`",
-            quoted(&task.storage)
-        ));
+    lines.extend(task.window().doubt_lines().map(|line| format!("  {line}")));
+    let facts = TaskFacts::of_report(task);
+    for cause in health::assess(&facts, LAG_LIMIT) {
+        if cause.archive_part().is_some() {
+            lines.push(format!("  problem:     {cause}"));
+            lines.push(format!("  action:      {}", cause.action(&facts)));
+        }
     }
     lines.push(format!("  lag:         {:.1} s", task.lag_seconds));
     if let Some(proof) = proof {
@@ -315,8 +317,6 @@ fn task_lines(task: &TaskReport, because: &str, lines: &mut Vec<String>) {
     }
     let no_keys = task.note_of_no_keys.iter();
     lines.extend(no_keys.map(|note| format!("  note: {note}")));
-    let damaged = task.note_of_damaged_snapshot();
-    lines.extend(damaged.map(|note| format!("  {note}")));
     lines.extend(task.note_of_older_data().map(|note| format!("  {note}")));
     lines.extend(task.note_of_unproven().map(|note| format!("  {note}")));
     for line in task_state::table(&task.stores, because) {

@@ -94,7 +94,10 @@ fn an_archive_with_a_hole_is_told_with_the_moments_that_can_be_restored() {
     assert!(first <= begins, "{text}");
     assert!(begins.physical_ms() <= first.physical_ms() + 1000, "{text}");
     assert!(rest.starts_with(&second(end)), "{text}");
-    assert!(text.contains("a part of the archive is missing"), "{text}");
+    assert!(
+        text.contains("the latest state cannot be restored"),
+        "{text}"
+    );
     // Of damaged records nobody knows the time, so the hole is not all that is lost.
     let mut logs = objects(&archive, "v1").into_iter();
     let log = logs.rfind(|path| path.extension().is_some_and(|ending| ending == "log"));

@@ -181,7 +181,10 @@ fn a_gap_ends_at_the_next_snapshot_for_every_command() {
     // Nobody has looked at the log since.
     assert_ne!(protected.finding("proof of t")["verdict"], "fail");
     let text = source.run(&["status"]).stdout;
-    assert!(!text.contains("a part of the archive is missing"), "{text}");
+    assert!(
+        !text.contains("the latest state cannot be restored"),
+        "{text}"
+    );
     let ran = about(archive, &["gaps"]);
     let found = ran.json();
     assert_eq!(found["completeness"], "proven", "{found}");

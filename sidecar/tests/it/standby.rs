@@ -16,10 +16,10 @@ use crate::pauses::Keys;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
 /// `standby follow` in the background. It is killed when it is dropped.
-struct Follower(Child);
+pub struct Follower(pub Child);
 
 impl Follower {
-    fn signal(&self, name: &str) {
+    pub fn signal(&self, name: &str) {
         assert!(
             kill()
                 .args([name, &self.0.id().to_string()])
@@ -29,7 +29,7 @@ impl Follower {
         );
     }
 
-    fn exit_code(mut self) -> Option<i32> {
+    pub fn exit_code(mut self) -> Option<i32> {
         wait_until("the follower ends", || self.0.try_wait().unwrap().is_some());
         self.0.wait().unwrap().code()
     }

@@ -71,6 +71,11 @@ CASES = {
     ("TikvPitrSnapshotFails", "warning"): (
         {'tikv_pitr_snapshot_failures{task="t"}': "2"}, {'tikv_pitr_snapshot_failures{task="t"}': "0"},
     ),
+    ("TikvPitrPinned", "warning"): ({'tikv_pitr_pinned_bytes{task="t",pin="audit"}': "4096"}, {'tikv_pitr_pinned_bytes{task="t"}': "0"}),
+    ("TikvPitrNotRestorable", "critical"): (
+        {'tikv_pitr_protected{task="t",cause="inexact"}': "0"},
+        {'tikv_pitr_protected{task="t",cause="paused"}': "0"},
+    ),
     ("TikvPitrRetentionFails", "warning"): (
         {UPKEEP.format("retention"): "1"}, {UPKEEP.format("retention"): "0", UPKEEP.format("index"): "3"},
     ),

@@ -371,8 +371,8 @@ codes! {
     }
     NotProtected = 1318 {
         title: "New writes are not protected",
-        cause: "No log is running, a store has no sidecar, or a task is paused, failing or more than 10 minutes behind.",
-        effect: "Changes committed after the checkpoint would be lost if the cluster were lost. As long as GC is blocked, the log catches up once the cause is fixed.",
+        cause: "No log is running, a store has no sidecar, or a task is paused, failing, not flushed yet or more than 10 minutes behind. Or the archive cannot be read, or a restore of its latest state would be refused or inexact.",
+        effect: "Changes committed after the last restorable point in time would be lost if the cluster were lost. As long as GC is blocked, the log catches up once the cause is fixed.",
         action: "Fix the problem in the first line of `tikv-pitr status -u PD:2379`."
     }
     RestoredSince = 1319 {

@@ -7,6 +7,7 @@ pub mod failures;
 pub mod json;
 pub mod plural;
 pub mod ranges;
+pub mod size;
 pub mod source;
 pub mod storage;
 pub mod time;

@@ -5,12 +5,15 @@ use std::fmt;
 use std::time::Duration;
 
 use futures::stream::{StreamExt, TryStreamExt, iter};
+use pitr_archive::open::ArchiveInfo;
+use pitr_authority::archive_identity;
 use pitr_authority::history::FORK_CODE;
 use pitr_cluster::kv::KvError;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
 use pitr_storage::cloud::CloudAccess;
+use pitr_storage::{SharedStorage, StorageError};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -26,9 +29,10 @@ use crate::failure::Failure;
 use crate::preflight::hazards::{self, Hazard};
 use crate::preflight::own_log_backup::OwnLogs;
 use crate::ranges::{self, RawRange};
+use crate::retention::pinned::PinnedData;
 use crate::timeline::Timeline;
 use crate::timeline::recovery_window::{
-    ArchiveFacts, ArchiveState, DamagedSnapshot, RecoverableReport, RecoveryWindow, Stretch,
+    ArchiveFacts, ArchiveState, RecoverableReport, RecoveryWindow, Stretch,
 };
 use crate::{storage, time};
 
@@ -75,6 +79,12 @@ pub struct TaskReport {
     /// What can be restored from its archive; empty if the task's storage does not answer here.
     #[serde(flatten)]
     pub archive: ArchiveState,
+    /// Why the archive cannot be read; absent if it can.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive_problem: Option<String>,
+    /// What pins retain outside the retention period; absent if nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pinned: Option<PinnedData>,
     /// All moments that can be restored from the archive alone, in stretches: what `recoverable` promises without the gaps.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub restorable: Vec<Stretch>,
@@ -125,25 +135,11 @@ impl TaskReport {
         self.window().sentence(checkpoint)
     }
 
-    /// A line about a snapshot that is of no use.
-    pub fn note_of_damaged_snapshot(&self) -> Option<String> {
-        let DamagedSnapshot { at, what } = self.archive.damaged_snapshots.last()?;
-        Some(format!(
-            "note: the snapshot of {} cannot be used for a restore: {what}",
-            at.local
-        ))
-    }
-
     /// One note for each hazard, with its remedy.
     pub fn hazard_notes(&self) -> impl Iterator<Item = String> {
         self.hazards
             .iter()
             .map(|hazard| format!("task {}: {hazard}", self.name))
-    }
-
-    /// Whether the log is not written now.
-    pub fn is_failing(&self) -> bool {
-        self.status == "ERROR"
     }
 
     /// Whether the archive reaches the end that the log was started with. Then it needs nothing more.
@@ -205,6 +201,22 @@ pub struct StoreProgress {
 pub struct StoreError {
     store_id: u64,
     last_error: LastError,
+}
+
+impl StoreError {
+    /// Returns the failure if this error reports a fork or lost history.
+    pub(crate) fn broken_history(&self, task: &TaskReport) -> Option<Failure> {
+        let what = &self.last_error.error_message;
+        let failure = match self.last_error.error_code.as_str() {
+            FORK_CODE => Failure::new(Code::HistoryForked, what),
+            GAP_CODE => Failure::new(Code::HistoryGone, what).effect(format!(
+                "the archive can be restored up to {} only",
+                task.checkpoint
+            )),
+            _ => return None,
+        };
+        Some(failure.at(format!("task {}, store {}", task.name, self.store_id)))
+    }
 }
 
 impl fmt::Display for StoreError {
@@ -273,52 +285,41 @@ pub async fn tasks(
     }
 }
 
-/// The exit code of what was found.
-pub fn judge(tasks: &[TaskReport], max_lag: Option<Duration>) -> Result<(), Failure> {
-    if tasks.is_empty() && max_lag.is_some() {
-        return Err(Failure::new(
-            Code::TaskNotFound,
-            "there is no task whose lag could be checked",
-        )
-        .effect("new writes are not backed up")
-        .action("start a log: `tikv-pitr serve -u PD:2379 -s URL`"));
-    }
-    for task in tasks {
-        let with_code = |code: &str| {
-            let mut errors = task.last_errors.iter();
-            errors.find(|error| error.last_error.error_code == code)
+/// What the status of a task shows of its archive.
+pub struct ArchiveReading {
+    /// What the archive records about itself.
+    pub info: ArchiveInfo,
+    /// What it can restore.
+    pub facts: ArchiveFacts,
+    /// What pins retain outside the retention period.
+    pub pinned: Option<PinnedData>,
+}
+
+impl ArchiveReading {
+    /// Reads an archive. The error is the reason why it cannot be read.
+    pub async fn read(
+        storage: Result<SharedStorage, StorageError>,
+        limit: Duration,
+    ) -> Result<Self, String> {
+        let reading = async {
+            let timeline = Timeline::open(storage?, Default::default()).await?;
+            if timeline.info().backup_meta.is_none() {
+                archive_identity::check_presence(timeline.storage()).await?;
+            }
+            Ok::<_, Failure>(ArchiveReading {
+                info: timeline.info().clone(),
+                facts: ArchiveFacts::read(&timeline).await?,
+                pinned: PinnedData::read(timeline.archive()).await?,
+            })
         };
-        if let Some(error) = with_code(FORK_CODE) {
-            let what = &error.last_error.error_message;
-            return Err(Failure::new(Code::HistoryForked, what)
-                .at(format!("task {}, store {}", task.name, error.store_id)));
-        }
-        if let Some(error) = with_code(GAP_CODE) {
-            let what = &error.last_error.error_message;
-            return Err(Failure::new(Code::HistoryGone, what)
-                .at(format!("task {}, store {}", task.name, error.store_id))
-                .effect(format!(
-                    "the archive can be restored up to {} only",
-                    task.checkpoint
-                )));
-        }
-        if task.lost_history {
-            let what = "GC removed history that the task still needs, while it was paused";
-            return Err(Failure::new(Code::HistoryGone, what).at(format!("task {}", task.name)));
-        }
-        if let Some(limit) = max_lag
-            && task.lag_seconds > limit.as_secs_f64()
-        {
-            let what = format!(
-                "task {} lags by {:.1} s, the limit is {}",
-                task.name,
-                task.lag_seconds,
-                humantime::format_duration(limit)
-            );
-            return Err(Failure::new(Code::LagOverLimit, what));
+        match timeout(limit, reading).await {
+            Ok(read) => read.map_err(|failure| failure.what),
+            Err(_) => Err(format!(
+                "the storage did not answer within {} s",
+                limit.as_secs()
+            )),
         }
     }
-    Ok(())
 }
 
 async fn describe(
@@ -344,23 +345,17 @@ async fn describe(
         holds_keys(cluster, &unproven, now),
     );
     let opened = storage::open_task(&task.info, clouds);
-    let look = async {
-        let storage = opened.as_ref().ok()?;
-        let timeline = Timeline::open(storage.clone(), Default::default())
-            .await
-            .ok()?;
-        let facts = ArchiveFacts::read(&timeline).await.ok()?;
-        Some((timeline.info().clone(), facts))
-    };
     let (hazards, looked, raw_keys) = tokio::join!(
         hazards::of_task(cluster, &task),
-        timeout(ARCHIVE_TIMEOUT, look),
+        ArchiveReading::read(opened.clone(), ARCHIVE_TIMEOUT),
         raw_keys::kept_of_task(opened.as_ref()),
     );
     let mut hazards = hazards?;
     hazards.extend(super::plaintext::hazard(cluster, &task).await?);
-    let (info, facts) = looked.ok().flatten().unzip();
-    let facts: ArchiveFacts = facts.unwrap_or_default();
+    let (info, facts, pinned, archive_problem) = match looked {
+        Ok(read) => (Some(read.info), read.facts, read.pinned, None),
+        Err(problem) => (None, ArchiveFacts::default(), None, Some(problem)),
+    };
     let needs_full_copy = info
         .as_ref()
         .and_then(|info| Some(!info.start_probe.as_ref()?.empty));
@@ -390,6 +385,8 @@ async fn describe(
         raw_keys,
         restorable: facts.window().restorable(),
         archive: facts.state,
+        archive_problem,
+        pinned,
         needs_full_copy,
         truncated_to: info
             .map(|info| info.truncate_safepoint)
@@ -455,44 +452,3 @@ pub(super) fn note_of_no_keys(ranges: &[RawRange], has_keys: Option<bool>) -> Op
 
 #[cfg(test)]
 pub mod fixture;
-
-#[cfg(test)]
-mod tests {
-    use super::fixture::report;
-    use super::*;
-    use crate::failure::Exit;
-
-    #[test]
-    fn lag_over_the_limit_and_a_gap_have_their_own_codes() {
-        let limit = Some(Duration::from_secs(10));
-        assert_eq!(judge(&report(9.0, None), limit), Ok(()));
-        assert_eq!(judge(&report(11.0, None), None), Ok(()));
-        assert_eq!(
-            judge(&report(11.0, None), limit).unwrap_err().exit(),
-            Exit::Lag
-        );
-        let gap = judge(&report(0.0, Some(GAP_CODE)), None).unwrap_err();
-        assert_eq!(gap.exit(), Exit::Gap);
-        assert!(gap.effect.contains("up to 7"));
-        let fork = judge(&report(0.0, Some(FORK_CODE)), None).unwrap_err();
-        assert_eq!(fork.code, Code::HistoryForked);
-        assert_eq!(judge(&report(0.0, Some("KV:LogBackup:Pd")), None), Ok(()));
-    }
-
-    #[test]
-    fn where_a_lag_was_asked_for_no_task_is_not_found() {
-        assert_eq!(judge(&[], None), Ok(()));
-        let none = judge(&[], Some(Duration::from_secs(10))).unwrap_err();
-        assert_eq!(none.exit(), Exit::NotFound);
-    }
-
-    #[test]
-    fn a_pause_that_gc_has_passed_is_lost_history() {
-        let mut tasks = report(0.0, None);
-        assert_eq!(tasks[0].note_of_lost_history(), None);
-        tasks[0].lost_history = true;
-        assert_eq!(judge(&tasks, None).unwrap_err().exit(), Exit::Gap);
-        let note = tasks[0].note_of_lost_history().unwrap();
-        assert!(note.contains("--accept-gap"), "{note}");
-    }
-}

@@ -36,6 +36,8 @@ pub(super) struct Choice {
     pub kept: Vec<Ts>,
     /// Why not more can go, or what a restore needs afterwards.
     pub note: Option<String>,
+    /// Where the log would begin without pins, if that is later.
+    pub pinned_until: Option<Ts>,
 }
 
 impl History {
@@ -68,7 +70,10 @@ impl History {
                     "the pin `{}` protects every point in time from {} on; `tikv-pitr release NAME -s URL` removes it",
                     hold.name, hold.at
                 );
-                choice = self.starting_at(needed, Some(note));
+                choice = Choice {
+                    pinned_until: choice.log_begins,
+                    ..self.starting_at(needed, Some(note))
+                };
             }
         }
         self.prove(choice, promised_from)
@@ -173,6 +178,7 @@ impl History {
             log_begins: kept.first().copied().filter(|_| note.is_none()),
             kept,
             note,
+            pinned_until: None,
         }
     }
 
@@ -183,6 +189,7 @@ impl History {
             log_begins,
             kept: kept.filter(|at| Some(*at) >= log_begins).collect(),
             note,
+            pinned_until: None,
         }
     }
 

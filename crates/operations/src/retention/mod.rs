@@ -6,6 +6,7 @@
 
 mod choice;
 pub mod period;
+pub mod pinned;
 mod rehearsal;
 
 use std::collections::BTreeSet;
@@ -248,7 +249,7 @@ impl Retention {
     /// Reads the snapshots that take the place of what goes, and then removes that. `gone` hears of each flush. After an interruption the
     /// same command continues.
     pub async fn carry_out(self, gone: impl Fn()) -> Result<RetentionReport, Failure> {
-        let uri = self.report.archive.clone();
+        let (uri, pinned_until) = (self.report.archive.clone(), self.choice.pinned_until);
         let rehearsed = match self.rehearse().await {
             Err(gone) if gone.code == Code::NoBackupMeta => return Err(truncated_meanwhile(&uri)),
             rehearsed => rehearsed?,
@@ -258,6 +259,7 @@ impl Retention {
         let removed = rehearsed.remove(&mut lock, gone).await;
         lock.release(storage).await;
         removed?;
+        pinned::record(storage, pinned_until).await;
         Ok(RetentionReport {
             done: true,
             ..rehearsed.report

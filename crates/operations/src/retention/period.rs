@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pitr_format::Ts;
 
-use super::{Keep, Retention};
+use super::{Keep, Retention, pinned};
 use crate::failure::Failure;
 use crate::time;
 use crate::timeline::{Timeline, base};
@@ -25,6 +25,10 @@ pub async fn delete_expired(
     let start = start_of_period(checkpoint, time::local_now(), period);
     let snapshots = base::list(timeline.storage()).await?;
     let needed = snapshots.iter().map(|(at, _)| *at).rfind(|at| *at <= start);
+    if needed.is_none() && !timeline.archive().catalog().holds.is_empty() {
+        // The period may have been extended.
+        pinned::record(timeline.storage(), None).await;
+    }
     if needed.is_none() || needed == deleted_before {
         return Ok(needed);
     }

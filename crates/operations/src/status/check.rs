@@ -33,8 +33,8 @@ use crate::preflight::{
 };
 use crate::preflight::{hazards, own_log_backup};
 use crate::source::Source;
+use crate::status::health::{self, LAG_LIMIT, Severity, TaskFacts};
 use crate::status::protection::Protection;
-use crate::timeline::recovery_window::DamagedSnapshot;
 use crate::{storage, time};
 
 /// Seconds by which the clock of this machine may differ from PD's.
@@ -437,81 +437,34 @@ fn of_history(report: &mut Report, task: &TaskReport, safe_point: Ts) {
 /// Whether a restore of a task has all that it needs.
 fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
     let seconds = |shown: &time::Shown| shown.ts().physical_ms() / 1000;
-    if let Some(problem) = &task.snapshot_problem {
-        let action = "fix the cause; the snapshot is retried automatically";
+    let facts = TaskFacts::of_report(task);
+    let mut reported = Vec::new();
+    for cause in health::assess(&facts, LAG_LIMIT) {
+        let Some(part) = cause.archive_part() else {
+            continue;
+        };
+        let verdict = if cause.severity() == Severity::Fault {
+            Verdict::Fail
+        } else {
+            Verdict::Warn
+        };
         report.mend(
-            format!("snapshot of {}", task.name),
-            Verdict::Warn,
-            problem.clone(),
-            action,
+            format!("{part} of {}", task.name),
+            verdict,
+            cause.to_string(),
+            cause.action(&facts),
         );
+        reported.push(part);
     }
-    let name = format!("restore of {}", task.name);
-    match &task.archive.recoverable {
-        None => report.mend(
-            name,
-            Verdict::Warn,
-            "nothing can be restored yet",
-            if task.is_failing() {
-                "fix the error that stops the log: see `log` above"
-            } else {
-                "wait for the first flush"
-            },
-        ),
-        Some(window) if window.needs_full_copy => report.mend(
-            name,
-            Verdict::Warn,
-            "needs a snapshot that was taken after the log began",
-            "take one: `tikv-pitr snapshot create -u PD:2379`",
-        ),
-        Some(window) if now.saturating_sub(seconds(&window.from)) > OLD_SNAPSHOT * DAY => report
-            .mend(
-                name,
-                Verdict::Warn,
-                format!(
-                    "begins at {}: the older the snapshot, the longer a restore takes",
-                    window.from
-                ),
-                "set `snapshot-interval`, or take a snapshot: `tikv-pitr snapshot create -u PD:2379`",
-            ),
-        Some(window) => report.add(name, format!("from {} to {}", window.from, window.to)),
+    if !reported.contains(&"restore") {
+        of_window(report, task, now);
     }
-    if let Some(DamagedSnapshot { at, what }) = task.archive.damaged_snapshots.last() {
-        report.mend(
-            format!("snapshots of {}", task.name),
-            Verdict::Warn,
-            format!("the snapshot of {at} cannot be used: {what}"),
-            "recover the object with `tikv-pitr archive repair -s URL --from COPY`; if there is no other snapshot, take one: \
-             `tikv-pitr snapshot create -u PD:2379`",
-        );
+    if reported.contains(&"proof") || task.archive_problem.is_some() {
+        return;
     }
     let name = format!("proof of {}", task.name);
     let action = format!("`tikv-pitr gaps -s {}`", storage::quoted(&task.storage));
-    let decided = task.window();
     match &task.archive.last_proof {
-        _ if decided.has_lost_the_end() => report.mend(
-            name,
-            Verdict::Fail,
-            "the newest state cannot be restored: parts of the archive are missing or damaged",
-            format!(
-                "{action} lists them; `tikv-pitr snapshot create -u PD:2379` takes a new snapshot"
-            ),
-        ),
-        _ if !decided.reaches_the_end() => report.mend(
-            name,
-            Verdict::Warn,
-            "a restore bypassed the log, or another tool removed records from it",
-            "wait for the next snapshot, which the sidecars take automatically",
-        ),
-        Some(_) if decided.ended_losses() > 0 => report.mend(
-            name,
-            Verdict::Warn,
-            format!(
-                "objects are missing from the archive. {}",
-                task.window_sentence()
-            ),
-            action,
-        ),
         Some(proof) if now.saturating_sub(seconds(&proof.at)) <= OLD_PROOF * HOUR => {
             report.add(name, describe_proof(&proof.outcome, &proof.at));
         }
@@ -528,6 +481,34 @@ fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
         }
         None => report.mend(name, Verdict::Warn, "the archive was never checked", action),
     }
+}
+
+/// Shows the restorable periods, and warns if a restore of the latest state begins with an old snapshot.
+fn of_window(report: &mut Report, task: &TaskReport, now: u64) {
+    let name = format!("restore of {}", task.name);
+    let Some(first) = task.restorable.first() else {
+        return report.mend(
+            name,
+            Verdict::Warn,
+            task.window_sentence(),
+            "see the findings above",
+        );
+    };
+    let periods = task
+        .restorable
+        .iter()
+        .map(|period| format!("from {} to {}", period.from, period.to));
+    let periods = periods.collect::<Vec<_>>().join(", and ");
+    let origin = task.window().newest_snapshot().unwrap_or(first.from.ts());
+    if now.saturating_sub(origin.physical_ms() / 1000) <= OLD_SNAPSHOT * DAY {
+        return report.add(name, periods);
+    }
+    report.mend(
+        name,
+        Verdict::Warn,
+        format!("{periods}; there is no snapshot of the last {OLD_SNAPSHOT} days, so a restore takes longer"),
+        "set `snapshot-interval`, or take a snapshot: `tikv-pitr snapshot create -u PD:2379`",
+    );
 }
 
 /// The result of the last check of an archive in words.

@@ -3,6 +3,7 @@
 pub mod check;
 pub mod copies;
 pub mod diagnose;
+pub mod health;
 pub mod protection;
 pub mod sidecar_status;
 

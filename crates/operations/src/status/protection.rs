@@ -1,7 +1,4 @@
-//! Whether what is written now will be in an archive that can be restored: the first line of `status` and `log status`, and their exit
-//! code when the answer is no.
-//!
-//! A task that runs and has no flush yet is protected: GC is held from its start on, so nothing can be missed.
+//! Presents the [health](super::health) of all tasks as the first line of `status` and `log status`, and as their exit code.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,80 +6,85 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::cluster::task_state::{self, StateOnStore, TaskOnStore, TaskState};
+use super::health::{self, Cause, LAG_LIMIT, TaskFacts};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::log::status::TaskReport;
-use crate::storage::quoted;
 
-/// Lag above which what is written now counts as not captured; `/healthz` has the same limit by default.
-const LAG_LIMIT: Duration = Duration::from_secs(600);
-/// Stores that are named in a reason.
-const NAMED: usize = 3;
+const START_A_LOG: &str = "start a log: `tikv-pitr serve -u PD:2379 -s URL`";
 
 /// The answer and its reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Protection {
-    /// Whether every task captures what is written to its ranges now, and there is one.
+    /// Whether there is a task, and what is written now to the ranges of each task will be restorable.
     protected: bool,
-    /// Why not; or what to know all the same: that a task has only just begun, or waits for a snapshot. Null when all is well.
+    /// Why not; or what needs attention all the same. Null when all is well.
     because: Option<String>,
     /// What helps.
     #[serde(skip)]
     action: String,
-}
-
-/// What keeps a task from its work, and what helps.
-struct Trouble {
-    what: String,
-    action: String,
+    /// The first finding that has an error code of its own.
+    #[serde(skip)]
+    specific: Option<Failure>,
 }
 
 impl Protection {
-    /// Judges the tasks as they stand in PD and at the stores.
+    /// Summarizes the findings about the tasks. One that has reached its end time counts only if there is no other.
     pub fn of(tasks: &[TaskReport], max_lag: Option<Duration>) -> Self {
-        let no = |because: String, action: String| Protection {
-            protected: false,
-            because: Some(because),
-            action,
+        let Some(last) = tasks.last() else {
+            return Protection::without_task(max_lag);
         };
-        if tasks.is_empty() {
-            let action = "start a log: `tikv-pitr serve -u PD:2379 -s URL`";
-            return no("no log is started".to_owned(), action.to_owned());
+        let mut open: Vec<_> = tasks.iter().filter(|task| !task.is_finished()).collect();
+        if open.is_empty() {
+            open.push(last);
         }
-        let limit = max_lag.unwrap_or(LAG_LIMIT);
-        let named = |task: &TaskReport, what: &str| format!("task {}: {what}", task.name);
-        let (finished, open): (Vec<_>, Vec<_>) = tasks.iter().partition(|task| task.is_finished());
-        if let (Some(last), []) = (finished.last(), &open[..]) {
-            let action = format!(
-                "run `tikv-pitr log stop -u PD:2379 --task-name {}`, then start a log without an end",
-                last.name
-            );
-            let what = "it has reached its configured end time";
-            return no(named(last, what), action);
+        let (mut reasons, mut warnings) = (Vec::new(), Vec::new());
+        let (mut action, mut specific) = (None, None);
+        for task in open {
+            let facts = TaskFacts::of_report(task);
+            let causes = health::assess(&facts, max_lag.unwrap_or(LAG_LIMIT));
+            let named = |cause: &Cause<'_>| format!("task {}: {cause}", task.name);
+            match causes.first() {
+                Some(cause) if !cause.is_warning() => {
+                    reasons.push(named(cause));
+                    action.get_or_insert_with(|| cause.action(&facts));
+                }
+                _ => warnings.extend(causes.iter().map(named)),
+            }
+            specific = specific.or_else(|| {
+                causes
+                    .iter()
+                    .find_map(|cause| specific_failure(task, cause, max_lag))
+            });
         }
-        let troubles: Vec<_> = open
-            .iter()
-            .filter_map(|task| Some((task, trouble(task, limit)?)))
-            .collect();
-        if let Some((_, first)) = troubles.first() {
-            let all = troubles
-                .iter()
-                .map(|(task, trouble)| named(task, &trouble.what));
-            return no(all.collect::<Vec<_>>().join("; "), first.action.clone());
-        }
-        let remarks = open
-            .iter()
-            .filter_map(|task| Some(named(task, &remark(task)?)));
-        let hazards = open
-            .iter()
-            .flat_map(|task| task.hazards.iter().map(|hazard| named(task, &hazard.what)));
-        let remarks: Vec<_> = hazards.chain(remarks).collect();
+        let protected = reasons.is_empty();
+        let shown = if protected { warnings } else { reasons };
         Protection {
-            protected: true,
-            because: (!remarks.is_empty()).then(|| remarks.join("; ")),
-            action: String::new(),
+            protected,
+            because: (!shown.is_empty()).then(|| shown.join("; ")),
+            action: action.unwrap_or_default(),
+            specific,
         }
+    }
+
+    fn without_task(max_lag: Option<Duration>) -> Self {
+        let not_found = Failure::new(
+            Code::TaskNotFound,
+            "there is no task whose lag could be checked",
+        )
+        .effect("new writes are not backed up")
+        .action(START_A_LOG);
+        Protection {
+            protected: false,
+            because: Some("no log is started".to_owned()),
+            action: START_A_LOG.to_owned(),
+            specific: max_lag.is_some().then_some(not_found),
+        }
+    }
+
+    /// Fails after a fork or lost history, and if `--max-lag` is not met. These take precedence over other errors of `status`.
+    pub fn judge_history_and_lag(&self) -> Result<(), Failure> {
+        self.specific.clone().map_or(Ok(()), Err)
     }
 
     /// Adds JuiceFS volumes that are in no log. Whoever chose the keys of a log may want that, so the answer stays.
@@ -122,173 +124,30 @@ impl fmt::Display for Protection {
     }
 }
 
-/// What somebody should know of a task that captures everything.
-fn remark(task: &TaskReport) -> Option<String> {
-    let is_down = |store: &&TaskOnStore| store.tikv_problem.is_some();
-    let down: Vec<_> = task.stores.iter().filter(is_down).collect();
-    if !down.is_empty() {
-        return Some(format!(
-            "{} cannot be reached: regions with most of their replicas there can neither be written nor logged",
-            list(&down)
-        ));
-    }
-    if let Some(problem) = &task.snapshot_problem {
-        return Some(format!("no new snapshot can be taken, {problem}"));
-    }
-    if let Some(failed) = task.archive.failed_verification() {
-        return Some(format!(
-            "the last `verify {}` {}",
-            failed.kind.as_str(),
-            failed.line()
-        ));
-    }
-    if task.checkpoint == task.start_ts {
-        return Some("waiting for the first flush; no changes are missed".to_owned());
-    }
-    // A restore put them there past the log, or another tool took them out of it.
-    (!task.window().reaches_the_end()).then(|| {
-        "the log lacks changes, so the newest state can be restored only from the next snapshot on"
-            .to_owned()
-    })
-}
-
-fn trouble(task: &TaskReport, lag_limit: Duration) -> Option<Trouble> {
-    let name = &task.name;
-    let resume =
-        || format!("fix the cause, then run `tikv-pitr log resume -u PD:2379 --task-name {name}`");
-    if task.lost_history {
-        return Some(Trouble {
-            what: "it was paused until GC removed history that it needs".to_owned(),
-            action: format!(
-                "`tikv-pitr log resume -u PD:2379 --task-name {name} --accept-gap`: the log continues after the gap, \
-                 with a new snapshot"
-            ),
-        });
-    }
-    if let Some(pause) = &task.extra_pause_information {
-        return Some(Trouble {
-            what: format!("it is paused {}", pause.one_line()),
-            action: resume(),
-        });
-    }
-    if let Some(error) = task.last_errors.first() {
-        return Some(Trouble {
-            what: format!("it failed, {error}"),
-            action: resume(),
-        });
-    }
-    // No pause key stands in PD, so the sidecar pauses it by itself.
-    let is_waiting = |store: &&TaskOnStore| store.state == StateOnStore::Known(TaskState::Paused);
-    if let Some(store) = task.stores.iter().find(is_waiting) {
-        return Some(Trouble {
-            what: format!(
-                "it waits at {} while BR restores into the cluster",
-                list(&[store])
-            ),
-            action: "wait for that restore to finish: the log resumes automatically".to_owned(),
-        });
-    }
-    if let Some(problem) = &task.snapshot_problem
-        && task.archive.snapshots.is_empty()
-        && task.needs_full_copy == Some(true)
-    {
-        return Some(Trouble {
-            what: format!("its first snapshot fails, so nothing can be restored: {problem}"),
-            action: "fix the cause; `serve` retries the snapshot".to_owned(),
-        });
-    }
-    let is_down = |store: &TaskOnStore| store.tikv_problem.is_some();
-    if !task.stores.is_empty() && task.stores.iter().all(is_down) {
-        let stores: Vec<_> = task.stores.iter().collect();
-        return Some(Trouble {
-            what: format!("no TiKV can be reached: {}", list(&stores)),
-            action: "start the TiKVs; the log continues automatically".to_owned(),
-        });
-    }
-    let is_alone = |store: &&TaskOnStore| store.state == StateOnStore::NotCoordinated;
-    let alone: Vec<_> = task.stores.iter().filter(is_alone).collect();
-    if !alone.is_empty() {
-        return Some(Trouble {
-            what: format!(
-                "TiKV writes its log at {}, but no process coordinates it, so the archive ends at {}",
-                list(&alone),
-                task.checkpoint_time.local
-            ),
-            action: "run one `tikv-pitr serve -u PD:2379 -s URL` for the whole cluster; if one was running, its log shows why \
-             it stopped"
-                .to_owned(),
-        });
-    }
-    let is_silent =
-        |store: &&TaskOnStore| store.state == StateOnStore::NoSidecar && store.read_from.is_none();
-    let silent: Vec<_> = task.stores.iter().filter(is_silent).collect();
-    if !silent.is_empty() {
-        return Some(Trouble {
-            what: format!("no sidecar runs for {}", list(&silent)),
-            action: "run `tikv-pitr serve -u PD:2379 -s URL`: with `--store-address` next to each store, or once for the whole \
-             cluster if TiKV is to write the log"
-                .to_owned(),
-        });
-    }
-    let reasons = task.stores.iter().filter_map(|store| match &store.state {
-        StateOnStore::Known(TaskState::Failing { reason, .. }) => Some((store, reason)),
-        _ => None,
-    });
-    if let Some((store, reason)) = reasons.min_by_key(|(store, _)| store.store_id) {
-        // A reason is a whole failure in one line: what, effect, action.
-        let mut parts = reason.splitn(3, "; ");
-        let what = parts.next().unwrap_or_default();
-        return Some(Trouble {
-            what: format!("it fails at {}, {what}", list(&[store])),
-            action: parts.nth(1).unwrap_or("fix the reported cause").to_owned(),
-        });
-    }
-    if task.has_unproven_keys == Some(true) {
-        return Some(Trouble {
-            what:
-                "it has keys that begin with `r`, whose changes sidecars of an older version lose"
-                    .to_owned(),
-            action: "upgrade all sidecars; they then take a snapshot".to_owned(),
-        });
-    }
-    let lag = task.lag_seconds;
-    if lag > lag_limit.as_secs_f64() {
-        let held = task_state::holds(&task.stores).map(|held| format!(", {held}"));
-        return Some(Trouble {
-            what: format!(
-                "it lags by {lag:.0} s, more than {}{}",
-                humantime::format_duration(lag_limit),
-                held.unwrap_or_default()
-            ),
-            action: "fix the problem that `tikv-pitr status -u PD:2379` reports".to_owned(),
-        });
-    }
-    // What is written now is in the log, but no restore would get there.
-    task.window().has_lost_the_end().then(|| Trouble {
-        what: "objects of its archive are missing or damaged, so new writes cannot be restored".to_owned(),
-        action: format!(
-            "take a new snapshot: `tikv-pitr snapshot create -u PD:2379 --task-name {name}`. `tikv-pitr gaps -s {}` \
-             lists the missing objects",
-            quoted(&task.storage)
-        ),
-    })
-}
-
-fn list(stores: &[&TaskOnStore]) -> String {
-    let one = |store: &&TaskOnStore| format!("store {} ({})", store.store_id, store.store_address);
-    let mut shown: Vec<_> = stores.iter().take(NAMED).map(one).collect();
-    if let Some(more) = stores.len().checked_sub(NAMED).filter(|more| *more > 0) {
-        shown.push(format!("{more} more"));
-    }
-    shown.join(", ")
+fn specific_failure(
+    task: &TaskReport,
+    cause: &Cause<'_>,
+    max_lag: Option<Duration>,
+) -> Option<Failure> {
+    let code = match cause {
+        Cause::Failed(error) => return error.broken_history(task),
+        Cause::HistoryLost => Code::HistoryGone,
+        Cause::Lag { .. } if max_lag.is_some() => Code::LagOverLimit,
+        _ => return None,
+    };
+    Some(Failure::new(code, cause.to_string()).at(format!("task {}", task.name)))
 }
 
 #[cfg(test)]
 mod tests {
+    use pitr_authority::history::FORK_CODE;
+
     use super::*;
     use crate::cluster::pause_key::Pause;
+    use crate::cluster::task_state::{StateOnStore, TaskState};
     use crate::failure::Exit;
     use crate::fixture::on_store;
+    use crate::log::status::GAP_CODE;
     use crate::log::status::fixture::report;
     use crate::time;
     use crate::timeline::last_proof::Hole;
@@ -315,11 +174,6 @@ mod tests {
     #[test]
     fn only_a_task_that_captures_everything_protects() {
         assert_eq!(line(|_| {}), "protected: yes");
-        let begun = line(|task| task.checkpoint = task.start_ts);
-        assert!(
-            begun.starts_with("protected: yes; task t: waiting for the first flush"),
-            "{begun}"
-        );
         let failing = TaskState::Failing {
             reason: Failure::new(Code::StorageFull, "disk full").one_line(),
             since: String::new(),
@@ -327,8 +181,17 @@ mod tests {
             gap: false,
         };
         type Change<'a> = &'a dyn Fn(&mut TaskReport);
-        let cases: [(&str, Change<'_>); 11] = [
-            ("objects of its archive are missing or damaged", &|task| {
+        let cases: [(&str, Change<'_>); 14] = [
+            ("waiting for the first flush", &|task| {
+                task.checkpoint = task.start_ts
+            }),
+            ("its archive cannot be read: timeout", &|task| {
+                task.archive_problem = Some("timeout".to_owned())
+            }),
+            ("the checkpoint is missing", &|task| {
+                task.archive.recoverable = None
+            }),
+            ("1/2_write.sst is missing", &|task| {
                 task.archive.recoverable = Some(RecoverableReport {
                     from: time::show(1.into()),
                     to: time::show(7.into()),
@@ -404,7 +267,8 @@ mod tests {
             task.archive.bypasses = vec![Hole { from: gap, to: end }];
         });
         assert!(
-            waiting.starts_with("protected: yes; task t: the log lacks"),
+            waiting
+                .starts_with("protected: no, because task t: the latest state cannot be restored"),
             "{waiting}"
         );
     }
@@ -425,7 +289,10 @@ mod tests {
             gone.read_from = Some(1);
             task.stores.push(gone);
         });
-        assert_eq!(yes, "protected: yes");
+        assert!(
+            yes.starts_with("protected: yes; task t: no sidecar runs for store 3"),
+            "{yes}"
+        );
     }
 
     #[test]
@@ -433,6 +300,44 @@ mod tests {
         let none = Protection::of(&[], None);
         assert_eq!(none.to_string(), "protected: no, because no log is started");
         assert_eq!(none.judge().unwrap_err().exit(), Exit::Lag);
+    }
+
+    fn judge(tasks: &[TaskReport], max_lag: Option<Duration>) -> Result<(), Failure> {
+        Protection::of(tasks, max_lag).judge_history_and_lag()
+    }
+
+    #[test]
+    fn lag_over_the_limit_and_a_gap_have_their_own_codes() {
+        let limit = Some(Duration::from_secs(10));
+        assert_eq!(judge(&report(9.0, None), limit), Ok(()));
+        assert_eq!(judge(&report(11.0, None), None), Ok(()));
+        assert_eq!(
+            judge(&report(11.0, None), limit).unwrap_err().exit(),
+            Exit::Lag
+        );
+        let gap = judge(&report(0.0, Some(GAP_CODE)), None).unwrap_err();
+        assert_eq!(gap.exit(), Exit::Gap);
+        assert!(gap.effect.contains("up to 7"));
+        let fork = judge(&report(0.0, Some(FORK_CODE)), None).unwrap_err();
+        assert_eq!(fork.code, Code::HistoryForked);
+        assert_eq!(judge(&report(0.0, Some("KV:LogBackup:Pd")), None), Ok(()));
+    }
+
+    #[test]
+    fn where_a_lag_was_asked_for_no_task_is_not_found() {
+        assert_eq!(judge(&[], None), Ok(()));
+        let none = judge(&[], Some(Duration::from_secs(10))).unwrap_err();
+        assert_eq!(none.exit(), Exit::NotFound);
+    }
+
+    #[test]
+    fn a_pause_that_gc_has_passed_is_lost_history() {
+        let mut tasks = report(0.0, None);
+        assert_eq!(tasks[0].note_of_lost_history(), None);
+        tasks[0].lost_history = true;
+        assert_eq!(judge(&tasks, None).unwrap_err().exit(), Exit::Gap);
+        let note = tasks[0].note_of_lost_history().unwrap();
+        assert!(note.contains("--accept-gap"), "{note}");
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! What a sidecar says of itself on `/status.json`: written by the daemon, read by the verbs that ask it.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use pitr_cluster::tls::Standing;
 use pitr_coordinator::CoordinatorStatus;
@@ -11,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::members::StoreStatus;
 use crate::cluster::pause_key::Pause;
 use crate::cluster::task_state::{HeldBy, MemberTask, TaskState, TikvLog};
+use crate::retention::pinned::PinnedData;
 use crate::time;
 use crate::timeline::recovery_window::ArchiveState;
 
@@ -56,6 +56,15 @@ pub struct TaskStatus {
     /// What can be restored from its archive, as it was read in the last minutes.
     #[serde(flatten)]
     pub archive: ArchiveState,
+    /// Why the archive cannot be read; absent if it can.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive_problem: Option<String>,
+    /// What pins retain outside the retention period; absent if nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pinned: Option<PinnedData>,
+    /// Whether the log had a checkpoint when the archive was last read; absent before it was read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_flushed: Option<bool>,
     /// Who paused it, when and why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause: Option<Pause>,
@@ -263,57 +272,5 @@ impl SidecarStatus {
     pub fn windows(&self) -> String {
         let lines = self.tasks.values().map(|task| task.window() + "\n");
         lines.collect()
-    }
-
-    /// Whether everything that should run does and keeps up; the text says what does not.
-    pub fn health(&self, lag_limit: Duration) -> Result<(), String> {
-        if !self.waiting_for.is_empty() {
-            return Err(format!("waiting for {}", self.waiting_for));
-        }
-        let tasks = self.tasks.values();
-        let mut wrong: Vec<String> = tasks
-            .filter_map(|task| Some(format!("{}: {}", task.name, task.wrong(lag_limit)?)))
-            .collect();
-        wrong.extend(self.temp_disk_problem.clone());
-        if wrong.is_empty() {
-            Ok(())
-        } else {
-            Err(wrong.join("; "))
-        }
-    }
-}
-
-impl TaskStatus {
-    /// What is wrong with a task that should run.
-    fn wrong(&self, lag_limit: Duration) -> Option<String> {
-        let lag = self.lag_seconds.unwrap_or_default();
-        match &self.state {
-            TaskState::Failing { reason, .. } => Some(reason.clone()),
-            TaskState::Running if lag > lag_limit.as_secs_f64() => {
-                let held = self
-                    .held_by
-                    .as_ref()
-                    .map(|held| format!("; held by {held}"));
-                Some(format!(
-                    "lags by {lag:.0} s, the limit is {}{}",
-                    humantime::format_duration(lag_limit),
-                    held.unwrap_or_default()
-                ))
-            }
-            TaskState::Loading => {
-                let loading = Duration::from_secs(self.loading_seconds.unwrap_or_default());
-                (loading > lag_limit).then(|| {
-                    format!(
-                        "it has been loading for {} and captures nothing",
-                        humantime::format_duration(loading)
-                    )
-                })
-            }
-            TaskState::Paused => {
-                let given_up = self.pause.as_ref().filter(|pause| pause.is_error());
-                given_up.map(|pause| format!("it was abandoned: paused {}", pause.one_line()))
-            }
-            TaskState::Running | TaskState::Finished => None,
-        }
     }
 }

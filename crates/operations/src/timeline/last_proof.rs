@@ -47,9 +47,6 @@ impl From<(u64, u64)> for Hole {
     }
 }
 
-/// What is said of a check that found a loss.
-pub const LOSS: &str = "The last check found that a part of the archive is missing or damaged.";
-
 impl LastProof {
     /// Whether a part of the archive is missing or damaged.
     pub fn found_a_loss(&self) -> bool {

@@ -19,6 +19,7 @@ use crate::kinds::{PastView, PastViewStatus};
 use crate::objects::{Owner, is_applied};
 use crate::problem::Problem;
 use crate::source::Source;
+use crate::storage_location;
 
 /// Type of the condition.
 pub const READY: &str = "Ready";
@@ -42,9 +43,15 @@ pub async fn reconcile(view: Arc<PastView>, context: Arc<Context>) -> Result<Act
         .status
         .as_ref()
         .and_then(|status| status.moment.clone());
-    let problem = match Source::read(api, &view.spec.source).await? {
-        Ok(source) => {
-            let shown = moment.get_or_insert_with(|| moment_of(&view, &source));
+    let resolved = match Source::read(api, &view.spec.source).await? {
+        Ok(source) => moment_of(&view, moment.as_deref(), &source)
+            .await
+            .map(|time| (source, time)),
+        Err(problem) => Err(problem),
+    };
+    let problem = match resolved {
+        Ok((source, time)) => {
+            let shown = moment.insert(time);
             let objects = Objects {
                 view: &view,
                 namespace: api.namespace(),
@@ -86,10 +93,14 @@ pub async fn reconcile(view: Arc<PastView>, context: Arc<Context>) -> Result<Act
 }
 
 /// `latest` is decided once, so that a pod that restarts shows the same.
-fn moment_of(view: &PastView, source: &Source) -> String {
-    match &view.spec.time[..] {
-        "latest" => source.recoverable.to.clone(),
-        time => time.to_owned(),
+async fn moment_of(
+    view: &PastView,
+    decided: Option<&str>,
+    source: &Source,
+) -> Result<String, Problem> {
+    match decided.unwrap_or(&view.spec.time) {
+        "latest" => storage_location::latest(&source.location).await,
+        time => Ok(time.to_owned()),
     }
 }
 

@@ -1,6 +1,9 @@
 //! What the status of a StorageLocation says, given what was found there.
 
 use jiff::Timestamp;
+use pitr_format::Ts;
+use pitr_operations::time::utc_second;
+use pitr_operations::timeline::recovery_window::RecoveryWindow;
 
 use crate::conditions::{Finding, Truth, conditions};
 use crate::kinds::{Recoverable, StorageLocation, StorageLocationStatus};
@@ -70,6 +73,21 @@ pub fn status(
             next_step: None,
         },
     }
+}
+
+/// Returns the latest point in time as an argument of `--at`: its whole second if that is in the same restorable period, else its TSO.
+pub fn latest(window: &RecoveryWindow) -> Result<String, Problem> {
+    let latest = window.latest().ok_or_else(|| match window.defect() {
+        Some(defect) => Problem::new(&defect.cause, &defect.action),
+        None => Problem::new("the archive has no checkpoint", "wait for the first flush"),
+    })?;
+    let second = latest.physical_ms() / 1000;
+    let has_both = |(from, to): &(Ts, Ts)| *from <= Ts::compose(second * 1000, 0) && latest <= *to;
+    Ok(if window.stretches().iter().any(has_both) {
+        utc_second(second as i64)
+    } else {
+        latest.to_string()
+    })
 }
 
 #[cfg(test)]

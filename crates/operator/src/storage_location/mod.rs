@@ -32,7 +32,7 @@ pub async fn reconcile(
 ) -> Result<Action, ApiError> {
     let api = &context.api;
     let found = match Location::of(api, &location).await? {
-        Ok(storage) => match read(&storage).await {
+        Ok(storage) => match in_time(&storage, look(&storage)).await {
             Ok((opened, contents)) if location.spec.find_archives => {
                 let adopted = found_archives::adopt(api, &location, &opened).await?;
                 adopted.map(|()| contents)
@@ -50,8 +50,21 @@ pub async fn reconcile(
     ))
 }
 
-async fn read(storage: &Location) -> Result<(SharedStorage, Contents), Problem> {
-    let reading = timeout(READ_TIMEOUT, look(storage));
+/// Returns what `latest` means in an archive now. Unlike the end of its recoverable times, this does not go back before a gap.
+pub async fn latest(storage: &Location) -> Result<String, Problem> {
+    let reading = async {
+        let opened = storage.clouds.open_existing(&Place::parse(&storage.url)?)?;
+        let timeline = Timeline::open(opened, Default::default()).await?;
+        Ok(ArchiveFacts::read(&timeline).await?.window())
+    };
+    decide::latest(&in_time(storage, reading).await?)
+}
+
+async fn in_time<T>(
+    storage: &Location,
+    reading: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Problem> {
+    let reading = timeout(READ_TIMEOUT, reading);
     let read = reading.await.map_err(|_| {
         Problem::new(
             format!(

@@ -9,7 +9,6 @@ mod verdict;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pitr_operations::cluster::members::StoreStatus;
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 
 use self::html::Html;
@@ -51,10 +50,6 @@ pub(super) fn render(overview: &Overview<'_>) -> String {
         .markup(", version ")
         .text(&status.version);
     out.markup("</small>");
-    // Where TiKV writes the log itself, no store needs one.
-    let is_unserved = |store: &&StoreStatus| store.sidecar.is_none() && store.tikv_logs.is_empty();
-    let unserved = status.stores.iter().filter(is_unserved);
-    let unserved: Vec<u64> = unserved.map(|store| store.store_id).collect();
     if !status.tasks.is_empty() {
         draw_problems(&mut out, status);
     }
@@ -62,7 +57,7 @@ pub(super) fn render(overview: &Overview<'_>) -> String {
         draw_verdict(&mut out, &verdict::without_task(status));
     }
     for task in status.tasks.values() {
-        draw_task(&mut out, overview, task, &unserved);
+        draw_task(&mut out, overview, task);
     }
     draw_certificate(&mut out, status);
     if !status.stores.is_empty() {
@@ -97,12 +92,17 @@ fn draw_problems(out: &mut Html, status: &SidecarStatus) {
     }
 }
 
-fn draw_task(out: &mut Html, overview: &Overview<'_>, task: &TaskStatus, unserved: &[u64]) {
+fn draw_task(out: &mut Html, overview: &Overview<'_>, task: &TaskStatus) {
     out.markup("<h2>Task ").text(&task.name);
     out.markup(" <small>")
         .text(&task.storage)
         .markup("</small></h2>");
-    draw_verdict(out, &verdict::of_task(task, unserved, overview.lag_limit));
+    for verdict in verdict::of_task(overview.status, task, overview.lag_limit) {
+        draw_verdict(out, &verdict);
+    }
+    for doubt in task.archive.window().doubt_lines() {
+        out.markup("<p>").text(&doubt).markup("</p>");
+    }
     charts::time_line(out, task, overview.now_ms);
     charts::lag(out, &overview.history.of(&task.name));
     let lag = task.lag_seconds.map_or("unknown".to_owned(), duration);
@@ -131,15 +131,16 @@ fn draw_verdict(out: &mut Html, verdict: &Verdict) {
     out.markup("<section class=\"verdict ")
         .text(verdict.urgency.class());
     out.markup("\">");
-    if !verdict.window.is_empty() {
-        out.markup("<p class=window>")
-            .text(&verdict.window)
-            .markup("</p>");
+    let mut lines = [&verdict.window, &verdict.trouble];
+    if verdict.urgency == Urgency::Act {
+        lines.reverse();
     }
-    if !verdict.trouble.is_empty() {
-        out.markup("<p><b>")
-            .text(&verdict.trouble)
-            .markup("</b></p>");
+    let [headline, detail] = lines;
+    if !headline.is_empty() {
+        out.markup("<p class=window>").text(headline).markup("</p>");
+    }
+    if !detail.is_empty() {
+        out.markup("<p><b>").text(detail).markup("</b></p>");
     }
     if !verdict.next_step.is_empty() {
         out.markup("<p>").text(&verdict.next_step).markup("</p>");

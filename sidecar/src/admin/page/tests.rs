@@ -17,6 +17,7 @@ fn task(name: &str, state: TaskState) -> TaskStatus {
     TaskStatus {
         checkpoint: Some(ago(20)),
         lag_seconds: Some(20.0),
+        has_flushed: Some(true),
         archive: ArchiveState {
             recoverable: Some(RecoverableReport {
                 from: ago(90_000),
@@ -138,23 +139,18 @@ fn what_prevents_a_restore_is_named_with_the_next_step() {
             "act",
             "tikv-pitr gaps -s s3://b/p",
         ),
-        (
-            vec![late],
-            all_served(),
-            "act",
-            "The archive is 1h 6m 40s behind",
-        ),
+        (vec![late], all_served(), "act", "it lags by 4000 s"),
         (
             vec![task("t", lost_history)],
             all_served(),
             "act",
-            "If it does not continue within minutes",
+            "if it does not continue within minutes",
         ),
         (
             vec![task("t", TaskState::Running)],
             vec![store(1, Some("t")), store(4, None)],
-            "look",
-            "No sidecar runs for store 4",
+            "act",
+            "no sidecar runs for store 4",
         ),
     ] {
         let page = shown(tasks, stores);

@@ -94,6 +94,7 @@ impl Reports {
     pub fn show_snapshots(&self, task: &str, failures: u64, last: Option<&Failure>) {
         self.metrics.show_snapshot_failures(task, failures);
         self.show_snapshot_problem(task, last);
+        self.board.request_refresh();
     }
 
     /// Another process coordinates the task now, and reports its snapshots.

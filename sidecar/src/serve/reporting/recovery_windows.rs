@@ -4,21 +4,45 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pitr_cluster::tasks::Task;
 use pitr_operations::cluster::Cluster;
-use pitr_operations::timeline::Timeline;
-use pitr_operations::timeline::recovery_window::ArchiveFacts;
-use pitr_proto::backup::StreamBackupTaskInfo;
-use tokio::time::{Instant, sleep, timeout};
+use pitr_operations::log::status::ArchiveReading;
+use pitr_operations::status::sidecar_status::TaskStatus;
+use tokio::time::{Instant, sleep};
 
 use super::{BackgroundTask, Reports};
 use crate::serve::OpenStorage;
 
 /// How often an archive is read: truncations and checks are rare, and checkpoints are shown without it.
 const READ_INTERVAL: Duration = Duration::from_secs(300);
-/// When an archive is read again that had nothing to say, as before the first flush.
+/// The interval while somebody requests the status page or `/healthz`, and the longest one while the archive cannot be read.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// The first interval while the latest state cannot be restored. It doubles with each read.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// A storage that does not answer has its own alerts.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The last read of an archive.
+struct LastRead {
+    at: Instant,
+    /// The time until the next one.
+    interval: Duration,
+    /// Consecutive reads that found the latest state not restorable.
+    failures: u32,
+}
+
+impl LastRead {
+    fn is_outdated(&self, task: &TaskStatus) -> bool {
+        let has_checkpoint = task
+            .checkpoint
+            .as_ref()
+            .is_some_and(|at| at.tso > task.start_ts);
+        // A task that was stopped and started again within seconds has nothing on its page.
+        let has_changed = task
+            .has_flushed
+            .is_none_or(|has_flushed| has_checkpoint && !has_flushed);
+        has_changed || self.at.elapsed() >= self.interval
+    }
+}
 
 /// Reads the archives of all tasks.
 pub(in crate::serve) struct RecoveryWindows {
@@ -43,59 +67,65 @@ impl RecoveryWindows {
     }
 
     async fn run(self) {
-        let mut due = BTreeMap::<String, Instant>::new();
+        let mut reads = BTreeMap::<String, LastRead>::new();
         loop {
-            let shown = self.reports.board.snapshot().tasks;
-            due.retain(|task, _| shown.contains_key(task));
-            // A task that was stopped and started again within a moment has nothing on its page.
-            for (task, status) in &shown {
-                if status.archive.recoverable.is_none()
-                    && let Some(at) = due.get_mut(task)
-                {
-                    *at = (*at).min(Instant::now() + RETRY_INTERVAL);
+            let mut due = self.reports.board.snapshot().tasks;
+            reads.retain(|task, _| due.contains_key(task));
+            if self.reports.board.take_refresh_request() {
+                for read in reads.values_mut() {
+                    read.interval = read.interval.min(REFRESH_INTERVAL);
                 }
             }
-            let shown: Vec<_> = shown.into_keys().collect();
-            let now = Instant::now();
-            let is_due =
-                |due: &BTreeMap<_, _>, task: &String| due.get(task).is_none_or(|at| *at <= now);
-            if shown.iter().any(|task| is_due(&due, task))
+            due.retain(|name, task| reads.get(name).is_none_or(|read| read.is_outdated(task)));
+            if !due.is_empty()
                 && let Ok((tasks, _)) = self.cluster.tasks.list().await
             {
                 for task in tasks {
-                    if !is_due(&due, &task.name) {
-                        continue;
+                    let failures = reads.get(&task.name).map_or(0, |read| read.failures);
+                    if due.contains_key(&task.name)
+                        && let Some(read) = self.read(&task, failures).await
+                    {
+                        reads.insert(task.name, read);
                     }
-                    let read = timeout(READ_TIMEOUT, self.read(&task.name, &task.info)).await;
-                    let interval = if read == Ok(true) {
-                        READ_INTERVAL
-                    } else {
-                        RETRY_INTERVAL
-                    };
-                    due.insert(task.name, Instant::now() + interval);
                 }
             }
             sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// Returns whether the archive could be read and has something to restore.
-    async fn read(&self, task: &str, info: &StreamBackupTaskInfo) -> bool {
-        let Ok(storage) = (self.open_storage)(info) else {
-            return false;
+    /// Reads an archive, and shows the result. Returns `None` if PD does not answer.
+    async fn read(&self, task: &Task, failures: u32) -> Option<LastRead> {
+        // PD first: it gets a checkpoint only after the archive.
+        let published = self
+            .cluster
+            .tasks
+            .storage_checkpoints(&task.name)
+            .await
+            .ok()?;
+        let has_flushed = published
+            .iter()
+            .any(|(_, at)| at.get() > task.info.start_ts);
+        let read = ArchiveReading::read((self.open_storage)(&task.info), READ_TIMEOUT).await;
+        let backoff = RETRY_INTERVAL.saturating_mul(2_u32.saturating_pow(failures));
+        let (interval, failures) = match &read {
+            Ok(read) if has_flushed && read.facts.window().defect().is_none() => (READ_INTERVAL, 0),
+            Ok(_) if has_flushed => (backoff.min(READ_INTERVAL), failures + 1),
+            _ => (backoff.min(REFRESH_INTERVAL), failures + 1),
         };
-        let Ok(timeline) = Timeline::open(storage, Default::default()).await else {
-            return false;
-        };
-        let Ok(facts) = ArchiveFacts::read(&timeline).await else {
-            return false;
-        };
-        if facts.recoverable.is_none() {
-            return false;
+        if let Ok(read) = &read {
+            self.reports.metrics.show_archive(&task.name, &read.facts);
         }
-        self.reports.metrics.show_archive(task, &facts);
-        let board = &self.reports.board;
-        board.task(task, |status| status.archive = facts.state);
-        true
+        self.reports.board.task(&task.name, |status| {
+            status.has_flushed = Some(has_flushed);
+            status.archive_problem = read.as_ref().err().cloned();
+            if let Ok(read) = read {
+                (status.archive, status.pinned) = (read.facts.state, read.pinned);
+            }
+        });
+        Some(LastRead {
+            at: Instant::now(),
+            interval,
+            failures,
+        })
     }
 }

@@ -49,7 +49,7 @@ static FAULTS: [Fault; 17] = [
         stage: dead_sidecar,
         status: ("no sidecar runs for store", 21),
         check: "no sidecar runs for store",
-        page: "No sidecar runs for store",
+        page: "no sidecar runs for store",
         health: "",
         alert: (
             "TikvPitrStoreAlone",
@@ -150,7 +150,7 @@ static FAULTS: [Fault; 17] = [
         },
         status: ("GC removed history", 22),
         check: "GC removed history",
-        page: "The log is paused",
+        page: "it is paused",
         health: "",
         alert: (
             "TikvPitrPaused",
@@ -181,8 +181,8 @@ static FAULTS: [Fault; 17] = [
         stage: || sidecar(|staged| give_up(&Keys::of(&staged.cluster))),
         status: ("it is paused", 21),
         check: "it is paused",
-        page: "The log is paused",
-        health: "it was abandoned",
+        page: "it is paused",
+        health: "it is paused",
         alert: (
             "TikvPitrPaused",
             "tikv_log_backup_task_status{task=\"t\"} 1",
@@ -194,8 +194,8 @@ static FAULTS: [Fault; 17] = [
         stage: || own_log(|staged| give_up(&staged.world.keys), Flushes::Hang),
         status: ("it is paused", 21),
         check: "it is paused",
-        page: "The log is paused",
-        health: "it was abandoned",
+        page: "it is paused",
+        health: "it is paused",
         alert: (
             "TikvPitrPaused",
             "tikv_log_backup_task_status{task=\"t\"} 1",
@@ -231,7 +231,7 @@ static FAULTS: [Fault; 17] = [
         },
         status: ("no new snapshot can be taken", 0),
         check: "permission denied",
-        page: "No new snapshot can be taken",
+        page: "no new snapshot can be taken",
         health: "",
         alert: (
             "TikvPitrSnapshotFails",
@@ -244,7 +244,7 @@ static FAULTS: [Fault; 17] = [
         stage: failing_snapshots,
         status: ("no new snapshot can be taken", 0),
         check: "permission denied",
-        page: "No new snapshot can be taken",
+        page: "no new snapshot can be taken",
         health: "",
         alert: (
             "TikvPitrSnapshotFails",

@@ -25,7 +25,16 @@ pub fn report(lag_seconds: f64, code: Option<&str>) -> Vec<TaskReport> {
         unproven_ranges: Vec::new(),
         has_unproven_keys: Some(false),
         raw_keys: None,
-        archive: ArchiveState::default(),
+        archive: ArchiveState {
+            recoverable: Some(RecoverableReport {
+                from: time::show(Ts::new(1)),
+                to: time::show(Ts::new(7)),
+                needs_full_copy: false,
+            }),
+            ..ArchiveState::default()
+        },
+        archive_problem: None,
+        pinned: None,
         restorable: Vec::new(),
         needs_full_copy: None,
         truncated_to: None,

@@ -205,6 +205,22 @@ impl RecoveryWindow {
         &self.verdict.doubts
     }
 
+    /// A sentence for each of the newest [doubts](RecoveryWindow::doubts).
+    pub fn doubt_lines(&self) -> impl Iterator<Item = String> {
+        let doubts = self.doubts().iter().rev().take(NAMED_STRETCHES).rev();
+        doubts.map(|doubt| {
+            let grade = if doubt.grade == Grade::Inexact {
+                "Inexact"
+            } else {
+                "Unproven"
+            };
+            format!(
+                "{grade} from {} to {}: {}.",
+                doubt.from.local, doubt.to.local, doubt.cause
+            )
+        })
+    }
+
     /// Why a restore of the newest state is not exact.
     pub fn defect(&self) -> Option<&Defect> {
         self.verdict.defect.as_ref()

@@ -1,0 +1,329 @@
+//! The findings about a task. Each has one severity, one description and one action.
+
+use std::fmt;
+use std::time::Duration;
+
+use humantime::format_duration;
+
+use super::facts::TaskFacts;
+use crate::cluster::pause_key::Pause;
+use crate::cluster::task_state::{HeldBy, TaskOnStore};
+use crate::log::status::StoreError;
+use crate::preflight::hazards::Hazard;
+use crate::retention::pinned::PinnedData;
+use crate::storage::quoted;
+use crate::timeline::last_runs::LastRun;
+use crate::timeline::recovery_window::{DamagedSnapshot, Defect};
+
+/// The number of stores that a description names.
+const NAMED_STORES: usize = 3;
+
+/// What a finding means for new writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// They are protected, but something needs attention.
+    Warning,
+    /// They are not protected: not yet, on request, or because of another `serve` process.
+    Waiting,
+    /// They are not protected because of a fault.
+    Fault,
+}
+
+/// A finding about a task.
+#[derive(Clone, Debug)]
+pub enum Cause<'a> {
+    /// The log has reached its end time.
+    Finished,
+    /// GC has passed the checkpoint of a paused task.
+    HistoryLost,
+    /// The task has a pause key; `None` if its value could not be read.
+    Paused(Option<&'a Pause>),
+    /// A store has recorded an error in PD.
+    Failed(&'a StoreError),
+    /// Sidecars wait for a restore by BR.
+    WaitsForRestore(Vec<&'a TaskOnStore>),
+    /// No store can be reached.
+    ClusterDown(Vec<&'a TaskOnStore>),
+    /// Some stores cannot be reached.
+    StoresDown(Vec<&'a TaskOnStore>),
+    /// TiKV writes the log, but nothing advances its checkpoint.
+    NoCoordinator(Vec<&'a TaskOnStore>),
+    /// Nothing captures these stores.
+    NoSidecar(Vec<&'a TaskOnStore>),
+    /// The sidecars of other stores capture these.
+    CapturedRemotely(Vec<&'a TaskOnStore>),
+    /// A writer of the log fails.
+    Failing {
+        /// Its store; `None` for the process that judges.
+        store: Option<&'a TaskOnStore>,
+        /// The failure, as [`one_line`](crate::failure::Failure::one_line) formats it.
+        reason: &'a str,
+        /// Whether retries cannot help.
+        is_broken: bool,
+    },
+    /// An older sidecar loses keys that begin with `r`.
+    UncapturedKeys,
+    /// The process has not read the archive yet.
+    Loading,
+    /// The task has been loading for longer than the lag limit.
+    LoadHangs(Duration),
+    /// The checkpoint is too old.
+    Lag {
+        /// Its age.
+        seconds: f64,
+        /// The limit.
+        limit: Duration,
+        /// What blocks it, if that is known.
+        held_by: Option<&'a HeldBy>,
+    },
+    /// The log has no checkpoint yet.
+    FirstFlush,
+    /// The archive cannot be read.
+    UnreadableArchive(&'a str),
+    /// PD has a checkpoint, but the archive has none.
+    CheckpointLost,
+    /// The log needs a snapshot, and none was taken yet.
+    NoSnapshot(&'a Defect),
+    /// That snapshot fails.
+    FirstSnapshotFails(&'a str),
+    /// A later snapshot fails.
+    SnapshotFails(&'a str),
+    /// A restore of the latest state is refused.
+    Refused(&'a Defect),
+    /// A restore of the latest state differs from the cluster.
+    Inexact(&'a Defect),
+    /// A restore of the latest state has no proof.
+    Unproven(&'a Defect),
+    /// The last verification failed.
+    VerificationFailed(&'a LastRun),
+    /// A snapshot cannot be used.
+    DamagedSnapshot(&'a DamagedSnapshot),
+    /// Objects are lost that only earlier points in time need.
+    EarlierLoss,
+    /// Pins retain data outside the retention period.
+    Pinned(&'a PinnedData),
+    /// The task can crash a store or expose data.
+    Unsafe(&'a Hazard),
+}
+
+impl Cause<'_> {
+    /// Returns its name in metrics.
+    pub fn name(&self) -> &'static str {
+        self.class().0
+    }
+
+    /// Returns what it means for new writes.
+    pub fn severity(&self) -> Severity {
+        self.class().1
+    }
+
+    /// Returns whether new writes are protected in spite of it.
+    pub fn is_warning(&self) -> bool {
+        self.severity() == Severity::Warning
+    }
+
+    fn class(&self) -> (&'static str, Severity) {
+        use Severity::{Fault, Waiting, Warning};
+        match self {
+            Cause::Finished => ("finished", Waiting),
+            Cause::HistoryLost => ("history_lost", Fault),
+            Cause::Paused(Some(pause)) if pause.is_error() => ("abandoned", Fault),
+            Cause::Paused(_) | Cause::WaitsForRestore(_) => ("paused", Waiting),
+            Cause::Failed(_) | Cause::Failing { store: None, .. } => ("failing", Fault),
+            Cause::Failing { .. } => ("failing", Waiting),
+            Cause::ClusterDown(_) => ("cluster_down", Fault),
+            Cause::StoresDown(_) => ("stores_down", Warning),
+            Cause::NoCoordinator(_) => ("no_coordinator", Waiting),
+            Cause::NoSidecar(_) => ("no_sidecar", Waiting),
+            Cause::CapturedRemotely(_) => ("no_sidecar", Warning),
+            Cause::UncapturedKeys => ("uncaptured_keys", Fault),
+            Cause::Loading => ("loading", Waiting),
+            Cause::LoadHangs(_) => ("loading", Fault),
+            Cause::Lag { .. } => ("lag", Fault),
+            Cause::FirstFlush => ("first_flush", Waiting),
+            Cause::UnreadableArchive(_) => ("unreadable", Fault),
+            Cause::NoSnapshot(_) => ("no_snapshot", Waiting),
+            Cause::FirstSnapshotFails(_) => ("no_snapshot", Fault),
+            Cause::SnapshotFails(_) => ("snapshot_fails", Warning),
+            Cause::Refused(_) | Cause::CheckpointLost => ("refused", Fault),
+            Cause::Inexact(_) => ("inexact", Fault),
+            Cause::Unproven(_) => ("unproven", Warning),
+            Cause::VerificationFailed(_) => ("verification_failed", Warning),
+            Cause::DamagedSnapshot(_) | Cause::EarlierLoss => ("earlier_loss", Warning),
+            Cause::Pinned(_) => ("pinned", Warning),
+            Cause::Unsafe(_) => ("unsafe", Warning),
+        }
+    }
+
+    /// Returns the part of the archive that it concerns, as `check` names it; `None` if it concerns the writing of the log.
+    pub fn archive_part(&self) -> Option<&'static str> {
+        Some(match self {
+            Cause::FirstSnapshotFails(_) | Cause::SnapshotFails(_) => "snapshot",
+            Cause::FirstFlush | Cause::NoSnapshot(_) | Cause::UnreadableArchive(_) => "restore",
+            Cause::DamagedSnapshot(_) => "snapshots",
+            Cause::CheckpointLost
+            | Cause::Refused(_)
+            | Cause::Inexact(_)
+            | Cause::Unproven(_)
+            | Cause::EarlierLoss => "proof",
+            Cause::VerificationFailed(_) => "verification",
+            Cause::Pinned(_) => "pins",
+            _ => return None,
+        })
+    }
+
+    /// Returns what the user should do.
+    pub fn action(&self, task: &TaskFacts<'_>) -> String {
+        let (name, url) = (quoted(task.name), quoted(task.storage));
+        let resume = format!("tikv-pitr log resume -u PD:2379 --task-name {name}");
+        let stop = format!("tikv-pitr log stop -u PD:2379 --task-name {name}");
+        match self {
+            Cause::Finished => format!("run `{stop}`, then start a log without an end"),
+            Cause::HistoryLost => format!("`{resume} --accept-gap`: the log continues after the gap, with a new snapshot"),
+            Cause::Paused(_) | Cause::Failed(_) => format!("fix the cause, then run `{resume}`"),
+            Cause::WaitsForRestore(_) => "wait for that restore to finish: the log resumes automatically".to_owned(),
+            Cause::ClusterDown(_) | Cause::StoresDown(_) => "start the TiKVs; the log continues automatically".to_owned(),
+            Cause::NoCoordinator(_) => "run one `tikv-pitr serve -u PD:2379 -s URL` for the whole cluster; if one was \
+                 running, its log shows why it stopped".to_owned(),
+            Cause::NoSidecar(_) | Cause::CapturedRemotely(_) => "run `tikv-pitr serve -u PD:2379 -s URL`: with `--store-address` next to each \
+                 store, or once for the whole cluster if TiKV is to write the log".to_owned(),
+            Cause::Failing { is_broken: true, .. } => format!(
+                "if it does not continue within minutes, start a new log in an empty storage: `{stop}`, then \
+                 `tikv-pitr log start -u PD:2379 --task-name {name} -s URL --with-snapshot`"
+            ),
+            Cause::Failing { reason, .. } => {
+                let action = reason.splitn(3, "; ").nth(2).unwrap_or("fix the reported cause");
+                match task.next_attempt {
+                    Some(at) => format!("{action}. The next attempt is at {at}"),
+                    None => action.to_owned(),
+                }
+            }
+            Cause::UncapturedKeys => "upgrade all sidecars; they then take a snapshot".to_owned(),
+            Cause::Loading => "wait a few seconds".to_owned(),
+            Cause::LoadHangs(_) => "see the log of `serve` for the cause".to_owned(),
+            Cause::Lag { .. } => "fix the problem that `tikv-pitr status -u PD:2379` reports; if there is none, check \
+                 the storage".to_owned(),
+            Cause::FirstFlush => "wait for one flush interval; the log misses no changes meanwhile".to_owned(),
+            Cause::UnreadableArchive(_) => format!("check that {url} is available, and that this process may read and list it"),
+            Cause::FirstSnapshotFails(_) | Cause::SnapshotFails(_) => "fix the cause; `serve` retries the snapshot".to_owned(),
+            Cause::NoSnapshot(defect) | Cause::Refused(defect) | Cause::Inexact(defect) | Cause::Unproven(defect) => {
+                defect.action.replace("-s URL", &format!("-s {url}"))
+            }
+            Cause::VerificationFailed(_) => format!("check the archive with `tikv-pitr verify data -s {url}`, then verify again"),
+            Cause::DamagedSnapshot(_) => format!(
+                "recover the object with `tikv-pitr archive repair -s {url} --from COPY`; if there is no other snapshot, \
+                 take one: `tikv-pitr snapshot create -u PD:2379 --task-name {name}`"
+            ),
+            Cause::EarlierLoss | Cause::CheckpointLost => format!("list what is missing: `tikv-pitr gaps -s {url}`"),
+            Cause::Pinned(pinned) => format!(
+                "if the pin is no longer needed, run `tikv-pitr release {} -s {url}`. The pin of a standby advances \
+                 when that follows again",
+                pinned.pin
+            ),
+            Cause::Unsafe(hazard) => hazard.action.clone(),
+        }
+    }
+}
+
+impl fmt::Display for Cause<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Cause::Finished => f.write_str("it has reached its configured end time"),
+            Cause::HistoryLost => {
+                f.write_str("it was paused until GC removed history that it needs")
+            }
+            Cause::Paused(None) => f.write_str("it is paused"),
+            Cause::Paused(Some(pause)) => write!(f, "it is paused {}", pause.one_line()),
+            Cause::Failed(error) => write!(f, "it failed, {error}"),
+            Cause::WaitsForRestore(stores) => write!(
+                f,
+                "it waits at {} while BR restores into the cluster",
+                list(stores)
+            ),
+            Cause::ClusterDown(stores) => write!(f, "no TiKV can be reached: {}", list(stores)),
+            Cause::StoresDown(stores) => write!(
+                f,
+                "{} cannot be reached: regions with most of their replicas there can neither be written nor logged",
+                list(stores)
+            ),
+            Cause::NoCoordinator(stores) => write!(
+                f,
+                "TiKV writes its log at {}, but no process coordinates it, so the checkpoint does not advance",
+                list(stores)
+            ),
+            Cause::NoSidecar(stores) => write!(f, "no sidecar runs for {}", list(stores)),
+            Cause::CapturedRemotely(stores) => write!(
+                f,
+                "no sidecar runs for {}, so another one captures the changes",
+                list(stores)
+            ),
+            Cause::Failing { store, reason, .. } => {
+                let what = reason.split("; ").next().unwrap_or_default();
+                match store {
+                    Some(store) => write!(f, "it fails at {}, {what}", list(&[store])),
+                    None => f.write_str(what),
+                }
+            }
+            Cause::UncapturedKeys => f.write_str(
+                "it has keys that begin with `r`, whose changes sidecars of an older version lose",
+            ),
+            Cause::Loading => f.write_str("its archive has not been read yet"),
+            Cause::LoadHangs(time) => write!(
+                f,
+                "it has been loading for {} and captures nothing",
+                format_duration(*time)
+            ),
+            Cause::Lag {
+                seconds,
+                limit,
+                held_by,
+            } => {
+                write!(
+                    f,
+                    "it lags by {seconds:.0} s, more than {}",
+                    format_duration(*limit)
+                )?;
+                held_by.map_or(Ok(()), |held| write!(f, ", held by {held}"))
+            }
+            Cause::FirstFlush => f.write_str("it is waiting for the first flush"),
+            Cause::UnreadableArchive(problem) => write!(f, "its archive cannot be read: {problem}"),
+            Cause::CheckpointLost => f.write_str("the checkpoint is missing from its archive"),
+            Cause::FirstSnapshotFails(problem) => write!(
+                f,
+                "its first snapshot fails, so nothing can be restored: {problem}"
+            ),
+            Cause::SnapshotFails(problem) => write!(f, "no new snapshot can be taken, {problem}"),
+            Cause::NoSnapshot(defect) | Cause::Refused(defect) => {
+                write!(f, "the latest state cannot be restored: {}", defect.cause)
+            }
+            Cause::Inexact(defect) => write!(
+                f,
+                "a restore would differ from the cluster: {}",
+                defect.cause
+            ),
+            Cause::Unproven(defect) => write!(f, "the latest state is unproven: {}", defect.cause),
+            Cause::VerificationFailed(run) => {
+                write!(f, "the last `verify {}` {}", run.kind.as_str(), run.line())
+            }
+            Cause::DamagedSnapshot(DamagedSnapshot { at, what }) => write!(
+                f,
+                "the snapshot of {} cannot be used for a restore: {what}",
+                at.local
+            ),
+            Cause::EarlierLoss => {
+                f.write_str("objects that earlier points in time need are missing or damaged")
+            }
+            Cause::Pinned(pinned) => pinned.fmt(f),
+            Cause::Unsafe(hazard) => f.write_str(&hazard.what),
+        }
+    }
+}
+
+fn list(stores: &[&TaskOnStore]) -> String {
+    let one = |store: &&TaskOnStore| format!("store {} ({})", store.store_id, store.store_address);
+    let mut shown: Vec<_> = stores.iter().take(NAMED_STORES).map(one).collect();
+    if stores.len() > NAMED_STORES {
+        shown.push(format!("{} more", stores.len() - NAMED_STORES));
+    }
+    shown.join(", ")
+}

@@ -1,0 +1,116 @@
+//! The input of the judgment, as a command or a `serve` process sees it.
+
+use std::time::Duration;
+
+use crate::cluster::members;
+use crate::cluster::pause_key::Pause;
+use crate::cluster::task_state::{self, HeldBy, StateOnStore, TaskOnStore, TaskState};
+use crate::log::status::{StoreError, TaskReport};
+use crate::preflight::hazards::Hazard;
+use crate::retention::pinned::PinnedData;
+use crate::status::sidecar_status::{SidecarStatus, TaskStatus};
+use crate::timeline::recovery_window::{ArchiveState, RecoveryWindow};
+
+/// Everything that decides the health of a task.
+#[derive(Debug)]
+pub struct TaskFacts<'a> {
+    pub(super) name: &'a str,
+    pub(super) storage: &'a str,
+    pub(super) is_finished: bool,
+    pub(super) pause: Option<&'a Pause>,
+    pub(super) lost_history: bool,
+    pub(super) errors: &'a [StoreError],
+    pub(super) hazards: &'a [Hazard],
+    /// The state in the process that judges, if that is `serve`.
+    pub(super) own_state: Option<&'a TaskState>,
+    pub(super) loading: Duration,
+    pub(super) next_attempt: Option<&'a str>,
+    /// The states that other processes have published.
+    pub(super) stores: Vec<TaskOnStore>,
+    pub(super) has_uncaptured_keys: bool,
+    pub(super) lag_seconds: f64,
+    pub(super) held_by: Option<&'a HeldBy>,
+    /// Whether PD had a checkpoint before the archive was read; `None` until it was read.
+    pub(super) has_flushed: Option<bool>,
+    pub(super) archive: &'a ArchiveState,
+    pub(super) window: RecoveryWindow,
+    pub(super) archive_problem: Option<&'a str>,
+    pub(super) needs_first_snapshot: bool,
+    pub(super) snapshot_problem: Option<&'a str>,
+    pub(super) pinned: Option<&'a PinnedData>,
+}
+
+impl<'a> TaskFacts<'a> {
+    /// The facts that a command has read from PD, the stores and the archive.
+    pub fn of_report(task: &'a TaskReport) -> Self {
+        TaskFacts {
+            name: &task.name,
+            storage: &task.storage,
+            is_finished: task.is_finished(),
+            pause: task.extra_pause_information.as_ref(),
+            lost_history: task.lost_history,
+            errors: &task.last_errors,
+            hazards: &task.hazards,
+            own_state: None,
+            loading: Duration::ZERO,
+            next_attempt: None,
+            stores: task.stores.clone(),
+            has_uncaptured_keys: task.has_unproven_keys == Some(true),
+            lag_seconds: task.lag_seconds,
+            held_by: task_state::first_blocker(&task.stores),
+            has_flushed: Some(task.checkpoint > task.start_ts),
+            archive: &task.archive,
+            window: task.archive.window(),
+            archive_problem: task.archive_problem.as_deref(),
+            needs_first_snapshot: lacks_snapshot(&task.archive)
+                || (task.needs_full_copy == Some(true) && task.archive.snapshots.is_empty()),
+            snapshot_problem: task.snapshot_problem.as_deref(),
+            pinned: task.pinned.as_ref(),
+        }
+    }
+
+    /// The facts that a `serve` process has about one of its tasks.
+    pub fn of_process(process: &SidecarStatus, task: &'a TaskStatus) -> Self {
+        // The list is several seconds old, so it counts only for what this process cannot see itself.
+        let mut stores = members::task_on_stores(&process.stores, &task.name);
+        stores.retain(|store| {
+            task.tikv_logs.is_empty()
+                && Some(store.store_id) != process.store_id
+                && store.state != StateOnStore::Known(TaskState::Paused)
+        });
+        TaskFacts {
+            name: &task.name,
+            storage: &task.storage,
+            is_finished: task.state == TaskState::Finished,
+            pause: task.pause.as_ref(),
+            lost_history: false,
+            errors: &[],
+            hazards: &[],
+            own_state: Some(&task.state),
+            loading: Duration::from_secs(task.loading_seconds.unwrap_or_default()),
+            next_attempt: task.next_attempt.as_deref(),
+            stores,
+            has_uncaptured_keys: false,
+            // It is measured only while the task runs.
+            lag_seconds: match task.state {
+                TaskState::Running => task.lag_seconds.unwrap_or_default(),
+                _ => 0.0,
+            },
+            held_by: task.held_by.as_ref(),
+            has_flushed: task.has_flushed,
+            archive: &task.archive,
+            window: task.archive.window(),
+            archive_problem: task.archive_problem.as_deref(),
+            needs_first_snapshot: lacks_snapshot(&task.archive),
+            snapshot_problem: task.snapshot_problem.as_deref(),
+            pinned: task.pinned.as_ref(),
+        }
+    }
+}
+
+fn lacks_snapshot(archive: &ArchiveState) -> bool {
+    archive
+        .recoverable
+        .as_ref()
+        .is_some_and(|window| window.needs_full_copy)
+}

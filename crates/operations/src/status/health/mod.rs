@@ -1,0 +1,126 @@
+//! Judges the health of a task. `status`, `check`, the status page, `/healthz`, the metrics and the operator present the result of
+//! [`assess`], and have no rules of their own. What the archive can restore is taken from its recovery window.
+
+mod cause;
+mod facts;
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use pitr_archive::verdict::Grade;
+
+use crate::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
+
+pub use cause::{Cause, Severity};
+pub use facts::TaskFacts;
+
+/// The lag above which a task is not protected, unless the user sets another limit.
+pub const LAG_LIMIT: Duration = Duration::from_secs(600);
+
+/// Returns all findings about a task. Those that leave it unprotected come first, and a cause precedes its consequences.
+pub fn assess<'a>(task: &'a TaskFacts<'a>, lag_limit: Duration) -> Vec<Cause<'a>> {
+    let mut causes = Vec::new();
+    if task.is_finished {
+        causes.push(Cause::Finished);
+    }
+    assess_state(task, &mut causes);
+    if !task.is_finished {
+        assess_writers(task, &mut causes);
+        assess_progress(task, lag_limit, &mut causes);
+    }
+    assess_archive(task, &mut causes);
+    causes.sort_by_key(|cause| Reverse(cause.severity().min(Severity::Waiting)));
+    causes
+}
+
+fn assess_state<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
+    causes.extend(task.lost_history.then_some(Cause::HistoryLost));
+    if task.pause.is_some() || task.own_state == Some(&TaskState::Paused) {
+        causes.push(Cause::Paused(task.pause));
+    }
+    causes.extend(task.errors.iter().map(Cause::Failed));
+    causes.extend(task.hazards.iter().map(Cause::Unsafe));
+}
+
+fn assess_writers<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
+    let select = |is_wanted: fn(&TaskOnStore) -> bool| {
+        let stores: Vec<_> = task
+            .stores
+            .iter()
+            .filter(|store| is_wanted(store))
+            .collect();
+        (!stores.is_empty()).then_some(stores)
+    };
+    let failing = |store, state: &'a TaskState| match state {
+        TaskState::Failing { reason, gap, .. } => Some(Cause::Failing {
+            store,
+            reason,
+            is_broken: *gap,
+        }),
+        _ => None,
+    };
+    causes.extend(task.own_state.and_then(|state| failing(None, state)));
+    // Without a pause key in PD, the sidecar has paused by itself.
+    if task.pause.is_none() {
+        let waiting = select(|store| store.state == StateOnStore::Known(TaskState::Paused));
+        causes.extend(waiting.map(Cause::WaitsForRestore));
+    }
+    match select(|store| store.tikv_problem.is_some()) {
+        Some(down) if down.len() == task.stores.len() => causes.push(Cause::ClusterDown(down)),
+        down => causes.extend(down.map(Cause::StoresDown)),
+    }
+    causes.extend(
+        select(|store| store.state == StateOnStore::NotCoordinated).map(Cause::NoCoordinator),
+    );
+    let unserved =
+        select(|store| store.state == StateOnStore::NoSidecar && store.read_from.is_none());
+    causes.extend(unserved.map(Cause::NoSidecar));
+    causes.extend(select(|store| store.read_from.is_some()).map(Cause::CapturedRemotely));
+    causes.extend(task.stores.iter().find_map(|store| match &store.state {
+        StateOnStore::Known(state) => failing(Some(store), state),
+        _ => None,
+    }));
+    causes.extend(task.has_uncaptured_keys.then_some(Cause::UncapturedKeys));
+}
+
+fn assess_progress<'a>(task: &'a TaskFacts<'a>, limit: Duration, causes: &mut Vec<Cause<'a>>) {
+    if task.loading > limit {
+        causes.push(Cause::LoadHangs(task.loading));
+    }
+    if task.lag_seconds > limit.as_secs_f64() {
+        causes.push(Cause::Lag {
+            seconds: task.lag_seconds,
+            limit,
+            held_by: task.held_by,
+        });
+    }
+}
+
+fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
+    let (archive, window) = (task.archive, &task.window);
+    if let Some(problem) = task.snapshot_problem {
+        causes.push(if task.needs_first_snapshot {
+            Cause::FirstSnapshotFails(problem)
+        } else {
+            Cause::SnapshotFails(problem)
+        });
+    }
+    if let Some(problem) = task.archive_problem {
+        return causes.push(Cause::UnreadableArchive(problem));
+    }
+    causes.extend(match (task.has_flushed, window.defect()) {
+        (None, _) => Some(Cause::Loading),
+        (Some(false), _) => Some(Cause::FirstFlush),
+        (_, Some(defect)) if defect.grade == Grade::Unproven => Some(Cause::Unproven(defect)),
+        (_, Some(defect)) if defect.grade == Grade::Inexact => Some(Cause::Inexact(defect)),
+        (_, Some(defect)) if task.needs_first_snapshot && !window.has_lost_the_end() => {
+            Some(Cause::NoSnapshot(defect))
+        }
+        (_, Some(defect)) => Some(Cause::Refused(defect)),
+        (_, None) => window.latest().is_none().then_some(Cause::CheckpointLost),
+    });
+    causes.extend(archive.failed_verification().map(Cause::VerificationFailed));
+    causes.extend(archive.damaged_snapshots.last().map(Cause::DamagedSnapshot));
+    causes.extend((window.ended_losses() > 0).then_some(Cause::EarlierLoss));
+    causes.extend(task.pinned.map(Cause::Pinned));
+}

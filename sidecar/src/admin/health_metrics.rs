@@ -1,0 +1,58 @@
+//! The [health](pitr_operations::status::health) of the tasks as metrics.
+
+use std::time::Duration;
+
+use pitr_operations::status::health::{self, Cause, TaskFacts};
+use pitr_operations::status::sidecar_status::SidecarStatus;
+use prometheus::{IntGaugeVec, Opts, Registry};
+
+/// Gauges that are replaced at each scrape.
+pub(super) struct HealthMetrics {
+    protected: IntGaugeVec,
+    pinned: IntGaugeVec,
+}
+
+impl HealthMetrics {
+    pub fn new(registry: &Registry) -> prometheus::Result<Self> {
+        let protected = IntGaugeVec::new(
+            Opts::new(
+                "tikv_pitr_protected",
+                "1 if new writes will be restorable, with the most important finding about the task.",
+            ),
+            &["task", "cause"],
+        )?;
+        let pinned = IntGaugeVec::new(
+            Opts::new(
+                "tikv_pitr_pinned_bytes",
+                "Size of the data that pins retain outside the retention period, with the earliest pin.",
+            ),
+            &["task", "pin"],
+        )?;
+        registry.register(Box::new(protected.clone()))?;
+        registry.register(Box::new(pinned.clone()))?;
+        Ok(HealthMetrics { protected, pinned })
+    }
+
+    pub fn show(&self, process: &SidecarStatus, lag_limit: Duration) {
+        self.protected.reset();
+        self.pinned.reset();
+        for task in process.tasks.values() {
+            let facts = TaskFacts::of_process(process, task);
+            let causes = health::assess(&facts, lag_limit);
+            let labels = [
+                task.name.as_str(),
+                causes.first().map_or("none", Cause::name),
+            ];
+            self.protected
+                .with_label_values(&labels)
+                .set(causes.iter().all(Cause::is_warning).into());
+            let (pin, bytes) = task
+                .pinned
+                .as_ref()
+                .map_or(("", 0), |data| (&data.pin, data.bytes));
+            self.pinned
+                .with_label_values(&[task.name.as_str(), pin])
+                .set(bytes as i64);
+        }
+    }
+}

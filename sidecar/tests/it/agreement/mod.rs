@@ -1,0 +1,290 @@
+//! Runs every consumer of the verdict against every hazard. The expected answers are in [`HAZARDS`], and the expected data is what the
+//! test has written. `PITR_HAZARD=TEXT` selects the hazards whose names contain that text.
+//!
+//! ```text
+//! a, snapshot, b │ c, d │ snapshot, e │ snapshot, truncation
+//!           before     within        after
+//!                  hazard
+//! ```
+
+mod consumers;
+mod hazards;
+mod scene;
+
+use std::panic::catch_unwind;
+use std::thread::scope;
+
+use parking_lot::Mutex;
+use pitr_archive::verdict::Grade::{self, Exact, Inexact, Refused, Unproven};
+
+use self::consumers::Answer;
+use self::hazards::*;
+use self::scene::{Point, Scene};
+use crate::system::Storage;
+
+/// The number of hazards that are staged at a time. Each mostly waits for flushes.
+const WORKERS: usize = 4;
+
+/// What makes later points in time exact.
+#[derive(Clone, Copy, PartialEq)]
+enum Remedy {
+    /// `serve` takes a snapshot.
+    Automatic,
+    /// `serve` takes none, but the user can.
+    Manual,
+    /// The log cannot continue.
+    Impossible,
+}
+
+struct Hazard {
+    name: &'static str,
+    stage: fn(&mut Scene),
+    /// The answers for the times `before` and `within`, and for `latest`.
+    grades: [Grade; 3],
+    remedy: Remedy,
+}
+
+#[rustfmt::skip]
+static HAZARDS: [Hazard; 16] = [
+    Hazard { name: "none",                     stage: Scene::log_changes,      grades: [Exact,    Exact,    Exact],    remedy: Remedy::Manual },
+    Hazard { name: "lost meta",                stage: lose_meta,               grades: [Exact,    Refused,  Refused],  remedy: Remedy::Automatic },
+    Hazard { name: "lost log file",            stage: lose_log,                grades: [Exact,    Refused,  Refused],  remedy: Remedy::Automatic },
+    Hazard { name: "damaged log file",         stage: damage_log,              grades: [Exact,    Refused,  Refused],  remedy: Remedy::Automatic },
+    Hazard { name: "lost checkpoint",          stage: lose_checkpoint,         grades: [Refused,  Refused,  Refused],  remedy: Remedy::Manual },
+    Hazard { name: "damaged snapshot",         stage: damage_snapshot,         grades: [Refused,  Refused,  Refused],  remedy: Remedy::Automatic },
+    Hazard { name: "lost snapshot",            stage: lose_snapshot,           grades: [Refused,  Refused,  Refused],  remedy: Remedy::Automatic },
+    Hazard { name: NO_SNAPSHOT,                stage: Scene::log_changes,      grades: [Refused,  Refused,  Refused],  remedy: Remedy::Automatic },
+    Hazard { name: "range delete",             stage: delete_range,            grades: [Exact,    Inexact,  Inexact],  remedy: Remedy::Automatic },
+    Hazard { name: "delete during a snapshot", stage: delete_during_snapshot,  grades: [Exact,    Inexact,  Inexact],  remedy: Remedy::Automatic },
+    Hazard { name: "import",                   stage: note_import,             grades: [Exact,    Refused,  Refused],  remedy: Remedy::Automatic },
+    Hazard { name: "gap after GC",             stage: accept_gap,              grades: [Exact,    Refused,  Refused],  remedy: Remedy::Automatic },
+    Hazard { name: "uncaptured r keys",        stage: log_with_older_sidecar,  grades: [Unproven, Unproven, Unproven], remedy: Remedy::Automatic },
+    Hazard { name: "unsealed log",             stage: log_without_proof,       grades: [Unproven, Unproven, Unproven], remedy: Remedy::Manual },
+    Hazard { name: "verify live differs",      stage: find_difference,         grades: [Exact,    Inexact,  Inexact],  remedy: Remedy::Automatic },
+    Hazard { name: "closed history",           stage: close_history,           grades: [Exact,    Refused,  Exact],    remedy: Remedy::Impossible },
+];
+
+/// A log that was started without a snapshot is incomplete, but its objects and its process are intact.
+const NO_SNAPSHOT: &str = "no snapshot";
+
+/// Stages a hazard, and passes each answer to `compare`, with the question and the expected grade.
+fn examine(hazard: &Hazard, compare: impl Fn(&str, Grade, Vec<Answer>)) {
+    let [before, within, latest] = hazard.grades;
+    let has_snapshot = hazard.name != NO_SNAPSHOT;
+    let mut scene = Scene::start(has_snapshot);
+    // A standby that has loaded a snapshot does not need it again, so its answer would rightly be better.
+    let standby = (before != Refused).then(|| scene.standby(Some(scene.before.at)));
+    (hazard.stage)(&mut scene);
+    let url = scene.archive.url();
+    let probes = [
+        ("before", before, &scene.before),
+        ("within", within, &scene.within),
+    ];
+    let newest = if hazard.remedy == Remedy::Impossible {
+        &scene.before
+    } else {
+        &scene.within
+    };
+
+    // Readers need no earlier check. The others do not read the log, and rely on one.
+    compare(
+        "latest",
+        latest,
+        vec![consumers::restore(&url, "latest", newest)],
+    );
+    let of_objects = if has_snapshot { latest } else { Exact };
+    compare("latest", of_objects, consumers::checks_of_objects(&url));
+    compare("latest", latest, consumers::of_latest(&url, newest));
+    let listings = consumers::Listings::read(&scene);
+    let copy = Storage::new();
+    scene.run(&["archive", "copy", "--to", &copy.url()]);
+    for (name, grade, point) in probes {
+        compare(name, grade, consumers::readers(&url, point));
+        compare(name, grade, listings.answers(point));
+        compare(
+            &format!("{name}, in the copy"),
+            grade,
+            vec![consumers::verify_restore(
+                &copy.url(),
+                &point.at.to_string(),
+                point,
+            )],
+        );
+        compare(name, grade, vec![consumers::keep(&url, name, point)]);
+    }
+    let standby = standby.unwrap_or_else(|| scene.standby(None));
+    compare("latest", latest, vec![consumers::promote(&standby, newest)]);
+
+    let sidecar = scene.serve_without_jobs();
+    let present = if hazard.remedy == Remedy::Impossible {
+        Refused
+    } else {
+        latest
+    };
+    compare(
+        "new writes",
+        present,
+        consumers::monitors(&scene, &sidecar, has_snapshot),
+    );
+    sidecar.stop();
+    if hazard.remedy == Remedy::Impossible {
+        return;
+    }
+
+    let after = scene.recover(hazard.remedy == Remedy::Automatic);
+    compare(
+        "after",
+        Exact,
+        vec![consumers::restore(&url, "latest", &after)],
+    );
+    compare(
+        "after",
+        Exact,
+        consumers::Listings::read(&scene).answers(&after),
+    );
+    let sidecar = scene.serve_without_jobs();
+    compare(
+        "new writes after the snapshot",
+        Exact,
+        consumers::monitors(&scene, &sidecar, true),
+    );
+    sidecar.stop();
+
+    scene
+        .run(&["log", "truncate", "--keep-daily", "1", "--yes"])
+        .json();
+    let retained: [(Grade, &Point); 3] = [
+        (before, &scene.before),
+        (within, &scene.within),
+        (Exact, &after),
+    ];
+    for (grade, point) in retained.into_iter().filter(|(grade, _)| *grade != Refused) {
+        compare(
+            "a retained time",
+            grade,
+            vec![consumers::verify_restore(
+                &url,
+                &point.at.to_string(),
+                point,
+            )],
+        );
+    }
+}
+
+#[test]
+fn all_consumers_agree_on_every_hazard() {
+    let wanted = std::env::var("PITR_HAZARD").unwrap_or_default();
+    let selected: Vec<_> = HAZARDS
+        .iter()
+        .rev()
+        .filter(|hazard| hazard.name.contains(&wanted))
+        .collect();
+    assert!(!selected.is_empty(), "no hazard is named {wanted}");
+    let (queue, wrong) = (Mutex::new(selected), std::sync::Mutex::new(Vec::new()));
+    let work = || {
+        for hazard in std::iter::from_fn(|| queue.lock().pop()) {
+            let report = |text: String| {
+                wrong
+                    .lock()
+                    .unwrap()
+                    .push(format!("* {}: {text}", hazard.name))
+            };
+            let compare = |question: &str, expected: Grade, answers: Vec<Answer>| {
+                for Answer {
+                    consumer,
+                    grades,
+                    output,
+                } in answers
+                {
+                    if !grades.contains(&expected) {
+                        report(format!(
+                            "{consumer} of {question} is {grades:?}, not {expected:?}: {output}"
+                        ));
+                    }
+                }
+            };
+            if catch_unwind(|| examine(hazard, compare)).is_err() {
+                report("see the panic above".to_owned());
+            }
+        }
+    };
+    scope(|threads| {
+        for _ in 0..WORKERS {
+            threads.spawn(work);
+        }
+    });
+    let mut wrong = wrong.into_inner().unwrap();
+    wrong.sort();
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn the_pin_of_a_stopped_standby_is_reported_with_its_cost_until_it_is_released() {
+    let mut scene = Scene::start(true);
+    scene.standby(Some(scene.before.at));
+    scene.log_changes();
+    let size = |files: Vec<std::path::PathBuf>| {
+        files
+            .iter()
+            .map(|file| file.metadata().unwrap().len())
+            .sum::<u64>()
+    };
+    let bytes = size(scene.files("bases", "")) + size(scene.files("v1", ".log"));
+    scene.recover(false);
+    let pinned = || scene.cluster.log_status()["tasks"][0]["pinned"].clone();
+    assert!(pinned().is_null(), "it has retained nothing yet");
+    scene
+        .run(&["log", "truncate", "--keep-daily", "1", "--yes"])
+        .json();
+
+    let (sidecar, found) = (scene.serve_without_jobs(), pinned());
+    let pin = found["pin"].as_str().unwrap();
+    assert!(
+        pin.starts_with("standby-") && found["bytes"] == bytes,
+        "{found}, {bytes}"
+    );
+    for command in ["status", "check"] {
+        let ran = scene.cluster.run(&[command]);
+        let parts = [
+            "KiB outside the retention period",
+            &format!("tikv-pitr release {pin}"),
+        ];
+        assert!(
+            ran.code == 0 && parts.iter().all(|part| ran.stdout.contains(part)),
+            "{}",
+            ran.stdout
+        );
+    }
+    let series = format!("tikv_pitr_pinned_bytes{{pin=\"{pin}\",task=\"t\"}} {bytes}\n");
+    assert!(sidecar.page("/metrics").contains(&series));
+    scene.run(&["release", pin]).json();
+    assert!(pinned().is_null());
+}
+
+#[test]
+fn an_unreadable_archive_and_a_stopped_log_are_reported_before_a_flush_fails() {
+    let scene = Scene::start(true);
+    let sidecar = scene.serve_without_jobs();
+    scene.cluster.run(&["status", "--json"]).json();
+    // Suspended, it cannot report anything itself.
+    sidecar.signal("-STOP");
+    let elsewhere = Storage::new();
+    std::fs::rename(scene.archive.dir(), elsewhere.dir()).unwrap();
+    let status = scene.cluster.log_status();
+    assert!(
+        status["protected"] == false && status["tasks"][0]["archive_problem"].is_string(),
+        "{status}"
+    );
+    std::fs::rename(elsewhere.dir(), scene.archive.dir()).unwrap();
+    sidecar.signal("-CONT");
+
+    scene
+        .cluster
+        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .json();
+    crate::system::wait_until("/healthz fails", || {
+        let health = sidecar.page("/healthz");
+        health.starts_with("HTTP/1.1 503") && health.contains("the log was stopped")
+    });
+    assert!(sidecar.page("/readyz").starts_with("HTTP/1.1 200"));
+}
