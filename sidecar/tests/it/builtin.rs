@@ -85,7 +85,15 @@ impl StockTikv {
         let mut state = self.0.lock();
         state.flushes[0] += 1;
         state.flushes[1] += 1;
-        state.table.clone_from(&events);
+        state.table = events;
+        drop(state);
+        self.report();
+    }
+
+    /// Sends the progress of the last flush.
+    fn report(&self) {
+        let mut state = self.0.lock();
+        let events = state.table.clone();
         state.subscribers.retain(|subscriber| {
             let events = events.clone();
             let told = Ok(SubscribeFlushEventResponse { events });
@@ -508,7 +516,9 @@ fn a_slow_seal_raises_the_checkpoint_when_it_ends() {
     bucket.hold("GET", "backupmeta");
     let sealed = world.client.now();
     world.tikv.flush(sealed, sealed);
-    world.daemon.wait_status("the log cannot be sealed");
+    wait_until("the seal times out", || {
+        world.daemon.said().contains("sealing the log is slow")
+    });
     assert_eq!(world.global(), None);
     bucket.release();
     // The progress of a retry does not count, so no later seal can raise it.
@@ -516,6 +526,7 @@ fn a_slow_seal_raises_the_checkpoint_when_it_ends() {
     let retried = world.client.now();
     world.tikv.flush(retried, retried);
     wait_until("the checkpoint is raised", || {
+        world.tikv.report();
         world.global() == Some(sealed.get())
     });
     world.daemon.stop();
@@ -533,8 +544,12 @@ fn the_checkpoint_waits_for_its_seal_while_the_archive_is_unavailable() {
     bucket.fail("PUT", "catalog", 403);
     wait_until("the seal fails", || {
         flush();
-        let status = world.daemon.page("/status.json");
-        status.contains("the log cannot be sealed") || world.global().is_some()
+        world.daemon.said().contains("the log is not sealed") || world.global().is_some()
+    });
+    let attempts = bucket.count("PUT", "catalog");
+    wait_until("it is retried", || {
+        flush();
+        bucket.count("PUT", "catalog") > attempts
     });
     assert_eq!(world.global(), None);
     bucket.mend();

@@ -185,7 +185,11 @@ fn they_are_not_protected_while_an_older_sidecar_runs() {
 
 /// A cluster whose log has one key, and whose sidecar has stopped.
 fn logged(key: &[u8], flags: &[&str]) -> (Cluster, Storage) {
-    let (cluster, archive) = (Cluster::start(), Storage::new());
+    logged_in(Cluster::start(), key, flags)
+}
+
+fn logged_in(cluster: Cluster, key: &[u8], flags: &[&str]) -> (Cluster, Storage) {
+    let archive = Storage::new();
     cluster.log_start_with(&archive.url(), flags).json();
     let (client, sidecar) = (Client::of(&cluster), Sidecar::start(&cluster));
     client.put(key, b"1");
@@ -259,10 +263,11 @@ fn an_upgrade_records_keys_that_never_reached_the_archive_and_takes_a_snapshot()
 
 #[test]
 fn a_search_that_fails_during_the_upgrade_is_repeated_and_records_no_loss() {
-    let (mut cluster, archive) = logged(b"papers", &[]);
+    let mut cluster = Cluster::start();
+    let recorder = Recorder::before(&mut cluster);
+    let (cluster, archive) = logged_in(cluster, b"papers", &[]);
     attribute_to_older_sidecar(&archive);
     let earlier = gaps(&archive)["until"]["tso"].to_string();
-    let recorder = Recorder::before(&mut cluster);
     recorder.refuse("tikvpb.Tikv/RawScan");
     let sidecar = Sidecar::start(&cluster);
     wait_until("the search fails", || {
