@@ -54,8 +54,12 @@ pub struct Copier {
     deleted_before: Mutex<Option<Ts>>,
 }
 
-/// The recent objects and the usable snapshots after the last pass.
-type Watched = (RecentObjects, Vec<time::Shown>);
+/// What a pass has seen of the copy. If the next one sees less, a full pass follows.
+struct Watched {
+    objects: RecentObjects,
+    snapshots: Vec<time::Shown>,
+    has_holes: bool,
+}
 
 /// The totals when a pass began.
 struct PassStart {
@@ -210,19 +214,30 @@ impl Copier {
         snapshots::copy_all(&self.transfer).await
     }
 
+    /// Schedules a full pass if something was lost. The earlier objects are checked after `current` was listed, so that no loss falls
+    /// between the two.
+    async fn watch(&self, current: Watched) -> Result<(), Failure> {
+        let earlier = self.watched.lock().clone();
+        if let Some(earlier) = earlier
+            && ((current.has_holes && !earlier.has_holes)
+                || earlier
+                    .snapshots
+                    .iter()
+                    .any(|at| !current.snapshots.contains(at))
+                || earlier.objects.have_shrunk(&self.transfer.to).await?)
+        {
+            *self.last_full_pass.lock() = None;
+        }
+        *self.watched.lock() = Some(Arc::new(current));
+        Ok(())
+    }
+
     async fn copy_log(
         &self,
         start: PassStart,
         mut damage: Vec<Damage>,
     ) -> Result<CopyReport, Failure> {
         let transfer = &self.transfer;
-        let watched = self.watched.lock().clone();
-        // If the copy cannot be listed, `prepare` reports why.
-        if let Some((objects, _)) = watched.as_deref()
-            && objects.have_changed(&transfer.to).await.unwrap_or(false)
-        {
-            *self.last_full_pass.lock() = None;
-        }
         let is_full = self
             .last_full_pass
             .lock()
@@ -253,10 +268,12 @@ impl Copier {
         let timeline = self.timeline().await?;
         let facts = ArchiveFacts::read(&timeline).await?;
         let restorable = facts.window().restorable();
-        if watched.is_some_and(|watched| watched.1.iter().any(|at| !facts.snapshots.contains(at))) {
-            *self.last_full_pass.lock() = None;
-        }
-        *self.watched.lock() = Some(Arc::new((recent, facts.snapshots.clone())));
+        self.watch(Watched {
+            objects: recent,
+            snapshots: facts.snapshots.clone(),
+            has_holes: !holes.is_empty(),
+        })
+        .await?;
         if let Some(lost) = facts
             .damaged_snapshots
             .last()

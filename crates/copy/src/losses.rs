@@ -1,7 +1,7 @@
 //! Finds the objects of the log that are missing or truncated in the copy, and copies them again. If that is not possible, the catalog
 //! of the copy records the gap.
 //!
-//! Only a full pass proves the whole copy. The others list its newest objects, and become a full pass if one of them has changed.
+//! Only a full pass proves the whole copy. The others list its recent objects, and schedule a full pass if one of them was lost.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -59,13 +59,13 @@ impl RecentObjects {
         Ok(RecentObjects { checkpoint, sizes })
     }
 
-    /// Returns whether one of them has disappeared or changed its size.
-    pub async fn have_changed(&self, copy: &SharedStorage) -> Result<bool, StorageError> {
+    /// Returns whether one of them has disappeared or was truncated.
+    pub async fn have_shrunk(&self, copy: &SharedStorage) -> Result<bool, StorageError> {
         let now = RecentObjects::list(copy, self.checkpoint).await?;
         Ok(self
             .sizes
             .iter()
-            .any(|(path, size)| now.sizes.get(path) != Some(size)))
+            .any(|(path, size)| now.sizes.get(path) < Some(size)))
     }
 }
 

@@ -68,7 +68,7 @@ impl CopyReport {
             return Err(Failure::new(Code::CopyIncomplete, format!("an object of the copy is damaged, and could not be copied again: {}", first.what))
                 .at(format!("{} in {}", first.object, self.copy))
                 .action(
-                    "recover it with `tikv-pitr archive repair -s COPY --from URL` from any archive that has it. Otherwise run \
+                    "recover it with `tikv-pitr archive repair -s COPY --from URL` from any archive that has it, and copy again. Otherwise run \
                      `tikv-pitr snapshot create -u PD:2379`, copy again, and truncate the copy up to that snapshot",
                 ));
         }

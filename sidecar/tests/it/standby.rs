@@ -650,7 +650,7 @@ fn an_archive_that_has_lost_its_end_is_not_taken_for_one_without_news() {
     .unwrap();
     sites
         .promote(&["--at", "latest"])
-        .fails_with(11, &["PITR1808", "the follower has seen"]);
+        .fails_with(11, &["PITR1808", "is known to have reached"]);
 }
 
 #[test]
