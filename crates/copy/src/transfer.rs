@@ -194,8 +194,8 @@ impl Transfer {
     pub async fn put(&self, path: &str, data: Payload, write: Write) -> Result<(), Failure> {
         let size = data.len();
         let written = match write {
-            Write::New => self.to.put_new(path, data).await,
-            Write::Replace => self.to.put(path, data).await,
+            Write::New => self.to.put_new(path, data.clone()).await,
+            Write::Replace => self.to.put(path, data.clone()).await,
             Write::Never => return Ok(()),
         };
         match written {
@@ -209,7 +209,7 @@ impl Transfer {
                 if write == Write::New
                     && (error.kind == StorageErrorKind::AlreadyExists || error.is_retained()) =>
             {
-                self.accept_existing(path, size, error).await
+                self.accept_existing(path, data, error).await
             }
             Err(error) => Err(error.into()),
         }
@@ -218,15 +218,20 @@ impl Transfer {
     async fn accept_existing(
         &self,
         path: &str,
-        size: u64,
+        data: Payload,
         refusal: StorageError,
     ) -> Result<(), Failure> {
+        let size = data.len();
         match self.to.head(path).await? {
             // Other objects may have changed in the source, and the copy keeps the first version.
             Some(found)
                 if found.size == size || !(path.ends_with(".log") || path.ends_with(".sst")) =>
             {
                 Ok(())
+            }
+            // If it stays truncated, the proof of the copy reports that.
+            Some(found) if found.size < size && path.ends_with(".log") => {
+                unless_refused(self.to.put(path, data).await.map_err(Failure::from)).map(drop)
             }
             Some(found) => Err(Failure::new(
                 Code::ArchiveDamaged,
