@@ -4,16 +4,20 @@ use crate::coverage::{self, ProofScope};
 use crate::damage::Damage;
 use crate::inventory::{Inventory, Query, gaps};
 use crate::open::{Archive, ArchiveError};
+use crate::snapshots::{Snapshot, SnapshotState};
 use crate::verdict::{Cause, Grade, Origin};
 
 /// Returns what makes a restore to the end of the log fail, and warnings about other times or inexact results.
 pub(super) async fn find_gaps(
     archive: &Archive,
 ) -> Result<(Option<Damage>, Vec<String>), ArchiveError> {
-    let mut facts = Inventory::load(archive, &Query::all(archive))
-        .await?
-        .facts
-        .for_keys(Vec::new());
+    let inventory = Inventory::load(archive, &Query::all(archive)).await?;
+    if inventory.facts.present().origin.is_none()
+        && let Some(damage) = inventory.snapshots.iter().rev().find_map(damage_of)
+    {
+        return Ok((Some(damage), Vec::new()));
+    }
+    let mut facts = inventory.facts.for_keys(Vec::new());
     if let Err(lost) = facts.latest() {
         return Ok((Some(lost.to_damage()), Vec::new()));
     }
@@ -43,4 +47,11 @@ pub(super) async fn find_gaps(
         refusal.map(|(_, gap)| gap.to_damage()),
         warning.iter().map(|(_, gap)| gap.to_string()).collect(),
     ))
+}
+
+fn damage_of(snapshot: &Snapshot) -> Option<Damage> {
+    let (SnapshotState::InDoubt(what) | SnapshotState::Damaged(what)) = &snapshot.state else {
+        return None;
+    };
+    Some(Damage::new(snapshot.folder.clone(), what))
 }

@@ -73,6 +73,7 @@ class Installing(FreshDebian):
         machine.run(log_start)
         self.assertEqual(machine.run(f"stat --format %U /proc/{self.property('MainPID')}"), "tikv-pitr\n")
         machine.run(f"{JUICEFS} format --storage file --bucket /srv/objects/ tikv://PD:2379/photos photos")
+        machine.wait("tikv-pitr log status -u PD:2379")
         written = json.loads(machine.run("tikv-pitr log status -u PD:2379 --json"))["now"]
         reached = f"import json, sys; sys.exit(json.load(sys.stdin)['tasks'][0]['checkpoint'] < {written})"
         machine.wait(f'tikv-pitr log status -u PD:2379 --json | python3 -c "{reached}"')

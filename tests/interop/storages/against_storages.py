@@ -145,9 +145,9 @@ class LeastPermissions(WithServer):
     def stripped(self, verb):
         return sorted(self.needs[verb]) if verb in self.STRIPPED else []
 
-    def verb(self, verb, *args, without=None):
+    def verb(self, verb, *args, without=None, ends=(0,)):
         needs = self.needs.get(verb) or self.needs[verb.split()[0]]
-        return self.place.run(*self.allowed(needs - {without}), TARGET / "tikv-pitr", *verb.split(), *args)
+        return self.place.run(*self.allowed(needs - {without}), TARGET / "tikv-pitr", *verb.split(), *args, ends=ends)
 
     def serve(self, sidecar, permissions):
         command = TARGET / "tikv-pitr", "serve", "--config", sidecar.config
@@ -158,7 +158,7 @@ class LeastPermissions(WithServer):
         return ["env", *(f"{name}={value}" for name, value in self.keys(permissions).items())]
 
     def log_status(self):
-        return json.loads(self.verb("log status", "-u", self.cluster.pd, "--json"))
+        return json.loads(self.verb("log status", "-u", self.cluster.pd, "--json", ends=(0, 21)))
 
     def state(self, sidecar):
         try:

@@ -1,5 +1,7 @@
 //! Asks each consumer, and translates its output into the grades for which that output is right.
 
+use std::sync::Arc;
+
 use pitr_archive::verdict::Grade::{self, Exact, Inexact, Refused, Unproven};
 use pitr_archive::verify::{VerifyOptions, verify};
 use pitr_format::Ts;
@@ -7,8 +9,10 @@ use pitr_operations::timeline::Timeline;
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_operator::protected_cluster::facts::ClusterFacts;
 use pitr_operator::storage_location::decide;
-use pitr_restore_worker::plan_point;
+use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::sst::Tables;
+use pitr_restore_worker::target::EngineTarget;
+use pitr_restore_worker::{RestoreOptions, plan_point, restore_onto};
 use serde_json::Value;
 
 use super::scene::{Point, Scene, block_on, connect, open};
@@ -58,7 +62,7 @@ fn has_warning(ran: &Ran) -> bool {
     // Any TSO can look rounded by chance.
     ran.stderr
         .lines()
-        .any(|line| line.starts_with("warning") && !line.contains("looks rounded"))
+        .any(|line| line.contains("WARN") && !line.contains("looks rounded"))
 }
 
 fn of_data(consumer: &'static str, ran: &Ran, is_equal: bool) -> Answer {
@@ -101,19 +105,35 @@ fn scan(url: &str, at: &str, point: &Point) -> Answer {
     of_data("scan", &ran, is_equal)
 }
 
-fn plan(url: &str, at: Option<Ts>) -> Answer {
+/// The restore that `pitr-restore-worker` documents.
+fn library(url: &str, at: Option<Ts>) -> Answer {
     let temp = tempfile::tempdir().unwrap();
-    match block_on(async { plan_point(&open(url).await, at, &Tables::rocks(), temp.path()).await })
-    {
-        Ok(point) if OFFERED.contains(&point.verdict.grade) => {
-            answer("plan_point", &[point.verdict.grade], "a plan")
-        }
-        Ok(point) => answer(
-            "plan_point",
+    let restored = block_on(async {
+        let archive = open(url).await;
+        let point = plan_point(&archive, at, &Tables::rocks(), temp.path()).await?;
+        let engine = Arc::new(RocksEngine::open(&temp.path().join("db")).unwrap());
+        let target = EngineTarget::new(engine, archive.env().spawner.clone());
+        let options = RestoreOptions::rocks(temp.path(), archive.env().clone());
+        restore_onto(
+            point.base.as_ref(),
+            &point.plan,
+            archive.storage().clone(),
+            &target,
+            options,
+            Arc::default(),
+        )
+        .await?;
+        Ok::<_, Box<dyn std::error::Error>>(point.verdict.grade)
+    });
+    let consumer = "the library's restore";
+    match restored {
+        Ok(grade) if OFFERED.contains(&grade) => answer(consumer, &[grade], "restored"),
+        Ok(grade) => answer(
+            consumer,
             NEVER_RIGHT,
-            format!("a plan, although {:?}", point.verdict),
+            format!("restored, although {grade:?}"),
         ),
-        Err(error) => answer("plan_point", NOT_OFFERED, error),
+        Err(error) => answer(consumer, NOT_OFFERED, error),
     }
 }
 
@@ -123,7 +143,7 @@ pub fn readers(url: &str, point: &Point) -> Vec<Answer> {
         restore(url, &at, point),
         verify_restore(url, &at, point),
         scan(url, &at, point),
-        plan(url, Some(point.at)),
+        library(url, Some(point.at)),
     ]
 }
 
@@ -148,23 +168,24 @@ pub fn of_latest(url: &str, point: &Point) -> Vec<Answer> {
         }
         Err(problem) => answer("PastView", &[Refused], problem.what),
     };
-    vec![scan(url, "latest", point), plan(url, None), view]
+    vec![scan(url, "latest", point), library(url, None), view]
 }
 
 pub fn checks_of_objects(url: &str) -> Vec<Answer> {
-    let command = |consumer: &'static str, pointer| {
+    let command = |consumer: &'static str| {
         let args: Vec<_> = consumer.split(' ').chain(["--json", "-s", url]).collect();
         let ran = tikv_pitr(&args);
         let report: Value = serde_json::from_str(&ran.stdout).unwrap_or_default();
         let grade = report
-            .pointer(pointer)
+            .pointer("/completeness/verdict")
+            .or(report.get("verdict"))
             .map(|grade| serde_json::from_value(grade.clone()).unwrap());
         of_command(consumer, &ran, grade.as_slice())
     };
-    let mut answers = vec![
-        command("verify data", "/completeness/verdict"),
-        command("gaps", "/verdict"),
-    ];
+    vec![command("verify data"), command("gaps")]
+}
+
+pub fn library_verify(url: &str) -> Answer {
     let report =
         block_on(async { verify(&open(url).await, &VerifyOptions::default()).await }).unwrap();
     let grades = match (report.is_sound(), report.warnings.is_empty()) {
@@ -172,12 +193,11 @@ pub fn checks_of_objects(url: &str) -> Vec<Answer> {
         (true, false) => &[Inexact],
         (true, true) => OFFERED,
     };
-    answers.push(answer(
+    answer(
         "the library's verify",
         grades,
         format!("{:?} {:?}", report.problems, report.warnings),
-    ));
-    answers
+    )
 }
 
 /// The restorable periods that commands list.
@@ -230,7 +250,9 @@ pub fn keep(url: &str, name: &str, point: &Point) -> Answer {
     of_command(
         "keep",
         &ran,
-        if has_warning(&ran) {
+        if ran.stderr.contains("needs an external snapshot") {
+            &[Refused]
+        } else if has_warning(&ran) {
             &[Unproven, Inexact]
         } else {
             OFFERED
@@ -240,6 +262,10 @@ pub fn keep(url: &str, name: &str, point: &Point) -> Answer {
 
 pub fn promote(standby: &Cluster, point: &Point) -> Answer {
     let ran = standby.run(&["standby", "promote", "--json"]);
+    // A promotion cannot be undone, so it also refuses what a restore reports afterwards.
+    if ran.code == 11 {
+        return answer("standby promote", NOT_OFFERED, ran.stderr);
+    }
     of_data(
         "standby promote",
         &ran,

@@ -8,11 +8,12 @@ use pitr_authority::claim::object;
 use pitr_cluster::kv::KvClient;
 use pitr_format::catalog::{Catalog, UnloggedChange, UnloggedKind};
 use pitr_format::ingested::Ingested;
+use pitr_operations::snapshot::request::require_snapshot;
 use pitr_operations::timeline::{catalog, ingest_notes};
 use pitr_proto::backup::Metadata;
 use prost::Message;
 
-use super::scene::{Scene, block_on, open};
+use super::scene::{Scene, block_on, connect, open};
 use crate::gaps::{metas, remove};
 use crate::modelled::flip_bit;
 use crate::r_keys::attribute_to_older_sidecar;
@@ -45,10 +46,17 @@ pub fn lose_snapshot(scene: &mut Scene) {
     fs::remove_dir_all(scene.archive.dir().join("bases")).unwrap();
 }
 
+/// Leaves what the coordinator does when it notices a range delete: an entry in the catalog, and a request in PD.
 pub fn delete_range(scene: &mut Scene) {
     let change = destroy_a(scene);
     scene.log_changes();
     record(scene, |catalog| catalog.put_unlogged(change));
+    block_on(async {
+        let (cluster, reason) = (connect(&scene.cluster).await, "a range delete".to_owned());
+        require_snapshot(&cluster, &scene.archive.url(), change.to, reason)
+            .await
+            .unwrap();
+    });
 }
 
 /// A snapshot of the time `before` is read after a range delete, so it lacks a key of that time.

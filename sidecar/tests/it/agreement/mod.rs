@@ -20,10 +20,10 @@ use pitr_archive::verdict::Grade::{self, Exact, Inexact, Refused, Unproven};
 use self::consumers::Answer;
 use self::hazards::*;
 use self::scene::{Point, Scene};
-use crate::system::Storage;
+use crate::system::{Storage, wait_until};
 
 /// The number of hazards that are staged at a time. Each mostly waits for flushes.
-const WORKERS: usize = 4;
+const WORKERS: usize = 3;
 
 /// What makes later points in time exact.
 #[derive(Clone, Copy, PartialEq)]
@@ -32,6 +32,8 @@ enum Remedy {
     Automatic,
     /// `serve` takes none, but the user can.
     Manual,
+    /// `serve` repairs the archive when it starts.
+    Repair,
     /// The log cannot continue.
     Impossible,
 }
@@ -50,7 +52,7 @@ static HAZARDS: [Hazard; 16] = [
     Hazard { name: "lost meta",                stage: lose_meta,               grades: [Exact,    Refused,  Refused],  remedy: Remedy::Automatic },
     Hazard { name: "lost log file",            stage: lose_log,                grades: [Exact,    Refused,  Refused],  remedy: Remedy::Automatic },
     Hazard { name: "damaged log file",         stage: damage_log,              grades: [Exact,    Refused,  Refused],  remedy: Remedy::Automatic },
-    Hazard { name: "lost checkpoint",          stage: lose_checkpoint,         grades: [Refused,  Refused,  Refused],  remedy: Remedy::Manual },
+    Hazard { name: "lost checkpoint",          stage: lose_checkpoint,         grades: [Refused,  Refused,  Refused],  remedy: Remedy::Repair },
     Hazard { name: "damaged snapshot",         stage: damage_snapshot,         grades: [Refused,  Refused,  Refused],  remedy: Remedy::Automatic },
     Hazard { name: "lost snapshot",            stage: lose_snapshot,           grades: [Refused,  Refused,  Refused],  remedy: Remedy::Automatic },
     Hazard { name: NO_SNAPSHOT,                stage: Scene::log_changes,      grades: [Refused,  Refused,  Refused],  remedy: Remedy::Automatic },
@@ -92,8 +94,9 @@ fn examine(hazard: &Hazard, compare: impl Fn(&str, Grade, Vec<Answer>)) {
         latest,
         vec![consumers::restore(&url, "latest", newest)],
     );
+    compare("latest", latest, consumers::checks_of_objects(&url));
     let of_objects = if has_snapshot { latest } else { Exact };
-    compare("latest", of_objects, consumers::checks_of_objects(&url));
+    compare("latest", of_objects, vec![consumers::library_verify(&url)]);
     compare("latest", latest, consumers::of_latest(&url, newest));
     let listings = consumers::Listings::read(&scene);
     let copy = Storage::new();
@@ -115,12 +118,17 @@ fn examine(hazard: &Hazard, compare: impl Fn(&str, Grade, Vec<Answer>)) {
     let standby = standby.unwrap_or_else(|| scene.standby(None));
     compare("latest", latest, vec![consumers::promote(&standby, newest)]);
 
-    let sidecar = scene.serve_without_jobs();
-    let present = if hazard.remedy == Remedy::Impossible {
-        Refused
-    } else {
-        latest
+    let present = match hazard.remedy {
+        Remedy::Impossible => Refused,
+        Remedy::Repair => {
+            let sidecar = scene.serve_without_jobs();
+            wait_until("the archive is repaired", || scene.run(&["gaps"]).code == 0);
+            sidecar.stop();
+            Exact
+        }
+        Remedy::Automatic | Remedy::Manual => latest,
     };
+    let sidecar = scene.serve_without_jobs();
     compare(
         "new writes",
         present,
@@ -282,7 +290,7 @@ fn an_unreadable_archive_and_a_stopped_log_are_reported_before_a_flush_fails() {
         .cluster
         .run(&["log", "stop", "--task-name", "t", "--json"])
         .json();
-    crate::system::wait_until("/healthz fails", || {
+    wait_until("/healthz fails", || {
         let health = sidecar.page("/healthz");
         health.starts_with("HTTP/1.1 503") && health.contains("the log was stopped")
     });
