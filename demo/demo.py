@@ -2,8 +2,8 @@
 """The main job, end to end, on a real client's data.
 
 A JuiceFS volume lives in a playground cluster, the sidecar tails it into an archive, the cluster is
-destroyed, and `restore point` brings it back to one chosen ts in a new cluster. Equal means: the tree
-that `juicefs dump` prints is equal, and so are the scan digests of both clusters at that ts.
+destroyed, and `restore point` brings it back to one chosen ts in a new cluster, through a restore worker.
+Equal means: the tree that `juicefs dump` prints is equal, and so are the scan digests of both clusters at that ts.
 
 Standard library only. Exit status 0 only if equal.
 """
@@ -16,6 +16,7 @@ import sys
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent.parent / "tests"))
 
 from harness.parts import Cluster, Sidecar, Volume
+from harness.restore_worker import RestoreWorker
 from harness.workplace import JUICEFS, ROOT, Failure, Workplace, say
 
 VOLUME = "demo"  # outside of m, t, r, x: those first bytes mean something to TiKV or TiDB
@@ -85,7 +86,9 @@ def run(place, args, cluster=Cluster):
     source.destroy()
 
     target = cluster(place, "target", args.real_pd).start()
-    report = target.restore(f"local://{archive}", ts)
+    worker = RestoreWorker(place, target.pd, target.store, f"local://{archive}")
+    say(f"restore worker next to the new store: {worker.address}")
+    report = target.restore(f"local://{archive}", ts, by_workers=True)
     say(report)
     tree_after = Volume(place, target, VOLUME).tree("target")
     digest_after = target.scan_digest(ts)

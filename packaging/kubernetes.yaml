@@ -11,6 +11,12 @@ data:
     store-address = "POD.tikv:20160"
     status-addr = "0.0.0.0:20190"
     log-backup-addr = "0.0.0.0:20191"
+    # Restore workers, for `restore point` and Restore objects. Add 768Mi to the memory of the container.
+    # The port needs `[security]`, or `allow-insecure = true` behind a NetworkPolicy.
+    #[restore]
+    #addr = "0.0.0.0:20192"
+    #advertise-addr = "POD.tikv:20192"
+    #storages = ["s3://BUCKET/prod"]
   # The sidecar writes the log instead of TiKV.
   tikv.toml: |
     [log-backup]

@@ -40,6 +40,7 @@ mod restore;
 mod rows;
 mod sorting;
 mod stages;
+mod workers;
 
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
@@ -64,6 +65,7 @@ type Result<T> = std::result::Result<T, Error>;
 /// for each request), `history flushes=N log S, reads; sorted S, reads; sorting S` (CPU seconds, and
 /// what a restore reads from the storage), `month NAME: N objects, MB` (what an archive needs, with its sorted log and indexes),
 /// `opening days=N N reads, N listings, N names` (what a restore asks of the storage until it has a proven plan),
+/// `workers count=N MB/s RATIO` (`restore point` by the clock; ratio to one worker),
 /// `copy slow=SIDE N MB: MB/s RATIO, MiB` (`archive copy` by the clock; ratio to the slow storage alone),
 /// `latency put|get ms=MS MB/s RATIO` (large objects on a gigabit line of so long a way, by the clock; ratio to none).
 ///
@@ -173,6 +175,9 @@ fn benchmarks() -> Vec<Benchmark> {
         ("planning", |args| planning::run(args.metas)),
         ("first-read", |args| first_read::run(args.metas)),
         ("parallel", |args| parallel::run(4 * args.megabytes)),
+        ("workers", |args| {
+            workers::run(4 * args.megabytes, 10.0 * args.seconds)
+        }),
         ("sorting-limited", |args| sorting::limited(args.megabytes)),
         ("history", |args| sorting::history(args.megabytes)),
         ("copy", |args| copy::run(8 * args.megabytes)),

@@ -56,14 +56,14 @@ pub fn run(megabytes: usize) -> Result<()> {
 }
 
 /// An archive in memory.
-struct Data {
-    storage: SharedStorage,
-    bytes: u64,
-    records: u64,
+pub struct Data {
+    pub storage: SharedStorage,
+    pub bytes: u64,
+    pub records: u64,
 }
 
 impl Data {
-    fn new(megabytes: usize) -> Result<Self> {
+    pub fn new(megabytes: usize) -> Result<Self> {
         let corpus = Corpus::new(Shape::Long, megabytes.max(1))?;
         let storage = open_url("memory://")?;
         let writing = archive::write(storage.clone(), REGIONS, SLICE_LIMIT, events_of(&corpus));
@@ -103,13 +103,7 @@ fn restore(
         let (ledger, began) = (MemoryLedger::default(), Instant::now());
         let all = (0..processes).map(|_| {
             let storage = match line {
-                Some(rate) => Arc::new(ChangedStorage {
-                    storage: storage.clone(),
-                    change: Line {
-                        rate,
-                        busy: Mutex::default(),
-                    },
-                }),
+                Some(rate) => behind_line(storage, rate),
                 None => storage.clone(),
             };
             let mut options = RestoreOptions::rocks(dir.path(), Env::default());
@@ -149,6 +143,17 @@ async fn work(
     };
     restore.run(&target, options, Arc::default()).await?;
     Ok(())
+}
+
+/// The storage as seen over a connection of `rate` bytes a second.
+pub fn behind_line(storage: &SharedStorage, rate: u64) -> SharedStorage {
+    Arc::new(ChangedStorage {
+        storage: storage.clone(),
+        change: Line {
+            rate,
+            busy: Mutex::default(),
+        },
+    })
 }
 
 /// A line that carries so many bytes a second, one answer after the other.

@@ -111,7 +111,7 @@ pub async fn load(
         };
         match fresh {
             Err(e) if e.class() != Class::Permanent && attempt + 1 < attempts => {
-                tracing::info!(?range, attempt, error = %e, "regions are asked for again");
+                tracing::debug!(target: "restore_retries", ?range, attempt, error = %e, "regions are asked for again");
                 back_off(clock, attempt).await;
                 attempt += 1;
             }

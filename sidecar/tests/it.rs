@@ -142,8 +142,12 @@ mod snapshots;
 mod sorted_logs;
 #[path = "it/speed_test.rs"]
 mod speed_test;
+#[path = "it/spread_restores.rs"]
+mod spread_restores;
 #[path = "it/staging.rs"]
 mod staging;
+#[path = "it/stalled_restores.rs"]
+mod stalled_restores;
 #[path = "it/standby.rs"]
 mod standby;
 #[path = "it/starts.rs"]

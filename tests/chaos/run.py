@@ -62,7 +62,8 @@ class Run:
         if during:
             self.compare(during)
         into_tikv = self.settings.real_tikv and number % ROUNDS_PER_TIKV_TARGET == 0
-        self.compare(restore(self.deployment, self.offers.pick(self.chance, self.client.commits(), before), into_tikv=into_tikv))
+        ts = self.offers.pick(self.chance, self.client.commits(), before)
+        self.compare(restore(self.deployment, ts, into_tikv=into_tikv, with_worker=number % 2 == 0))
         if number % 3 == 0:
             self.compare(restore(self.deployment, self.offers.pick(self.chance, self.client.commits())))
         if number % 3 == 2 and self.deployment.copy_offers.spans:

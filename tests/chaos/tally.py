@@ -35,6 +35,7 @@ class Tally:
         covered = {
             **{f"the fault {name}": self.faults[name] for name in settings.faults},
             "a restore with keys": self.compared_keys,
+            "a restore by a worker": any(kind.endswith("by a worker") for kind in self.restores),
             "a restore from the copy": settings.copy == "off" or any(kind.startswith("copy") for kind in self.restores),
             "a truncation that deleted files": settings.retention == "off" or self.truncated_files,
         }

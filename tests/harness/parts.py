@@ -9,6 +9,7 @@ import urllib.parse
 import urllib.request
 
 from harness.ports import free_port
+from harness.restore_worker import is_by_workers
 from harness.workplace import ANSWER_SECONDS, JUICEFS, TARGET, Failure, end, say, wait_until
 from interop.launchers.pd import RealPd
 
@@ -60,13 +61,15 @@ class Cluster:
         report = json.loads(out)
         return f"{report['digest']} over {report['keys']} keys"
 
-    def restore(self, archive, ts, *flags):
+    def restore(self, archive, ts, *flags, by_workers=False):
         began = time.monotonic()
         out = self.place.tikv_pitr(
             "restore", "point", "-u", self.pd, "-s", archive,
             "--restored-ts", ts, "--json", *flags,
         )
         report, seconds = json.loads(out), time.monotonic() - began
+        if by_workers and not is_by_workers(report):
+            raise Failure(f"the workers did not restore everything: {report.get('workers')}")
         mb = report["bytes_written"] / 1e6
         return (
             f"restored {report['records_written']} records, {mb:.2f} MB in {seconds:.1f} s "

@@ -66,7 +66,7 @@ impl Fetching<'_> {
                 if attempt >= attempts || error.class() == Class::Permanent {
                     return Err(error.into());
                 }
-                tracing::info!(?keys, attempt, %error, "the target is asked again to fetch files");
+                tracing::debug!(target: "restore_retries", ?keys, attempt, %error, "the target is asked again to fetch files");
                 back_off_as_asked(clock, attempt, error.wait).await;
                 pending.push(keys);
             }

@@ -171,7 +171,7 @@ impl Ingest<'_> {
             if attempt >= self.options.attempts || error.class() == Class::Permanent {
                 return Err(error.into());
             }
-            tracing::info!(range = ?batch.range(), attempt, %error, "retrying the ingest");
+            tracing::debug!(target: "restore_retries", range = ?batch.range(), attempt, %error, "retrying the ingest");
             let clock = self.options.env.clock.as_ref();
             back_off_as_asked(clock, attempt, error.wait).await;
             if error.class() == Class::Refresh {

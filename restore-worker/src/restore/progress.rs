@@ -8,6 +8,8 @@ use parking_lot::Mutex;
 use pitr_format::Cf;
 use pitr_format::digest::ScanDigest;
 
+use super::Report;
+
 /// What the restore is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
@@ -73,6 +75,18 @@ impl Progress {
     pub(super) fn ingested(&self, bytes: u64, records: u64) {
         self.ingested_bytes.fetch_add(bytes, Relaxed);
         self.ingested_records.fetch_add(records, Relaxed);
+    }
+
+    /// Records that another process begins to write for this restore.
+    pub fn begin_remote_writes(&self) {
+        self.enter(Stage::Ingesting);
+        self.touch_target();
+    }
+
+    /// Counts a partition that another process has restored.
+    pub fn add_remote(&self, report: &Report) {
+        self.read(report.plain_bytes);
+        self.ingested(report.written_bytes, report.written);
     }
 
     /// Shows `observer` every record that is kept. Once, before the restore begins; it has to be quick.

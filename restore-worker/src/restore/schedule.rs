@@ -59,13 +59,16 @@ impl Schedule<'_> {
             self.known_files,
             self.region_bytes,
         );
-        let mut taking = pin!(self.ledger.take(shares.len()).fuse());
+        // Shares that become free while the ledger is asked are for the next request.
+        let mut offered = std::mem::take(&mut shares);
+        let mut taking = pin!(self.ledger.take(offered.len()).fuse());
         let (mut loading, mut loaded) = (FuturesOrdered::new(), Vec::new());
         let (mut writing, mut noting) = (FuturesUnordered::new(), FuturesUnordered::new());
         let (mut is_writing, mut is_any_left) = (false, true);
         loop {
             if is_any_left && taking.is_terminated() && !shares.is_empty() {
-                taking.set(self.ledger.take(shares.len()).fuse());
+                offered = std::mem::take(&mut shares);
+                taking.set(self.ledger.take(offered.len()).fuse());
             }
             // What has room in memory is read and proven before the first byte is written: damage then leaves the target empty.
             if !is_writing && loading.is_empty() && !loaded.is_empty() {
@@ -79,7 +82,7 @@ impl Schedule<'_> {
                 taken = &mut taking, if !taking.is_terminated() => {
                     let taken = taken?;
                     is_any_left = !taken.is_empty();
-                    for (partition, memory) in taken.into_iter().zip(std::mem::take(&mut shares)) {
+                    for (partition, memory) in taken.into_iter().zip(offered.drain(..)) {
                         loading.push_back(loader.load(partition, memory, sort_bytes, self.scratch));
                     }
                 }

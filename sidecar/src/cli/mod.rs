@@ -192,6 +192,14 @@ impl Verb {
             _ => false,
         }
     }
+
+    fn logs_retries(&self) -> bool {
+        match self {
+            Verb::Restore(RestoreVerb::Point(args)) => args.output.verbose,
+            Verb::Restore(RestoreVerb::Txn(args)) => args.output.verbose,
+            _ => false,
+        }
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -308,7 +316,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         result_file::keep_in(file);
     }
     open_files::allow_all();
-    logs::init(cli.verb.logs_json());
+    logs::init(cli.verb.logs_json(), cli.verb.logs_retries());
     let _flush = FlushAtEnd;
     if let Err(reason) = time::local_zone() {
         let note = format!("times are shown in UTC: {reason}");

@@ -1,15 +1,20 @@
 //! Shows a restore while it runs: lines on stderr, and a bar if that is a terminal.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::restore::workers::{WorkerProgress, WorkerReport};
 use pitr_operations::restore::{self, Event, Job, Restored};
 use pitr_operations::time;
 use pitr_restore_worker::Progress;
 
 use super::{Outcome, output, progress};
+
+/// The time between two reports of the workers that have made progress.
+const WORKER_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Which lines are printed besides the bar.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,7 +28,7 @@ pub(super) enum Lines {
 /// What is under way.
 enum Step {
     Preparing,
-    Writing(Arc<Progress>),
+    Writing(Arc<Progress>, Arc<WorkerProgress>),
     Done,
 }
 
@@ -31,6 +36,8 @@ struct Display {
     lines: Lines,
     step: RefCell<Step>,
     bar: RefCell<ProgressBar>,
+    reported: RefCell<Vec<WorkerReport>>,
+    reported_at: Cell<Instant>,
 }
 
 /// Runs a restore, and shows its progress.
@@ -39,6 +46,8 @@ pub(super) async fn run(job: Job, lines: Lines) -> Result<Restored, Failure> {
         lines,
         step: RefCell::new(Step::Preparing),
         bar: RefCell::new(ProgressBar::hidden()),
+        reported: RefCell::default(),
+        reported_at: Cell::new(Instant::now()),
     };
     let show = |event: Event<'_>| display.show(event);
     let restored = progress::ticked(restore::run(job, &show), || display.draw()).await;
@@ -69,13 +78,21 @@ impl Display {
                 }
             }
             Event::Warning(warning) => output::say(&format!("WARNING: {warning}")),
-            Event::Writing { plan, progress } => {
+            Event::Writing {
+                plan,
+                progress,
+                workers,
+            } => {
                 let uri = &plan.slices.uri;
                 self.say(&format!("restoring {uri} to {}", time::line(plan.restored)));
-                self.next(Step::Writing(progress.clone()), progress::bytes());
+                self.next(
+                    Step::Writing(progress.clone(), workers.clone()),
+                    progress::bytes(),
+                );
             }
             Event::Written(written) => {
                 self.next(Step::Done, ProgressBar::hidden());
+                self.report_workers(written.workers.clone());
                 let (report, elapsed) = (&written.report, written.elapsed);
                 self.say(&format!(
                     "restored {} records in {:.1} s ({:.1} MB/s)",
@@ -93,14 +110,25 @@ impl Display {
         }
     }
 
+    fn report_workers(&self, workers: Vec<WorkerReport>) {
+        let before = self.reported.replace(workers.clone());
+        for worker in workers.iter().filter(|worker| !before.contains(worker)) {
+            self.say(&worker.to_string());
+        }
+        self.reported_at.set(Instant::now());
+    }
+
     fn next(&self, step: Step, bar: ProgressBar) {
         self.bar.replace(bar).finish_and_clear();
         self.step.replace(step);
     }
 
     fn draw(&self) {
-        if let Step::Writing(progress) = &*self.step.borrow() {
+        if let Step::Writing(progress, workers) = &*self.step.borrow() {
             progress::draw_restore(&self.bar.borrow(), progress);
+            if self.reported_at.get().elapsed() >= WORKER_REPORT_INTERVAL {
+                self.report_workers(workers.reports());
+            }
         }
     }
 }

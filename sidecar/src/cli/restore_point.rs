@@ -17,6 +17,7 @@ use pitr_operations::restore::report::{PlanReport, RestoreReport};
 use pitr_operations::restore::staging::Staging;
 use pitr_operations::restore::store_access::StoreAccess;
 use pitr_operations::restore::volume_removal::RemovalPlan;
+use pitr_operations::restore::workers::WorkerSource;
 use pitr_operations::restore::{Job, Options, Restored, Source, StopSignal, TargetCluster};
 use pitr_operations::restore::{Preview, preview};
 use pitr_operations::time::{self, Point};
@@ -126,6 +127,9 @@ pub struct Args {
     /// URL, and it must not be the archive. Default: send files directly to the stores.
     #[arg(long, value_name = "URL", hide_short_help = true)]
     staging: Option<String>,
+    /// Restore on this machine, even if the stores of the target have restore workers (`serve --restore-addr`).
+    #[arg(long, hide_short_help = true)]
+    no_workers: bool,
     /// Directory for sort runs and SST files. Default: the temporary directory of the system.
     #[arg(long, value_name = "DIR", hide_short_help = true)]
     temp_dir: Option<PathBuf>,
@@ -139,7 +143,7 @@ pub struct Args {
     )]
     memory: ByteSize,
     #[command(flatten)]
-    output: OutputArgs,
+    pub(super) output: OutputArgs,
 }
 
 /// How the target is written to; `restore txn` has the same flags.
@@ -347,6 +351,13 @@ impl Args {
                     Err(_) => None,
                 },
             };
+        }
+        if !self.no_workers && self.base.is_none() {
+            options.workers = options.snapshot_access.clone().map(|archive| WorkerSource {
+                archive,
+                accept_gaps: self.accept_gaps,
+                accept_destroyed: self.accept_destroyed,
+            });
         }
         let source = LogSource {
             timeline,

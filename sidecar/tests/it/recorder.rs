@@ -6,13 +6,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::{Context, Poll};
 
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use pitr_format::{EncodedKey, EncodedRange};
 use pitr_proto::etcdserverpb as etcd;
@@ -46,6 +50,8 @@ type Faults = Arc<Mutex<BTreeMap<&'static str, Fault>>>;
 enum Fault {
     /// The caller is told that it has no permission.
     Refused,
+    /// It fails with this text, as import calls do in TiKV.
+    Failed(&'static str),
     /// No answer ever comes.
     Unanswered,
 }
@@ -57,6 +63,7 @@ pub struct Recorder {
     calls: Calls,
     faults: Faults,
     held_keys: watch::Sender<Vec<EncodedRange>>,
+    bytes: Arc<AtomicU64>,
     _runtime: Runtime,
 }
 
@@ -70,6 +77,7 @@ struct Relay {
     added_stores: Arc<Mutex<Vec<Store>>>,
     calls: Calls,
     faults: Faults,
+    bytes: Arc<AtomicU64>,
     held_keys: watch::Receiver<Vec<EncodedRange>>,
 }
 
@@ -80,6 +88,7 @@ impl Recorder {
         let (calls, faults) = (Calls::default(), Faults::default());
         let (scans, added_stores) = (Arc::default(), Arc::default());
         let held_keys = watch::Sender::new(Vec::new());
+        let bytes = Arc::<AtomicU64>::default();
         let playground = &cluster.playground;
         let upstreams = [playground.pd_addr(), playground.store_addr()];
         let [pd, store] = runtime.block_on(async {
@@ -96,6 +105,7 @@ impl Recorder {
                     added_stores: Arc::clone(&added_stores),
                     calls: calls.clone(),
                     faults: faults.clone(),
+                    bytes: bytes.clone(),
                     held_keys: held_keys.subscribe(),
                 };
                 let router = Router::new().fallback(Relay::answer).with_state(relay);
@@ -110,6 +120,7 @@ impl Recorder {
             calls,
             faults,
             held_keys,
+            bytes,
             _runtime: runtime,
         }
     }
@@ -127,6 +138,16 @@ impl Recorder {
     /// Refuses a call from now on.
     pub fn refuse(&self, call: &'static str) {
         self.faults.lock().insert(call, Fault::Refused);
+    }
+
+    /// Fails a call from now on with an error that may pass.
+    pub fn fail(&self, call: &'static str, text: &'static str) {
+        self.faults.lock().insert(call, Fault::Failed(text));
+    }
+
+    /// The size of the requests and responses that were passed on.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
     }
 
     /// Leaves a call without an answer from now on.
@@ -159,6 +180,33 @@ impl Recorder {
     }
 }
 
+/// Adds the size of a body to a counter.
+struct CountedBody(Body, Arc<AtomicU64>);
+
+impl http_body::Body for CountedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        Pin::new(&mut self.0).poll_frame(context).map_ok(|frame| {
+            self.1
+                .fetch_add(frame.data_ref().map_or(0, Bytes::len) as u64, Relaxed);
+            frame
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.size_hint()
+    }
+}
+
 impl Relay {
     async fn answer(State(relay): State<Relay>, request: Request) -> Response {
         let call = request.uri().path().trim_start_matches('/').to_owned();
@@ -169,6 +217,7 @@ impl Relay {
                 Fault::Refused => Status::permission_denied("refused by the test")
                     .into_http::<Body>()
                     .into_response(),
+                Fault::Failed(text) => Status::unknown(text).into_http::<Body>().into_response(),
                 Fault::Unanswered => std::future::pending().await,
             };
         }
@@ -263,9 +312,10 @@ impl Relay {
     }
 
     async fn pass(self, request: Request) -> Response {
-        let request = request.map(tonic::body::Body::new);
+        let counted = |body| CountedBody(body, self.bytes.clone());
+        let request = request.map(counted).map(tonic::body::Body::new);
         match self.upstream.oneshot(request).await {
-            Ok(answer) => answer.map(Body::new),
+            Ok(answer) => answer.map(Body::new).map(counted).map(Body::new),
             Err(error) => Status::unavailable(error.to_string())
                 .into_http::<Body>()
                 .into_response(),

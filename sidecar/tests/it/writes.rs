@@ -39,10 +39,14 @@ const READS: [&str; 19] = [
 ];
 
 /// Lines of the source that belong to another condition than those that are made here.
-const ELSEWHERE: [(&str, &str); 9] = [
+const ELSEWHERE: [(&str, &str); 10] = [
     (
         "/tikv-pitr/v1/plaintext/",
         "an encrypted archive (`unsafe_keys`)",
+    ),
+    (
+        "/tikv-pitr/v1/worker/",
+        "a restore worker (`spread_restores`)",
     ),
     ("/tikv-pitr/v1/copy/", "a second copy (`second_copies`)"),
     (

@@ -68,6 +68,25 @@ pub fn key_of(restore: &str) -> String {
     format!("{RUNNING}/restore/{restore}")
 }
 
+/// [`RestoreKey::alone`] for the key that another process has written; `None` if there is no such key.
+pub async fn conditions_of(
+    etcd: &EtcdClient,
+    restore: &str,
+    name: &str,
+) -> Result<Option<[pb::Compare; 3]>, EtcdError> {
+    let key = key_of(name);
+    if !is_helper(&key, restore) {
+        return Ok(None);
+    }
+    let found = etcd.get(key.as_bytes()).await?;
+    Ok(found.map(|found| alone(&key, &key_of(restore), found.create_revision)))
+}
+
+fn alone(key: &str, shared: &str, created: i64) -> [pb::Compare; 3] {
+    let [before, behind] = compare::no_other_written_after(RUNNING, shared, created);
+    [compare::created_at(key.to_owned(), created), before, behind]
+}
+
 /// The key of a restore that is at work.
 pub struct RestoreKey {
     key: String,
@@ -124,9 +143,7 @@ impl RestoreKey {
     /// Hold in a transaction only if the key was there without a break and no other import has begun: BR does not look before
     /// it begins.
     pub fn alone(&self) -> [pb::Compare; 3] {
-        let [before, behind] = compare::no_other_written_after(RUNNING, &self.shared, self.created);
-        let own = compare::created_at(self.key.clone(), self.created);
-        [own, before, behind]
+        alone(&self.key, &self.shared, self.created)
     }
 
     /// The lease of the key, for others that have to go with the process.

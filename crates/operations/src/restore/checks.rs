@@ -3,18 +3,49 @@
 //! behind every read), without a log, which would not have what is ingested, and truly empty: a
 //! delete that is newer than the restored ts would hide what is put under it.
 
+use std::collections::BTreeSet;
+
 use pitr_cluster::kv::{Leftover, LeftoverKind};
 use pitr_cluster::tasks::imports;
 use pitr_format::write_cf::WriteType;
 use pitr_format::{EncodedRange, Ts};
+use tokio::time::sleep;
 
 use super::identity::Subject;
 use super::registration;
-use crate::cluster::Cluster;
+use super::stalls::{RETRY_INTERVAL, STORE_DOWN_REMEDY};
+use crate::cluster::{Cluster, reachability};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::ranges::RawRange;
 use crate::time;
+
+/// Connection attempts after the first, for a store that is restarting.
+const RECONNECTS: u32 = 3;
+
+/// Refuses a target in which a replica of these ranges is unreachable: every replica needs each file before it is ingested.
+pub async fn reachable(cluster: &Cluster, ranges: &[EncodedRange]) -> Result<(), Failure> {
+    let mut stores = cluster.tikv_stores().await?;
+    let regions = cluster.regions_in(ranges).await?;
+    let peers = regions.iter().flat_map(|region| &region.meta.peers);
+    let needed: BTreeSet<_> = peers.map(|peer| peer.store_id).collect();
+    stores.retain(|store| needed.contains(&store.id));
+    let mut unreachable = reachability::find_unreachable(&stores).await;
+    for _ in 0..RECONNECTS {
+        if unreachable.is_empty() {
+            break;
+        }
+        sleep(RETRY_INTERVAL).await;
+        unreachable = reachability::find_unreachable(&stores).await;
+    }
+    let Some(place) = reachability::describe(&stores, &unreachable) else {
+        return Ok(());
+    };
+    let what = "a store of the target is unreachable, and a restore needs every replica";
+    Err(refused(Code::ClusterUnreachable, what)
+        .at(place)
+        .action(format!("{STORE_DOWN_REMEDY}. Then run the command again")))
+}
 
 /// Refuses a target that must not be written to. Others may work on the restore of `subject`, which has begun if `is_resumed`.
 pub async fn target(

@@ -11,6 +11,7 @@
 //! ├─ Registration            registration.rs      keeps other restores and logs away
 //! ├─ write                   write.rs             restores partitions until none is left
 //! │  ├─ PdLedger             ledger/              who restores which partition, and which are done
+//! │  ├─ SpreadLedger         workers/             hands partitions to the workers of the target, if it has any
 //! │  ├─ ClusterTarget        target.rs            spreads the regions; files to every peer of their region, then ingest
 //! │  └─ ProvenLedger         proven_ledger.rs     reads each partition back, and compares it with the archive
 //! ├─ set_next_chunk          juicefs_counters.rs  restored volumes must not overwrite files of living ones
@@ -22,8 +23,8 @@ mod balance;
 pub mod checks;
 pub mod directory;
 pub mod estimate;
-mod full_stores;
 pub mod identity;
+pub mod import_gate;
 pub mod import_mode;
 pub mod juicefs_counters;
 pub mod last;
@@ -37,6 +38,7 @@ mod scheduling;
 mod snapshot_fetch;
 mod spread_regions;
 pub mod staging;
+mod stalls;
 pub mod store_access;
 pub mod store_space;
 pub mod target;
@@ -44,6 +46,7 @@ mod transactions;
 pub mod volume_removal;
 pub mod volume_restore;
 mod volume_use;
+pub mod workers;
 pub mod write;
 
 pub use pipeline::{

@@ -23,8 +23,9 @@ use super::staging::Staging;
 use super::store_access::StoreAccess;
 use super::store_space::{RestoredBytes, StoreSpace};
 use super::volume_restore::{VolumeOrigin, VolumeRestore};
+use super::workers::{WorkerProgress, WorkerSource};
 use super::write::{Written, write};
-use super::{checks, juicefs_counters, ledger};
+use super::{checks, juicefs_counters, ledger, transactions};
 use crate::cluster::raw_keys::RawKeys;
 use crate::cluster::{Cluster, tidb};
 use crate::codes::Code;
@@ -82,6 +83,8 @@ pub struct Options {
     pub staging: Option<Staging>,
     /// How the stores reach the snapshot, if they are to fetch its files themselves; `None` = these are sent to them.
     pub snapshot_access: Option<StoreAccess>,
+    /// Lets the workers of the target restore a whole log; `None` = this process restores everything.
+    pub workers: Option<WorkerSource>,
     /// Let restored volumes name their next files as the living ones do.
     pub keep_counters: bool,
     /// Which versions of each key are restored.
@@ -95,6 +98,7 @@ impl Default for Options {
             rate_limit: 0,
             staging: None,
             snapshot_access: None,
+            workers: None,
             keep_counters: false,
             versions: Versions::Newest,
         }
@@ -118,6 +122,8 @@ pub enum Event<'a> {
         plan: &'a RestorePlan,
         /// Its progress.
         progress: &'a Arc<Progress>,
+        /// That of each worker.
+        workers: &'a Arc<WorkerProgress>,
     },
     /// Everything was written.
     Written(&'a Written),
@@ -354,7 +360,12 @@ async fn attempt(
     (progress, stop): (&Arc<Progress>, &StopSignal),
     events: &dyn Fn(Event<'_>),
 ) -> Result<(Registration, Written), Failure> {
-    events(Event::Writing { plan, progress });
+    let workers = &Arc::default();
+    events(Event::Writing {
+        plan,
+        progress,
+        workers,
+    });
     let subject = Identity::of(plan, options.versions).subject;
     let restore = RegisteredRestore {
         archive: plan.slices.uri.clone(),
@@ -370,6 +381,7 @@ async fn attempt(
         options,
         &registration,
         progress.clone(),
+        workers,
         stop.clone(),
     )
     .await
@@ -412,6 +424,13 @@ async fn check_target(
     events: &dyn Fn(Event<'_>),
 ) -> Result<(), Failure> {
     let ranges = plan.target_ranges();
+    // Transactions need only a majority of the replicas.
+    let by_transactions = volume.is_some()
+        && options.versions == Versions::Newest
+        && transactions::are_needed(cluster, options.versions).await?;
+    if !by_transactions {
+        checks::reachable(cluster, &ranges).await?;
+    }
     if let Some(volume) = volume {
         let to_be_empty: &[EncodedRange] = if volume.is_resumed { &[] } else { &ranges };
         checks::living_target(cluster, plan.restored, to_be_empty).await?;

@@ -2,6 +2,7 @@
 //! began are read back too: the target may have changed during the interruption.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -15,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::StopSignal;
 use super::juicefs_counters;
 use super::proof::{Proof, ProvenRanges, proof};
+use super::stalls::{RETRY_INTERVAL, STALLED_AFTER, Stalls};
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::{Exit, Failure};
@@ -22,8 +24,6 @@ use crate::foundation::failures::target_error;
 
 /// How long a target is waited for that cannot be read: a store may restart, or be away for a while.
 const WAIT_FOR_TARGET: Duration = Duration::from_secs(15 * 60);
-/// Between two attempts.
-const RETRY_EVERY: Duration = Duration::from_secs(2);
 /// Finished partitions that are read back at a time.
 const READ_BACK_AT_A_TIME: usize = 8;
 
@@ -71,6 +71,7 @@ pub(super) struct ProvenLedger<'a> {
     pub sets_counters: bool,
     /// Ends proofs, which are the last thing that a restore does.
     pub stop: StopSignal,
+    pub stalls: Arc<Stalls>,
     pub state: Mutex<State>,
 }
 
@@ -111,27 +112,54 @@ impl ProvenLedger<'_> {
         Ok(all)
     }
 
-    /// Reopens every finished partition that the target no longer shows. It is then written and proven like any other.
-    async fn read_back(&self, partitions: &[Partition]) -> Result<(), TargetError> {
+    /// Agrees on the partitions, and returns them with those that are done. These have to be read back.
+    pub async fn open(
+        &self,
+        proposed: Vec<Partition>,
+    ) -> Result<(Vec<Partition>, Vec<RestoredPartition>), TargetError> {
+        let partitions = self.ledger.begin(proposed).await?;
         let done = self.ledger.done_before().await?;
         if !done.is_empty() {
-            let partitions = done.len();
-            tracing::info!(partitions, "verifying the data that is already restored");
+            tracing::info!(
+                partitions = done.len(),
+                "verifying the data that is already restored"
+            );
         }
-        let check = |mut done: RestoredPartition| async move {
+        self.state.lock().partitions = partitions.len();
+        Ok((partitions, done))
+    }
+
+    /// The encoded keys of the target that belong to a partition.
+    pub fn ranges_of(&self, partitions: &[Partition], partition: usize) -> Vec<EncodedRange> {
+        let keys = Partition::keys(partitions, partition);
+        self.ranges
+            .iter()
+            .filter_map(|range| range.intersect(&keys))
+            .collect()
+    }
+
+    /// Reopens a finished partition. It is then written and proven like any other.
+    pub async fn restore_again(&self, partition: usize) -> Result<(), TargetError> {
+        tracing::warn!(
+            partition,
+            "the target no longer contains the restored data; the partition is restored again"
+        );
+        self.ledger.reopen(partition).await
+    }
+
+    /// Reopens every finished partition that the target no longer shows.
+    pub async fn read_back(
+        &self,
+        partitions: &[Partition],
+        done: Vec<RestoredPartition>,
+    ) -> Result<(), TargetError> {
+        let check = |done: RestoredPartition| async move {
             let partition = done.partition;
-            let keys = Partition::keys(partitions, partition);
-            let ranges = self.ranges.iter();
-            done.ranges = ranges.filter_map(|range| range.intersect(&keys)).collect();
-            let is_intact = self.is_intact(&done).await;
+            let is_intact = self.is_intact(partitions, done).await;
             if is_intact.map_err(|failure| target_error(&failure))? {
                 return Ok(());
             }
-            tracing::warn!(
-                partition,
-                "the target no longer contains the restored data; the partition is restored again"
-            );
-            self.ledger.reopen(partition).await
+            self.restore_again(partition).await
         };
         let checks = stream::iter(done).map(check);
         checks
@@ -141,9 +169,14 @@ impl ProvenLedger<'_> {
     }
 
     /// Whether the target shows a finished partition, apart from the JuiceFS counters that the end of the restore sets.
-    async fn is_intact(&self, done: &RestoredPartition) -> Result<bool, Failure> {
+    pub async fn is_intact(
+        &self,
+        partitions: &[Partition],
+        mut done: RestoredPartition,
+    ) -> Result<bool, Failure> {
+        done.ranges = self.ranges_of(partitions, done.partition);
         let mut expected = done.report.expected_scan;
-        let mut proof = self.prove(done).await?;
+        let mut proof = self.prove(&done).await?;
         if self.sets_counters && proof.now != expected {
             let counters =
                 |at| juicefs_counters::digest(self.cluster, &proof.volumes, &done.ranges, at);
@@ -176,8 +209,12 @@ impl ProvenLedger<'_> {
                 Err(failure)
                     if failure.exit() == Exit::TryAgain && began.elapsed() < WAIT_FOR_TARGET =>
                 {
-                    tracing::info!(reason = failure.one_line(), "the target is read again");
-                    sleep(RETRY_EVERY).await;
+                    let reason = failure.one_line();
+                    tracing::debug!(target: "restore_retries", reason, "the target is read again");
+                    if began.elapsed() >= STALLED_AFTER {
+                        self.stalls.diagnose(self.cluster, &reason).await;
+                    }
+                    sleep(RETRY_INTERVAL).await;
                 }
                 proof => return proof,
             }
@@ -188,9 +225,8 @@ impl ProvenLedger<'_> {
 #[async_trait]
 impl Ledger for ProvenLedger<'_> {
     async fn begin(&self, proposed: Vec<Partition>) -> Result<Vec<Partition>, TargetError> {
-        let partitions = self.ledger.begin(proposed).await?;
-        self.read_back(&partitions).await?;
-        self.state.lock().partitions = partitions.len();
+        let (partitions, done) = self.open(proposed).await?;
+        self.read_back(&partitions, done).await?;
         Ok(partitions)
     }
 

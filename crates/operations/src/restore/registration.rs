@@ -14,10 +14,11 @@ use pitr_cluster::etcd::{compare, op};
 use pitr_cluster::tasks::imports::{self, RestoreKey};
 use pitr_cluster::tasks::{Task, keys};
 use pitr_format::{EncodedRange, Ts};
-use pitr_proto::etcdserverpb::RequestOp;
+use pitr_proto::etcdserverpb::{Compare, RequestOp};
 use tokio::sync::OnceCell;
 use uuid::Uuid;
 
+use super::identity::Identity;
 use super::last::LastRestore;
 use super::volume_restore::{VolumeOrigin, VolumeRestore};
 use crate::cluster::Cluster;
@@ -31,7 +32,10 @@ use crate::timeline::ingest_notes::{NotedLog, end_notes_of, inform_logs};
 pub struct Registration {
     cluster: Cluster,
     restore: RegisteredRestore,
-    key: RestoreKey,
+    /// `None` in a worker, which writes under the key of its command.
+    key: Option<RestoreKey>,
+    /// These hold while the key exists and nothing else is imported.
+    alone: [Compare; 3],
     /// The revision of PD's etcd at which no task covered the target.
     checked_revision: AtomicI64,
     /// What PD has of the restore since its first write, and the logs that know of it.
@@ -69,11 +73,14 @@ impl Registration {
             host_name(),
             Uuid::new_v4()
         );
-        let key = RestoreKey::write(cluster.etcd.clone(), shared.unwrap_or(&name), &name).await?;
+        let key = RestoreKey::write(cluster.etcd.clone(), shared.unwrap_or(&name), &name)
+            .await?
+            .map_err(|other| import_running(&other))?;
         let registration = Registration {
             cluster: cluster.clone(),
             restore,
-            key: key.map_err(|other| import_running(&other))?,
+            alone: key.alone(),
+            key: Some(key),
             checked_revision: AtomicI64::new(0),
             begun: OnceCell::new(),
             name,
@@ -81,15 +88,50 @@ impl Registration {
         match registration.refuse_logs().await {
             Ok(()) => Ok(registration),
             Err(failure) => {
-                registration.key.remove().await;
+                registration.leave().await;
                 Err(failure)
             }
         }
     }
 
-    /// The lease that ends with this process.
+    /// Lets a worker write for as long as the command that has registered the restore as `name` may.
+    pub(super) async fn join(
+        cluster: &Cluster,
+        restore: &Identity,
+        name: &str,
+    ) -> Result<Self, Failure> {
+        let shared = restore.subject.registered_name();
+        let Some(alone) = imports::conditions_of(&cluster.etcd, &shared, name).await? else {
+            let what = "the command is not registered for the restore into this cluster";
+            return Err(Failure::new(Code::NoUnfinishedRestore, what));
+        };
+        let registration = Registration {
+            cluster: cluster.clone(),
+            restore: RegisteredRestore {
+                archive: restore.archive.clone(),
+                restored: restore.restored(),
+                ranges: restore.target_ranges(),
+                volume: None,
+                shared_name: Some(shared),
+            },
+            key: None,
+            alone,
+            checked_revision: AtomicI64::new(0),
+            begun: OnceCell::new(),
+            name: name.to_owned(),
+        };
+        registration.refuse_logs().await?;
+        Ok(registration)
+    }
+
+    /// The name under which it is registered.
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The lease that ends with this process; 0 in a worker.
     pub fn lease(&self) -> i64 {
-        self.key.lease()
+        self.key.as_ref().map_or(0, RestoreKey::lease)
     }
 
     /// The ranges that are restored.
@@ -109,9 +151,11 @@ impl Registration {
 
     /// Makes sure that files may be ingested now. The first time it leaves a note in PD that the restore has begun.
     pub async fn may_write(&self) -> Result<(), Failure> {
-        self.begun
-            .get_or_try_init(async || self.begin().await)
-            .await?;
+        if self.key.is_some() {
+            self.begun
+                .get_or_try_init(async || self.begin().await)
+                .await?;
+        }
         self.confirm().await
     }
 
@@ -194,7 +238,7 @@ impl Registration {
     /// Fails if the restore was forgotten meanwhile, or is no longer alone: nothing may be written then.
     pub async fn confirm(&self) -> Result<(), Failure> {
         let checked_revision = self.checked_revision.load(Relaxed);
-        let mut conditions = self.key.alone().to_vec();
+        let mut conditions = self.alone.to_vec();
         conditions.push(compare::none_written_after(keys::INFO, checked_revision));
         let asked = self.cluster.etcd.txn(conditions, Vec::new());
         if asked.await?.succeeded {
@@ -219,7 +263,9 @@ impl Registration {
 
     /// Lets other restores and logs begin.
     pub async fn leave(self) {
-        self.key.remove().await;
+        if let Some(key) = self.key {
+            key.remove().await;
+        }
     }
 
     async fn note_end(
@@ -266,7 +312,7 @@ impl Registration {
     }
 
     async fn write_if_alone(&self, operations: Vec<RequestOp>) -> Result<(), Failure> {
-        let alone = self.key.alone().to_vec();
+        let alone = self.alone.to_vec();
         if self.cluster.etcd.txn(alone, operations).await?.succeeded {
             return Ok(());
         }

@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::estimate::Estimate;
+use super::workers::WorkerReport;
 use super::{Restored, proof::Proof};
 use crate::cluster::raw_keys::RawKeys;
 use crate::time;
@@ -76,6 +77,9 @@ pub struct RestoreReport {
     pub bytes_written: u64,
     /// SST files that the target took.
     pub files: u64,
+    /// What each worker of the target restored; absent without workers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub workers: Vec<WorkerReport>,
     /// Time of the restore.
     pub seconds: f64,
     /// For how long of this the last records were only read back.
@@ -177,6 +181,7 @@ impl RestoreReport {
             cluster_id: restored.cluster_id,
             start: time::show(report.start),
             restored: time::show(report.restored),
+            workers: written.workers.clone(),
             records_read: report.read,
             filtered: FilteredReport::from(&report.filtered),
             duplicates: report.duplicates,

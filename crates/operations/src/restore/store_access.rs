@@ -15,6 +15,7 @@ use pitr_restore_worker::base::Base;
 use pitr_restore_worker::target::TargetError;
 use pitr_storage::Location;
 use pitr_storage::cloud::CloudAccess;
+use prost::Message;
 use tokio::time::timeout;
 use uuid::Uuid;
 
@@ -68,6 +69,33 @@ impl StoreAccess {
     pub(super) fn for_snapshot(mut self, snapshot: &Base) -> Self {
         self.cipher = self.cipher.filter(|_| snapshot.decrypt.is_some());
         self
+    }
+
+    /// The storage and the key as protobuf messages, for a worker.
+    pub(super) fn encode(&self) -> (Vec<u8>, Option<Vec<u8>>) {
+        (
+            self.backend.encode_to_vec(),
+            self.cipher.as_ref().map(Message::encode_to_vec),
+        )
+    }
+
+    /// Reads the result of [`StoreAccess::encode`]. No credentials of this process are added.
+    pub(super) fn decode(backend: &[u8], cipher: Option<&[u8]>) -> Result<Self, Failure> {
+        let invalid = |error| Failure::from_error(Code::BadStorageUrl, &error);
+        let backend = StorageBackend::decode(backend).map_err(invalid)?;
+        Ok(StoreAccess {
+            location: Location::from_backend(&backend)?,
+            backend,
+            cipher: cipher
+                .map(CipherInfo::decode)
+                .transpose()
+                .map_err(invalid)?,
+        })
+    }
+
+    /// The storage as requests name it.
+    pub(super) fn backend(&self) -> &StorageBackend {
+        &self.backend
     }
 
     /// Where it is.

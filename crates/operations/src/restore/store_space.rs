@@ -53,18 +53,21 @@ pub struct StoreSpace {
     /// Free bytes of the store that has the least; absent if none has told PD.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub least_free: Option<u64>,
+    /// The ID and address of that store.
+    #[serde(skip)]
+    fullest: String,
 }
 
 impl StoreSpace {
     /// Asks PD.
     pub async fn of(cluster: &Cluster) -> Result<Self, Failure> {
         let stores = cluster.tikv_stores().await?;
-        let mut least_free = None;
+        let (mut least_free, mut fullest) = (None, String::new());
         for store in &stores {
             let stats = cluster.pd.store_stats(store.id).await?;
-            if stats.capacity > 0 {
-                let free = least_free.unwrap_or(u64::MAX);
-                least_free = Some(stats.available.min(free));
+            if stats.capacity > 0 && least_free.is_none_or(|least| stats.available < least) {
+                least_free = Some(stats.available);
+                fullest = format!("store {} at {}", store.id, store.address);
             }
         }
         let stores = stores.len().max(1) as u64;
@@ -73,6 +76,7 @@ impl StoreSpace {
             stores,
             replicas: replicas.min(stores),
             least_free,
+            fullest,
         })
     }
 
@@ -91,7 +95,8 @@ impl StoreSpace {
         let mib = |bytes: u64| bytes.div_ceil(1 << 20);
         if free < least.max(most.min(FULL_BELOW)) {
             let what = format!(
-                "a store of the target has {} MiB free, and its share of the data is {} MiB",
+                "{} has {} MiB free, and its share of the data is {} MiB",
+                self.fullest,
                 free >> 20,
                 mib(least.max(most.min(FULL_BELOW)))
             );
@@ -99,7 +104,8 @@ impl StoreSpace {
         }
         Ok((free < most).then(|| {
             format!(
-                "a store of the target has {} MiB free, and its share of the data may be up to {} MiB",
+                "{} has {} MiB free, and its share of the data may be up to {} MiB",
+                self.fullest,
                 free >> 20,
                 mib(most)
             )
@@ -123,6 +129,7 @@ mod tests {
                 stores: 6,
                 replicas: 3,
                 least_free: Some(free_mib << 20),
+                fullest: String::new(),
             };
             let bytes = RestoredBytes {
                 least: least_mib << 20,
@@ -145,6 +152,7 @@ mod tests {
             stores: 1,
             replicas: 1,
             least_free: None,
+            fullest: String::new(),
         };
         let bytes = RestoredBytes {
             least: u64::MAX,

@@ -27,12 +27,12 @@ use tokio::time::timeout;
 
 use super::balance;
 use super::checks;
-use super::full_stores::FullStores;
 use super::registration::Registration;
 use super::scheduling::PausedScheduling;
 use super::snapshot_fetch::SnapshotFetch;
 use super::spread_regions;
 use super::staging::{Staged, unreadable};
+use super::stalls::Stalls;
 use super::store_access::sst_meta;
 use super::transactions;
 use crate::cluster::Cluster;
@@ -64,7 +64,8 @@ pub struct ClusterTarget<'a> {
     looked_at: OnceCell<()>,
     scheduling: OnceCell<PausedScheduling>,
     refusal: OnceLock<Failure>,
-    full_stores: FullStores,
+    can_fetch: OnceCell<bool>,
+    stalls: Arc<Stalls>,
 }
 
 impl<'a> ClusterTarget<'a> {
@@ -84,13 +85,20 @@ impl<'a> ClusterTarget<'a> {
             looked_at: OnceCell::new(),
             scheduling: OnceCell::new(),
             refusal: OnceLock::new(),
-            full_stores: FullStores::default(),
+            can_fetch: OnceCell::new(),
+            stalls: Arc::default(),
         }
     }
 
     /// Writes the keys of the files in transactions, and ingests nothing.
     pub(super) fn with_transactions(mut self, writes_transactions: bool) -> Self {
         self.writes_transactions = writes_transactions;
+        self
+    }
+
+    /// Shares its warnings with the rest of the restore, so that none is repeated.
+    pub(super) fn with_stalls(mut self, stalls: Arc<Stalls>) -> Self {
+        self.stalls = stalls;
         self
     }
 
@@ -132,6 +140,17 @@ impl<'a> ClusterTarget<'a> {
         told
     }
 
+    async fn regions_in(&self, range: &EncodedRange) -> Result<Vec<Region>, TargetError> {
+        let found = self.cluster.pd.regions_in(range).await;
+        let (regions, missing) =
+            found.map_err(|error| TargetError::new(error.class(), chain(&error)))?;
+        if let Some(missing) = missing {
+            let what = format!("PD currently has no region for {missing:?}");
+            return Err(TargetError::new(Class::Retry, what));
+        }
+        Ok(regions)
+    }
+
     /// A region as it was told before, if it still is so: files take longer than a question.
     async fn unchanged<'r>(&self, region: &'r TargetRegion) -> Result<&'r Region, TargetError> {
         let Some(region) = region.handle.downcast_ref::<Region>() else {
@@ -149,7 +168,7 @@ impl<'a> ClusterTarget<'a> {
         Ok(region)
     }
 
-    async fn may_write(&self) -> Result<(), TargetError> {
+    pub(super) async fn may_write(&self) -> Result<(), TargetError> {
         let may_write = self.registration.may_write().await;
         may_write.map_err(|failure| self.stopped(failure))
     }
@@ -223,13 +242,12 @@ impl Target for ClusterTarget<'_> {
 
     async fn regions(&self, range: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
         self.look().await.map_err(|failure| self.stopped(failure))?;
-        let found = self.cluster.pd.regions_in(range).await;
-        let (regions, missing) =
-            found.map_err(|error| TargetError::new(error.class(), chain(&error)))?;
-        if let Some(missing) = missing {
-            let what = format!("PD currently has no region for {missing:?}");
-            return Err(TargetError::new(Class::Retry, what));
-        }
+        // A key of its own, because finding the regions is no progress of the writes to them.
+        let key = Bytes::from([b"regions/", &range.start[..]].concat());
+        let regions = self
+            .stalls
+            .watch(self.cluster, &key, || self.regions_in(range))
+            .await?;
         let target = |region: Region| TargetRegion {
             range: region.range(),
             handle: Arc::new(region),
@@ -238,8 +256,10 @@ impl Target for ClusterTarget<'_> {
     }
 
     async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        self.full_stores
-            .retry(|| self.ingest_once(region, ssts))
+        self.stalls
+            .watch(self.cluster, &region.range.start, || {
+                self.ingest_once(region, ssts)
+            })
             .await
     }
 
@@ -247,7 +267,10 @@ impl Target for ClusterTarget<'_> {
         match &self.sources.snapshot {
             Some(fetch) => {
                 let ranges = self.registration.ranges();
-                fetch.is_possible(snapshot, ranges).await
+                *self
+                    .can_fetch
+                    .get_or_init(|| fetch.is_possible(snapshot, ranges))
+                    .await
             }
             None => false,
         }
@@ -273,7 +296,9 @@ impl Target for ClusterTarget<'_> {
                 }
                 self.multi_ingest(region, metas).await
             };
-            self.full_stores.retry(write).await?;
+            self.stalls
+                .watch(self.cluster, &region.range.start, write)
+                .await?;
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Writes what a plan reads into a cluster, whose stores are in import mode meanwhile, and reads it back.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::stores::StoreChannels;
-use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, Outcome};
+use pitr_restore_worker::restore::{KnownFiles, Ledger, MemoryLedger, Outcome};
 use pitr_restore_worker::{Progress, Report, RestoreOptions};
 
 use super::import_mode::ImportMode;
@@ -19,6 +20,7 @@ use super::registration::Registration;
 use super::snapshot_fetch::SnapshotFetch;
 use super::staging::Staged;
 use super::target::{ClusterTarget, FileSources};
+use super::workers::{Restore, SpreadLedger, WorkerProgress, WorkerReport};
 use super::{Options, StopSignal, spread_regions, transactions};
 use crate::cluster::Cluster;
 use crate::codes::Code;
@@ -49,6 +51,8 @@ pub struct Written {
     pub volume_id: Option<String>,
     /// Whether this process does what is left to do. Another one does if several worked on the restore.
     pub finishes: bool,
+    /// What each worker of the target did.
+    pub workers: Vec<WorkerReport>,
     /// How long it took.
     pub elapsed: Duration,
     /// For how long of this only the last partitions were read back.
@@ -63,6 +67,7 @@ pub async fn write(
     options: &Options,
     registration: &Registration,
     progress: Arc<Progress>,
+    workers: &WorkerProgress,
     stop: StopSignal,
 ) -> Result<Written, Failure> {
     let began = Instant::now();
@@ -86,6 +91,7 @@ pub async fn write(
         ranges: plan.target_ranges(),
         sets_counters: !options.keep_counters,
         stop: stop.clone(),
+        stalls: Arc::default(),
         state: Mutex::default(),
     };
     let snapshot = plan.base.as_ref();
@@ -98,6 +104,8 @@ pub async fn write(
         plan,
         options,
         registration,
+        shared: &shared,
+        workers,
         ledger: &ledger,
         known_files: &known_files,
         progress: &progress,
@@ -140,6 +148,7 @@ pub async fn write(
         superseded: outcome.superseded,
         proof,
         volumes: restored,
+        workers: workers.reports(),
         elapsed: began.elapsed(),
         elapsed_after_writing,
         finishes: plan.volume.is_some() || shared.finishes().await?,
@@ -169,6 +178,8 @@ struct Work<'a> {
     plan: &'a CheckedState,
     options: &'a Options,
     registration: &'a Registration,
+    shared: &'a PdLedger<'a>,
+    workers: &'a WorkerProgress,
     ledger: &'a ProvenLedger<'a>,
     known_files: &'a KnownFiles,
     progress: &'a Arc<Progress>,
@@ -204,23 +215,45 @@ impl Work<'_> {
                 snapshot,
             },
         )
-        .with_transactions(by_transactions);
+        .with_transactions(by_transactions)
+        .with_stalls(self.ledger.stalls.clone());
         let restoring = async {
             if let Some(staged) = &staged {
                 staged
                     .begin(&plan.target_ranges(), &options.temp_dir)
                     .await?;
             }
+            let region_bytes = spread_regions::region_bytes(self.cluster).await;
+            let restore = Restore {
+                plan,
+                shared: self.shared,
+                own: self.ledger,
+                target: &target,
+                rate: &rate,
+                progress,
+                workers: self.workers,
+            };
+            let spread =
+                SpreadLedger::find(restore, options, self.registration, region_bytes).await?;
+            let ledger: &dyn Ledger = match &spread {
+                Some(spread) => spread,
+                None => self.ledger,
+            };
+            let engine = RestoreOptions {
+                // A store that is away for a while costs no more than that time.
+                attempts: TARGET_ATTEMPTS,
+                ..engine_options(plan, &options.temp_dir, options.rate_limit)
+            };
             let writing = Writing {
                 versions: options.versions,
-                ledger: Some(self.ledger),
-                region_bytes: spread_regions::region_bytes(self.cluster).await,
+                ledger: Some(ledger),
+                region_bytes,
                 index: None,
                 known_files: Some(self.known_files),
                 is_durable: true,
             };
             Ok::<_, Failure>(
-                plan.write_to(&target, writing, self.worker_options(), progress.clone())
+                plan.write_to(&target, writing, engine, progress.clone())
                     .await,
             )
         };
@@ -256,17 +289,20 @@ impl Work<'_> {
             }),
         }
     }
+}
 
-    fn worker_options(&self) -> RestoreOptions {
-        let mut worker = self.plan.worker_options(self.options.temp_dir.clone());
-        // A store that is away for a while costs no more than that time.
-        worker.attempts = TARGET_ATTEMPTS;
-        if self.options.rate_limit > 0 {
-            // What was under way to a region that splits has to be sent again, so that is kept small.
-            let batch = worker.batch_bytes.min(self.options.rate_limit / 2);
-            worker.batch_bytes = batch.max(MIN_BATCH_BYTES);
-            worker.sst_bytes = worker.sst_bytes.min(worker.batch_bytes);
-        }
-        worker
+/// The options of the engine for a restore into a cluster.
+pub(super) fn engine_options(
+    plan: &RestorePlan,
+    temp_dir: &Path,
+    rate_limit: u64,
+) -> RestoreOptions {
+    let mut worker = plan.worker_options(temp_dir.to_owned());
+    if rate_limit > 0 {
+        // What was under way to a region that splits has to be sent again, so that is kept small.
+        let batch = worker.batch_bytes.min(rate_limit / 2);
+        worker.batch_bytes = batch.max(MIN_BATCH_BYTES);
+        worker.sst_bytes = worker.sst_bytes.min(worker.batch_bytes);
     }
+    worker
 }

@@ -60,12 +60,12 @@ impl VolumesRead {
         }
     }
 
-    pub(super) fn note_r_key(&self) {
+    pub(crate) fn note_r_key(&self) {
         self.has_r_keys.store(true, Relaxed);
     }
 
     /// Whether any key begins with `r`, in a volume or not.
-    pub(super) fn has_r_keys(&self) -> bool {
+    pub(crate) fn has_r_keys(&self) -> bool {
         self.has_r_keys.load(Relaxed)
     }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// The value of `done/N`.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Done {
+pub(in crate::restore) struct Done {
     log_records: u64,
     superseded: u64,
     read: u64,

@@ -18,6 +18,7 @@ pub mod progress;
 
 use pitr_cluster::etcd::op;
 use pitr_cluster::tasks::imports;
+use pitr_restore_worker::restore::Partition;
 use serde::{Deserialize, Serialize};
 
 use super::checks;
@@ -27,6 +28,7 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::json;
 use crate::time;
+pub(super) use done::Done;
 pub(super) use pd_ledger::PdLedger;
 
 /// What all keys begin with.
@@ -106,6 +108,15 @@ impl Plan {
         let place = format!("{} to {}", begun.archive, time::line(begun.restored()));
         Err(Failure::new(Code::OtherRestoreBegun, what).at(place))
     }
+}
+
+/// The restore that is not complete, and its partitions.
+pub(super) async fn unfinished(cluster: &Cluster) -> Result<(Identity, Vec<Partition>), Failure> {
+    let plan = Plan::read_unfinished(cluster)
+        .await?
+        .ok_or_else(progress::none)?;
+    let partitions = pd_ledger::read_bounds(cluster, &plan).await?;
+    Ok((plan.identity, partitions))
 }
 
 /// Marks a restore as complete, and forgets what was only needed to resume it. Others that work on it still read what each

@@ -122,7 +122,8 @@ impl<'a> PdLedger<'a> {
                 .filter(|plan| plan.is_of(&self.identity))
             {
                 self.state.lock().is_shared = true;
-                return self.read_bounds(plan).await;
+                self.state.lock().partitions = plan.partitions;
+                return read_bounds(self.cluster, plan).await;
             }
             let is_empty = checks::empty(self.cluster, &self.ranges).await;
             // Others may have begun the same restore meanwhile, and written already.
@@ -184,35 +185,48 @@ impl<'a> PdLedger<'a> {
         Ok(is_written)
     }
 
-    async fn read_bounds(&self, plan: &Plan) -> Result<Vec<Partition>, Failure> {
-        let prefix = format!("{PREFIX}bounds/{}/", plan.bounds);
-        let (found, _) = self.cluster.etcd.get_prefix(prefix.as_bytes()).await?;
-        let mut partitions = Vec::with_capacity(plan.partitions);
-        for kv in found {
-            let chunk: Vec<Bound> = serde_json::from_slice(&kv.value).unwrap_or_default();
-            partitions.extend(chunk.into_iter().map(|bound| Partition {
-                start: Bytes::from(hex::decode(bound.start).unwrap_or_default()),
-                bytes: bound.bytes,
-            }));
+    /// Takes partitions without waiting for other processes. `most` gets the number of free ones. Also returns how many remain that
+    /// are neither done nor taken here.
+    pub async fn take_now(
+        &self,
+        most: impl Fn(usize) -> usize,
+    ) -> Result<(Vec<usize>, usize), TargetError> {
+        self.or_stop(self.take_free(most).await)
+    }
+
+    /// Gives up partitions that were taken here, so that they can be taken again.
+    pub async fn release(&self, partitions: &[usize]) -> Result<(), TargetError> {
+        for partition in partitions {
+            let deleted = self
+                .cluster
+                .etcd
+                .delete(taken_key(*partition).as_bytes())
+                .await;
+            self.or_stop(deleted.map_err(Failure::from))?;
+            self.state.lock().here.remove(partition);
         }
-        let is_whole = partitions.len() == plan.partitions
-            && partitions
-                .first()
-                .is_some_and(|first| first.start.is_empty())
-            && partitions.is_sorted_by(|a, b| a.start < b.start);
-        if !is_whole {
-            return Err(damaged(&prefix));
-        }
-        self.state.lock().partitions = partitions.len();
-        Ok(partitions)
+        Ok(())
     }
 
     async fn next(&self, most: usize) -> Result<Vec<usize>, Failure> {
         loop {
+            let (taken, remaining) = self.take_free(|_| most).await?;
+            if !taken.is_empty() || remaining == 0 {
+                return Ok(taken);
+            }
+            sleep(HELPERS_CHECKED_EVERY).await;
+        }
+    }
+
+    async fn take_free(
+        &self,
+        most: impl Fn(usize) -> usize,
+    ) -> Result<(Vec<usize>, usize), Failure> {
+        loop {
             let done = self.numbers("done/").await?;
             let taken = self.numbers("taken/").await?;
             self.confirm().await?;
-            let (free, is_waiting) = {
+            let (free, left) = {
                 let mut state = self.state.lock();
                 let left = (0..state.partitions)
                     .rev()
@@ -224,18 +238,19 @@ impl<'a> PdLedger<'a> {
                     .iter()
                     .copied()
                     .filter(|number| !taken.contains(number));
-                (free.take(most).collect::<Vec<_>>(), !left.is_empty())
+                let count = most(free.clone().count());
+                (free.take(count).collect::<Vec<_>>(), left.len())
             };
-            if !free.is_empty() {
-                if self.lease(&free).await? {
-                    self.state.lock().here.extend(&free);
-                    return Ok(free);
+            if free.is_empty() {
+                if left > 0 {
+                    self.forget_dead().await?;
                 }
-            } else if is_waiting {
-                self.forget_dead().await?;
-                sleep(HELPERS_CHECKED_EVERY).await;
-            } else {
-                return Ok(free);
+                return Ok((free, left));
+            }
+            if self.lease(&free).await? {
+                self.state.lock().here.extend(&free);
+                let remaining = left - free.len();
+                return Ok((free, remaining));
             }
         }
     }
@@ -436,6 +451,28 @@ impl KeepsProofs for PdLedger<'_> {
     fn set_volumes(&self, partition: usize, volumes: &BTreeSet<String>) {
         self.state.lock().volumes.insert(partition, volumes.clone());
     }
+}
+
+pub(super) async fn read_bounds(cluster: &Cluster, plan: &Plan) -> Result<Vec<Partition>, Failure> {
+    let prefix = format!("{PREFIX}bounds/{}/", plan.bounds);
+    let (found, _) = cluster.etcd.get_prefix(prefix.as_bytes()).await?;
+    let mut partitions = Vec::with_capacity(plan.partitions);
+    for kv in found {
+        let chunk: Vec<Bound> = serde_json::from_slice(&kv.value).unwrap_or_default();
+        partitions.extend(chunk.into_iter().map(|bound| Partition {
+            start: Bytes::from(hex::decode(bound.start).unwrap_or_default()),
+            bytes: bound.bytes,
+        }));
+    }
+    let is_whole = partitions.len() == plan.partitions
+        && partitions
+            .first()
+            .is_some_and(|first| first.start.is_empty())
+        && partitions.is_sorted_by(|a, b| a.start < b.start);
+    if !is_whole {
+        return Err(damaged(&prefix));
+    }
+    Ok(partitions)
 }
 
 fn taken_key(partition: usize) -> String {

@@ -90,7 +90,7 @@ pub async fn abort(cluster: &Cluster) -> Result<RestoreProgress, Failure> {
     })
 }
 
-fn none() -> Failure {
+pub(super) fn none() -> Failure {
     Failure::new(
         Code::NoUnfinishedRestore,
         "no restore into this cluster is running or interrupted",
