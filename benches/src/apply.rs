@@ -43,7 +43,8 @@ struct NoLog(RocksEngine);
 
 impl Engine for NoLog {
     fn write(&self, ops: &[EngineOp]) -> std::result::Result<(), EngineError> {
-        let mut batch = WriteBatch::default();
+        let mut batch =
+            WriteBatch::with_capacity_bytes(ops.iter().map(EngineOp::encoded_size).sum());
         for op in ops {
             match op {
                 EngineOp::Put { cf, key, value } => batch.put_cf(self.0.cf(*cf)?, key, value),

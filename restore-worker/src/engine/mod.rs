@@ -62,6 +62,23 @@ pub enum EngineOp {
     },
 }
 
+impl EngineOp {
+    /// The column family and the data key.
+    pub fn position(&self) -> (EngineCf, &[u8]) {
+        let (EngineOp::Put { cf, key, .. } | EngineOp::Delete { cf, key }) = self;
+        (*cf, key)
+    }
+
+    /// The approximate size in a write batch or a Raft entry.
+    pub fn encoded_size(&self) -> usize {
+        const OVERHEAD: usize = 12;
+        match self {
+            EngineOp::Put { key, value, .. } => OVERHEAD + key.len() + value.len(),
+            EngineOp::Delete { key, .. } => OVERHEAD + key.len(),
+        }
+    }
+}
+
 /// Why the engine refused.
 #[derive(Debug, thiserror::Error)]
 #[error("engine at {path}: {action}: {message}")]

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rocksdb::{
-    ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, Direction,
-    IngestExternalFileOptions, IteratorMode, Options, ReadOptions, WriteBatch,
+    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
+    Direction, IngestExternalFileOptions, IteratorMode, Options, ReadOptions, WriteBatch,
 };
 
 use super::{Engine, EngineCf, EngineError, EngineOp, Pair};
+use crate::sst::rocks::FORMAT_VERSION;
 
 /// A RocksDB directory, open for reading and writing.
 #[derive(Clone)]
@@ -20,6 +21,24 @@ pub struct RocksEngine {
 impl RocksEngine {
     /// Opens or creates the directory with the column families `default`, `lock` and `write`.
     pub fn open(path: &Path) -> Result<Self, EngineError> {
+        Self::open_with(path, Options::default())
+    }
+
+    /// Like [`RocksEngine::open`], with about `memory` bytes for memtables and indexes, and in a table format that TiKV's RocksDB reads.
+    pub fn open_bounded(path: &Path, memory: usize) -> Result<Self, EngineError> {
+        // Two memtables each for `default` and `write`, and the cache.
+        let share = memory / 5;
+        let mut table = BlockBasedOptions::default();
+        table.set_format_version(FORMAT_VERSION);
+        table.set_block_cache(&Cache::new_lru_cache(share));
+        table.set_cache_index_and_filter_blocks(true);
+        let mut cf_options = Options::default();
+        cf_options.set_block_based_table_factory(&table);
+        cf_options.set_write_buffer_size(share);
+        Self::open_with(path, cf_options)
+    }
+
+    fn open_with(path: &Path, mut cf_options: Options) -> Result<Self, EngineError> {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
@@ -27,7 +46,6 @@ impl RocksEngine {
         // Queries open a new database each time.
         options.set_manifest_preallocation_size(0);
         options.set_max_file_opening_threads(1);
-        let mut cf_options = Options::default();
         cf_options.set_compression_type(DBCompressionType::Lz4);
         let cfs =
             EngineCf::ALL.map(|cf| ColumnFamilyDescriptor::new(cf.as_str(), cf_options.clone()));
@@ -46,6 +64,11 @@ impl RocksEngine {
     /// iterators, delete range).
     pub fn db(&self) -> &Arc<DB> {
         &self.db
+    }
+
+    /// Makes all previous writes durable.
+    pub fn sync(&self) -> Result<(), EngineError> {
+        self.db.flush_wal(true).map_err(|e| self.error("sync", e))
     }
 
     /// The directory.
@@ -72,7 +95,8 @@ impl RocksEngine {
 
 impl Engine for RocksEngine {
     fn write(&self, ops: &[EngineOp]) -> Result<(), EngineError> {
-        let mut batch = WriteBatch::default();
+        let mut batch =
+            WriteBatch::with_capacity_bytes(ops.iter().map(EngineOp::encoded_size).sum());
         for op in ops {
             match op {
                 EngineOp::Put { cf, key, value } => batch.put_cf(self.cf(*cf)?, key, value),

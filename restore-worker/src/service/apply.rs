@@ -16,38 +16,41 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use pitr_format::key::split_versioned;
+use pitr_budget::Reservation;
+use pitr_format::key::{DATA_PREFIX, TS_LEN, split_versioned};
 use pitr_format::record::RecordIter;
-use pitr_format::write_cf::{WriteRecord, WriteType};
+use pitr_format::write_cf::{WriteType, WriteView, append_delete, append_put};
 use pitr_format::{Cf, EncodedRange};
 use pitr_proto::import_sstpb::{ApplyRequest, KvMeta, Range, RewriteRule};
 use pitr_proto::kvrpcpb::Context;
 
+use super::Shared;
 use super::cache::CachedSlice;
+use super::destination::Destination;
 use super::error::{ImportError, Reading};
-use super::host::{ImportHost, WriteFailure};
+use super::policy::Transfer;
 use super::slices::SliceReader;
 use super::storages::Opened;
-use super::{Shared, check_store};
 use crate::engine::{EngineCf, EngineOp};
 use crate::filter::without_rollback_marks;
 
 /// Set in `txn_source` of what a log restore writes, so that TiCDC ignores it (tikv/tikv#19657).
 const TXN_SOURCE_RESTORE: u64 = 1 << 16;
-/// Bytes that a change takes besides key and value.
-const CHANGE_OVERHEAD: usize = 12;
+/// Bytes by which that mark can lengthen a record.
+const MARK_BYTES: usize = 4;
 
 /// Serves one request: the range of keys in its windows, or `None` if there were none. As in
 /// TiKV's answer, a lock or rollback record counts although nothing is written for it.
-pub(super) async fn apply<H: ImportHost>(
+pub(super) async fn apply<H: Destination>(
     shared: &Arc<Shared<H>>,
     request: &ApplyRequest,
 ) -> Result<Option<Range>, ImportError> {
-    let host = &shared.host;
     let context = request.context.clone().unwrap_or_default();
-    check_store(host.as_ref(), &context).map_err(ImportError::Region)?;
-    host.region(&context).map_err(ImportError::Region)?;
+    let checked = context.clone();
+    shared
+        .blocking(move |host| host.check_region(&checked))
+        .await?
+        .map_err(ImportError::Region)?;
     let slices = pair(request)?;
     if slices.is_empty() {
         return Ok(None);
@@ -57,11 +60,14 @@ pub(super) async fn apply<H: ImportHost>(
         .open(request.storage_backend.as_ref(), &request.storage_cache_id)?;
     let reader = SliceReader {
         env: &shared.env,
+        policy: shared.policy.as_ref(),
         cache: &shared.cache,
         speed: &shared.speed,
         opened: &opened,
         cipher: request.cipher_info.as_ref(),
-        masters: shared.master_keys.get(request, &opened),
+        masters: shared
+            .master_keys
+            .get(shared.policy.as_ref(), request, &opened)?,
         max_slice_bytes: shared.limits.max_slice_bytes,
     };
     // For the changes of one write, all the time, so that no slice takes this room.
@@ -72,30 +78,29 @@ pub(super) async fn apply<H: ImportHost>(
         let slice = reader.slice(meta, &mut held).await?;
         check_keys(meta, rule, &slice.plain, &reading(&opened, meta))?;
     }
-    let mut seen: Seen = None;
-    for (meta, rule) in slices {
-        let slice = reader.slice(&meta, &mut held).await?;
-        let work = SliceWork {
-            host: Arc::clone(host),
-            context: context.clone(),
-            reading: reading(&opened, &meta),
-            write_bytes,
-            meta,
-            rule,
-            slice,
+    let mut writer = Writer {
+        shared: Arc::clone(shared),
+        context,
+        write_bytes,
+        memory: held,
+        changes: Vec::new(),
+        bytes: 0,
+        seen: None,
+    };
+    let last = slices.len() - 1;
+    for (index, (meta, rule)) in slices.into_iter().enumerate() {
+        let slice = reader.slice(&meta, &mut writer.memory).await?;
+        let reading = reading(&opened, &meta);
+        let work = move |_: &H| {
+            writer.add_slice(&meta, &rule, &slice, &reading)?;
+            if index == last {
+                writer.flush()?;
+            }
+            Ok::<_, ImportError>(writer)
         };
-        let memory = held.take();
-        // The write goes on when the caller has gone; so does its memory.
-        let worked = shared.env.unblock(move || (work.run(), memory)).await;
-        let (range, memory) = worked.map_err(|e| ImportError::Engine(e.to_string()))?;
-        held.absorb(memory);
-        let range = range?;
-        if let Some((first, last)) = range {
-            let (old_first, old_last) = seen.unwrap_or_else(|| (first.clone(), last.clone()));
-            seen = Some((old_first.min(first), old_last.max(last)));
-        }
+        writer = shared.blocking(work).await??;
     }
-    Ok(seen.map(|(start, end)| Range {
+    Ok(writer.seen.map(|(start, end)| Range {
         start: start.into(),
         end: end.into(),
     }))
@@ -113,11 +118,9 @@ fn check_keys(
     for record in RecordIter::new(plain) {
         // Framing was proven when the slice was read.
         let Ok((key, _)) = record else { break };
-        if rule.old_key_prefix.is_empty() && rule.new_key_prefix.is_empty() {
-            split_versioned(key).map_err(|e| reading.damaged(e))?;
-        } else {
-            let key = rewrite(meta, rule, key)?;
-            split_versioned(&key).map_err(|e| reading.damaged(e))?;
+        let [prefix, rest] = rewrite(meta, rule, key)?;
+        if rest.len() <= TS_LEN {
+            split_versioned(&[prefix, rest].concat()).map_err(|e| reading.damaged(e))?;
         }
     }
     Ok(())
@@ -136,14 +139,15 @@ fn column_family(meta: &KvMeta) -> Result<Cf, ImportError> {
         .ok_or_else(|| ImportError::BadFormat(format!("unknown column family {:?}", meta.cf)))
 }
 
-fn rewrite(meta: &KvMeta, rule: &RewriteRule, key: &[u8]) -> Result<Vec<u8>, ImportError> {
-    let (old, new) = (&rule.old_key_prefix, &rule.new_key_prefix);
-    let key = match key.strip_prefix(&old[..]) {
-        Some(rest) => [new, rest].concat(),
-        None => key.to_vec(),
-    };
-    if key.starts_with(new) {
-        return Ok(key);
+/// The rewritten key in two parts, which saves an allocation.
+fn rewrite<'a>(
+    meta: &KvMeta,
+    rule: &'a RewriteRule,
+    key: &'a [u8],
+) -> Result<[&'a [u8]; 2], ImportError> {
+    let (old, new) = (&rule.old_key_prefix[..], &rule.new_key_prefix[..]);
+    if let Some(rest) = key.strip_prefix(old).or_else(|| key.strip_prefix(new)) {
+        return Ok([new, rest]);
     }
     Err(ImportError::WrongKeyPrefix {
         what: format!("file {}", meta.name),
@@ -174,128 +178,118 @@ fn pair(request: &ApplyRequest) -> Result<Vec<(KvMeta, RewriteRule)>, ImportErro
     Ok(slices)
 }
 
-/// One slice on a blocking thread.
-struct SliceWork<H> {
-    host: Arc<H>,
+/// Collects the changes of one request, and writes them in sorted batches: memtables take those much faster, and SST files need them.
+struct Writer<H> {
+    shared: Arc<Shared<H>>,
     context: Context,
-    reading: Reading,
     write_bytes: usize,
-    meta: KvMeta,
-    rule: RewriteRule,
-    slice: Arc<CachedSlice>,
+    /// Stays with the changes, because a write continues when its caller has gone.
+    memory: Reservation,
+    changes: Vec<EngineOp>,
+    bytes: usize,
+    /// Smallest and largest selected key.
+    seen: Option<(Vec<u8>, Vec<u8>)>,
 }
 
-/// Smallest and largest key.
-type Seen = Option<(Vec<u8>, Vec<u8>)>;
-
-impl<H: ImportHost> SliceWork<H> {
-    fn run(&self) -> Result<Seen, ImportError> {
-        let cf = column_family(&self.meta)?;
-        let mut batch = Batch::default();
-        let mut seen: Seen = None;
-        for record in RecordIter::new(&self.slice.plain) {
-            let (key, value) = record.map_err(|e| self.cannot_read(&e))?;
-            let Some(key) = self.selected(key)? else {
-                continue;
-            };
-            let change = self.change(cf, &key, value);
-            match &mut seen {
-                None => seen = Some((key.clone(), key)),
-                Some((first, _)) if key < *first => *first = key,
-                Some((_, last)) if key > *last => *last = key,
-                Some(_) => {}
-            }
-            let Some(op) = change else {
-                continue;
-            };
-            if batch.would_exceed(&op, self.write_bytes) {
-                self.write(&mut batch)?;
-            }
-            batch.push(op);
-        }
-        self.write(&mut batch)?;
-        Ok(seen)
-    }
-
-    fn cannot_read(&self, what: &dyn std::fmt::Display) -> ImportError {
-        self.reading.damaged(what)
-    }
-
-    /// The rewritten key (no `z`) of a record in the slice's window and region.
-    fn selected(&self, key: &[u8]) -> Result<Option<Vec<u8>>, ImportError> {
-        let (meta, key) = (&self.meta, rewrite(&self.meta, &self.rule, key)?);
-        let (_, ts) = split_versioned(&key).map_err(|e| self.cannot_read(&e))?;
+impl<H: Destination> Writer<H> {
+    fn add_slice(
+        &mut self,
+        meta: &KvMeta,
+        rule: &RewriteRule,
+        slice: &Arc<CachedSlice>,
+        reading: &Reading,
+    ) -> Result<(), ImportError> {
+        let cf = EngineCf::from(column_family(meta)?);
         let range = EncodedRange::new(meta.start_key.clone(), meta.end_key.clone());
-        let in_window = meta.start_ts <= ts.get() && ts.get() <= meta.restore_ts;
-        Ok((in_window && range.contains(&key)).then_some(key))
-    }
-
-    /// The change that a selected record becomes; `None` when its value is left out.
-    fn change(&self, cf: Cf, key: &[u8], value: &[u8]) -> Option<EngineOp> {
-        let data_key = pitr_format::key::data_key(key);
-        if self.meta.is_delete {
-            return Some(EngineOp::Delete {
-                cf: EngineCf::from(cf),
-                key: data_key,
-            });
+        let mut is_consumed = true;
+        for record in RecordIter::new(&slice.plain) {
+            let (key, value) = record.map_err(|e| reading.damaged(e))?;
+            let [prefix, rest] = rewrite(meta, rule, key)?;
+            let key = [&[DATA_PREFIX], prefix, rest].concat();
+            let (_, ts) = split_versioned(&key[1..]).map_err(|e| reading.damaged(e))?;
+            let is_inside = range.contains(&key[1..]);
+            is_consumed &= is_inside;
+            if !is_inside || !(meta.start_ts..=meta.restore_ts).contains(&ts.get()) {
+                continue;
+            }
+            if meta.is_delete {
+                self.push(EngineOp::Delete { cf, key })?;
+            } else if let Some(value) = restored_value(cf, value) {
+                self.push(EngineOp::Put { cf, key, value })?;
+            } else {
+                widen(&mut self.seen, &key);
+            }
         }
-        let value = match cf {
-            _ if value.is_empty() => return None,
-            Cf::Default => value.to_vec(),
-            Cf::Write => restored_write(value)?,
-        };
-        Some(EngineOp::Put {
-            cf: EngineCf::from(cf),
-            key: data_key,
-            value,
-        })
+        if is_consumed {
+            self.shared.cache.mark_consumed(slice);
+        }
+        Ok(())
     }
 
-    fn write(&self, batch: &mut Batch) -> Result<(), ImportError> {
-        if batch.ops.is_empty() {
+    fn push(&mut self, change: EngineOp) -> Result<(), ImportError> {
+        if self.bytes + change.encoded_size() > self.write_bytes {
+            self.flush()?;
+        }
+        self.bytes += change.encoded_size();
+        self.changes.push(change);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), ImportError> {
+        if self.changes.is_empty() {
             return Ok(());
         }
-        let ops = std::mem::take(batch).ops;
-        self.host.write(&self.context, &ops).map_err(|e| match e {
-            WriteFailure::Region(e) => ImportError::Region(e),
-            WriteFailure::Engine(e) => ImportError::Engine(e.to_string()),
-        })
-    }
-}
-
-/// A put or delete record marked as restored; locks, rollbacks and what is no write record are
-/// left out, as TiKV does.
-fn restored_write(value: &[u8]) -> Option<Vec<u8>> {
-    let mut record = WriteRecord::parse(&Bytes::copy_from_slice(value)).ok()?;
-    if !matches!(record.kind, WriteType::Put | WriteType::Delete) {
-        return None;
-    }
-    without_rollback_marks(&mut record);
-    record.txn_source |= TXN_SOURCE_RESTORE;
-    Some(record.to_bytes().to_vec())
-}
-
-#[derive(Default)]
-struct Batch {
-    ops: Vec<EngineOp>,
-    bytes: usize,
-}
-
-impl Batch {
-    fn would_exceed(&self, op: &EngineOp, limit: usize) -> bool {
-        !self.ops.is_empty() && self.bytes + size(op) > limit
-    }
-
-    fn push(&mut self, op: EngineOp) {
-        self.bytes += size(&op);
-        self.ops.push(op);
-    }
-}
-
-fn size(op: &EngineOp) -> usize {
-    CHANGE_OVERHEAD
-        + match op {
-            EngineOp::Put { key, value, .. } => key.len() + value.len(),
-            EngineOp::Delete { key, .. } => key.len(),
+        // Stable, so that a delete stays behind the put that it removes.
+        self.changes.sort_by(|a, b| a.position().cmp(&b.position()));
+        for family in self
+            .changes
+            .chunk_by(|a, b| a.position().0 == b.position().0)
+        {
+            for change in family.first().into_iter().chain(family.last()) {
+                widen(&mut self.seen, change.position().1);
+            }
         }
+        self.shared
+            .host
+            .write_changes(&self.context, &self.changes)?;
+        self.shared
+            .policy
+            .record(Transfer::Apply, self.bytes as u64);
+        self.changes.clear();
+        self.bytes = 0;
+        Ok(())
+    }
+}
+
+fn widen(seen: &mut Option<(Vec<u8>, Vec<u8>)>, data_key: &[u8]) {
+    let key = &data_key[1..];
+    match seen {
+        None => *seen = Some((key.to_vec(), key.to_vec())),
+        Some((first, _)) if *key < **first => key.clone_into(first),
+        Some((_, last)) if *key > **last => key.clone_into(last),
+        Some(_) => {}
+    }
+}
+
+/// The value to write; write records are marked as restored. As in TiKV, empty values, locks, rollbacks and invalid records are omitted.
+fn restored_value(cf: EngineCf, value: &[u8]) -> Option<Vec<u8>> {
+    if cf == EngineCf::Default {
+        return (!value.is_empty()).then(|| value.to_vec());
+    }
+    let mut view = WriteView::parse(value).ok()?;
+    view.txn_source |= TXN_SOURCE_RESTORE;
+    let mut out = Vec::with_capacity(value.len() + MARK_BYTES);
+    match (view.kind, view.short_value, view.last_change) {
+        (WriteType::Lock | WriteType::Rollback, ..) => return None,
+        (WriteType::Put, short, None) => {
+            append_put(view.start_ts, short, view.txn_source, &mut out)
+        }
+        (WriteType::Delete, None, None) => append_delete(view.start_ts, view.txn_source, &mut out),
+        _ => {
+            let mut record = view.to_record();
+            without_rollback_marks(&mut record);
+            out.extend_from_slice(&record.to_bytes());
+        }
+    }
+    Some(out)
 }

@@ -56,6 +56,8 @@ struct Entry {
     slice: Arc<OnceCell<Arc<CachedSlice>>>,
     /// A moment of the clock.
     used: Duration,
+    /// The last call took all of its keys, so no other region needs it.
+    is_consumed: bool,
 }
 
 pub(super) struct SliceCache {
@@ -122,12 +124,18 @@ impl SliceCache {
     {
         let cell = {
             let mut entries = self.entries.lock();
+            if !entries.contains_key(key) {
+                // The new slice then reuses memory that is still in the processor's cache.
+                entries.retain(|_, entry| !entry.is_consumed || entry.in_use());
+            }
             let used = self.clock.now();
             let entry = entries.entry(key.clone()).or_insert_with(|| Entry {
                 slice: Arc::default(),
                 used,
+                is_consumed: false,
             });
             entry.used = used;
+            entry.is_consumed = false;
             Arc::clone(&entry.slice)
         };
         let loaded = cell.get_or_try_init(|| async { load.await.map(Arc::new) });
@@ -142,6 +150,13 @@ impl SliceCache {
     /// Drops an entry that does not hold what its object holds by now.
     pub(super) fn remove(&self, key: &SliceKey) {
         self.entries.lock().remove(key);
+    }
+
+    /// Lets the next slice that is loaded replace this one.
+    pub(super) fn mark_consumed(&self, slice: &Arc<CachedSlice>) {
+        for entry in self.entries.lock().values_mut() {
+            entry.is_consumed |= entry.slice.get().is_some_and(|own| Arc::ptr_eq(own, slice));
+        }
     }
 
     /// Drops entries that nobody asked for lately.

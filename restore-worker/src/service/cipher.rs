@@ -1,17 +1,17 @@
 //! Decryption of inputs, with the data key or the master keys of the request and the IV of each file.
 
 use parking_lot::Mutex;
-use pitr_encryption::{Keys, MasterKey};
+use pitr_encryption::MasterKey;
 use pitr_format::cipher::DataKey;
 use pitr_proto::backup::CipherInfo;
 use pitr_proto::encryptionpb::FileEncryptionInfo;
 use pitr_proto::encryptionpb::file_encryption_info::Mode;
 use pitr_proto::import_sstpb::ApplyRequest;
 use pitr_storage::SharedKeys;
-use pitr_storage::cloud::CloudAccess;
 use sha2::{Digest, Sha256};
 
 use super::error::ImportError;
+use super::policy::ImportPolicy;
 use super::storages::{Opened, StorageId};
 
 /// A data key. `Debug` does not show it.
@@ -51,38 +51,34 @@ impl CipherKey {
 }
 
 /// The master keys of the last request, so that a restore asks its KMS once.
+#[derive(Default)]
 pub(super) struct MasterKeyCache {
-    clouds: CloudAccess,
     last: Mutex<Option<(StorageId, Vec<MasterKey>, SharedKeys)>>,
 }
 
 impl MasterKeyCache {
-    pub fn new(clouds: CloudAccess) -> Self {
-        MasterKeyCache {
-            clouds,
-            last: Mutex::default(),
-        }
-    }
-
-    /// `None` if the request names no master key.
-    pub fn get(&self, request: &ApplyRequest, opened: &Opened) -> Option<SharedKeys> {
+    /// `None` if neither the request nor the policy has a key.
+    pub fn get(
+        &self,
+        policy: &dyn ImportPolicy,
+        request: &ApplyRequest,
+        opened: &Opened,
+    ) -> Result<Option<SharedKeys>, ImportError> {
         let masters: Vec<_> = request.master_keys.iter().map(MasterKey::of).collect();
         let mut last = self.last.lock();
         if let Some((_, _, keys)) = last
             .as_ref()
             .filter(|(id, known, _)| *id == opened.id && *known == masters)
         {
-            return Some(keys.clone());
+            return Ok(Some(keys.clone()));
         }
-        let keys = Keys {
-            masters: masters.clone(),
-            clouds: self.clouds.clone(),
-            ..Keys::default()
-        }
-        .open(opened.storage.clone())
-        .keys()?;
-        *last = Some((opened.id, masters, keys.clone()));
-        Some(keys)
+        let backend = request.storage_backend.clone().unwrap_or_default();
+        let keys = policy
+            .keys(&backend, masters.clone())
+            .map_err(ImportError::Encryption)?;
+        let keys = keys.open(opened.storage.clone()).keys();
+        *last = keys.clone().map(|keys| (opened.id, masters, keys));
+        Ok(keys)
     }
 }
 
@@ -98,9 +94,14 @@ pub(super) async fn of_slice<'a>(
     };
     let refuse = |what: &str| ImportError::Encryption(what.to_owned());
     let key = match &info.mode {
-        Some(Mode::PlainTextDataKey(_)) => CipherKey::of(cipher)?
-            .ok_or_else(|| refuse("the slice is encrypted, but the request has no key for it"))?,
-        Some(Mode::MasterKeyBased(_)) => {
+        Some(Mode::PlainTextDataKey(_))
+            if masters.is_none() || CipherKey::of(cipher)?.is_some() =>
+        {
+            CipherKey::of(cipher)?.ok_or_else(|| {
+                refuse("the slice is encrypted, but the request has no key for it")
+            })?
+        }
+        Some(_) => {
             let masters = masters.ok_or_else(|| {
                 refuse("the slice is encrypted, but the request has no master key")
             })?;

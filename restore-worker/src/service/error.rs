@@ -88,7 +88,8 @@ impl ImportError {
         }
     }
 
-    pub(super) fn into_message(self) -> import_sstpb::Error {
+    /// The error as a response carries it.
+    pub fn into_message(self) -> import_sstpb::Error {
         let message = self.to_string();
         let store_error = match self {
             ImportError::Region(error) => Some(*error),

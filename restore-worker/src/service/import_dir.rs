@@ -195,6 +195,11 @@ impl ImportDir {
             .join(format!("{}.{kind}", self.random.uuid()))
     }
 
+    /// An empty file below `.temp` that is removed when it is dropped.
+    pub(super) fn temp_file(&self) -> io::Result<tempfile::NamedTempFile> {
+        tempfile::NamedTempFile::new_in(self.root.join(TEMP))
+    }
+
     /// Where the part of an object lies; `name` is hex.
     pub(super) fn part(&self, name: &str) -> PathBuf {
         self.parts().join(name)

@@ -3,17 +3,20 @@
 //! region. A host that replicates by itself has the files of all replicas checked and ingested. Every file is compared with its record once more, so that a byte that changed since its
 //! upload or download never reaches the engine.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use pitr_format::Cf;
+use pitr_format::key::{TS_LEN, data_key};
 use pitr_proto::errorpb;
 use pitr_proto::import_sstpb::{MultiIngestRequest, SstMeta};
 use pitr_proto::metapb::Region;
+use tempfile::NamedTempFile;
 
-use super::check_store;
+use super::destination::{Destination, IngestFile};
 use super::host::{ImportHost, RegionError};
-use super::import_dir::{ImportDir, Record};
+use super::import_dir::{ImportDir, Record, checksum_of};
 use crate::engine::{Engine, EngineCf, EngineError};
+use crate::sst::Tables;
 
 /// TiKV's words, including their spelling.
 const FILE_GONE: &str = "The file which would be ingested doest not exist.";
@@ -24,8 +27,7 @@ pub(super) fn multi_ingest<H: ImportHost>(
     request: &MultiIngestRequest,
 ) -> Result<(), RegionError> {
     let context = request.context.clone().unwrap_or_default();
-    check_store(host, &context)?;
-    host.region(&context)?;
+    host.check_region(&context)?;
     let replicas = host.replicas();
     let stores: Vec<u64> = replicas.iter().map(|replica| replica.store_id).collect();
     let mut places = vec![(host.engine(), locate(dir, &request.ssts)?)];
@@ -61,7 +63,80 @@ pub(super) fn multi_ingest<H: ImportHost>(
     Ok(())
 }
 
-fn ingest_into(engine: &impl Engine, files: &[(Cf, PathBuf)]) -> Result<(), EngineError> {
+/// Checks the region and the files of a request, passes them to `ingest`, and removes the files if it succeeds.
+pub fn ingest_checked(
+    destination: &impl Destination,
+    dir: &ImportDir,
+    request: &MultiIngestRequest,
+    ingest: impl FnOnce(&Region, &[IngestFile]) -> Result<(), RegionError>,
+) -> Result<(), RegionError> {
+    let region = destination.check_region(&request.context.clone().unwrap_or_default())?;
+    let (mut files, mut latches, mut copies) = (Vec::new(), Vec::new(), Vec::new());
+    for sst in &request.ssts {
+        let path = dir.path(sst).map_err(|e| failed(region.id, &e))?;
+        let latch = dir.turns().try_now(&path);
+        let latch = latch.ok_or_else(|| failed(region.id, &"ingest file conflict"))?;
+        latches.push((path, latch));
+        let (cf, mut path, Record { response, .. }) = locate_one(dir, sst)?;
+        check_file(sst, &region)?;
+        let mut meta = SstMeta {
+            crc32: response.crc32,
+            length: response.length,
+            ..sst.clone()
+        };
+        if response.range.is_none() {
+            let copy = rewrite_upload(&destination.sst_tables(), dir, cf, sst, &path)
+                .map_err(|e| failed(region.id, &e))?;
+            path = copy.path().to_owned();
+            (meta.crc32, meta.length) = checksum_of(&path).map_err(|e| failed(region.id, &e))?;
+            copies.push(copy);
+        }
+        files.push(IngestFile { cf, path, meta });
+    }
+    if !files.is_empty() {
+        ingest(&region, &files)?;
+    }
+    drop(copies);
+    for (path, _) in &latches {
+        dir.discard(path);
+    }
+    Ok(())
+}
+
+/// Copies the records of an upload to a new file. TiKV aborts on a file that it cannot ingest, and trusts the declared range.
+fn rewrite_upload(
+    tables: &Tables,
+    dir: &ImportDir,
+    cf: Cf,
+    sst: &SstMeta,
+    path: &Path,
+) -> Result<NamedTempFile, Box<dyn std::error::Error>> {
+    let range = sst.range.clone().unwrap_or_default();
+    let (first, last) = (data_key(&range.start), data_key(&range.end));
+    let table = tables
+        .reader
+        .open(path, &dir.scratch("db"))
+        .map_err(|e| e.message)?;
+    let copy = dir.temp_file()?;
+    let mut builder = tables.writer.create_for(cf, copy.path())?;
+    for pair in table.scan() {
+        let (key, value) = pair.map_err(|e| e.message)?;
+        // The end may lack its timestamp.
+        let is_version_of_last = key.len() == last.len() + TS_LEN && key.starts_with(&last);
+        if *key < *first || *key > *last && !is_version_of_last {
+            return Err("the uploaded file has keys outside its declared range".into());
+        }
+        builder.put(&key, &value)?;
+    }
+    builder.finish()?;
+    copy.as_file().sync_all()?;
+    Ok(copy)
+}
+
+pub(super) fn ingest_into(
+    engine: &impl Engine,
+    files: &[(Cf, PathBuf)],
+) -> Result<(), EngineError> {
     for cf in [Cf::Default, Cf::Write] {
         let of_cf = files
             .iter()
@@ -73,22 +148,22 @@ fn ingest_into(engine: &impl Engine, files: &[(Cf, PathBuf)]) -> Result<(), Engi
 }
 
 fn locate(dir: &ImportDir, ssts: &[SstMeta]) -> Result<Vec<(Cf, PathBuf)>, RegionError> {
-    let mut files = Vec::with_capacity(ssts.len());
-    for sst in ssts {
-        let path = dir.path(sst).map_err(|e| failed(sst.region_id, &e))?;
-        let record = dir.intact(&path).map_err(|e| failed(sst.region_id, &e))?;
-        let Some(record) = record else {
-            return Err(gone());
-        };
-        check_range(sst, &record)?;
-        let cf = Cf::parse(&sst.cf_name)
-            .ok_or_else(|| failed(sst.region_id, &"unknown column family"))?;
-        files.push((cf, path));
-    }
-    Ok(files)
+    ssts.iter()
+        .map(|sst| locate_one(dir, sst).map(|(cf, path, _)| (cf, path)))
+        .collect()
 }
 
-fn exists(path: &std::path::Path) -> Result<(), RegionError> {
+fn locate_one(dir: &ImportDir, sst: &SstMeta) -> Result<(Cf, PathBuf, Record), RegionError> {
+    let path = dir.path(sst).map_err(|e| failed(sst.region_id, &e))?;
+    let record = dir.intact(&path).map_err(|e| failed(sst.region_id, &e))?;
+    let record = record.ok_or_else(gone)?;
+    check_range(sst, &record)?;
+    let cf =
+        Cf::parse(&sst.cf_name).ok_or_else(|| failed(sst.region_id, &"unknown column family"))?;
+    Ok((cf, path, record))
+}
+
+fn exists(path: &Path) -> Result<(), RegionError> {
     match path.is_file() {
         true => Ok(()),
         false => Err(gone()),
@@ -165,7 +240,7 @@ fn check_file(sst: &SstMeta, region: &Region) -> Result<(), RegionError> {
     Ok(())
 }
 
-fn failed(region_id: u64, what: &dyn std::fmt::Display) -> RegionError {
+pub(super) fn failed(region_id: u64, what: &dyn std::fmt::Display) -> RegionError {
     Box::new(errorpb::Error {
         message: format!("[region {region_id}] ingest failed: {what}"),
         ..errorpb::Error::default()

@@ -11,6 +11,7 @@
 pub mod apply;
 mod cache;
 pub mod cipher;
+pub mod destination;
 mod disk;
 mod download;
 pub mod error;
@@ -18,6 +19,9 @@ pub mod host;
 pub mod import_dir;
 mod ingest;
 mod mode;
+#[cfg(feature = "rocks")]
+pub mod own_rocksdb;
+pub mod policy;
 mod slices;
 mod speed;
 mod storages;
@@ -42,11 +46,13 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::env::Env;
 use cache::SliceCache;
+use destination::Destination;
 use download::Form;
 pub use error::ImportError;
 pub use host::{ImportHost, RegionError, Replica, WriteFailure};
 pub use import_dir::{ImportDir, ImportDirError};
 use mode::Mode;
+use policy::{ImportPolicy, Transfer, Unrestricted};
 use speed::SpeedLimits;
 use storages::Storages;
 
@@ -86,6 +92,7 @@ struct Shared<H> {
     env: Env,
     host: Arc<H>,
     dir: Arc<ImportDir>,
+    policy: Arc<dyn ImportPolicy>,
     cache: SliceCache,
     storages: Storages,
     master_keys: cipher::MasterKeyCache,
@@ -103,14 +110,28 @@ impl<H: ImportHost> ImportService<H> {
         limits: ImportLimits,
         env: Env,
     ) -> Result<Self, ImportDirError> {
-        let clouds = host.cloud_identity();
+        let policy = Arc::new(Unrestricted(host.cloud_identity()));
+        Self::with_policy(host, policy, import_dir, limits, env)
+    }
+}
+
+impl<H: Destination> ImportService<H> {
+    /// Like [`ImportService::new`], for callers that may read only what `policy` allows.
+    pub fn with_policy(
+        host: Arc<H>,
+        policy: Arc<dyn ImportPolicy>,
+        import_dir: &Path,
+        limits: ImportLimits,
+        env: Env,
+    ) -> Result<Self, ImportDirError> {
         Ok(ImportService {
             shared: Arc::new(Shared {
                 host,
                 dir: Arc::new(ImportDir::open(import_dir, Arc::clone(&env.random))?),
                 cache: SliceCache::new(&env, limits.cache_bytes),
-                storages: Storages::new(Arc::clone(&env.clock), clouds.clone()),
-                master_keys: cipher::MasterKeyCache::new(clouds),
+                storages: Storages::new(Arc::clone(&env.clock), Arc::clone(&policy)),
+                master_keys: cipher::MasterKeyCache::default(),
+                policy,
                 speed: SpeedLimits::new(Arc::clone(&env.clock)),
                 mode: Mode::new(Arc::clone(&env.clock)),
                 limits,
@@ -151,11 +172,22 @@ impl<H: ImportHost> ImportService<H> {
     }
 }
 
-impl<H: ImportHost> Shared<H> {
+impl<H: Destination> Shared<H> {
+    /// Calls the destination on a blocking thread.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&H) -> T + Send + 'static,
+    ) -> Result<T, ImportError> {
+        let host = Arc::clone(&self.host);
+        let result = self.env.unblock(move || call(&host)).await;
+        result.map_err(|e| ImportError::Engine(e.to_string()))
+    }
+
     async fn sweep_files(&self) {
         let (dir, host) = (Arc::clone(&self.dir), Arc::clone(&self.host));
         let now = self.env.clock.wall();
-        let sweep = move || dir.sweep(now, |region| host.region_epoch(region));
+        let lifetime = self.policy.file_lifetime();
+        let sweep = move || dir.sweep(now, lifetime, |region| host.epoch_of(region));
         match self.env.unblock(sweep).await {
             Ok(Ok(0)) => {}
             Ok(Ok(removed)) => tracing::info!(removed, "import directory swept"),
@@ -168,9 +200,14 @@ impl<H: ImportHost> Shared<H> {
         &self,
         request: MultiIngestRequest,
     ) -> Result<Response<IngestResponse>, Status> {
-        let (host, dir) = (Arc::clone(&self.host), Arc::clone(&self.dir));
-        let ingest = move || ingest::multi_ingest(host.as_ref(), &dir, &request);
-        let result = self.env.unblock(ingest).await;
+        let (policy, dir) = (Arc::clone(&self.policy), Arc::clone(&self.dir));
+        let ingest = move |host: &H| {
+            let size = |sst| Some(dir.path(sst).ok()?.metadata().ok()?.len());
+            let bytes = request.ssts.iter().filter_map(size).sum();
+            host.ingest_files(&dir, &request)
+                .inspect(|()| policy.record(Transfer::Ingest, bytes))
+        };
+        let result = self.blocking(ingest).await;
         let result = result.map_err(|e| Status::unknown(e.to_string()))?;
         Ok(Response::new(IngestResponse {
             error: result.err().map(|e| *e),
@@ -206,7 +243,7 @@ fn check_store<H: ImportHost>(
 }
 
 #[async_trait]
-impl<H: ImportHost> ImportSst for ImportService<H> {
+impl<H: Destination> ImportSst for ImportService<H> {
     /// Always successful, as in TiKV.
     async fn switch_mode(
         &self,
@@ -214,6 +251,12 @@ impl<H: ImportHost> ImportSst for ImportService<H> {
     ) -> Result<Response<SwitchModeResponse>, Status> {
         let import = request.get_ref().mode == import_sstpb::SwitchMode::Import as i32;
         self.shared.mode.switch(import, self.shared.host.as_ref());
+        let requested = self
+            .shared
+            .blocking(move |host| host.mode_requested(import));
+        requested
+            .await
+            .map_err(|e| Status::unknown(e.to_string()))?;
         Ok(Response::new(SwitchModeResponse::default()))
     }
 
@@ -232,7 +275,7 @@ impl<H: ImportHost> ImportSst for ImportService<H> {
         request: Request<Streaming<UploadRequest>>,
     ) -> Result<Response<UploadResponse>, Status> {
         let (env, dir) = (&self.shared.env, &self.shared.dir);
-        match upload::upload(env, dir, request.into_inner()).await {
+        match upload::upload(env, self.shared.policy.as_ref(), dir, request.into_inner()).await {
             Ok(()) => Ok(Response::new(UploadResponse::default())),
             Err(e) => Err(Status::unknown(e.to_string())),
         }

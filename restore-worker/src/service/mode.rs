@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pitr_env::Clock;
 
-use super::host::ImportHost;
+use super::destination::Destination;
 
 /// How long a switch holds.
 const HOLDS: Duration = Duration::from_secs(600);
@@ -26,20 +26,20 @@ impl Mode {
     }
 
     /// Switches, or renews; the host hears of changes only.
-    pub(super) fn switch<H: ImportHost>(&self, import: bool, host: &H) {
+    pub(super) fn switch<H: Destination>(&self, import: bool, host: &H) {
         let mut until = self.until.lock();
         if import != until.is_some() {
-            host.import_mode(import);
+            host.mode_changed(import);
         }
         *until = import.then(|| self.clock.now() + HOLDS);
     }
 
     /// Ends the mode when its time is over.
-    pub(super) fn tick<H: ImportHost>(&self, host: &H) {
+    pub(super) fn tick<H: Destination>(&self, host: &H) {
         let mut until = self.until.lock();
         if until.is_some_and(|until| self.clock.now() >= until) {
             *until = None;
-            host.import_mode(false);
+            host.mode_changed(false);
         }
     }
 }

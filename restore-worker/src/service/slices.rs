@@ -16,6 +16,7 @@ use sha2::{Digest, Sha256};
 use super::cache::{CachedSlice, SliceCache, SliceKey};
 use super::cipher::{self, CipherKey};
 use super::error::{ImportError, Reading};
+use super::policy::{ImportPolicy, Transfer};
 use super::speed::SpeedLimits;
 use super::storages::Opened;
 use crate::env::Env;
@@ -23,6 +24,7 @@ use crate::env::Env;
 /// What reads slices of one request.
 pub(super) struct SliceReader<'a> {
     pub(super) env: &'a Env,
+    pub(super) policy: &'a dyn ImportPolicy,
     pub(super) cache: &'a SliceCache,
     pub(super) speed: &'a SpeedLimits,
     pub(super) opened: &'a Opened,
@@ -111,6 +113,7 @@ impl SliceReader<'_> {
         let decoded = self.env.unblock(decode).await;
         let (plain, sha256, stored_sha256) =
             decoded.map_err(|e| ImportError::Engine(e.to_string()))??;
+        self.policy.record(Transfer::Download, plain.len() as u64);
         memory.shrink_to(plain.len() as u64);
         Ok(CachedSlice {
             plain,

@@ -8,12 +8,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pitr_env::Clock;
 use pitr_proto::backup::StorageBackend;
-use pitr_storage::cloud::CloudAccess;
-use pitr_storage::{Location, SharedStorage};
+use pitr_storage::SharedStorage;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::error::ImportError;
+use super::policy::ImportPolicy;
 
 /// Clients kept at most; the one unused for longest goes first.
 const MAX_KEPT: usize = 16;
@@ -39,17 +39,17 @@ struct Kept {
 
 pub(super) struct Storages {
     clock: Arc<dyn Clock>,
-    clouds: CloudAccess,
+    policy: Arc<dyn ImportPolicy>,
     kept: Mutex<HashMap<(String, StorageId), Kept>>,
 }
 
 impl Storages {
     /// None is open.
-    pub(super) fn new(clock: Arc<dyn Clock>, clouds: CloudAccess) -> Self {
+    pub(super) fn new(clock: Arc<dyn Clock>, policy: Arc<dyn ImportPolicy>) -> Self {
         let kept = Mutex::default();
         Storages {
             clock,
-            clouds,
+            policy,
             kept,
         }
     }
@@ -67,11 +67,7 @@ impl Storages {
             }
         };
         let id: StorageId = Sha256::digest(backend.encode_to_vec()).into();
-        let open = || {
-            Location::from_backend(backend)
-                .and_then(|place| self.clouds.open(&place))
-                .map_err(|e| ImportError::Storage(e.to_string()))
-        };
+        let open = || self.policy.open(backend).map_err(ImportError::Storage);
         if cache_id.is_empty() {
             return open().map(|storage| Opened { storage, id });
         }
@@ -110,6 +106,7 @@ mod tests {
     use pitr_proto::backup::storage_backend::Backend;
 
     use super::*;
+    use crate::service::policy::Unrestricted;
 
     fn local(path: &str) -> StorageBackend {
         StorageBackend {
@@ -121,7 +118,10 @@ mod tests {
 
     #[test]
     fn a_client_is_shared_only_by_those_with_the_same_id_and_the_same_backend() {
-        let storages = Storages::new(Arc::new(SystemClock::new()), CloudAccess::default());
+        let storages = Storages::new(
+            Arc::new(SystemClock::new()),
+            Arc::new(Unrestricted(Default::default())),
+        );
         let open = |path: &str, id: &str| storages.open(Some(&local(path)), id).unwrap();
         let (a, again) = (open("/a", "x"), open("/a", "x"));
         assert!(Arc::ptr_eq(&a.storage, &again.storage));
@@ -136,7 +136,10 @@ mod tests {
 
     #[test]
     fn a_request_without_a_storage_is_refused() {
-        let storages = Storages::new(Arc::new(SystemClock::new()), CloudAccess::default());
+        let storages = Storages::new(
+            Arc::new(SystemClock::new()),
+            Arc::new(Unrestricted(Default::default())),
+        );
         for backend in [None, Some(StorageBackend { backend: None })] {
             let error = storages.open(backend.as_ref(), "x").err().unwrap();
             assert!(error.to_string().contains("no storage backend"), "{error}");

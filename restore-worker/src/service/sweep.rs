@@ -13,7 +13,7 @@ pub(super) const EVERY: Duration = Duration::from_secs(600);
 /// A file younger than this may still be on its way to its ingest.
 const YOUNG: Duration = Duration::from_secs(600);
 /// No restore leaves a file alone for longer (TiKV: the same for files without an epoch).
-const OLD: Duration = Duration::from_secs(7 * 24 * 3600);
+pub(super) const OLD: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long a part waits for its download to go on.
 const PART_KEPT: Duration = Duration::from_secs(6 * 3600);
 
@@ -23,6 +23,7 @@ impl ImportDir {
     pub(super) fn sweep(
         &self,
         now: SystemTime,
+        lifetime: Duration,
         epoch_of: impl Fn(u64) -> Option<RegionEpoch>,
     ) -> Result<u64, ImportDirError> {
         let mut removed = 0;
@@ -35,7 +36,7 @@ impl ImportDir {
                 Some(_) => !path.with_extension("").exists(),
                 None => match parse(name) {
                     Some((region, made_for)) => {
-                        age > OLD || epoch_of(region).is_none_or(|now| older(&made_for, &now))
+                        age > lifetime || epoch_of(region).is_none_or(|now| older(&made_for, &now))
                     }
                     None => false,
                 },
@@ -45,7 +46,7 @@ impl ImportDir {
             }
         }
         for (path, age) in files(&self.parts(), now)? {
-            if age > PART_KEPT && self.turns().try_now(&path).is_some() {
+            if age > PART_KEPT.min(lifetime) && self.turns().try_now(&path).is_some() {
                 removed += self.drop_file(&path);
             }
         }
@@ -136,7 +137,7 @@ mod tests {
         };
         let sweep = |later: u64| {
             let now = SystemTime::now() + Duration::from_secs(later);
-            dir.sweep(now, |region| (region == 4).then_some(epoch))
+            dir.sweep(now, OLD, |region| (region == 4).then_some(epoch))
                 .unwrap()
         };
         assert_eq!(sweep(60), 0, "all may still be on their way");

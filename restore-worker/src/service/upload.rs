@@ -11,11 +11,13 @@ use tonic::Status;
 
 use super::disk::DiskFile;
 use super::import_dir::{ImportDir, ImportDirError, Record, io_error};
+use super::policy::ImportPolicy;
 use crate::env::Env;
 
 /// Receives one file. The first message must be the metadata, the later ones non-empty data.
 pub(super) async fn upload(
     env: &Env,
+    policy: &dyn ImportPolicy,
     dir: &Arc<ImportDir>,
     mut stream: impl Stream<Item = Result<UploadRequest, Status>> + Unpin,
 ) -> Result<(), ImportDirError> {
@@ -30,7 +32,14 @@ pub(super) async fn upload(
     }
     let file = DiskFile::open(env, &temp, "create", |temp| File::create_new(temp)).await?;
     let guard = TempFile(Some(temp.clone()));
-    let (crc32, length) = receive(&mut stream, file).await?;
+    let admit = |bytes| {
+        policy
+            .admit_file(bytes)
+            .map_err(std::io::Error::other)
+            .map_err(io_error("store", &path))
+    };
+    admit(meta.length)?;
+    let (crc32, length) = receive(&mut stream, file, admit).await?;
     let corrupted = |reason: String| ImportDirError::FileCorrupted {
         path: path.clone(),
         reason,
@@ -63,6 +72,7 @@ pub(super) async fn upload(
 async fn receive(
     stream: &mut (impl Stream<Item = Result<UploadRequest, Status>> + Unpin),
     mut file: DiskFile,
+    admit: impl Fn(u64) -> Result<(), ImportDirError>,
 ) -> Result<(u32, u64), ImportDirError> {
     let (mut crc32, mut length) = (crc32fast::Hasher::new(), 0);
     while let Some(chunk) = next_chunk(stream).await? {
@@ -74,6 +84,7 @@ async fn receive(
         }
         crc32.update(&data);
         length += data.len() as u64;
+        admit(length)?;
         file.write(data).await?;
     }
     file.sync().await?;

@@ -7,10 +7,11 @@ use rocksdb::{BlockBasedOptions, ChecksumType, DBCompressionType, Options, SstFi
 
 use super::collected::Collected;
 use super::{SstBuilder, SstError, SstFactory, table_tail};
+use crate::engine::EngineOp;
 
 /// The newest table format that the RocksDB 6.29 line inside TiKV opens (tikv/rocksdb
 /// `include/rocksdb/table.h`); the default of newer RocksDB is larger.
-const FORMAT_VERSION: i32 = 5;
+pub(crate) const FORMAT_VERSION: i32 = 5;
 /// Bytes of a block in files that stay in a storage. TiKV's have as many; smaller ones are compressed less.
 const STORED_BLOCK: usize = 64 << 10;
 
@@ -39,6 +40,24 @@ impl RocksSstFactory {
         let mut table = BlockBasedOptions::default();
         table.set_block_size(STORED_BLOCK);
         Self::with_table(table, DBCompressionType::Zstd)
+    }
+
+    /// Writes sorted changes of one column family to a file. Of several changes of one key, the last one counts.
+    pub fn write_changes(&self, cf: Cf, changes: &[EngineOp], path: &Path) -> Result<(), SstError> {
+        let mut file = self.begin(Some(cf), path)?;
+        for change in changes
+            .chunk_by(|a, b| a.position() == b.position())
+            .filter_map(<[_]>::last)
+        {
+            match change {
+                EngineOp::Put { key, value, .. } => file.put(key, value)?,
+                EngineOp::Delete { key, .. } => file
+                    .writer
+                    .delete(key)
+                    .map_err(|e| file.error("write", e))?,
+            }
+        }
+        file.finish().map(drop)
     }
 
     fn begin(&self, cf: Option<Cf>, path: &Path) -> Result<Box<RocksSst<'_>>, SstError> {

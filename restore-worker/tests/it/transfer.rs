@@ -478,6 +478,7 @@ proptest! {
             let desk = Desk::new();
             // Each row lies in the objects that its bits name; equal rows have equal values.
             let mut objects = vec![BTreeMap::new(); 3];
+            let mut last_read = None;
             let mut wanted = BTreeMap::new();
             for (row, ts, bits) in rows {
                 let record = short(&[b'r', row], 1, ts, "value");
@@ -487,6 +488,7 @@ proptest! {
                         object.insert(key.clone(), value.clone());
                     }
                 }
+                last_read = last_read.max(Some(key.clone()));
                 if (after == 0 || ts <= after) && ts >= before {
                     wanted.insert(key, value);
                 }
@@ -510,7 +512,7 @@ proptest! {
             assert!(temp.is_empty() && parts.is_empty());
             if let Some(range) = answer.range {
                 assert_eq!(records_of(&desk, &files[0]), wanted);
-                let (first, last) = (wanted.keys().next(), wanted.keys().next_back());
+                let (first, last) = (wanted.keys().next(), last_read);
                 assert_eq!((&range.start[..], &range.end[..]), (&first.unwrap()[..], &last.unwrap()[..]));
             }
         });

@@ -17,6 +17,7 @@ use super::super::cipher::CipherKey;
 use super::super::disk::DiskFile;
 use super::super::error::{ImportError, Reading};
 use super::super::import_dir::ImportDir;
+use super::super::policy::{ImportPolicy, Transfer};
 use super::super::speed::SpeedLimits;
 use super::super::storages::Opened;
 use super::super::turns::Turn;
@@ -35,6 +36,7 @@ pub(super) struct Fetch<'a> {
     pub(super) env: &'a Env,
     pub(super) dir: &'a Arc<ImportDir>,
     pub(super) speed: &'a SpeedLimits,
+    pub(super) policy: &'a dyn ImportPolicy,
     pub(super) cache: &'a SliceCache,
     pub(super) opened: &'a Opened,
     /// The resulting file, for messages.
@@ -75,6 +77,7 @@ impl Fetch<'_> {
             let what = format!("the object has {size} bytes, expected {}", source.length);
             return Err(reading.damaged(what));
         }
+        self.policy.admit_file(size).map_err(ImportError::Storage)?;
         let part = self.dir.part(&self.part_name(source, size));
         let turn = self.dir.turns().try_now(&part);
         // Another request reads the same object now: this one takes a copy of its own.
@@ -83,6 +86,7 @@ impl Fetch<'_> {
             None => self.dir.scratch("src"),
         };
         let resumed = self.append(&path, source, size, &reading).await?;
+        self.policy.record(Transfer::Download, size);
         Ok(Fetched {
             reading,
             path,

@@ -131,10 +131,7 @@ impl KeyRule {
                 return Ok(None);
             }
         }
-        let mut renamed = match self.keyspace {
-            true => self.rename_raw(key)?,
-            false => self.rename_encoded(key)?,
-        };
+        let mut renamed = self.rename(key)?;
         if self.new_ts == 0 {
             return Ok(Some((renamed, value.to_vec())));
         }
@@ -149,6 +146,15 @@ impl KeyRule {
             false => value.to_vec(),
         };
         Ok(Some((renamed, value)))
+    }
+
+    /// The key with the new prefix.
+    pub(super) fn rename(&self, key: &[u8]) -> Result<Vec<u8>, ImportError> {
+        if self.keyspace {
+            self.rename_raw(key)
+        } else {
+            self.rename_encoded(key)
+        }
     }
 
     fn rename_encoded(&self, key: &[u8]) -> Result<Vec<u8>, ImportError> {

@@ -22,8 +22,8 @@ use std::sync::Arc;
 use pitr_proto::import_sstpb::{DownloadRequest, DownloadResponse};
 
 use super::Shared;
+use super::destination::Destination;
 use super::error::ImportError;
-use super::host::ImportHost;
 use super::import_dir::{ImportDirError, Record};
 use fetch::Fetch;
 use produce::Produce;
@@ -44,14 +44,18 @@ async fn there<H>(shared: &Arc<Shared<H>>, path: &Path) -> Result<Option<Record>
 }
 
 /// Serves one request.
-pub(super) async fn download<H: ImportHost>(
+pub(super) async fn download<H: Destination>(
     shared: &Arc<Shared<H>>,
     request: &DownloadRequest,
     form: Form,
 ) -> Result<DownloadResponse, ImportError> {
     let job = Job::of(request, form)?;
     let region_id = job.output.region_id;
-    if shared.host.region_epoch(region_id).is_none() {
+    if shared
+        .blocking(move |host| host.epoch_of(region_id))
+        .await?
+        .is_none()
+    {
         return Err(ImportError::NotHere(region_id));
     }
     let path = shared.dir.path(&job.output)?;
@@ -71,6 +75,7 @@ pub(super) async fn download<H: ImportHost>(
             env: &shared.env,
             dir: &shared.dir,
             speed: &shared.speed,
+            policy: shared.policy.as_ref(),
             cache: &shared.cache,
             opened: &opened,
             into: path.display().to_string(),
@@ -82,10 +87,11 @@ pub(super) async fn download<H: ImportHost>(
         let resumed = sources.iter().any(|source| source.resumed);
         let produce = Produce {
             dir: Arc::clone(&shared.dir),
-            tables: shared.host.tables(),
+            tables: shared.host.sst_tables(),
             output: job.output.clone(),
             identity: job.identity,
             rule: job.rule.clone(),
+            always_rewrite: shared.host.needs_rewritten_files(),
             sources,
         };
         let produced = shared.env.unblock(move || produce.run()).await;

@@ -31,6 +31,7 @@ pub(super) struct Produce {
     pub(super) output: SstMeta,
     pub(super) identity: [u8; 32],
     pub(super) rule: KeyRule,
+    pub(super) always_rewrite: bool,
     pub(super) sources: Vec<Fetched>,
 }
 
@@ -73,7 +74,7 @@ impl Produce {
         let temp = self.dir.temp_path(&self.output)?;
         leftovers.0.push(temp.clone());
         let range = match &proven[..] {
-            [one] if one.inside && self.rule.is_identity() => {
+            [one] if one.inside && self.rule.is_identity() && !self.always_rewrite => {
                 std::fs::rename(&one.path, &temp).map_err(io_error("rename", &one.path))?;
                 one.ends.clone()
             }
@@ -184,6 +185,10 @@ impl Produce {
         let mut merge = Merge::begin(sources, &self.rule)?;
         while let Some((key, value)) = merge.next()? {
             let Some((key, value)) = self.rule.apply(&key, &value)? else {
+                // As in TiKV, the range ends with the last key that was read, even if its timestamp excludes it.
+                if let Some((_, last)) = &mut ends {
+                    *last = self.rule.rename(&key)?.max(std::mem::take(last));
+                }
                 continue;
             };
             let open = match &mut builder {
