@@ -158,6 +158,20 @@ SECTIONS = {
     "Process log": [
         Metric("tikv_pitr_dropped_log_lines", "counter", "lines", (), "lines that were dropped because the reader of stderr did not keep up"),
     ],
+    "Restore worker": [
+        Metric(
+            "tikv_import_rpc_duration", "histogram", "seconds", ("request", "result"),
+            "duration of `ImportSST` requests, including their wait. As in TiKV, `result` is `ok` even if the response contains an error",
+        ),
+        Metric("tikv_import_rpc_count", "gauge", "requests", ("type",), "running and waiting requests"),
+        Metric(
+            "tikv_import_error_counter", "counter", "requests", ("type", "error"),
+            "failed requests, by region error; `grpc` for a gRPC status, and `unknown` for any other error in a response",
+        ),
+        Metric("tikv_import_download_bytes", "histogram", "bytes", (), "size of downloaded SST files and of decompressed log slices"),
+        Metric("tikv_import_apply_bytes", "histogram", "bytes", (), "size of the batches that `Apply` has written"),
+        Metric("tikv_import_ingest_bytes", "histogram", "bytes", (), "size of the files of each successful ingest request"),
+    ],
     "Standby": [
         Metric(
             "tikv_pitr_standby_phase", "gauge", "0 or 1", ("phase",),

@@ -21,7 +21,11 @@ a dashboard, see [alerts](alerts.md).
 The series of a task are removed when it is stopped. To convert a TSO to seconds since 1970, use `/ 262144 / 1000`. This page is generated from
 `monitoring/metrics.py` by `monitoring/write.py`.
 """
-NOTES = {"Standby": "Served by `standby follow --status-addr`.\n\n", "Certificates": "Available only with TLS.\n\n"}
+NOTES = {
+    "Restore worker": "Served with `--restore-addr`, from the first `ImportSST` request on. The partitions of `restore point` are not counted.\n\n",
+    "Standby": "Served by `standby follow --status-addr`.\n\n",
+    "Certificates": "Available only with TLS.\n\n",
+}
 
 
 def page():

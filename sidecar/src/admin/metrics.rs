@@ -24,6 +24,7 @@ use pitr_operations::timeline::recovery_window::ArchiveFacts;
 
 use super::copy_metrics::CopyMetrics;
 use super::health_metrics::HealthMetrics;
+use super::import_metrics::ImportMetrics;
 use crate::stderr;
 
 /// Handles of all metrics.
@@ -35,6 +36,8 @@ pub struct Metrics {
     pub copy: CopyMetrics,
     /// Locked so that a concurrent scrape misses no series.
     health: Mutex<HealthMetrics>,
+    /// Those of the restore worker.
+    pub import: ImportMetrics,
     flush_interval: IntGauge,
     dropped_log_lines: Mutex<IntCounter>,
     metadata_events: IntCounterVec,
@@ -273,6 +276,7 @@ impl Metrics {
             observer,
             health: Mutex::new(HealthMetrics::new(&registry)?),
             copy: CopyMetrics::new(&registry)?,
+            import: ImportMetrics::new(&registry)?,
             flush_interval,
             metadata_events,
             registry,

@@ -8,6 +8,7 @@ pub mod copy_metrics;
 mod health_metrics;
 mod history;
 pub mod http;
+pub mod import_metrics;
 pub mod log_level;
 pub mod metrics;
 mod page;

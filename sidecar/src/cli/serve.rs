@@ -18,6 +18,7 @@ Examples:
   tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --retention 7d
   tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --store-address STORE:20160
   tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --master-key local:///etc/pitr.key --copy-to s3://OTHER/prod
+  tikv-pitr serve --restore-addr 127.0.0.1:20170 --restore-to rocksdb:DIR --restore-from s3://BUCKET/prod
   tikv-pitr serve --config /etc/tikv-pitr/tikv-pitr.toml
 
 Keep it running. With `-s` it starts or continues the log, takes snapshots, and tests a restore every day. Nothing is deleted without
@@ -33,7 +34,7 @@ pub struct Args {
         long,
         value_name = "URL",
         value_delimiter = ',',
-        required_unless_present = "config"
+        required_unless_present_any = ["config", "restore_addr", "restore_to"]
     )]
     pd: Vec<String>,
     /// The archive, for example `s3://BUCKET/prod`. Without it, only tasks of `log start` are served.
@@ -59,6 +60,18 @@ pub struct Args {
     /// Listen address of the status page and the metrics. Default: 127.0.0.1:20190.
     #[arg(long, value_name = "IP:PORT")]
     status_addr: Option<String>,
+    /// Serve restores (TiKV's ImportSST) on this address, for the store or for `--restore-to`.
+    #[arg(long, value_name = "IP:PORT")]
+    restore_addr: Option<String>,
+    /// Serve restores into this RocksDB, without a cluster.
+    #[arg(long, value_name = "rocksdb:DIR", hide_short_help = true)]
+    restore_to: Option<String>,
+    /// A directory or bucket prefix that restores may read with this process's permissions. May be repeated.
+    #[arg(long, value_name = "URL", hide_short_help = true)]
+    restore_from: Vec<String>,
+    /// Serve restores beyond loopback without TLS. Anyone who can connect can overwrite data.
+    #[arg(long, hide_short_help = true)]
+    restore_allow_insecure: bool,
     /// A configuration file (TOML). Flags take precedence.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -71,7 +84,7 @@ pub struct Args {
     /// Who writes the log. Default: `cdc` with a store address, otherwise `builtin`.
     #[arg(long, value_name = "SOURCE", value_parser = ["builtin", "cdc"], hide_short_help = true)]
     source: Option<String>,
-    /// Start a task that can crash this TiKV version, or whose key it ignores (`PITR1107`).
+    /// Start a task, or serve restores, although that is unsafe on this TiKV version (`PITR1107`).
     #[arg(long, hide_short_help = true)]
     allow_unsafe_version: bool,
     /// Directory for temporary files, used by this process only.
@@ -116,7 +129,17 @@ impl Args {
             "allow-unsafe-version",
             self.allow_unsafe_version.then_some(true),
         );
+        flags.set(
+            "restore.storages",
+            Some(self.restore_from).filter(|urls| !urls.is_empty()),
+        );
+        flags.set(
+            "restore.allow-insecure",
+            self.restore_allow_insecure.then_some(true),
+        );
         for (key, value) in [
+            ("restore.addr", self.restore_addr),
+            ("restore.to", self.restore_to),
             ("storage.url", self.storage),
             ("retention", self.retention),
             ("copy.url", self.copy_to),
@@ -159,7 +182,7 @@ pub async fn run(args: Args) -> Outcome {
     };
     config.encryption = EncryptionConfig { method, ..keys };
     // Otherwise the tasks name their keys.
-    if config.storage.url.is_some() {
+    if config.storage.url.is_some() || !config.restore.storages.is_empty() {
         config.encryption = or_environment(config.encryption);
     }
     let (stop, stopped) = watch::channel(false);

@@ -295,6 +295,42 @@ pub const KEYS: &[KeyDoc] = &[
         doc: "Time between two runs of GC; at least 1s.",
     },
     KeyDoc {
+        key: "restore.addr",
+        unit: "ip:port",
+        default: None,
+        doc: "Listen address of the restore worker (`--restore-addr`), which serves TiKV's `ImportSST` calls for the store of this process, or for `restore.to`. Without it, there is no worker. Beyond loopback it needs `[security]` or `restore.allow-insecure`.",
+    },
+    KeyDoc {
+        key: "restore.advertise-addr",
+        unit: "host:port",
+        default: None,
+        doc: "The address at which `restore point` reaches the worker. Default: `restore.addr`, with the host of the store in place of 0.0.0.0.",
+    },
+    KeyDoc {
+        key: "restore.to",
+        unit: "rocksdb:DIR",
+        default: None,
+        doc: "A RocksDB that the worker creates or opens, instead of a store (`--restore-to`). The process then needs no PD, and does nothing else.",
+    },
+    KeyDoc {
+        key: "restore.storages",
+        unit: "list of URLs",
+        default: Some("[]"),
+        doc: "Directories and bucket prefixes that callers of the worker may read with the credentials and keys of this process (`--restore-from`), in addition to `storage.url` and `copy.url`.",
+    },
+    KeyDoc {
+        key: "restore.allow-insecure",
+        unit: "boolean",
+        default: Some("false"),
+        doc: "Serve restores beyond loopback without TLS (`--restore-allow-insecure`). Anyone who can connect can then overwrite data.",
+    },
+    KeyDoc {
+        key: "restore.memory-budget",
+        unit: "bytes",
+        default: Some("512MiB"),
+        doc: "Memory of the worker, in addition to `memory-budget`; at least 64MiB. One request runs for each 64MiB, up to 16.",
+    },
+    KeyDoc {
         key: "security.ca-path",
         unit: "path",
         default: None,

@@ -7,6 +7,7 @@ mod encryption;
 pub mod findings;
 mod keys;
 mod overrides;
+mod restore;
 mod schema;
 mod security;
 mod storage_url;
@@ -31,6 +32,7 @@ pub use copy::CopyConfig;
 pub use encryption::EncryptionConfig;
 pub use keys::{KEYS, KeyDoc, help};
 pub use overrides::Overrides;
+pub use restore::RestoreConfig;
 pub use schema::schema;
 pub use security::SecurityConfig;
 pub use storage_url::StorageUrl;
@@ -49,8 +51,10 @@ pub const RETENTION_RULE: &str =
 /// What `serve` needs to know. Keys, units and defaults: [`KEYS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
+#[schemars(extend("anyOf" = [{"required": ["pd-endpoints"]}, {"required": ["restore"], "properties": {"restore": {"required": ["to"]}}}]))]
 pub struct Config {
     /// Client URLs of PD.
+    #[serde(default)]
     pub pd_endpoints: Vec<String>,
     /// Who tails the stores.
     #[serde(default)]
@@ -154,6 +158,9 @@ pub struct Config {
     /// The second copy of that archive.
     #[serde(default)]
     pub copy: CopyConfig,
+    /// The restore worker.
+    #[serde(default)]
+    pub restore: RestoreConfig,
     #[serde(skip)]
     derived: DerivedIntervals,
     /// Collected while parsing, because they depend on how a duration was written.
@@ -510,7 +517,9 @@ impl Config {
 
     fn check(&self) -> Result<(), ConfigError> {
         let refuse = |key, value: String, rule| Err(ConfigError::Value { key, value, rule });
-        if self.pd_endpoints.is_empty() || self.pd_endpoints.iter().any(String::is_empty) {
+        self.restore.check(self)?;
+        let lacks_pd = self.pd_endpoints.is_empty() && self.restore.to.is_none();
+        if lacks_pd || self.pd_endpoints.iter().any(String::is_empty) {
             let value = format!("{:?}", self.pd_endpoints);
             return refuse(
                 "pd-endpoints",
@@ -524,6 +533,9 @@ impl Config {
             }
             (Source::Cdc, Some(_), None) | (Source::Cdc, None, Some(_)) => {}
             (Source::Builtin, None, None) if self.coordinator => {}
+            // The store is that of the restore worker.
+            (Source::Builtin, Some(_), None) | (Source::Builtin, None, Some(_))
+                if self.restore.addr.is_some() => {}
             (Source::Builtin, None, None) => {
                 let rule = "with `source = \"builtin\"` there is nothing else to do";
                 return refuse("coordinator", "false".to_owned(), rule);
@@ -803,6 +815,9 @@ mod tests {
             data_key_file: Some("/key".into()),
             method: Some("aes256-ctr".to_owned()),
         };
+        config.restore.addr = Some(config.status_addr);
+        config.restore.advertise_addr = Some("worker:1".to_owned());
+        config.restore.to = Some("rocksdb:db".to_owned());
         let written = toml::Table::try_from(&config).unwrap();
         let mut found = Vec::new();
         keys::walk(&written, "", &mut |key, _| found.push(key.to_owned()));

@@ -9,6 +9,7 @@
 //! │  └─ capture      the change stream of the store → observer → archive
 //! ├─ coordination    the coordinator, if this process is elected
 //! ├─ jobs            snapshots, retention, verification, sorting, index, the second copy
+//! ├─ restore_service the restore worker, if it has an address
 //! └─ reporting       status page and metrics
 //! ```
 //!
@@ -23,6 +24,7 @@ mod jobs;
 mod own_thread;
 mod protection;
 mod reporting;
+mod restore_service;
 mod startup;
 mod supervisor;
 
@@ -47,6 +49,7 @@ use jobs::JobRunner;
 use reporting::Reports;
 use reporting::recovery_windows::RecoveryWindows;
 use reporting::temp_disk;
+use restore_service::RestoreService;
 use startup::{ConnectedStore, listeners, startup_check};
 use supervisor::Supervisor;
 
@@ -73,13 +76,30 @@ pub async fn serve_with(
     };
     let reports = Reports::new(&config, &security)?;
     let (end, ending) = watch::channel(*stop.borrow());
-    let mut service = Box::pin(run_service(
-        &config,
-        &security,
-        reports.clone(),
-        ending,
-        open_storage,
-    ));
+    let worker = RestoreService::bind(&config, &security, &reports, ending.clone())?;
+    // When either part ends, the other one stops in order.
+    let log = async {
+        let ended = Box::pin(run_service(
+            &config,
+            &security,
+            reports.clone(),
+            ending,
+            open_storage,
+        ))
+        .await;
+        end.send_replace(true);
+        ended
+    };
+    let restores = async {
+        let Some(worker) = worker else { return Ok(()) };
+        let ended = worker.run().await;
+        end.send_replace(true);
+        ended
+    };
+    let mut service = Box::pin(async {
+        let (log, restores) = tokio::join!(log, restores);
+        log.and(restores)
+    });
     let mut refused = Ok(());
     tokio::select! {
         biased;
@@ -101,6 +121,10 @@ async fn run_service(
     open_storage: OpenStorage,
 ) -> Result<(), Failure> {
     let admin = listeners::admin(config, security, &reports).await?;
+    if config.restore.to.is_some() {
+        stopped(&mut stop).await;
+        return Ok(());
+    }
     if config.source == Source::Builtin {
         let address = admin.addr();
         return builtin::serve(config, security, reports, open_storage, address, &mut stop).await;

@@ -14,6 +14,7 @@ import tempfile
 import unittest
 import urllib.parse
 
+from harness.import_service import Driver, Worker, data_answers
 from harness.parts import Cluster
 from harness.ports import free_port
 from harness.standby import Standby
@@ -286,11 +287,13 @@ class Healthy(Scraped):
         standby = Standby(self.place, Cluster(self.place, "standby").start(), f"local://{archive}")
         standby.follow("--status-addr", follower)
         standby.wait_for(1)
+        worker = Worker(self.place, "--restore-to", f"rocksdb:{self.place.path('db')}")
+        data_answers(Driver(self.place, worker.address))
 
         declared = {name: (metric.kind, set(metric.labels)) for name, metric in TABLE.items()}
 
         def complete():
-            self.said = self.exported() | self.kinds_in(http(f"http://{follower}/metrics"))
+            self.said = self.kinds_in(worker.metrics()) | self.exported() | self.kinds_in(http(f"http://{follower}/metrics"))
             return set(self.said) >= set(declared)
 
         self.fleet.wait_running("daily")

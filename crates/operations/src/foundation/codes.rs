@@ -681,6 +681,12 @@ codes! {
         effect: "No file was copied.",
         action: "Install JuiceFS, or specify its path with `--juicefs`. It needs the same environment as a mount of the volume."
     }
+    RestoreAccessDenied = 1540 {
+        title: "The restore worker may not use this storage or key",
+        cause: "A worker reads local files, and uses its own credentials and keys, only for the storages in its configuration.",
+        effect: "The request was refused.",
+        action: "Restart the worker with `--restore-from URL` for the storage, and with `--master-key URL` if the archive is encrypted."
+    }
     AdminAddressTaken = 1601 {
         title: "The status address is in use",
         cause: "Another process, possibly another `serve`, listens on the address.",

@@ -119,6 +119,7 @@ impl Code {
             | LogNotProven
             | VolumeReplaced
             | TargetIsLogged
+            | RestoreAccessDenied
             | StoreTaken
             | AdminAddressTaken
             | CannotListen

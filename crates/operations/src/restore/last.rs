@@ -27,7 +27,7 @@ use crate::time;
 const LOOK: Duration = Duration::from_secs(2);
 
 /// A copy of the value for each volume, and for the whole cluster, which a restore of other keys does not replace.
-const RESTORED_KEYS: &str = "/tikv-pitr/v1/restored/";
+pub(super) const RESTORED_KEYS: &str = "/tikv-pitr/v1/restored/";
 
 /// The value of the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -32,7 +32,19 @@ pub async fn log_backup(config: &Config, store_address: &str) -> SocketAddr {
 
 /// Where others find the admin pages.
 pub fn advertised_admin(config: &Config, store_address: &str, bound: SocketAddr) -> String {
-    let advertised = config.advertise_status_addr.clone();
+    advertised_or_bound(config.advertise_status_addr.clone(), store_address, bound)
+}
+
+/// Where others find the restore worker.
+pub fn advertised_restore(config: &Config, store_address: &str, bound: SocketAddr) -> String {
+    advertised_or_bound(config.restore.advertise_addr.clone(), store_address, bound)
+}
+
+fn advertised_or_bound(
+    advertised: Option<String>,
+    store_address: &str,
+    bound: SocketAddr,
+) -> String {
     advertised.unwrap_or_else(|| {
         if bound.ip().is_unspecified() {
             on_store_host(store_address, bound)

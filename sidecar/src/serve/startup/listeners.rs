@@ -81,7 +81,11 @@ pub(in crate::serve) async fn status_front(
     Ok(Some(front))
 }
 
-fn bind_failure(what: &str, addr: SocketAddr, error: &std::io::Error) -> Failure {
+pub(in crate::serve) fn bind_failure(
+    what: &str,
+    addr: SocketAddr,
+    error: &std::io::Error,
+) -> Failure {
     let code = match error.kind() {
         std::io::ErrorKind::AddrInUse => Code::AdminAddressTaken,
         std::io::ErrorKind::PermissionDenied => Code::AdminAddressDenied,

@@ -4,6 +4,7 @@
 //! with the first number N that no other process uses, so that several sidecars on one machine
 //! start without being told about each other.
 
+use std::fmt::Display;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -36,6 +37,18 @@ pub(super) fn environment(
     Ok(Env::system(metrics, budget).with_spill(dir))
 }
 
+/// The private directory of the restore worker, locked until the result is dropped.
+pub(in crate::serve) fn restore_directory(
+    config: &Config,
+    store_id: u64,
+) -> Result<Arc<SpillDir>, Failure> {
+    let opened = match &config.temp_path {
+        Some(path) => SpillDir::open(path.join("restore"), 0),
+        None => open_default(&std::env::temp_dir(), format!("{store_id}-restore"), 0),
+    };
+    opened.map_err(|error| refused(&error))
+}
+
 fn refused(error: &SpillError) -> Failure {
     Failure::from_error(Code::BadConfig, error)
         .effect("nothing is captured, and the checkpoint does not advance")
@@ -43,10 +56,10 @@ fn refused(error: &SpillError) -> Failure {
 }
 
 /// The first directory of the name that is free and ours.
-fn open_default(base: &Path, store_id: u64, quota: u64) -> Result<Arc<SpillDir>, SpillError> {
+fn open_default(base: &Path, name: impl Display, quota: u64) -> Result<Arc<SpillDir>, SpillError> {
     let mut number = 0;
     loop {
-        let path = base.join(format!("tikv-pitr-store-{store_id}.{number}"));
+        let path = base.join(format!("tikv-pitr-store-{name}.{number}"));
         number += 1;
         if is_foreign(&path) && number < NUMBERS {
             continue;

@@ -1,8 +1,8 @@
 //! What happens before the first task is loaded. PD, and the registration of the store there, may come up after the sidecar.
 
-mod addresses;
+pub(super) mod addresses;
 pub(super) mod listeners;
-mod memory;
+pub(super) mod memory;
 pub(super) mod secrets;
 pub(super) mod startup_check;
 pub(super) mod startup_retry;

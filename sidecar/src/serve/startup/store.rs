@@ -25,6 +25,15 @@ pub async fn resolve(cluster: &Cluster, config: &Config) -> Result<metapb::Store
     Ok(store)
 }
 
+/// Finds the store without the requirements of a log.
+pub async fn find(cluster: &Cluster, config: &Config) -> Result<metapb::Store, Failure> {
+    choose(
+        &cluster.tikv_stores().await?,
+        config.store_id,
+        config.store_address.as_deref(),
+    )
+}
+
 /// The end of a sidecar whose store is gone for good.
 pub(in crate::serve) fn removed(store_id: u64) -> Failure {
     let what = format!("store {store_id} was removed from the cluster");

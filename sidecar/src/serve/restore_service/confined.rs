@@ -1,0 +1,115 @@
+//! A read-only directory whose symbolic links cannot lead out of the allowed directories.
+
+use std::ops::Range;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use pitr_storage::{
+    ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, Storage, StorageError,
+    StorageErrorKind,
+};
+
+const READ_ONLY: &str = "a restore worker only reads";
+
+/// Whether a path is in one of the directories, after following links. Neither has to exist.
+pub(super) fn is_below(path: &Path, directories: &[PathBuf]) -> bool {
+    resolve(path).is_some_and(|path| {
+        directories
+            .iter()
+            .filter_map(|dir| resolve(dir))
+            .any(|dir| path.starts_with(dir))
+    })
+}
+
+fn resolve(path: &Path) -> Option<PathBuf> {
+    if path.components().any(|part| part == Component::ParentDir) {
+        return None;
+    }
+    path.ancestors().find_map(|existing| {
+        Some(
+            existing
+                .canonicalize()
+                .ok()?
+                .join(path.strip_prefix(existing).ok()?),
+        )
+    })
+}
+
+pub(super) struct ConfinedDirectory {
+    pub inner: SharedStorage,
+    pub root: PathBuf,
+    pub allowed: Arc<[PathBuf]>,
+}
+
+impl ConfinedDirectory {
+    fn checked(&self, name: &str) -> Result<&SharedStorage> {
+        if is_below(&self.root.join(name), &self.allowed) {
+            return Ok(&self.inner);
+        }
+        Err(self.denied(
+            "read",
+            name,
+            "the file is outside the directories in `--restore-from`",
+        ))
+    }
+
+    fn denied(&self, action: &'static str, name: &str, detail: &str) -> StorageError {
+        StorageError {
+            kind: StorageErrorKind::PermissionDenied,
+            action,
+            path: name.to_owned(),
+            uri: self.uri(),
+            detail: detail.to_owned(),
+        }
+    }
+}
+
+#[async_trait]
+impl Storage for ConfinedDirectory {
+    async fn put(&self, path: &str, _: Payload) -> Result<()> {
+        Err(self.denied("write", path, READ_ONLY))
+    }
+
+    async fn put_new(&self, path: &str, _: Payload) -> Result<()> {
+        Err(self.denied("write", path, READ_ONLY))
+    }
+
+    async fn delete(&self, path: &str) -> Result<()> {
+        Err(self.denied("delete", path, READ_ONLY))
+    }
+
+    async fn get(&self, path: &str) -> Result<Bytes> {
+        self.checked(path)?.get(path).await
+    }
+
+    async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
+        self.checked(path)?.get_range(path, range).await
+    }
+
+    async fn head(&self, path: &str) -> Result<Option<ObjectInfo>> {
+        self.checked(path)?.head(path).await
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
+        self.checked(prefix)?.list(prefix).await
+    }
+
+    async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
+        self.checked(prefix)?.list_versions(prefix).await
+    }
+
+    async fn list_after(
+        &self,
+        prefix: &str,
+        after: &str,
+        most: usize,
+    ) -> Result<Vec<ObjectVersion>> {
+        self.checked(prefix)?.list_after(prefix, after, most).await
+    }
+
+    fn uri(&self) -> String {
+        self.inner.uri()
+    }
+}
