@@ -45,6 +45,12 @@ class OwnRocksDb(WorkerTest):
         with self.assertRaisesRegex(Failure, "contains no RocksDB"):
             self.with_rocksdb()
 
+    def test_a_caller_cannot_clear_the_database_or_the_working_directories(self) -> None:
+        _, driver = self.with_rocksdb()
+        for prefix in "..", ".temp", "./.partial":
+            self.assertIn("Invalid SST path", driver.call("ClearFiles", prefix=prefix).error.message)
+        self.assert_ok(driver.download(2, "write")[1])
+
     def test_requests_above_the_limits_are_refused(self) -> None:
         _, driver = self.with_rocksdb()
         for metas in [driver.one_row()] * 1025, [driver.one_row(length=1 << 63)], [driver.one_row(name="n" * (2 << 20))]:

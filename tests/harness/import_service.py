@@ -144,7 +144,8 @@ def summary(response: Any) -> str:
     if response.HasField("error"):
         error = getattr(response.error, "store_error", response.error)
         kinds = [field.name for field, _ in error.ListFields() if field.name != "message"]
-        return "error: " + " ".join(kinds or [words for words in ("Cannot read", "wrong prefix") if words in response.error.message] or [response.error.message])
+        causes = [words for words in ("Cannot read", "wrong prefix") if words in response.error.message]
+        return "error: " + " ".join(kinds or causes or [response.error.message])
     if hasattr(response, "range") and response.HasField("range"):
         return f"{response.range.start.hex()} to {response.range.end.hex()}"
     return "empty" if getattr(response, "is_empty", False) else "ok"
@@ -170,7 +171,8 @@ def data_answers(driver: Driver) -> dict[str, str]:
         "apply with a wrong prefix": apply(18, log_slice("write", [(at_ts(table(2), 11), put(10, b"x"))])),
         "apply a put and its deletion": apply(19, log_slice("default", values), log_slice("default", [(row(5, 50), b"")], is_delete=True)),
     }
-    cases: dict[str, dict[str, Any]] = {"plain": {}, "encrypted": {"encrypted": True}, "time bounds": {"ignore_before_timestamp": 15, "ignore_after_timestamp": 31}}
+    bounds = {"ignore_before_timestamp": 15, "ignore_after_timestamp": 31}
+    cases: dict[str, dict[str, Any]] = {"plain": {}, "encrypted": {"encrypted": True}, "time bounds": bounds}
     for number, (name, options) in enumerate(cases.items(), 20):
         default, answers[f"download values, {name}"] = driver.download(number, "default", **options)
         write, answers[f"download records, {name}"] = driver.download(number, "write", **options)

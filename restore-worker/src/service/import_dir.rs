@@ -291,7 +291,11 @@ impl ImportDir {
                 }
             }
         }
-        if names.is_empty() {
+        // Every later request needs the working directories.
+        if names
+            .first()
+            .is_none_or(|name| *name == TEMP || *name == PARTIAL)
+        {
             return Err(invalid());
         }
         let path = self.root.join(names.iter().collect::<PathBuf>());

@@ -54,7 +54,7 @@ class RestoreService(WorkerTest):
         driver.find_region(client)
         # In one Raft entry, these versions of one key would abort the stores.
         self.assert_ok(driver.apply(2, driver.log_slice("write", [(row(1, ts + 1), put(ts, b"v")) for ts in (10, 20, 30)])))
-        self.assert_ok(driver.ingest(driver.download(3, "write")[0]))
+        self.assert_ok(driver.ingest(driver.download(1, "write", old_key_prefix=b"", new_key_prefix=b"")[0]))
         for peer in driver.region.peers:
             if peer != driver.leader:
                 refused = drivers[peer.store_id].apply(4, driver.one_row(), context=driver.context(peer=peer))
