@@ -5,10 +5,11 @@ import os
 import re
 import signal
 import unittest
+import urllib.request
 
 from harness.import_service import RECORDING, Driver, WorkerTest, cluster_answers, put, recorded, row, stored_records, summary
 from harness.txn_client import TxnClient
-from harness.workplace import end, wait_until
+from harness.workplace import ANSWER_SECONDS, end, wait_until
 from interop.launchers.programs import program
 from interop.launchers.tikv_stores import TikvCluster, TikvFleet, server, version
 
@@ -46,6 +47,8 @@ class RestoreService(WorkerTest):
 
     def test_every_replica_gets_the_data_and_a_follower_names_the_leader(self) -> None:
         fleet = TikvFleet(self.place, 3).start()
+        # The requests below name a leader, so PD must not move it.
+        urllib.request.urlopen(f"http://{fleet.pd}/pd/api/v1/config", b'{"leader-schedule-limit": 0}', timeout=ANSWER_SECONDS).close()
         client, lookup = TxnClient(fleet.pd), Driver(self.place, fleet.servers[0].store, fleet.pd)
         wait_until("three voters", 180, lambda: lookup.find_region(client) and [peer.role for peer in lookup.region.peers] == [0] * 3)
         drivers = {store["id"]: self.beside(fleet.pd, store["store_addr"], "--source", "builtin")[1] for store in fleet.stores}
