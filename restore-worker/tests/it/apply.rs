@@ -430,5 +430,6 @@ async fn many_calls_for_one_slice_at_once_read_it_once_and_all_write_it() {
     }
     assert_eq!(desk.seen().len(), 96);
     // One piece of work decodes, one for each call writes.
-    assert_eq!(desk.threads.done(), 17);
+    // Each call also checks its region.
+    assert_eq!(desk.threads.done(), 17 + 16);
 }

@@ -236,7 +236,11 @@ async fn the_region_is_asked_before_an_object_is_read_and_its_answer_is_passed_o
         assert_eq!(error.message, words);
         assert_eq!(error.store_error, Some(region_error));
     }
-    assert_eq!(desk.threads.done(), 0, "nothing was read");
+    assert_eq!(
+        desk.threads.done(),
+        3,
+        "one region check for each call, and no read"
+    );
 }
 
 #[tokio::test]
@@ -436,7 +440,11 @@ async fn a_key_that_is_missing_or_of_a_wrong_kind_is_refused_by_name_without_a_r
             "{error}"
         );
     }
-    assert_eq!(desk.threads.done(), 0);
+    assert_eq!(
+        desk.threads.done(),
+        5,
+        "one region check for each call, and no read"
+    );
 }
 
 #[tokio::test]

@@ -202,8 +202,8 @@ async fn a_file_that_is_there_is_not_fetched_again_and_belongs_to_its_request() 
     assert_eq!(desk.download(request(&desk, "a.sst")).await, Ok(first));
     assert_eq!(
         desk.threads.done(),
-        work + 1,
-        "it was only compared with its record"
+        work + 2,
+        "only its region and its record were checked"
     );
     let error = desk.download(request(&desk, "b.sst")).await.unwrap_err();
     assert!(error.starts_with("MisMatchRequest"), "{error}");
@@ -221,7 +221,7 @@ async fn the_same_download_twice_at_once_is_one_transfer() {
     let alone = Desk::new();
     alone.object("a.sst", &table("value"));
     alone.download(request(&alone, "a.sst")).await.unwrap();
-    assert_eq!(desk.threads.done(), alone.threads.done() + 1);
+    assert_eq!(desk.threads.done(), alone.threads.done() + 2);
     assert_eq!(desk.files(), finished());
 }
 
