@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use pitr_format::backup_meta::{self, LogBackupMeta, SCHEMA_VERSION};
-use pitr_format::{Ts, object_name};
+use pitr_format::{EncodedRange, Ts, object_name};
 use pitr_observer::SourceEvent;
 use pitr_restore_worker::plan::{Plan, Slice, Window, plan};
 use pitr_restore_worker::{Archive, Env};
@@ -11,6 +11,7 @@ use pitr_storage::SharedStorage;
 use crate::Result;
 use crate::capture::{Capture, END, send};
 use crate::check::expect_count;
+use crate::rows::region;
 
 /// Writes `events` of the regions 1 to `regions`, slices closed at `slice_limit`.
 pub async fn write(
@@ -38,6 +39,20 @@ pub async fn write_in(
     });
     storage.put(object_name::BACKUP_META, meta.into()).await?;
     let mut capture = Capture::start(storage.clone(), 1..=regions, slice_limit).await?;
+    // Readers refuse a log that has no progress for some keys, so two empty regions cover the rest.
+    let (mut before, mut after) = (region(regions + 2), region(regions + 1));
+    before.range = EncodedRange::new(Bytes::new(), region(1).range.start);
+    after.range.end = Bytes::new();
+    for region in [before, after] {
+        let sub = region.id;
+        let started = SourceEvent::Started {
+            sub,
+            region,
+            checkpoint_ts: Ts::new(1),
+        };
+        send(capture.observer(), started).await?;
+        send(capture.observer(), SourceEvent::Resolved { sub, ts: END }).await?;
+    }
     let (total, mut events) = (events.len(), events.into_iter());
     for flush in 0..flushes {
         let count = total * (flush + 1) / flushes - total * flush / flushes;

@@ -79,6 +79,7 @@ async fn fill(playground: Playground, dir: TempDir, corpus: &Arc<Corpus>) -> Res
         &options,
         &registration,
         Arc::default(),
+        &Default::default(),
         never,
     )
     .await?;
