@@ -39,7 +39,11 @@ const READS: [&str; 19] = [
 ];
 
 /// Lines of the source that belong to another condition than those that are made here.
-const ELSEWHERE: [(&str, &str); 10] = [
+const ELSEWHERE: [(&str, &str); 11] = [
+    (
+        "/tikv-pitr/v1/restored/imports",
+        "`ImportSST` requests to a worker (`test_restore_service.py`)",
+    ),
     (
         "/tikv-pitr/v1/plaintext/",
         "an encrypted archive (`unsafe_keys`)",
