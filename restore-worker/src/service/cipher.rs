@@ -75,8 +75,9 @@ impl MasterKeyCache {
         let backend = request.storage_backend.clone().unwrap_or_default();
         let keys = policy
             .keys(&backend, masters.clone())
-            .map_err(ImportError::Encryption)?;
-        let keys = keys.open(opened.storage.clone()).keys();
+            .map_err(ImportError::Encryption)?
+            .open(opened.storage.clone())
+            .keys();
         *last = keys.clone().map(|keys| (opened.id, masters, keys));
         Ok(keys)
     }

@@ -74,8 +74,10 @@ pub fn ingest_checked(
     let (mut files, mut latches, mut copies) = (Vec::new(), Vec::new(), Vec::new());
     for sst in &request.ssts {
         let path = dir.path(sst).map_err(|e| failed(region.id, &e))?;
-        let latch = dir.turns().try_now(&path);
-        let latch = latch.ok_or_else(|| failed(region.id, &"ingest file conflict"))?;
+        let latch = dir
+            .turns()
+            .try_now(&path)
+            .ok_or_else(|| failed(region.id, &"ingest file conflict"))?;
         latches.push((path, latch));
         let (cf, mut path, Record { response, .. }) = locate_one(dir, sst)?;
         check_file(sst, &region)?;
@@ -155,8 +157,10 @@ fn locate(dir: &ImportDir, ssts: &[SstMeta]) -> Result<Vec<(Cf, PathBuf)>, Regio
 
 fn locate_one(dir: &ImportDir, sst: &SstMeta) -> Result<(Cf, PathBuf, Record), RegionError> {
     let path = dir.path(sst).map_err(|e| failed(sst.region_id, &e))?;
-    let record = dir.intact(&path).map_err(|e| failed(sst.region_id, &e))?;
-    let record = record.ok_or_else(gone)?;
+    let record = dir
+        .intact(&path)
+        .map_err(|e| failed(sst.region_id, &e))?
+        .ok_or_else(gone)?;
     check_range(sst, &record)?;
     let cf =
         Cf::parse(&sst.cf_name).ok_or_else(|| failed(sst.region_id, &"unknown column family"))?;

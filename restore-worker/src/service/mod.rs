@@ -207,8 +207,10 @@ impl<H: Destination> Shared<H> {
             host.ingest_files(&dir, &request)
                 .inspect(|()| policy.record(Transfer::Ingest, bytes))
         };
-        let result = self.blocking(ingest).await;
-        let result = result.map_err(|e| Status::unknown(e.to_string()))?;
+        let result = self
+            .blocking(ingest)
+            .await
+            .map_err(|e| Status::unknown(e.to_string()))?;
         Ok(Response::new(IngestResponse {
             error: result.err().map(|e| *e),
         }))

@@ -94,10 +94,11 @@ impl ImportGate {
         refuse_imports_but(cluster, |key| imports::is_helper(key, &shared)).await?;
         self.refuse_unsafe_ingest().await?;
         let name = format!("{shared}{}", Uuid::new_v4());
-        let key = RestoreKey::write(cluster.etcd.clone(), &shared, &name).await?;
-        let key = key.map_err(|other| {
-            Failure::new(Code::ImportRunning, "another import has just started").at(other)
-        })?;
+        let key = RestoreKey::write(cluster.etcd.clone(), &shared, &name)
+            .await?
+            .map_err(|other| {
+                Failure::new(Code::ImportRunning, "another import has just started").at(other)
+            })?;
         let began = cluster.now().await?;
         // An older archive lacks the imported data, so `log start` must not continue it.
         let record = LastRestore {

@@ -111,8 +111,7 @@ impl StoreDestination {
         let mut client = TikvClient::new(self.channels.of(self.store.id).await.map_err(temporary)?);
         let response = timeout(CHECK_TIMEOUT, client.raw_scan(request))
             .await
-            .map_err(|_| unreachable("timed out"))?;
-        let response = response
+            .map_err(|_| unreachable("timed out"))?
             .map_err(|status| unreachable(status.message()))?
             .into_inner();
         if let Some(error) = response.kvs.into_iter().find_map(|pair| pair.error) {
