@@ -71,7 +71,7 @@ soak: build
 	PITR_ROUNDS=$${PITR_ROUNDS:-10} cargo test --locked --workspace --test it -- soak --nocapture
 	PITR_DAYS=$${PITR_DAYS:-30} cargo test --locked --workspace --lib -- many_small_flushes --nocapture
 	PITR_SIM_SEEDS=$${PITR_SIM_SEEDS:-2000} $(TESTS) test --only tests/sim --time-factor 20
-	PITR_LIFECYCLE_SEEDS=$${PITR_LIFECYCLE_SEEDS:-0..100000} cargo test --locked --workspace --test sequences -- seeds_hold --nocapture
+	PITR_LIFECYCLE_SEEDS=$${PITR_LIFECYCLE_SEEDS:-0..100000} cargo test --locked --release -p pitr-lifecycle --test sequences -- seeds_hold --nocapture
 	scripts/interop build pd minio
 	PITR_ROUNDS=$${PITR_ROUNDS:-20} $(TESTS) interop --peer pd --time-factor 20
 	PITR_JUICEFS_SEEDS=$${PITR_JUICEFS_SEEDS:-0..200} $(TESTS) interop --only RandomTrees --time-factor 50

@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use pitr_cluster::kv::KvClient;
 use pitr_cluster::tls::Security;
-use pitr_format::Ts;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
@@ -22,6 +21,7 @@ use tokio::sync::oneshot;
 
 use futures::FutureExt;
 
+use crate::answers::{Answer, Data};
 use crate::model::State;
 use crate::steps::Change;
 use crate::targets::FOREIGN_KEY;
@@ -41,14 +41,14 @@ impl ClusterTarget {
         }
     }
 
-    /// Restores as `restore point` does, and returns the time and the warnings. It gets a stop signal when `stop` completes, and at its first ingest if `stops_at_ingest`.
+    /// Restores as `restore point` does. It gets a stop signal when `stop` completes, and at its first ingest if `stops_at_ingest`.
     pub async fn restore(
         &self,
         source: LogSource,
         options: Options,
         stop: impl Future<Output = ()>,
         stops_at_ingest: bool,
-    ) -> Result<(Ts, Vec<String>), Failure> {
+    ) -> Result<Answer, Failure> {
         let (signal, signalled) = oneshot::channel();
         let job = Job {
             source: Source::Log(Box::new(source)),
@@ -90,7 +90,12 @@ impl ClusterTarget {
         match restored.problem {
             // It has ended all the same, and its warnings say what is missing.
             Some(problem) if problem.code != Code::RestoredAroundGaps => Err(problem),
-            _ => Ok((restored.plan.restored, restored.warnings)),
+            problem => Ok(Answer {
+                at: restored.plan.restored,
+                data: Data::Pairs(self.read().await),
+                warnings: restored.warnings,
+                is_inexact: problem.is_some(),
+            }),
         }
     }
 

@@ -1,28 +1,32 @@
 //! Runs the commands that change the archive, and checks that what was promised can be restored after them if it could before.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use pitr_archive::meta_index;
+use futures::future::LocalBoxFuture;
 use pitr_archive::sorted::pace::Limits;
 use pitr_format::Ts;
 use pitr_format::lock::TRUNCATING;
 use pitr_format::object_name::{HOLDS_DIR, ROOT_DIR};
 use pitr_format::sorted_part::SORTED_DIR;
+use pitr_jobs::{
+    Completeness, DerivedSnapshots, Flushes, Index, LogSorting, RetentionJob, Verifications,
+};
 use pitr_operations::failure::Failure;
 use pitr_operations::log::compact::compact;
-use pitr_operations::ranges;
 use pitr_operations::retention::{Keep, Retention};
 use pitr_operations::snapshot::derived_snapshot;
-use pitr_operations::timeline::{Begin, LogSource, When, base, catalog, holds};
+use pitr_operations::time::lag;
+use pitr_operations::timeline::{Begin, LogSource, When, base, catalog, holds, snapshot_folders};
 use pitr_operations::verification::data;
 use pitr_storage::SharedStorage;
 use serde_json::{Value, json};
 
+use crate::answers::{Judged, require_cause};
 use crate::copy::LogState;
-use crate::readers::require_cause;
+use crate::oracle::{Base, Quality, Selection};
 use crate::steps::{Command, Step, Time};
 use crate::storage::{Kill, ModelStorage};
-use crate::world::DAY_MS;
 use crate::{Bug, Invariant, Violation, World};
 
 /// The advice that the model follows by itself.
@@ -49,11 +53,64 @@ impl World {
                 return Invariant::AdviceWorks
                     .violated(format!("repeating it does not help: {failure}"));
             }
-            Err(failure) => require_cause(&failure)?,
-            Ok(()) => {}
+            ended => self.check_outcome(command, ended)?,
         }
         self.check_promises(before, promised_from, self.checkpoint)
             .await
+    }
+
+    /// A command may fail only for a reason that the model has given it, and `keep` must fail for a time that cannot be restored.
+    fn check_outcome(&self, command: Command, ended: Result<(), Failure>) -> Result<(), Violation> {
+        let (oracle, at) = (&self.model.oracle, self.resolve(Time::Again));
+        let quality = |at| oracle.worst(Selection::All, at, &Default::default());
+        let Err(failure) = ended else {
+            // An archive without snapshots may rely on an external one.
+            if matches!(command, Command::Keep(..))
+                && quality(at) == Quality::Refused
+                && oracle.log_end.is_some()
+                && at >= oracle.retained_from
+                && !oracle.bases.is_empty()
+                && !self.was_harmed
+                && self.log_state == LogState::Running
+            {
+                return Invariant::RestorableIsRestored
+                    .violated(format!("{at} was pinned, but cannot be restored"));
+            }
+            return Ok(());
+        };
+        let latest = oracle
+            .latest(Selection::All, &Default::default())
+            .unwrap_or(at);
+        let cannot_derive = |at| quality(at) > Quality::Exact || self.model.at(at).is_empty();
+        let has_reason = match command {
+            Command::MakeBase(Time::End) | Command::DeriveJob => cannot_derive(latest),
+            Command::MakeBase(_) => cannot_derive(at),
+            Command::Keep(name, _) => quality(at) == Quality::Refused || self.has_pin_object(name),
+            Command::Release(name) => !self.has_pin_object(name),
+            Command::TruncateUntil(_) => at > self.checkpoint,
+            Command::VerifyData | Command::VerifyJob => {
+                oracle.bases.is_empty()
+                    || !oracle.bypasses.is_empty()
+                    || !oracle.unsealed.is_empty()
+            }
+            _ => false,
+        };
+        if has_reason {
+            require_cause(&failure)
+        } else {
+            self.check_failure(&failure)
+        }
+    }
+
+    /// Accepts a failure only in an archive that was damaged, or whose log does not run.
+    pub(crate) fn check_failure(&self, failure: &Failure) -> Result<(), Violation> {
+        if self.was_harmed
+            || self.log_state != LogState::Running
+            || self.model.oracle.log_end.is_none()
+        {
+            return require_cause(failure);
+        }
+        Invariant::NoFalseAlarm.violated(format!("it fails in an intact archive: {failure}"))
     }
 
     pub(crate) async fn run_command_with_lag(&mut self, command: Command) -> Result<(), Violation> {
@@ -119,72 +176,124 @@ impl World {
         let truncated = self
             .execute(Command::TruncateUntil(Time::End), &mut None)
             .await;
-        match truncated.and(self.probe(self.checkpoint, Begin::Newest).await?) {
-            Ok(()) => Ok(()),
+        match truncated.and(self.probe(self.checkpoint).await?) {
+            Ok(_) => Ok(()),
             Err(failure) => Invariant::AdviceWorks.violated(failure.to_string()),
         }
     }
 
     /// Sets `promised_from` before anything is removed: every time from there on has to stay.
-    async fn execute(
-        &mut self,
+    fn execute<'a>(
+        &'a mut self,
         command: Command,
-        promised_from: &mut Option<Ts>,
-    ) -> Result<(), Failure> {
-        let (storage, env) = (self.shared(), self.process.env());
-        match command {
-            Command::MakeBase(time) => {
-                *promised_from = Some(Ts::ZERO);
-                let at = Some(self.resolve(time)).filter(|_| time != Time::End);
-                let when = at.map_or(When::default(), When::at);
-                let source = LogSource::at(self.timeline(storage).await?, when);
-                derived_snapshot::make(source, self.temp_dir(), Arc::default()).await?;
+        promised_from: &'a mut Option<Ts>,
+    ) -> LocalBoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let (storage, env) = (self.shared(), self.process.env());
+            match command {
+                Command::MakeBase(time) => {
+                    *promised_from = Some(Ts::ZERO);
+                    let at = Some(self.resolve(time)).filter(|_| time != Time::End);
+                    let when = at.map_or(When::default(), When::at);
+                    let source = LogSource::at(self.timeline(storage).await?, when);
+                    derived_snapshot::make(source, self.temp_dir(), Arc::default()).await?;
+                }
+                Command::Compact => {
+                    *promised_from = Some(Ts::ZERO);
+                    let timeline = self.timeline(storage).await?;
+                    compact(
+                        timeline.archive(),
+                        self.temp_dir(),
+                        Limits::default(),
+                        |_| (),
+                    )
+                    .await?;
+                }
+                Command::TruncateUntil(time) => {
+                    self.truncate(Keep::Since(self.resolve(time)), promised_from)
+                        .await?
+                }
+                Command::Retain(time) => {
+                    let period = lag(self.checkpoint, self.resolve(time));
+                    *promised_from = Some(
+                        self.give_up_before(self.checkpoint.earlier(period.as_millis() as u64)),
+                    );
+                    self.host()
+                        .run(RetentionJob::new(period, Duration::ZERO))
+                        .await?;
+                }
+                Command::KeepDaily(days) => {
+                    self.truncate(Keep::Daily(days.into()), promised_from)
+                        .await?
+                }
+                Command::Keep(name, time) => {
+                    let (name, at) = (format!("hold{name}"), self.resolve(time));
+                    holds::keep(&catalog::open(&storage).await?, &name, at).await?;
+                    let held = self.model.holds.entry(name).or_insert(at);
+                    *held = at.min(*held);
+                }
+                Command::Release(name) => {
+                    let name = format!("hold{name}");
+                    self.model.holds.remove(&name);
+                    holds::release(&catalog::open(&storage).await?, &name).await?;
+                }
+                Command::VerifyData => {
+                    let checked = data::check(storage, env, &self.temp_dir(), |_| ()).await?;
+                    self.has_silent_damage = false;
+                    checked.judge()?;
+                }
+                Command::Upkeep => self.host().run(Index::default()).await?,
+                Command::SortJob => {
+                    *promised_from = Some(Ts::ZERO);
+                    self.host()
+                        .run(LogSorting::new(Flushes::of_store(1), Limits::default(), 1))
+                        .await?;
+                }
+                Command::DeriveJob => {
+                    *promised_from = Some(Ts::ZERO);
+                    self.host()
+                        .run(DerivedSnapshots::new(1, 1, Duration::ZERO))
+                        .await?;
+                }
+                Command::GapsJob => self.host().run(Completeness::default()).await?,
+                Command::VerifyJob => self.host().run(Verifications::new(Duration::ZERO)).await?,
             }
-            Command::Compact => {
-                *promised_from = Some(Ts::ZERO);
-                let timeline = self.timeline(storage).await?;
-                compact(
-                    timeline.archive(),
-                    self.temp_dir(),
-                    Limits::default(),
-                    |_| (),
-                )
-                .await?;
-            }
-            Command::TruncateUntil(time) => {
-                self.truncate(Keep::Since(self.resolve(time)), promised_from)
-                    .await?
-            }
-            Command::Retain(time) => {
-                self.truncate(Keep::Period(self.resolve(time)), promised_from)
-                    .await?
-            }
-            Command::KeepDaily(days) => {
-                self.truncate(Keep::Daily(days.into()), promised_from)
-                    .await?
-            }
-            Command::Keep(name, time) => {
-                let (name, at) = (format!("hold{name}"), self.resolve(time));
-                holds::keep(&catalog::open(&storage).await?, &name, at).await?;
-                let held = self.model.holds.entry(name).or_insert(at);
-                *held = at.min(*held);
-            }
-            Command::Release(name) => {
-                let name = format!("hold{name}");
-                self.model.holds.remove(&name);
-                holds::release(&catalog::open(&storage).await?, &name).await?;
-            }
-            Command::VerifyData => {
-                let checked = data::check(storage, env, &self.temp_dir(), |_| ()).await?;
-                self.has_silent_damage = false;
-                checked.judge()?;
-            }
-            Command::Upkeep => {
-                meta_index::extend(&storage, &env).await?;
-                catalog::maintain(&storage, "model", &[ranges::everything()]).await?;
+            Ok(())
+        })
+    }
+
+    fn has_pin_object(&self, name: u8) -> bool {
+        self.storage
+            .contents()
+            .objects
+            .contains_key(&format!("{HOLDS_DIR}hold{name}.json"))
+    }
+
+    /// Allows a truncation up to `time`, as far as no pin prevents it. Returns the first time that must stay.
+    fn give_up_before(&mut self, time: Ts) -> Ts {
+        // It may remove the snapshot of an interrupted restore.
+        self.target.may_refuse = true;
+        self.tikv.lose_count();
+        let from = self.model.holds.values().copied().fold(time, Ts::min);
+        self.model.oracle.expire_before(from);
+        from
+    }
+
+    /// Adds the snapshots that a command has derived, even if it was killed afterwards. Each raises what the oracle expects.
+    fn add_derived_snapshots(&mut self, before: &ModelStorage) {
+        let before = before.contents();
+        for path in self.storage.contents().objects.keys() {
+            if !before.objects.contains_key(path)
+                && !before.harmed.contains_key(path)
+                && let Some((at, folder)) = snapshot_folders::folder_of(path)
+                && *path == snapshot_folders::list_path(&folder)
+            {
+                self.model.oracle.bases.push(Base {
+                    is_derived: true,
+                    ..Base::new(at, Some(folder))
+                });
             }
         }
-        Ok(())
     }
 
     async fn truncate(
@@ -192,19 +301,15 @@ impl World {
         keep: Keep,
         promised_from: &mut Option<Ts>,
     ) -> Result<(), Failure> {
-        // It may remove the snapshot of an interrupted restore.
-        self.target.may_refuse = true;
         let planned = Retention::plan(self.timeline(self.shared()).await?, keep).await?;
-        let days_logged = (self.checkpoint.physical_ms() - self.start.physical_ms()) / DAY_MS;
-        *promised_from = Some(match keep {
+        let from = match keep {
             Keep::Since(ts) | Keep::Period(ts) => ts,
-            Keep::Daily(days) if days > 1 && days_logged < days as u64 => Ts::ZERO,
-            Keep::Daily(_) => planned
-                .report()
-                .restorable_from
-                .as_ref()
-                .map_or(Ts::ZERO, |from| Ts::new(from.tso)),
-        });
+            Keep::Daily(days) => {
+                self.model.oracle.expire_within_days();
+                self.model.oracle.start_of_days(days, self.start)
+            }
+        };
+        *promised_from = Some(self.give_up_before(from));
         planned.carry_out(|| ()).await?;
         if self.bug == Some(Bug::TruncationRemovesTooMuch) {
             let objects = &mut self.storage.contents().objects;
@@ -214,13 +319,14 @@ impl World {
         Ok(())
     }
 
-    /// Restores some of the promised times up to `until`. One that is refused must have been refused `before` too.
+    /// Restores some of the promised times up to `until`. Each must satisfy the oracle, and be no worse than `before`.
     pub(crate) async fn check_promises(
         &mut self,
         before: Arc<ModelStorage>,
         promised_from: Option<Ts>,
         until: Ts,
     ) -> Result<(), Violation> {
+        self.add_derived_snapshots(&before);
         let is_removed = |path: &String| !self.storage.contents().objects.contains_key(path);
         let is_changed = before.contents().objects.keys().any(is_removed)
             || before.contents().objects.len() != self.storage.contents().objects.len();
@@ -264,34 +370,53 @@ impl World {
                 versions.push((repaired(&before), repaired(&after)));
             }
             for (before, after) in versions {
-                if let Err(refusal) = self.probe_any(after, at, &begins).await?
-                    && !was_read_from_sorted_part(&refusal, &before)
-                    && self.probe_any(before, at, &begins).await?.is_ok()
+                let now = self.probe_best(&after, at, &begins, true).await?;
+                if now == Ok(Quality::Exact)
+                    || now
+                        .as_ref()
+                        .is_err_and(|refusal| was_read_from_sorted_part(refusal, &before))
+                {
+                    continue;
+                }
+                if let Ok(earlier) = self.probe_best(&before, at, &begins, false).await?
+                    && earlier < *now.as_ref().unwrap_or(&Quality::Refused)
                 {
                     return Invariant::NothingPromisedIsDeleted
-                        .violated(format!("{at} could be restored before: {refusal}"));
+                        .violated(format!("{at} was {earlier:?}, and is now {now:?}"));
                 }
             }
         }
         Ok(())
     }
 
-    async fn probe_any(
-        &mut self,
-        storage: Arc<ModelStorage>,
+    /// The best result with any of `begins`. The oracle describes only the current archive, without external snapshots.
+    async fn probe_best(
+        &self,
+        storage: &ModelStorage,
         at: Ts,
         begins: &[Begin],
-    ) -> Result<Result<(), Failure>, Violation> {
-        let own = std::mem::replace(&mut self.storage, storage);
-        let mut restored = Ok(Ok(()));
+        is_current: bool,
+    ) -> Judged {
+        let mut results = Vec::new();
         for begin in begins {
-            restored = self.probe(at, begin.clone()).await;
-            if !matches!(restored, Ok(Err(_))) {
-                break;
+            let mut question = self.question(storage, Some(at), Selection::All);
+            if !is_current || !matches!(begin, Begin::Newest) {
+                question = question.unpromised();
+            }
+            let answer = self.restore(storage.fork(), &question, begin.clone()).await;
+            match self.judge(&question, answer) {
+                Ok(Ok(Quality::Exact)) => return Ok(Ok(Quality::Exact)),
+                Err(Violation {
+                    invariant: Invariant::NoFalseAlarm,
+                    what,
+                }) => return Invariant::NothingPromisedIsDeleted.violated(what),
+                judged => results.push(judged?),
             }
         }
-        self.storage = own;
-        restored
+        Ok(results
+            .into_iter()
+            .min_by_key(|result| *result.as_ref().unwrap_or(&Quality::Refused))
+            .unwrap())
     }
 }
 

@@ -9,7 +9,7 @@ use pitr_operations::failure::Failure;
 use pitr_operations::log::move_out::move_out_or_close;
 use pitr_operations::timeline::archive;
 
-use crate::readers::require_cause;
+use crate::answers::require_cause;
 use crate::source::Unflushed;
 use crate::storage::Kill;
 use crate::world::CLUSTER_ID;
@@ -52,6 +52,7 @@ impl World {
         self.tikv.stop_task();
         (self.writer, self.claim) = (None, short_name(&claim.number));
         self.copy_history.has_forked = true;
+        (self.saved_disks, self.unflushed.begun_snapshot) = (None, None);
         self.original = Some(Original {
             model: self.model.clone(),
             unflushed: self.unflushed.clone(),
@@ -93,8 +94,14 @@ impl World {
         storage.contents().kill = None;
         storage.contents().yields = false;
         self.tikv.stop_task();
+        self.copy_history.abandon(&self.model);
         let common_until = original.checkpoint;
         (self.writer, self.checkpoint) = (None, common_until);
+        self.model.oracle.log_end = original.model.oracle.log_end;
+        self.model
+            .oracle
+            .bases
+            .retain(|base| base.at <= common_until);
         self.target.may_refuse = true;
         self.is_ahead_of_catalog = true;
         match ended {
@@ -150,10 +157,9 @@ impl World {
     }
 
     fn return_to(&mut self, original: Original, log_state: LogState) {
-        // Holds are those of the archive.
-        let holds = std::mem::take(&mut self.model.holds);
-        self.copy_history.of_clone = Some(std::mem::replace(&mut self.model, original.model));
-        self.model.holds = holds;
+        // Pins, snapshots and the records of unlogged changes belong to the archive.
+        let of_clone = std::mem::replace(&mut self.model, original.model);
+        (self.model.holds, self.model.oracle) = (of_clone.holds, of_clone.oracle);
         self.unflushed = original.unflushed;
         self.elsewhere.truncate(original.snapshots_elsewhere);
         (self.claim, self.log_state) = (0, log_state);

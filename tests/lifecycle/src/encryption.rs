@@ -3,10 +3,13 @@
 use pitr_archive::encryption::write_keys;
 use pitr_archive::fetch::FetchError;
 use pitr_encryption::{Keys, MasterKey, rotation};
-use pitr_operations::timeline::Begin;
+use pitr_format::cipher::SliceCipher;
+use pitr_jobs::KeyRingJob;
+use pitr_operations::Source;
+use pitr_proto::encryptionpb::file_encryption_info::Mode;
 use pitr_storage::WriteKeys;
 
-use crate::readers::require_cause;
+use crate::answers::require_cause;
 use crate::steps::Sealing;
 use crate::{Invariant, Violation, World};
 
@@ -74,7 +77,7 @@ impl World {
             return Ok(());
         }
         let (storage, old, new) = (self.shared(), self.keys.clone(), self.new_master_key());
-        let was_restorable = self.probe(self.checkpoint, Begin::Newest).await?.is_ok();
+        let was_restorable = self.probe(self.checkpoint).await?.is_ok();
         if let Err(error) = rotation::add(&storage, &old, &new.masters[0]).await {
             return require_cause(&error.into());
         }
@@ -82,14 +85,14 @@ impl World {
         if let Err(error) = rotation::remove(&storage, &self.keys, &old.masters[0]).await {
             require_cause(&error.into())?;
         }
-        match self.probe(self.checkpoint, Begin::Newest).await? {
+        match self.probe(self.checkpoint).await? {
             Err(refusal) if was_restorable => Invariant::NothingPromisedIsDeleted
                 .violated(format!("the new key does not open the archive: {refusal}")),
             _ => Ok(()),
         }
     }
 
-    pub(crate) async fn use_second_key(&mut self) -> Result<(), Violation> {
+    pub(crate) async fn use_second_key(&mut self, is_shared: bool) -> Result<(), Violation> {
         if self.keys.is_empty() {
             return Ok(());
         }
@@ -98,10 +101,15 @@ impl World {
             return require_cause(&error.into());
         }
         (self.keys, self.writer) = (second, None);
-        self.flush(Sealing::AtOnce).await;
-        let was_restorable = self.probe(self.checkpoint, Begin::Newest).await?.is_ok();
+        if is_shared || self.was_harmed {
+            self.flush(Sealing::AtOnce).await;
+        } else {
+            self.flush_for_one_key().await?;
+        }
+        self.second_keys = Some(self.keys.clone());
+        let was_restorable = self.probe(self.checkpoint).await?.is_ok();
         (self.keys, self.writer) = (first, None);
-        match self.probe(self.checkpoint, Begin::Newest).await? {
+        match self.probe(self.checkpoint).await? {
             Err(refusal) if was_restorable => Invariant::NothingPromisedIsDeleted.violated(
                 format!("the first key does not open what the second has written: {refusal}"),
             ),
@@ -109,9 +117,52 @@ impl World {
         }
     }
 
+    /// Later commands get the other key of the ring, while the writer continues with its own.
+    pub(crate) fn switch_key(&mut self) {
+        if let Some(other) = &mut self.second_keys {
+            std::mem::swap(&mut self.keys, other);
+        }
+    }
+
+    /// Wraps the data key of a flush for one master key, as TiKV does, and runs the job that shares it.
+    async fn flush_for_one_key(&mut self) -> Result<(), Violation> {
+        let info = self
+            .write_keys()
+            .await
+            .unwrap()
+            .unwrap()
+            .slices
+            .encrypt(uuid::Uuid::nil(), &mut []);
+        let key = self
+            .shared()
+            .keys()
+            .unwrap()
+            .of_slice("", &info)
+            .await
+            .unwrap();
+        let Some(Mode::MasterKeyBased(mut wrapped)) = info.mode else {
+            panic!("the model uses only master keys")
+        };
+        wrapped.data_key_encrypted_content.truncate(1);
+        self.flush_with(
+            Sealing::AtOnce,
+            Some(SliceCipher::new(key, Mode::MasterKeyBased(wrapped))),
+        )
+        .await;
+        let before = self.storage.contents().fingerprint();
+        let ended = self.host().run(KeyRingJob::new(Source::Builtin)).await;
+        self.counts.borrow_mut().add_step(
+            "KeyRingJob",
+            self.storage.contents().fingerprint() != before,
+        );
+        ended.or_else(|failure| self.check_failure(&failure))
+    }
+
     fn master_key(&self, number: u8) -> MasterKey {
         let file = self.folder(&format!("master-{number}.key"));
-        std::fs::write(&file, format!("{number:02x}").repeat(32)).unwrap();
+        if !file.exists() {
+            std::fs::write(&file, format!("{number:02x}").repeat(32)).unwrap();
+        }
         MasterKey::parse(&format!("local://{}", file.display())).unwrap()
     }
 }

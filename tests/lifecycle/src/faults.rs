@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use pitr_format::catalog::CATALOG_DIR;
+use pitr_format::object_name::checkpoint_path;
 use pitr_operations::timeline::catalog;
 
 use crate::World;
@@ -19,7 +20,7 @@ impl World {
         if !self.catch_up().await {
             return;
         }
-        let spared = self.unprovable_objects();
+        let spared = self.unprovable_objects(harm == Harm::Lost);
         let mut contents = self.storage.contents();
         // The catalog has two copies, so it survives any one fault.
         let is_catalog_harmed = contents
@@ -59,6 +60,14 @@ impl World {
         self.has_silent_damage |= harm != Harm::Lost;
     }
 
+    pub(crate) fn lose_checkpoint(&mut self) {
+        let (path, mut contents) = (checkpoint_path(1), self.storage.contents());
+        if contents.objects.contains_key(&path) {
+            contents.harm(&path, None);
+            (self.was_harmed, self.target.may_refuse) = (true, true);
+        }
+    }
+
     /// Lets the coordinator adopt what the catalog does not know yet. Returns whether it knows everything.
     pub(crate) async fn catch_up(&mut self) -> bool {
         if self.is_ahead_of_catalog {
@@ -78,7 +87,7 @@ impl World {
         if !self.catch_up().await {
             return;
         }
-        let spared = self.unprovable_objects();
+        let spared = self.unprovable_objects(true);
         let mut contents = self.storage.contents();
         if contents
             .harmed
@@ -131,7 +140,7 @@ fn kind_of(path: &str) -> String {
         .collect()
 }
 
-fn files_below(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn files_below(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir)
         .into_iter()
         .flatten()

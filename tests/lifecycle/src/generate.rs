@@ -23,6 +23,7 @@ impl Sequence {
             is_encrypted: seed.is_multiple_of(5),
         };
         setup.is_begun_by_released &= !setup.is_encrypted;
+        let has_second_copy = seed.is_multiple_of(3);
         let mut steps = Vec::new();
         if setup.has_older_data && rng.random_bool(0.8) {
             steps.push(Step::Snapshot);
@@ -37,6 +38,10 @@ impl Sequence {
             steps.extend(interrupted_restore(rng));
         } else if rng.random_bool(0.25) {
             steps.extend(copy_episode(rng));
+        } else if rng.random_bool(0.2) {
+            steps.extend(rollback_episode(rng, has_second_copy));
+        } else if rng.random_bool(0.35) {
+            steps.extend(unlogged_episode(rng));
         }
         steps.extend(trouble(rng, last));
         if setup.is_encrypted && rng.random() {
@@ -48,9 +53,12 @@ impl Sequence {
                 .filter(|step| matches!(step, Step::Flush))
                 .nth(1)
         {
-            *flush = Step::UseSecondKey;
+            *flush = pick(rng, [Step::UseSecondKey, Step::UseUnsharedKey]);
+            for _ in 0..rng.random_range(0..4) {
+                steps.insert(rng.random_range(0..steps.len()), Step::SwitchKey);
+            }
         }
-        if seed.is_multiple_of(3) {
+        if has_second_copy {
             add_second_copy(rng, &mut steps);
         }
         if seed % 4 == 2 || seed % 8 == 7 {
@@ -87,9 +95,13 @@ fn add_second_copy(rng: &mut StdRng, steps: &mut Vec<Step>) {
             8 => Step::CopyArchive(CopyPass::Overtaken(rng.random_range(0..24), command(rng))),
             9 => Step::CopyArchive(CopyPass::WithLag),
             10 => Step::RetainCopy(time(rng)),
+            11..13 => Step::CopyArchive(CopyPass::Job),
             _ => Step::CopyArchive(CopyPass::Whole),
         };
         steps.insert(rng.random_range(0..=steps.len()), step);
+    }
+    if rng.random_bool(0.3) {
+        steps.push(Step::LoseInCopy(rng.random(), rng.random()));
     }
     if rng.random() {
         steps.push(Step::RepairFromCopy);
@@ -105,12 +117,23 @@ fn trouble(rng: &mut StdRng, count: usize) -> Vec<Step> {
     let mut steps = Vec::new();
     for _ in 0..count {
         let step = any(rng);
+        // These would rarely find anything to do.
+        match step {
+            Step::Run(Command::SortJob) => steps.extend([Step::Days(1), Step::Flush]),
+            Step::Run(Command::Release(name)) => {
+                steps.push(Step::Run(Command::Keep(name, time(rng))))
+            }
+            _ => {}
+        }
         steps.push(step);
         // What the damage does to the next truncation or reader is what matters most.
-        if matches!(step, Step::Damage(..)) {
+        if matches!(step, Step::Damage(..) | Step::LoseCheckpoint) {
             let next = [
                 Step::Run(truncation(rng)),
-                Step::Read(Reader::Restore, time(rng)),
+                Step::Read(
+                    pick(rng, [Reader::Restore, Reader::Restore, Reader::Library]),
+                    time(rng),
+                ),
                 Step::Gaps,
             ];
             steps.push(next[rng.random_range(0..next.len())]);
@@ -166,6 +189,81 @@ fn copy_episode(rng: &mut StdRng) -> Vec<Step> {
     steps
 }
 
+/// The times of a discarded history are read or copied, and again after the rollback.
+fn rollback_episode(rng: &mut StdRng, has_second_copy: bool) -> Vec<Step> {
+    let (first, again) = if has_second_copy {
+        let pass = Step::CopyArchive(pick(rng, [CopyPass::Whole, CopyPass::Job]));
+        (pass, pass)
+    } else {
+        let reader = pick(rng, [Reader::Scan, Reader::Restore]);
+        (
+            Step::Read(reader, Time::Back(0)),
+            Step::Read(reader, Time::Again),
+        )
+    };
+    vec![
+        Step::SaveDisks,
+        Step::Write(rng.random()),
+        grow(rng),
+        Step::Flush,
+        first,
+        Step::RollBack,
+        Step::Write(rng.random()),
+        grow(rng),
+        Step::Flush,
+        again,
+    ]
+}
+
+/// A change bypasses the log, possibly during a snapshot. Then the times around it are read, or pinned and truncated.
+fn unlogged_episode(rng: &mut StdRng) -> Vec<Step> {
+    let change = pick(
+        rng,
+        [
+            Step::DeleteRange,
+            Step::DeleteRange,
+            Step::Bypass,
+            Step::FindDifference,
+            Step::FindUncapturedKey,
+        ],
+    );
+    let mut steps = if rng.random() {
+        vec![
+            Step::BeginSnapshot,
+            Step::Write(rng.random()),
+            change,
+            pick(rng, [Step::ResumeSnapshot, Step::SnapshotJob]),
+        ]
+    } else {
+        vec![
+            change,
+            pick(rng, [Step::Snapshot, Step::SnapshotJob, Step::Flush]),
+        ]
+    };
+    let recent = Time::Back(rng.random_range(0..8));
+    steps.push(Step::Flush);
+    if rng.random() {
+        let truncations = [truncation(rng), Command::KeepDaily(7)];
+        steps.extend([
+            Step::Run(Command::Keep(0, recent)),
+            Step::Write(rng.random()),
+            Step::Snapshot,
+            Step::Flush,
+            Step::Run(pick(rng, truncations)),
+        ]);
+    } else {
+        steps.push(Step::Read(
+            pick(rng, [Reader::Restore, Reader::RestorePart, Reader::Library]),
+            recent,
+        ));
+    }
+    steps
+}
+
+fn pick<T: Copy, const N: usize>(rng: &mut StdRng, choices: [T; N]) -> T {
+    choices[rng.random_range(0..N)]
+}
+
 fn request(rng: &mut StdRng) -> Request {
     Request {
         time: if rng.random_bool(0.3) {
@@ -179,8 +277,9 @@ fn request(rng: &mut StdRng) -> Request {
 }
 
 fn grow(rng: &mut StdRng) -> Step {
-    match rng.random_range(0..20) {
-        0..5 => Step::Snapshot,
+    match rng.random_range(0..21) {
+        0..4 => Step::Snapshot,
+        4 => Step::SnapshotJob,
         5..7 => Step::Run(Command::MakeBase(Time::End)),
         7..9 => Step::Bypass,
         9 => Step::SnapshotDuringBypass,
@@ -192,6 +291,15 @@ fn grow(rng: &mut StdRng) -> Step {
         17 => Step::FlushSealed([Sealing::Later, Sealing::AfterLoss][rng.random_range(0..2)]),
         18 if rng.random_bool(0.3) => Step::DeleteRange,
         18 => Step::FlushSealed(Sealing::Undated(UndatedName::Hex)),
+        19 => pick(
+            rng,
+            [
+                Step::BeginSnapshot,
+                Step::BeginSnapshot,
+                Step::ResumeSnapshot,
+                Step::FindUncapturedKey,
+            ],
+        ),
         _ => Step::Write(rng.random()),
     }
 }
@@ -205,7 +313,8 @@ fn any(rng: &mut StdRng) -> Step {
         52..55 => Step::RunWithLag(command(rng)),
         55..57 => Step::ReleasedKeep(rng.random_range(0..2), time(rng)),
         57..61 => Step::Gaps,
-        61..66 => Step::Read(Reader::Restore, time(rng)),
+        61..63 => Step::Read(Reader::Library, time(rng)),
+        63..66 => Step::Read(Reader::Restore, time(rng)),
         66..68 => Step::Read(Reader::RestorePart, time(rng)),
         68 => Step::Read(Reader::Verify, time(rng)),
         69..72 => Step::Read(Reader::Scan, Time::End),
@@ -213,6 +322,7 @@ fn any(rng: &mut StdRng) -> Step {
         73..76 => Step::ReadWithLag(time(rng)),
         76..78 => Step::DamageCache(rng.random()),
         78..80 => Step::Repair,
+        80 => Step::LoseCheckpoint,
         _ => {
             let harms = [
                 Harm::Lost,
@@ -233,14 +343,19 @@ fn any(rng: &mut StdRng) -> Step {
 }
 
 fn command(rng: &mut StdRng) -> Command {
-    match rng.random_range(0..16) {
+    match rng.random_range(0..19) {
         0..3 => Command::MakeBase(time(rng)),
         3 => Command::Compact,
         4..10 => truncation(rng),
         10..12 => Command::Keep(rng.random_range(0..2), time(rng)),
         12 => Command::Release(rng.random_range(0..2)),
         13..15 => Command::VerifyData,
-        _ => Command::Upkeep,
+        15 => Command::Upkeep,
+        16 => Command::SortJob,
+        _ => pick(
+            rng,
+            [Command::DeriveJob, Command::GapsJob, Command::VerifyJob],
+        ),
     }
 }
 

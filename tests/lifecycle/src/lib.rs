@@ -1,20 +1,27 @@
 //! The life of an archive against an independent model: random sequences of real operations, interruptions and damaged objects.
 //!
-//! The observer writes the log, and the commands are those of `pitr-operations`. They run in one process with simulated time, on a storage
-//! in memory. Only a cluster, as the target of some restores, runs in real time. The [`model`] knows only the keys by time, and which times were promised. See [`Invariant`] for what must hold.
+//! The observer writes the log, and commands and jobs are those of the product. They run in one process with simulated time, on a storage
+//! in memory. Only a cluster, as the target of some restores, runs in real time. The [`model`] has the keys by time, and
+//! `oracle.rs` decides which times must be exact. See [`Invariant`] for what must hold.
 //!
 //! A new command gets a [`Step`]. A new kind of object is damaged like all others without being named here.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
+mod answers;
 mod cluster;
 mod commands;
 mod copy;
+mod counts;
+mod damage_scope;
 mod encryption;
 mod faults;
 mod generate;
+mod jobs;
 pub mod model;
+mod oracle;
 mod process;
 mod readers;
+mod rollback;
 mod second_copy;
 mod snapshot;
 mod source;
@@ -27,17 +34,24 @@ mod tikv_log;
 mod world;
 mod writer;
 
+use std::time::{Duration, Instant};
+
+pub use counts::Counts;
 pub use steps::{Sequence, Setup, Step};
 pub use world::World;
 
 /// What must hold in every sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invariant {
-    /// Every reader returns the model's answer, or fails with a cause.
+    /// Every reader returns the model's time and data, or fails with a cause. After a warning, only keys that bypassed the log may differ.
     RightOrRefused,
+    /// A warning or a refusal occurs only for the keys and times for which the model has caused it.
+    NoFalseAlarm,
+    /// The snapshot job takes a snapshot if and only if one is needed.
+    SnapshotsFollowNeed,
     /// What `gaps` or `status` calls restorable is restored, apart from damage that only reading every byte can find.
     RestorableIsRestored,
-    /// No command makes a held or retained time unrestorable.
+    /// No command makes a held or retained time worse.
     NothingPromisedIsDeleted,
     /// Following the advice of a failure makes progress.
     AdviceWorks,
@@ -87,24 +101,32 @@ pub enum Bug {
 }
 
 /// Runs a sequence, and then checks that the archive recovers from all that happened to it.
-pub fn run(sequence: &Sequence, bug: Option<Bug>) -> Result<(), Violation> {
+pub fn run(sequence: &Sequence, bug: Option<Bug>) -> Result<Counts, Violation> {
     let mut world = World::with_bug(sequence.setup, bug);
-    world.run(&sequence.steps)?;
-    world.recover()
+    let ended = world.run(&sequence.steps).and_then(|()| world.recover());
+    ended
+        .map(|()| world.counts.take())
+        .map_err(|mut violation| {
+            let damaged = [&world.storage, &world.second_copy]
+                .map(|storage| Vec::from_iter(storage.contents().harmed.keys().cloned()));
+            violation.what += &format!("\ndamaged in the archive and in its copy: {damaged:?}");
+            violation
+        })
 }
 
-/// Leaves out steps as long as the same invariant is still violated.
+/// Leaves out steps as long as the same invariant is still violated, for at most `limit`.
 pub fn shrink(
     mut sequence: Sequence,
     mut violation: Violation,
-    bug: Option<Bug>,
+    limit: Duration,
 ) -> (Sequence, Violation) {
+    let deadline = Instant::now() + limit;
     loop {
         let length = sequence.steps.len();
-        for position in (0..length).rev() {
+        for position in (0..length).rev().take_while(|_| Instant::now() < deadline) {
             let mut shorter = sequence.clone();
             shorter.steps.remove(position);
-            if let Err(found) = run(&shorter, bug)
+            if let Err(found) = run(&shorter, None)
                 && found.invariant == violation.invariant
             {
                 (sequence, violation) = (shorter, found);

@@ -4,16 +4,19 @@ use std::collections::BTreeMap;
 
 use pitr_format::Ts;
 
+use crate::oracle::Oracle;
+
 /// Keys and their values.
 pub type State = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// See the module.
+/// One history of the cluster and its archive.
 #[derive(Clone, Debug, Default)]
 pub struct Model {
     /// For each key, from when on it has which value.
     versions: BTreeMap<Vec<u8>, BTreeMap<Ts, Option<Vec<u8>>>>,
     /// The holds whose `keep` has succeeded, and whose release has not begun.
     pub holds: BTreeMap<String, Ts>,
+    pub(crate) oracle: Oracle,
 }
 
 impl Model {

@@ -1,77 +1,78 @@
 //! Reads the archive in each way, and compares the answer with the model.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
-use pitr_format::digest::ScanDigest;
+use pitr_archive::Archive;
+use pitr_archive::verdict::Grade;
 use pitr_format::key::{decode_prefix, split_versioned};
 use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
 use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::failure::Failure;
 use pitr_operations::past::{self, PastData};
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
-use pitr_operations::timeline::{Begin, KeySelection, LogSource, When, Writing, assessment};
+use pitr_operations::timeline::{
+    Begin, CheckedState, KeySelection, LogSource, When, Writing, assessment,
+};
 use pitr_operations::{ranges, verification};
-use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::sst::{SstBuilder, SstError, SstFactory, SstFile};
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
-use pitr_storage::SharedStorage;
+use pitr_restore_worker::{RestoreOptions, plan_point, restore_onto};
 
+use crate::answers::{Answer, Data, Judged, Question, UNLOGGED_WARNING, UNPROVEN_WARNING};
+use crate::copy::LogState;
 use crate::model::State;
+use crate::oracle::{Quality, Selection};
 use crate::steps::{Reader, Time};
+use crate::storage::ModelStorage;
 use crate::{Bug, Invariant, Violation, World};
 
 /// What a restore of some keys only reads: none of those that bypass the log.
 const PART: (&[u8], &[u8]) = (b"a", b"q");
 
-/// The time that was read, and what was found; `None` if a warning says that a range delete may be missing.
-type Answer = (Ts, Option<String>);
-
 impl World {
-    /// Restores a time from a copy of the archive. The inner error is a refusal.
-    pub(crate) async fn probe(
-        &self,
-        at: Ts,
-        begin: Begin,
-    ) -> Result<Result<(), Failure>, Violation> {
-        let restored = self
-            .restore(
-                self.storage.fork(),
-                When::at(at),
-                KeySelection::Logged,
-                begin,
-            )
-            .await;
-        self.judge(Some(at), restored, text_of)
+    /// Restores a time without leaving a trace in the archive.
+    pub(crate) async fn probe(&self, at: Ts) -> Judged {
+        let question = self.question(&self.storage, Some(at), Selection::All);
+        self.judge(
+            &question,
+            self.restore(self.storage.fork(), &question, Begin::Newest)
+                .await,
+        )
     }
 
-    pub(crate) async fn check_reader(
+    pub(crate) fn check_reader(
         &mut self,
         reader: Reader,
         time: Time,
-    ) -> Result<(), Violation> {
-        let asked = Some(self.resolve(time)).filter(|_| time != Time::End);
-        let when = asked.map_or(When::default(), When::at);
-        let judged = match reader {
-            Reader::Restore => {
-                let restored = self
-                    .restore(self.shared(), when, KeySelection::Logged, Begin::Newest)
-                    .await;
-                self.judge(asked, restored, text_of)
-            }
-            Reader::RestorePart => {
-                let restored = self.restore(self.shared(), when, part_selection(), Begin::Newest);
-                self.judge(asked, restored.await, |state| text_of(part_of(state)))
-            }
-            Reader::Verify => self.judge(asked, self.verify(when).await, |state| digest_of(&state)),
-            Reader::Scan => self.judge(asked, self.scan(when).await, text_of),
-        };
-        judged.map(drop)
+    ) -> LocalBoxFuture<'_, Result<(), Violation>> {
+        Box::pin(async move {
+            let at = self.resolve(time);
+            let keys = if reader == Reader::RestorePart {
+                Selection::Part
+            } else {
+                Selection::All
+            };
+            let question = self.question(&self.storage, (time != Time::End).then_some(at), keys);
+            let when = question.time.map_or(When::default(), When::at);
+            let answer = match reader {
+                Reader::Restore | Reader::RestorePart => {
+                    self.restore(self.storage.clone(), &question, Begin::Newest)
+                        .await
+                }
+                Reader::Verify => self.verify(when).await,
+                Reader::Library => return self.check_library(question).await,
+                Reader::Scan => self.scan(when).await,
+            };
+            self.judge(&question, answer).map(drop)
+        })
     }
 
     pub(crate) async fn check_reader_with_lag(&mut self, time: Time) -> Result<(), Violation> {
@@ -82,102 +83,193 @@ impl World {
     }
 
     /// Restores the first and the last time of each stretch that `gaps` names, and `status` after it.
-    pub(crate) async fn check_gaps(&mut self) -> Result<(), Violation> {
-        let seen = if self.bug == Some(Bug::GapsOverlookLosses) {
-            let repaired = self.storage.fork();
-            repaired.contents().repair();
-            repaired
-        } else {
-            self.storage.clone()
+    pub(crate) fn check_gaps(&mut self) -> LocalBoxFuture<'_, Result<(), Violation>> {
+        Box::pin(async move {
+            let seen = if self.bug == Some(Bug::GapsOverlookLosses) {
+                let repaired = self.storage.fork();
+                repaired.contents().repair();
+                repaired
+            } else {
+                self.storage.clone()
+            };
+            let asking = async {
+                let timeline = self.timeline(seen).await?;
+                let of_gaps = assessment::find_gaps(&timeline, &When::default())
+                    .await?
+                    .restorable
+                    .unwrap_or_default();
+                Ok([
+                    of_gaps,
+                    ArchiveFacts::read(&timeline).await?.window().restorable(),
+                ])
+            };
+            let faults = self.faults(&self.storage);
+            let reports = match asking.await {
+                Ok(reports) => reports,
+                Err(failure) => return self.check_failure(&failure),
+            };
+            for (command, stretches) in ["gaps", "status"].iter().zip(&reports) {
+                let is_hidden = |at: &&Ts| {
+                    **at <= self.checkpoint
+                        && self.model.oracle.worst(Selection::All, **at, &faults) < Quality::Inexact
+                        && !stretches
+                            .iter()
+                            .any(|stretch| (stretch.from.ts()..=stretch.to.ts()).contains(at))
+                };
+                // Recorded damage stays until the next `verify data`.
+                if !self.was_harmed
+                    && let Some(at) = self.times.iter().find(is_hidden)
+                {
+                    return Invariant::NoFalseAlarm
+                        .violated(format!("`{command}` does not offer {at}: {stretches:?}"));
+                }
+            }
+            let stretches = reports.concat();
+            let mut edges: Vec<_> = stretches
+                .iter()
+                .flat_map(|stretch| [stretch.from.tso, stretch.to.tso])
+                .collect();
+            edges.sort_unstable();
+            edges.dedup();
+            for at in edges.into_iter().map(Ts::new) {
+                if let Err(failure) = self.probe(at).await?
+                    && !self.has_silent_damage
+                {
+                    return Invariant::RestorableIsRestored
+                        .violated(format!("{at} is called restorable: {failure}"));
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Restores into a map.
+    pub(crate) fn restore<'a>(
+        &'a self,
+        storage: Arc<ModelStorage>,
+        question: &'a Question,
+        begin: Begin,
+    ) -> LocalBoxFuture<'a, Result<Answer, Failure>> {
+        Box::pin(async move {
+            let when = question.time.map_or(When::default(), When::at);
+            let keys = match question.keys {
+                Selection::All => KeySelection::Logged,
+                Selection::Part => part_selection(),
+            };
+            let mut source = LogSource::at(self.timeline(storage).await?, when);
+            (source.keys, source.policy.begin) = (keys, begin);
+            let mut state = source.open().await?;
+            loop {
+                let target = MapTarget::default();
+                let options = RestoreOptions::new(
+                    self.temp_dir(),
+                    Arc::new(target.clone()),
+                    self.process.env(),
+                );
+                match state
+                    .write_to(&target, Writing::default(), options, Arc::default())
+                    .await
+                {
+                    Ok(_) => return Ok(answer_of(&state, visible(&target.families.lock()))),
+                    Err(failure) => state = source.reopen(state, failure).await?,
+                }
+            }
+        })
+    }
+
+    /// Compares the verdict with the oracle at every retained time. A record of damage outlasts the damage, so only restores are judged then.
+    pub(crate) async fn check_verdicts(&self) -> Result<(), Violation> {
+        if self.was_harmed || self.log_state != LogState::Running {
+            return Ok(());
+        }
+        let loading = async { self.timeline(self.shared()).await?.inventory(None).await };
+        let facts = match loading.await {
+            Ok(inventory) => inventory.facts,
+            Err(failure) => return self.check_failure(&failure),
         };
-        let asking = async {
-            let timeline = self.timeline(seen).await?;
-            let mut stretches = assessment::find_gaps(&timeline, &When::default())
-                .await?
-                .restorable
-                .unwrap_or_default();
-            stretches.extend(ArchiveFacts::read(&timeline).await?.window().restorable());
-            Ok(stretches)
-        };
-        let stretches = match asking.await {
-            Ok(stretches) => stretches,
-            Err(failure) => return require_cause(&failure),
-        };
-        let mut edges: Vec<_> = stretches
-            .iter()
-            .flat_map(|stretch| [stretch.from.tso, stretch.to.tso])
-            .collect();
-        edges.sort_unstable();
-        edges.dedup();
-        for at in edges.into_iter().map(Ts::new) {
-            if let Err(failure) = self.probe(at, Begin::Newest).await?
-                && !self.has_silent_damage
-            {
-                return Invariant::RestorableIsRestored
-                    .violated(format!("{at} is called restorable: {failure}"));
+        let of_part = facts.clone().for_keys(EncodedRange::of_user_keys(&[(
+            PART.0.into(),
+            PART.1.into(),
+        )]));
+        let oracle = &self.model.oracle;
+        for (keys, facts) in [(Selection::All, facts), (Selection::Part, of_part)] {
+            for &at in self.times.iter().filter(|at| **at >= oracle.retained_from) {
+                let (verdict, expected) =
+                    (facts.at(at), oracle.worst(keys, at, &Default::default()));
+                let quality = match verdict.grade {
+                    Grade::Exact => Quality::Exact,
+                    Grade::Unproven => Quality::Unproven,
+                    Grade::Inexact => Quality::Inexact,
+                    Grade::Refused => Quality::Refused,
+                };
+                let what = || format!("{keys:?} at {at} should be {expected:?}: {verdict:?}");
+                if quality > expected {
+                    return Invariant::NoFalseAlarm.violated(what());
+                }
+                // The product may have a proof where the model does not require one.
+                if quality < expected && expected > Quality::Unproven {
+                    return Invariant::RestorableIsRestored.violated(what());
+                }
             }
         }
         Ok(())
     }
 
-    /// Compares an answer, which states its time, with what `shown` makes of the model's state.
-    fn judge(
-        &self,
-        asked: Option<Ts>,
-        answer: Result<Answer, Failure>,
-        shown: impl Fn(State) -> String,
-    ) -> Result<Result<(), Failure>, Violation> {
-        let (at, answer) = match answer {
-            Ok(answer) => answer,
-            Err(failure) => return require_cause(&failure).map(|()| Err(failure)),
+    /// The library refuses what is inexact, and does not try another snapshot after a damaged file.
+    async fn check_library(&self, mut question: Question) -> Result<(), Violation> {
+        let restoring = async {
+            let (env, target) = (self.process.env(), MapTarget::default());
+            let archive = Archive::open(self.shared(), env.clone()).await?;
+            let point = plan_point(&archive, question.time, &self.tables, &self.temp_dir()).await?;
+            let options = RestoreOptions::new(self.temp_dir(), Arc::new(target.clone()), env);
+            restore_onto(
+                point.base.as_ref(),
+                &point.plan,
+                self.shared(),
+                &target,
+                options,
+                Arc::default(),
+            )
+            .await?;
+            let warnings = point.verdict.gaps().map(|gap| {
+                gap.cause
+                    .change()
+                    .map_or(UNPROVEN_WARNING, |_| UNLOGGED_WARNING)
+                    .to_owned()
+            });
+            let data = Data::Pairs(visible(&target.families.lock()));
+            Ok::<_, Box<dyn Error>>(Answer {
+                at: point.plan.restored,
+                data,
+                warnings: warnings.collect(),
+                is_inexact: false,
+            })
         };
-        let expected = shown(self.model.at(asked.unwrap_or(at)));
-        let answer = answer.unwrap_or_else(|| expected.clone());
-        if answer != expected || asked.is_some_and(|asked| asked != at) {
-            return Invariant::RightOrRefused.violated(format!(
-                "asked for {asked:?}, got {at} with {answer} instead of {expected}"
-            ));
+        let answer = restoring
+            .await
+            .map_err(|error| Failure::new(Code::RestoredAroundGaps, error.to_string()));
+        if let Err(failure) = &answer
+            && self
+                .storage
+                .contents()
+                .harmed
+                .keys()
+                .any(|path| path.ends_with(".sst") && failure.what.contains(path))
+        {
+            question = question.unpromised();
         }
-        Ok(Ok(()))
-    }
-
-    async fn restore(
-        &self,
-        storage: SharedStorage,
-        when: When,
-        keys: KeySelection,
-        begin: Begin,
-    ) -> Result<Answer, Failure> {
-        let mut source = LogSource::at(self.timeline(storage).await?, when);
-        (source.keys, source.policy.begin) = (keys, begin);
-        let mut state = source.open().await?;
-        loop {
-            let target = MapTarget::default();
-            let options = RestoreOptions::new(
-                self.temp_dir(),
-                Arc::new(target.clone()),
-                self.process.env(),
-            );
-            match state
-                .write_to(&target, Writing::default(), options, Arc::default())
-                .await
-            {
-                Ok(_) => {
-                    let found = text_of(visible(&target.families.lock()));
-                    return Ok((state.restored, unless_warned(state.warnings(), found)));
-                }
-                Err(failure) => state = source.reopen(state, failure).await?,
-            }
-        }
+        self.judge(&question, answer).map(drop)
     }
 
     async fn verify(&self, when: When) -> Result<Answer, Failure> {
         let source = LogSource::at(self.timeline(self.shared()).await?, when);
         let verified = verification::run(source, self.temp_dir(), None, Arc::default()).await?;
-        Ok((
-            Ts::new(verified.moment.tso),
-            unless_warned(&verified.warnings, verified.scan_digest),
-        ))
+        Ok(Answer {
+            at: verified.moment.ts(),
+            data: Data::Digest(verified.scan_digest),
+            warnings: verified.warnings,
+            is_inexact: false,
+        })
     }
 
     async fn scan(&self, when: When) -> Result<Answer, Failure> {
@@ -200,15 +292,17 @@ impl World {
             Ok::<_, Failure>(())
         };
         data.while_read(reading).await?;
-        Ok((at, unless_warned(data.plan().warnings(), text_of(state))))
+        Ok(answer_of(data.plan(), state))
     }
 }
 
-/// What a reader has found, unless it warns of a range delete.
-pub(crate) fn unless_warned<T>(warnings: &[impl ToString], found: T) -> Option<T> {
-    let is_of_delete =
-        |warning: &_| ToString::to_string(warning).contains("a range of keys was deleted");
-    (!warnings.iter().any(is_of_delete)).then_some(found)
+fn answer_of(state: &CheckedState, found: State) -> Answer {
+    Answer {
+        at: state.restored,
+        data: Data::Pairs(found),
+        warnings: state.warnings().iter().map(ToString::to_string).collect(),
+        is_inexact: state.missing_changes().is_some(),
+    }
 }
 
 /// Selects [`PART`].
@@ -219,33 +313,6 @@ pub(crate) fn part_selection() -> KeySelection {
 pub(crate) fn part_of(mut state: State) -> State {
     state.retain(|key, _| key[..] < *PART.1);
     state
-}
-
-/// The keys and the beginnings of their values for a report, and a digest of everything.
-pub(crate) fn text_of(state: State) -> String {
-    let pairs = state.iter().map(|(key, value)| {
-        let beginning = &value[..value.len().min(20)];
-        format!("{}={} ", key.escape_ascii(), beginning.escape_ascii())
-    });
-    pairs.chain([digest_of(&state)]).collect()
-}
-
-fn digest_of(state: &State) -> String {
-    let mut digest = ScanDigest::default();
-    state.iter().for_each(|(key, value)| digest.add(key, value));
-    digest.to_string()
-}
-
-/// A failure must be about the archive or the request, and say what to do.
-pub(crate) fn require_cause(failure: &Failure) -> Result<(), Violation> {
-    if failure.exit() == Exit::Internal
-        || failure.code == Code::BadTempDir
-        || failure.action.is_empty()
-    {
-        return Invariant::RightOrRefused
-            .violated(format!("a failure without its cause: {failure}"));
-    }
-    Ok(())
 }
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;

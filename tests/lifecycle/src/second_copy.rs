@@ -1,18 +1,22 @@
-//! `archive copy` and `archive repair`. The copy is never harmed, so all that it calls restorable must be restored.
+//! `archive copy` and `archive repair`. All that the copy calls restorable must be restored, with the data of one history. Only a loss
+//! since its last pass excuses it.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_copy::{Copier, CopyReport, Options, repair};
+use futures::future::LocalBoxFuture;
+use pitr_copy::{Copier, CopyReport, Options, Schedule, repair};
 use pitr_format::Ts;
 use pitr_operations::failure::Failure;
 use pitr_operations::time;
 use pitr_operations::timeline::Begin;
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
 
+use crate::answers::{Answer, require_cause};
 use crate::model::Model;
-use crate::readers::require_cause;
+use crate::oracle::{Quality, Selection};
 use crate::steps::{CopyPass, Time};
 use crate::storage::{Kill, ModelStorage};
 use crate::{Invariant, Violation, World};
@@ -20,69 +24,126 @@ use crate::{Invariant, Violation, World};
 /// What the model knows of the second copy.
 #[derive(Default)]
 pub(crate) struct CopyHistory {
-    /// The history that a take-over has removed from the source. The copy may have it until its next pass.
-    pub of_clone: Option<Model>,
-    /// A clone of the cluster has written to the source.
+    /// The histories that take-overs and rollbacks have removed from the source. The copy may still have one of them.
+    abandoned: Vec<Model>,
+    /// The job of `serve`, which caches what it has copied.
+    job: Option<Rc<Copier>>,
+    /// The copy has lost an object at some time.
+    was_harmed: bool,
+    /// Its own retention has given up all earlier times.
+    retained_from: Ts,
+    /// The source has had two histories since the copy began.
     pub has_forked: bool,
     /// The times that it has called restorable.
     promised: Vec<Ts>,
+    /// The restores so far, by the fingerprint of the copy and the time.
+    answers: BTreeMap<(u64, Ts), Result<Answer, Failure>>,
+}
+
+impl CopyHistory {
+    pub fn abandon(&mut self, history: &Model) {
+        self.abandoned.push(history.clone());
+    }
 }
 
 impl World {
-    pub(crate) async fn copy_archive(&mut self, pass: CopyPass) -> Result<(), Violation> {
-        if pass == CopyPass::WithLag {
-            self.begin_lag().await;
-        }
-        let (copy, copier) = (self.second_copy.clone(), self.copier());
-        let mut source_before = versions(&self.storage);
-        copy.contents().states = (pass == CopyPass::CutEverywhere).then(Vec::new);
-        if let CopyPass::Killed(changes) | CopyPass::Overtaken(changes, _) = pass {
-            copy.contents().kill = Some(Kill::AfterChanges(changes));
-        }
-        let mut copying = Box::pin(copier.run());
-        let mut ended = tokio::select! {
-            biased;
-            () = copy.killed() => None,
-            ended = &mut copying => Some(ended),
-        };
-        if let (CopyPass::Overtaken(_, command), None) = (pass, &ended) {
-            self.run_command(command).await?;
-            source_before = versions(&self.storage);
-            copy.revive();
-            ended = Some(copying.as_mut().await);
-        }
-        drop(copying);
-        copy.contents().kill = None;
-        self.end_lag();
-        if versions(&self.storage) != source_before {
-            return Invariant::CopyOnlyAdds.violated("it has changed the source".to_owned());
-        }
-        let overwritten = copy
-            .contents()
+    /// Removes an object of the log or of a snapshot from the copy.
+    pub(crate) fn lose_in_copy(&mut self, kind: u8, object: u8) {
+        let endings = [".log", ".meta", ".sst", "/backupmeta", ".ts"];
+        let mut contents = self.second_copy.contents();
+        let paths: Vec<_> = contents
             .objects
-            .iter()
-            .find(|(_, object)| object.older.is_some())
-            .map(|(path, _)| path.clone());
-        if let Some(path) = overwritten {
-            return Invariant::CopyOnlyAdds.violated(format!("it has overwritten {path}"));
+            .keys()
+            .filter(|path| path.ends_with(endings[usize::from(kind) % endings.len()]))
+            .cloned()
+            .collect();
+        let unprovable = self.unprovable_objects(true);
+        if let Some(path) = paths
+            .get(usize::from(object) % paths.len().max(1))
+            .filter(|path| !unprovable.contains(*path))
+        {
+            contents.harm(path, None);
+            self.copy_history.was_harmed = true;
         }
-        let states = copy.contents().states.take();
-        for objects in states.unwrap_or_default() {
-            let cut = ModelStorage::new();
-            cut.contents().objects = objects;
-            self.check_copy(cut).await?;
-        }
-        if let Some(Ok(_)) = ended {
-            self.copy_history.of_clone = None;
-        }
-        self.check_copy(copy).await?;
-        match ended {
-            Some(ended) if matches!(pass, CopyPass::Whole | CopyPass::CutEverywhere) => {
-                self.check_progress(ended).await
+    }
+
+    pub(crate) fn copy_archive(
+        &mut self,
+        pass: CopyPass,
+    ) -> LocalBoxFuture<'_, Result<(), Violation>> {
+        Box::pin(async move {
+            if pass == CopyPass::WithLag {
+                self.begin_lag().await;
             }
-            Some(Err(failure)) => require_cause(&failure),
-            _ => Ok(()),
-        }
+            let (copy, mut copier) = (self.second_copy.clone(), Rc::new(self.copier()));
+            if pass == CopyPass::Job {
+                copier = self.copy_history.job.get_or_insert(copier).clone();
+            }
+            let lost = copy.contents().harmed.clone();
+            let mut source_before = versions(&self.storage);
+            copy.contents().states = (pass == CopyPass::CutEverywhere).then(Vec::new);
+            if let CopyPass::Killed(changes) | CopyPass::Overtaken(changes, _) = pass {
+                copy.contents().kill = Some(Kill::AfterChanges(changes));
+            }
+            let mut copying = Box::pin(async {
+                if pass == CopyPass::Job {
+                    first_report(&copier).await
+                } else {
+                    copier.run().await
+                }
+            });
+            let mut ended = tokio::select! {
+                biased;
+                () = copy.killed() => None,
+                ended = &mut copying => Some(ended),
+            };
+            if let (CopyPass::Overtaken(_, command), None) = (pass, &ended) {
+                self.run_command(command).await?;
+                source_before = versions(&self.storage);
+                copy.revive();
+                ended = Some(copying.as_mut().await);
+            }
+            drop(copying);
+            copy.contents().kill = None;
+            self.end_lag();
+            if versions(&self.storage) != source_before {
+                return Invariant::CopyOnlyAdds.violated("it has changed the source".to_owned());
+            }
+            for path in lost.keys() {
+                if let Some(object) = copy.contents().objects.get_mut(path) {
+                    object.older = None;
+                }
+            }
+            let overwritten = copy
+                .contents()
+                .objects
+                .iter()
+                .find(|(_, object)| object.older.is_some())
+                .map(|(path, _)| path.clone());
+            if let Some(path) = overwritten {
+                return Invariant::CopyOnlyAdds.violated(format!("it has overwritten {path}"));
+            }
+            let states = copy.contents().states.take();
+            for objects in states.unwrap_or_default() {
+                let cut = ModelStorage::new();
+                cut.contents().objects = objects;
+                cut.contents().harmed.clone_from(&lost);
+                self.check_copy(cut).await?;
+            }
+            self.check_copy(copy).await?;
+            match ended {
+                Some(ended)
+                    if matches!(
+                        pass,
+                        CopyPass::Whole | CopyPass::CutEverywhere | CopyPass::Job
+                    ) =>
+                {
+                    self.check_progress(ended, pass).await
+                }
+                Some(Err(failure)) => require_cause(&failure),
+                _ => Ok(()),
+            }
+        })
     }
 
     pub(crate) async fn retain_copy(&mut self, time: Time) -> Result<(), Violation> {
@@ -96,6 +157,7 @@ impl World {
             return Ok(());
         };
         self.copy_history.promised.retain(|at| *at >= from.min(end));
+        self.copy_history.retained_from = self.copy_history.retained_from.max(from.min(end));
         // A TSO just before a millisecond must stay within the period.
         let period = time::lag(end, from.min(end)) + Duration::from_millis(1);
         self.copier()
@@ -147,10 +209,11 @@ impl World {
         }
     }
 
-    /// A pass over an archive that was never harmed or taken over must succeed, and reach the newest time that the source can restore.
+    /// A pass over an archive that was never harmed or taken over must succeed, and offer every time that the source can restore.
     async fn check_progress(
         &mut self,
         ended: Result<CopyReport, Failure>,
+        pass: CopyPass,
     ) -> Result<(), Violation> {
         let has_excuse = self.was_harmed || self.copy_history.has_forked;
         let report = match ended {
@@ -160,13 +223,68 @@ impl World {
             }
             Ok(report) => report,
         };
-        let newest = self.edges(self.storage.fork()).await.last().copied();
-        if !has_excuse && report.latest() < newest {
+        let (copy, history) = (self.second_copy.clone(), &self.copy_history);
+        // The job looks for losses only at intervals.
+        if history.was_harmed && pass != CopyPass::Job && report.judge().is_ok() {
+            for at in report
+                .restorable
+                .iter()
+                .flat_map(|stretch| [stretch.from.ts(), stretch.to.ts()])
+            {
+                if let Err(refusal) = self.read_copy(&copy, at).await {
+                    return Invariant::RestorableIsRestored.violated(format!(
+                        "the pass has succeeded, and calls {at} restorable: {refusal}"
+                    ));
+                }
+            }
+        }
+        if has_excuse || !copy.contents().harmed.is_empty() {
+            return Ok(());
+        }
+        let oracle = &self.model.oracle;
+        let is_due = |at: &Ts| {
+            *at >= self.copy_history.retained_from
+                && oracle.worst(Selection::All, *at, &Default::default()) < Quality::Inexact
+        };
+        let due: Vec<_> = self.times.iter().copied().filter(is_due).collect();
+        let is_offered = |at: &Ts| {
+            report
+                .restorable
+                .iter()
+                .any(|stretch| (stretch.from.ts()..=stretch.to.ts()).contains(at))
+        };
+        if let Some(at) = due.iter().find(|at| !is_offered(at)) {
             return Invariant::CopyOnlyAdds.violated(format!(
-                "the source restores {newest:?}, but the copy reports {report:?}"
+                "the source restores {at}, but the copy reports {report:?}"
             ));
         }
+        if let Some(&at) = due.last() {
+            let answer = self.read_copy(&copy, at).await;
+            self.judge(&self.question(&copy, Some(at), Selection::All), answer)
+                .map(drop)?;
+        }
         Ok(())
+    }
+
+    async fn read_copy(&mut self, copy: &ModelStorage, at: Ts) -> Result<Answer, Failure> {
+        let fingerprint = copy.contents().fingerprint();
+        if let Some(answer) = self.copy_history.answers.get(&(fingerprint, at)) {
+            return answer.clone();
+        }
+        let all_keys = self.all_keys();
+        let own_keys = std::mem::replace(&mut self.keys, all_keys);
+        let answer = self
+            .restore(
+                copy.fork(),
+                &self.question(copy, Some(at), Selection::All),
+                Begin::Newest,
+            )
+            .await;
+        self.keys = own_keys;
+        self.copy_history
+            .answers
+            .insert((fingerprint, at), answer.clone());
+        answer
     }
 
     /// The first and the last time of each stretch that `status` calls restorable.
@@ -207,41 +325,56 @@ impl World {
         let mut times = [&promised[..], &claimed].concat();
         times.sort();
         times.dedup();
-        let all_keys = self.all_keys();
-        let own = (
-            std::mem::replace(&mut self.storage, copy),
-            std::mem::replace(&mut self.keys, all_keys),
-        );
-        let mut checked = Ok(());
+        let mut answers = Vec::new();
         for at in times {
-            checked = match self.probe_either_history(at).await {
-                Ok(Ok(())) => continue,
-                Ok(Err(refusal)) if claimed.contains(&at) => Invariant::RestorableIsRestored
-                    .violated(format!("the copy calls {at} restorable: {refusal}")),
-                Ok(Err(refusal)) => Invariant::NothingPromisedIsDeleted
-                    .violated(format!("the copy could restore {at} before: {refusal}")),
-                Err(violation) => Err(violation),
-            };
-            break;
+            let mut question = self.question(&copy, Some(at), Selection::All);
+            let answer = self.read_copy(&copy, at).await;
+            if let Err(refusal) = &answer
+                && !question.faults.begins_by(at)
+            {
+                return if claimed.contains(&at) {
+                    Invariant::RestorableIsRestored
+                        .violated(format!("the copy calls {at} restorable: {refusal}"))
+                } else {
+                    Invariant::NothingPromisedIsDeleted
+                        .violated(format!("the copy could restore {at} before: {refusal}"))
+                };
+            }
+            // The seals of the copy may be older than those of the source.
+            question.faults.seals.extend(&self.ever_unsealed);
+            answers.push((question.unpromised(), answer));
         }
-        (self.storage, self.keys) = own;
-        checked
-    }
-
-    async fn probe_either_history(&mut self, at: Ts) -> Result<Result<(), Failure>, Violation> {
-        let probed = self.probe(at, Begin::Newest).await;
-        let Some(of_clone) = self
-            .copy_history
-            .of_clone
-            .clone()
-            .filter(|_| probed.is_err())
-        else {
-            return probed;
+        let judge_all = |history: &Model| -> Result<Vec<_>, _> {
+            answers
+                .iter()
+                .map(|(question, answer)| self.judge_by(history, question, answer.clone()))
+                .collect()
         };
-        let own = std::mem::replace(&mut self.model, of_clone);
-        let probed = self.probe(at, Begin::Newest).await;
-        self.model = own;
-        probed
+        let judged = judge_all(&self.model).or_else(|violation| {
+            self.copy_history
+                .abandoned
+                .iter()
+                .find_map(|history| judge_all(history).ok())
+                .ok_or(violation)
+        })?;
+        judged
+            .iter()
+            .for_each(|judged| self.counts.borrow_mut().add_answer(judged));
+        Ok(())
+    }
+}
+
+/// Runs the job of `serve` until it has made one pass.
+async fn first_report(copier: &Copier) -> Result<CopyReport, Failure> {
+    let (sender, mut reports) = tokio::sync::mpsc::channel(1);
+    let schedule = Schedule {
+        interval: Duration::from_secs(3600),
+        retention: None,
+    };
+    let report = async |pass| sender.send(pass).await.unwrap();
+    tokio::select! {
+        never = copier.follow(schedule, &report) => match never {},
+        first = reports.recv() => first.unwrap(),
     }
 }
 

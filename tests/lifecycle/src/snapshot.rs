@@ -25,6 +25,16 @@ const REGIONS: [(&[u8], &[u8]); 2] = [(b"", b"n"), (b"n", b"")];
 /// A key, when it was committed, and its value.
 pub type Version = (Vec<u8>, Ts, Vec<u8>);
 
+/// Writes the object with which a snapshot begins.
+pub fn write_head(storage: &ModelStorage, folder: &str, key: Option<&DataKey>, at: Ts) {
+    let mut head = Head::new(CLUSTER_ID, at, &[ranges::everything()]);
+    head.key_id = key.map(DataKey::id);
+    let head = serde_json::to_vec(&head).unwrap();
+    storage
+        .contents()
+        .set(&format!("{folder}{SNAPSHOT_HEAD}"), head.into());
+}
+
 /// Writes everything but the list of the files, and returns that.
 pub fn write_files(
     factory: &dyn SstFactory,
@@ -34,12 +44,7 @@ pub fn write_files(
     random: &dyn Random,
     temp_dir: &Path,
 ) -> SnapshotMeta {
-    let mut head = Head::new(CLUSTER_ID, at, &[ranges::everything()]);
-    head.key_id = key.map(DataKey::id);
-    let head = serde_json::to_vec(&head).unwrap();
-    storage
-        .contents()
-        .set(&format!("{folder}{SNAPSHOT_HEAD}"), head.into());
+    write_head(storage, folder, key, at);
     let mut files = Vec::new();
     for (region, (start, end)) in REGIONS.into_iter().enumerate() {
         for cf in [Cf::Default, Cf::Write] {

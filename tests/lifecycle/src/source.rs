@@ -2,22 +2,24 @@
 
 use pitr_authority::history;
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
+use pitr_format::cipher::SliceCipher;
 use pitr_format::ingested::Ingested;
-use pitr_format::{EncodedRange, KvRecord, Ts};
+use pitr_format::object_name::{LOG_SUFFIX, META_DIR, SNAPSHOT_HEAD};
+use pitr_format::{EncodedRange, KvRecord, Ts, r_keys};
 use pitr_operations::ranges;
-use pitr_operations::timeline::{catalog, ingest_notes, snapshot_folders};
+use pitr_operations::timeline::{LogSource, When, catalog, ingest_notes, snapshot_folders};
+use pitr_operations::verification::difference;
 use pitr_storage::SharedStorage;
 
-use crate::World;
-use crate::snapshot::write_files;
+use crate::oracle::{Base, Bypass, Interval, Quality};
+use crate::snapshot::{Version, write_files, write_head};
 use crate::steps::Sealing;
 use crate::storage::ModelStorage;
 use crate::writer::{Writer, records_of};
+use crate::{Invariant, Violation, World};
 
 /// Transactions write keys inside of BR's ranges, and outside.
 pub(crate) const KEYS: [&str; 8] = ["a1", "a2", "m1", "m2", "p1", "t1", "t2", "z1"];
-/// The keys of the volume that is restored and removed past the log.
-const BYPASSED_KEYS: [&str; 2] = ["w1", "w2"];
 
 /// A transaction that has written its value, and has not committed.
 #[derive(Clone)]
@@ -32,6 +34,8 @@ struct OpenTransaction {
 pub(crate) struct Unflushed {
     records: Vec<KvRecord>,
     open_transaction: Option<OpenTransaction>,
+    /// The time of a snapshot whose process was killed.
+    pub begun_snapshot: Option<Ts>,
 }
 
 impl World {
@@ -89,7 +93,11 @@ impl World {
         let Ok(keys) = self.write_keys().await else {
             return;
         };
-        let now = self.tick();
+        self.flush_with(sealing, keys.map(|keys| keys.slices)).await;
+    }
+
+    pub(crate) async fn flush_with(&mut self, sealing: Sealing, cipher: Option<SliceCipher>) {
+        let (previous, now) = (self.checkpoint, self.tick());
         let resolved = self
             .unflushed
             .open_transaction
@@ -109,7 +117,7 @@ impl World {
                         all,
                         self.checkpoint,
                         self.claim,
-                        keys.map(|keys| keys.slices),
+                        cipher,
                     )
                     .await?
                 }
@@ -122,6 +130,7 @@ impl World {
         self.writer = Some(process.drive(flushing).await.unwrap());
         if self.is_written_by_tikv {
             self.finish_tikv_flush(sealing, resolved, now).await;
+            self.ever_unsealed.extend(self.model.oracle.unsealed.last());
         }
         self.unflushed.records.clear();
         self.checkpoint = resolved.max(self.checkpoint);
@@ -132,26 +141,95 @@ impl World {
                 .push(records_of(&open.key, Some(&open.value), open.start, commit).1);
             self.model.set(&open.key, commit, Some(open.value));
         }
+        if self.checkpoint > self.start {
+            self.model.oracle.log_end = Some(self.checkpoint);
+        }
+        // Includes the commit of the open transaction, whose value is in this flush.
+        let commits = Interval::new(previous, Ts::compose(self.now_ms, 0));
+        let contents = self.storage.contents();
+        for path in contents.objects.keys().chain(contents.harmed.keys()) {
+            if (path.starts_with(META_DIR) || path.ends_with(LOG_SUFFIX))
+                && !self.commits_by_object.contains_key(path)
+            {
+                self.commits_by_object.insert(path.clone(), commits);
+            }
+        }
+    }
+
+    /// Begins a snapshot, whose process is killed before a store has read anything.
+    pub(crate) async fn begin_snapshot(&mut self) {
+        if let Ok(keys) = self.write_keys().await {
+            let at = self.tick();
+            write_head(
+                &self.storage,
+                &snapshot_folders::of_whole(at),
+                keys.map(|keys| keys.snapshots).as_ref(),
+                at,
+            );
+            self.unflushed.begun_snapshot = Some(at);
+        }
+    }
+
+    /// The time of the unfinished snapshot, unless a truncation has passed it.
+    pub(crate) fn resumable_snapshot(&self) -> Option<Ts> {
+        let at = self.unflushed.begun_snapshot?;
+        let head = format!("{}{SNAPSHOT_HEAD}", snapshot_folders::of_whole(at));
+        let is_finished = self.model.oracle.bases.iter().any(|base| base.at == at);
+        (at >= self.model.oracle.retained_from
+            && !is_finished
+            && !self.storage.contents().harmed.contains_key(&head))
+        .then_some(at)
+    }
+
+    pub(crate) async fn resume_snapshot(&mut self) {
+        if let Some(at) = self.resumable_snapshot() {
+            self.unflushed.begun_snapshot = None;
+            self.finish_snapshot(at).await;
+        }
     }
 
     pub(crate) async fn snapshot(&mut self, during_bypass: bool) {
         let at = self.tick();
-        let mut versions: Vec<_> = self.model.versions_at(at).collect();
         if during_bypass {
             self.bypass().await;
-            let is_bypassed = |key: &[u8]| {
-                BYPASSED_KEYS
-                    .iter()
-                    .any(|bypassed| bypassed.as_bytes() == key)
-            };
-            let later = self
-                .model
-                .versions_at(Ts::MAX)
-                .filter(|(key, ..)| is_bypassed(key));
-            versions.retain(|(key, ..)| !is_bypassed(key));
-            versions.extend(later.map(|(key, _, value)| (key, self.start, value)));
-            versions.sort();
         }
+        self.finish_snapshot(at).await;
+    }
+
+    /// What the stores read now as of `at`. Range deletes and imports are not transactions, so they also change the past.
+    fn read_cluster(&self, at: Ts) -> Vec<Version> {
+        let mut versions: Vec<_> = self.model.versions_at(at).collect();
+        for (bypass, _) in self
+            .model
+            .oracle
+            .bypasses
+            .iter()
+            .filter(|(_, times)| times.after >= at)
+        {
+            let is_changed = |(key, ..): &Version| {
+                bypass
+                    .keys()
+                    .iter()
+                    .any(|changed| changed.as_bytes() == key)
+            };
+            if matches!(bypass, Bypass::RangeDelete | Bypass::Import) {
+                versions.retain(|version| !is_changed(version));
+            }
+            if *bypass == Bypass::Import {
+                versions.extend(
+                    self.model
+                        .versions_at(Ts::MAX)
+                        .filter(is_changed)
+                        .map(|(key, _, value)| (key, self.start, value)),
+                );
+            }
+        }
+        versions.sort();
+        versions
+    }
+
+    async fn finish_snapshot(&mut self, at: Ts) {
+        let versions = self.read_cluster(at);
         // As the product, which takes none into an archive that it cannot open.
         let Ok(timeline) = self.timeline(self.shared()).await else {
             return;
@@ -172,7 +250,7 @@ impl World {
             &self.temp_dir(),
         );
         let read_until = self.tick();
-        let _ = catalog::publish_snapshot(
+        let published = catalog::publish_snapshot(
             timeline.archive(),
             &folder,
             &meta,
@@ -181,6 +259,12 @@ impl World {
             key.as_ref(),
         )
         .await;
+        if published.is_ok() {
+            self.model.oracle.bases.push(Base {
+                read_until,
+                ..Base::new(at, Some(folder))
+            });
+        }
     }
 
     pub(crate) async fn snapshot_elsewhere(&mut self) {
@@ -205,18 +289,79 @@ impl World {
     pub(crate) async fn delete_range(&mut self) {
         let (from, at, to) = (self.tick(), self.tick(), self.tick());
         let kind = UnloggedKind::RangeDelete;
-        let recording = async {
-            let archive = catalog::open(&self.shared()).await?;
-            catalog::record(&archive, |catalog| {
-                catalog.put_unlogged(UnloggedChange { kind, from, to })
-            })
-            .await
-        };
-        if recording.await.is_ok() {
-            for key in &KEYS[..2] {
-                self.model.set(key.as_bytes(), at, None);
-            }
+        if self.record(UnloggedChange { kind, from, to }).await {
+            self.change_unlogged(Bypass::RangeDelete, Interval::new(from, to), at, None);
         }
+    }
+
+    /// A sidecar finds a key that begins with `r`, which its older version has not logged.
+    pub(crate) async fn find_uncaptured_key(&mut self) {
+        let at = self.tick();
+        if self.record(r_keys::loss(at)).await {
+            self.change_unlogged(
+                Bypass::UncapturedKey,
+                Interval::new(at.prev(), at),
+                at,
+                Some(at.to_string()),
+            );
+        }
+    }
+
+    /// The transaction is lost only if the comparison can record that, because nothing else could reveal it.
+    pub(crate) async fn find_difference(&mut self) -> Result<(), Violation> {
+        let at = self.tick();
+        self.flush(Sealing::AtOnce).await;
+        let (compared, now) = (self.checkpoint, self.tick());
+        if compared < at || self.model.oracle.future() >= Quality::Inexact {
+            return Ok(());
+        }
+        let recording = async {
+            let source = LogSource::at(self.timeline(self.shared()).await?, When::at(compared));
+            difference::record(&source.open().await?, now).await
+        };
+        match recording.await {
+            Ok(true) => {
+                let equal_at = match self.model.oracle.clean_snapshot(compared) {
+                    Some(base) if !self.was_harmed && !base.is_expired => base.at,
+                    _ => self.start,
+                };
+                self.change_unlogged(
+                    Bypass::LostTransaction(compared),
+                    Interval::new(equal_at, now),
+                    at,
+                    Some(at.to_string()),
+                );
+                Ok(())
+            }
+            Ok(false) if self.was_harmed => Ok(()),
+            Ok(false) => {
+                Invariant::RightOrRefused.violated("the difference was not recorded".to_owned())
+            }
+            Err(failure) => self.check_failure(&failure),
+        }
+    }
+
+    async fn record(&self, change: UnloggedChange) -> bool {
+        let Ok(archive) = catalog::open(&self.shared()).await else {
+            return false;
+        };
+        catalog::record(&archive, |catalog| catalog.put_unlogged(change))
+            .await
+            .is_ok()
+    }
+
+    fn change_unlogged(
+        &mut self,
+        bypass: Bypass,
+        noticed: Interval,
+        at: Ts,
+        value: Option<String>,
+    ) {
+        for key in bypass.keys() {
+            self.model
+                .set(key.as_bytes(), at, value.clone().map(String::into_bytes));
+        }
+        self.model.oracle.bypasses.push((bypass, noticed));
     }
 
     pub(crate) async fn bypass(&mut self) {
@@ -235,15 +380,18 @@ impl World {
             return;
         }
         let at = self.tick();
-        let is_there = self.model.at(at).contains_key(BYPASSED_KEYS[0].as_bytes());
-        for key in BYPASSED_KEYS {
-            self.model.set(
-                key.as_bytes(),
-                at,
-                (!is_there).then(|| at.to_string().into_bytes()),
-            );
-        }
-        note.end = Some(self.tick());
+        let is_there = self
+            .model
+            .at(at)
+            .contains_key(Bypass::Import.keys()[0].as_bytes());
+        let end = self.tick();
+        self.change_unlogged(
+            Bypass::Import,
+            Interval::new(begin, end),
+            at,
+            (!is_there).then(|| at.to_string()),
+        );
+        note.end = Some(end);
         ingest_notes::store(&self.shared(), &note).await.unwrap();
     }
 }

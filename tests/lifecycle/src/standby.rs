@@ -18,8 +18,8 @@ use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_standby::plan::{self, Goal, Next};
 use pitr_standby::state::{Compared, Cursor, State, Step, StepKind, take_overs};
 
+use crate::answers::{require_cause, text_of};
 use crate::model::Model;
-use crate::readers::{require_cause, text_of};
 use crate::steps::Time;
 use crate::{Invariant, Violation, World};
 

@@ -76,6 +76,14 @@ pub enum Command {
     VerifyData,
     /// What the coordinator does in the background: it updates the catalog and the index of the metas.
     Upkeep,
+    /// The job that sorts the log which is older than an hour.
+    SortJob,
+    /// The job that derives a snapshot when the log has grown.
+    DeriveJob,
+    /// The job that looks for gaps.
+    GapsJob,
+    /// The job that restores a random time.
+    VerifyJob,
 }
 
 /// A way to read the archive.
@@ -89,6 +97,8 @@ pub enum Reader {
     Verify,
     /// `scan`, with the caches of earlier ones.
     Scan,
+    /// `plan_point` and `restore_onto` of the library.
+    Library,
 }
 
 /// What happens to an object.
@@ -131,6 +141,8 @@ pub enum UndatedName {
 pub enum CopyPass {
     /// It runs to its end.
     Whole,
+    /// The same in the job of `serve`, which outlives its passes.
+    Job,
     /// The same, and the copy is checked as it was after each of its objects.
     CutEverywhere,
     /// It is killed at one of its changes of the copy.
@@ -162,6 +174,24 @@ pub enum Step {
     SnapshotDuringBypass,
     /// A snapshot into a storage of its own.
     SnapshotElsewhere,
+    /// A snapshot is begun, and its process is killed.
+    BeginSnapshot,
+    /// That snapshot is finished. It shows the range deletes and imports that have occurred since its time.
+    ResumeSnapshot,
+    /// The snapshot job of `serve`.
+    SnapshotJob,
+    /// An upgraded sidecar records that the log lacks a key that begins with `r`.
+    FindUncapturedKey,
+    /// The log misses a transaction, and `verify live` finds the difference after the next flush.
+    FindDifference,
+    /// The disks of the cluster and of the archive are saved.
+    SaveDisks,
+    /// They are rolled back to that state.
+    RollBack,
+    /// The only checkpoint object is lost.
+    LoseCheckpoint,
+    /// The second copy loses an object: the number of its kind, and its own.
+    LoseInCopy(u8, u8),
     /// A volume is restored beside the live one, or removed by a range delete. No log has that.
     Bypass,
     /// So many days pass.
@@ -210,6 +240,10 @@ pub enum Step {
     RotateKey,
     /// `key add`, and a flush with the added key, unless the archive is not encrypted. Later steps use the first key again.
     UseSecondKey,
+    /// The same with a writer that encrypts only for the added key, followed by the key ring job.
+    UseUnsharedKey,
+    /// Later steps use the other one of these two keys.
+    SwitchKey,
     /// A standby follows up to a time, which stands for its delay. If set, the follower is killed after so many keys of a step.
     Follow(Time, Option<u8>),
     /// It is promoted at a time, and an empty cluster becomes the next standby.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
+use std::hash::{DefaultHasher, Hasher};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -82,6 +83,15 @@ impl Contents {
                 older,
             },
         );
+    }
+
+    /// A number that changes with every write and deletion.
+    pub fn fingerprint(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.objects
+            .values()
+            .for_each(|object| hasher.write_u64(object.version));
+        hasher.finish()
     }
 
     fn record_state(&mut self) {

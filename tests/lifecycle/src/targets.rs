@@ -7,19 +7,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use pitr_format::Ts;
 use pitr_format::key::DATA_PREFIX;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::restore::{self, directory};
 use pitr_operations::time::Point;
-use pitr_operations::timeline::{Begin, LogSource, When};
+use pitr_operations::timeline::{LogSource, When};
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::engine::{Engine, EngineCf, EngineOp};
 
+use crate::answers::{Answer, Data, require_cause, state_of};
 use crate::cluster::ClusterTarget;
 use crate::model::State;
-use crate::readers::{part_of, part_selection, require_cause, text_of, unless_warned, visible};
+use crate::oracle::Selection;
+use crate::readers::{part_of, part_selection, visible};
 use crate::steps::{Change, Request, RequestedTime, Time};
 use crate::storage::Kill;
 use crate::writer::records_of;
@@ -38,7 +41,7 @@ pub(crate) struct Target {
     /// Started when a step needs it, if the sequence restores into a cluster.
     pub cluster: Option<ClusterTarget>,
     /// The restores that may have begun in it, oldest first.
-    unfinished: Vec<Attempt>,
+    pub unfinished: Vec<Attempt>,
     /// Something else than one interrupted restore has happened to it or to the archive, so a repetition may be refused.
     pub may_refuse: bool,
     /// A restore was interrupted only while it read its keys back. They stay when other keys are restored next to them.
@@ -47,10 +50,12 @@ pub(crate) struct Target {
 
 /// A command, and the time that it meant.
 #[derive(Clone)]
-struct Attempt {
+pub(crate) struct Attempt {
     request: Request,
     when: When,
     at: Ts,
+    /// The times that "latest" could mean when it ran; more than one only with damage.
+    latest: Vec<Ts>,
 }
 
 impl Attempt {
@@ -68,7 +73,14 @@ impl World {
         reads: Option<u8>,
     ) -> Result<(), Violation> {
         let (point, at) = match request.time {
-            RequestedTime::At(Time::End) => (None, self.world_of(request).checkpoint),
+            RequestedTime::At(Time::End) => {
+                let world = self.world_of(request);
+                let latest = world
+                    .model
+                    .oracle
+                    .latest(keys_of(request), &Default::default());
+                (None, latest.unwrap_or(world.checkpoint))
+            }
             RequestedTime::At(time) => (Some(Point::Tso(self.resolve(time))), self.resolve(time)),
             RequestedTime::SecondsAgo(seconds) => {
                 let at = Ts::compose(self.now_ms - 1000 * u64::from(seconds), 0);
@@ -77,7 +89,16 @@ impl World {
         };
         let now = Ts::compose(self.now_ms, 0);
         let when = When { point, now };
-        self.attempt(Attempt { request, when, at }, reads).await
+        self.attempt(
+            Attempt {
+                request,
+                when,
+                at,
+                latest: Vec::new(),
+            },
+            reads,
+        )
+        .await
     }
 
     /// Repeats the only restore that was interrupted.
@@ -95,10 +116,10 @@ impl World {
         };
         let world = self.world_of(attempt.request);
         // A restore of a time without data is refused, interrupted or not.
-        let has_data = !world.model.at(first.at).is_empty();
+        let has_data = !state_of(&world.model, keys_of(first.request), first.at).is_empty();
         let mut must = has_data && !self.target.may_refuse && first.is_same_command(attempt);
         for at in [first.at, attempt.at] {
-            must = must && world.probe(at, Begin::Newest).await?.is_ok();
+            must = must && world.probe(at).await?.is_ok();
         }
         Ok(must)
     }
@@ -140,15 +161,35 @@ impl World {
         engine.write(change.as_slice()).unwrap();
     }
 
-    async fn attempt(&mut self, attempt: Attempt, reads: Option<u8>) -> Result<(), Violation> {
+    async fn attempt(&mut self, mut attempt: Attempt, reads: Option<u8>) -> Result<(), Violation> {
         let must_resume = reads.is_none() && self.must_resume(&attempt).await?;
-        let (at, found) = match Box::pin(self.write_target(&attempt, reads)).await {
+        let (world, keys) = (self.world_of(attempt.request), keys_of(attempt.request));
+        let mut question = world.question(
+            &world.storage,
+            attempt.when.point.is_some().then_some(attempt.at),
+            keys,
+        );
+        if question.time.is_none() {
+            let times = world
+                .times
+                .iter()
+                .flat_map(|at| [at.prev(), *at])
+                .chain(question.wrong_checkpoint);
+            attempt.latest = times
+                .filter(|at| world.is_latest(&world.model, &question, *at))
+                .collect();
+        }
+        let mut answer = match self.write_target(&attempt, reads).await {
             Ok(restored) => restored,
             Err(failure) if must_resume => {
                 return Invariant::AdviceWorks
                     .violated(format!("the restore does not resume: {failure}"));
             }
             Err(failure) => {
+                let is_first_attempt = reads.is_none() && self.target.unfinished.is_empty();
+                if is_first_attempt && !state_of(&world.model, keys, attempt.at).is_empty() {
+                    world.judge(&question, Err(failure.clone())).map(drop)?;
+                }
                 self.target.has_unverified_restore |= failure.code == Code::ProofNotMade;
                 // Any other refusal must leave the target as it was.
                 if failure.code == Code::Interrupted || self.target.may_refuse {
@@ -161,32 +202,20 @@ impl World {
             }
         };
         // The same command keeps its time, although "the end" and "some seconds ago" have moved on.
-        let same_commands = || {
-            let attempts = self.target.unfinished.iter().chain([&attempt]);
-            attempts.filter(|other| other.is_same_command(&attempt))
-        };
-        let is_meant = same_commands().any(|other| other.at == at);
-        let world = self.world_of(attempt.request);
-        // A snapshot may be later than the log, and damage may make the log end earlier.
-        let was_later = at > world.checkpoint
-            || same_commands().any(|other| other.at < at && at <= other.when.now);
-        let is_other_end = attempt.when.point.is_none() && (was_later || world.was_harmed);
-        let mut expected = world.model.at(at);
-        if attempt.request.is_part {
-            expected = part_of(expected);
+        let mut attempts = self.target.unfinished.iter().chain(Some(&attempt));
+        if attempts.any(|other| {
+            other.is_same_command(&attempt)
+                && (other.at == answer.at || other.latest.contains(&answer.at))
+        }) {
+            question.time = Some(answer.at);
         }
-        let mut found = found.unwrap_or_else(|| expected.clone());
-        if attempt.request.is_part && self.target.has_unverified_restore {
-            found = part_of(found);
+        if attempt.request.is_part
+            && self.target.has_unverified_restore
+            && let Data::Pairs(found) = answer.data
+        {
+            answer.data = Data::Pairs(part_of(found));
         }
-        if !(is_meant || is_other_end) || found != expected {
-            return Invariant::RightOrRefused.violated(format!(
-                "asked for {}, got {at} with {} instead of {}",
-                attempt.at,
-                text_of(found),
-                text_of(expected)
-            ));
-        }
+        world.judge(&question, Ok(answer)).map(drop)?;
         let _ = fs::remove_dir_all(self.directory());
         self.used_clusters.extend(self.target.cluster.take());
         self.target = Target::default();
@@ -194,42 +223,41 @@ impl World {
     }
 
     /// Returns the restored time, and what the target holds.
-    async fn write_target(
-        &self,
-        attempt: &Attempt,
+    fn write_target<'a>(
+        &'a self,
+        attempt: &'a Attempt,
         reads: Option<u8>,
-    ) -> Result<(Ts, Option<State>), Failure> {
-        let world = self.world_of(attempt.request);
-        let timeline = world.timeline(world.shared()).await?;
-        let mut source = LogSource::at(timeline, attempt.when.clone());
-        if attempt.request.is_part {
-            source.keys = part_selection();
-        }
-        let options = restore::Options {
-            temp_dir: self.temp_dir(),
-            ..restore::Options::default()
-        };
-        world.storage.contents().kill = reads.map(Kill::AfterRangeReads);
-        let killed = async {
-            match reads {
-                Some(_) => world.storage.killed().await,
-                None => pending().await,
+    ) -> LocalBoxFuture<'a, Result<Answer, Failure>> {
+        Box::pin(async move {
+            let world = self.world_of(attempt.request);
+            let timeline = world.timeline(world.shared()).await?;
+            let mut source = LogSource::at(timeline, attempt.when.clone());
+            if attempt.request.is_part {
+                source.keys = part_selection();
             }
-        };
-        let stops_at_ingest = reads > Some(LAST_INTERRUPTED_READ);
-        let restored = if let Some(cluster) = &self.target.cluster {
-            match cluster
-                .restore(source, options, killed, stops_at_ingest)
-                .await
-            {
-                Ok((at, warnings)) => Ok((at, unless_warned(&warnings, cluster.read().await))),
-                Err(failure) => Err(failure),
-            }
-        } else {
-            restore_directory(source, &self.directory(), &options, killed, stops_at_ingest).await
-        };
-        world.storage.contents().kill = None;
-        restored
+            let options = restore::Options {
+                temp_dir: self.temp_dir(),
+                ..restore::Options::default()
+            };
+            world.storage.contents().kill = reads.map(Kill::AfterRangeReads);
+            let killed = async {
+                match reads {
+                    Some(_) => world.storage.killed().await,
+                    None => pending().await,
+                }
+            };
+            let stops_at_ingest = reads > Some(LAST_INTERRUPTED_READ);
+            let restored = if let Some(cluster) = &self.target.cluster {
+                cluster
+                    .restore(source, options, killed, stops_at_ingest)
+                    .await
+            } else {
+                restore_directory(source, &self.directory(), &options, killed, stops_at_ingest)
+                    .await
+            };
+            world.storage.contents().kill = None;
+            restored
+        })
     }
 
     fn world_of(&self, request: Request) -> &World {
@@ -250,7 +278,7 @@ async fn restore_directory(
     options: &restore::Options,
     killed: impl Future<Output = ()>,
     stops_at_end: bool,
-) -> Result<(Ts, Option<State>), Failure> {
+) -> Result<Answer, Failure> {
     let interrupted = || Failure::new(Code::Interrupted, "killed");
     let mut restoring = Box::pin(directory::restore(
         source,
@@ -274,10 +302,12 @@ async fn restore_directory(
         fs::write(directory.join(NOTE), note).unwrap();
         return Err(interrupted());
     }
-    Ok((
-        Ts::new(restored.restored.tso),
-        unless_warned(&restored.warnings, read_directory(directory)),
-    ))
+    Ok(Answer {
+        at: restored.restored.ts(),
+        data: Data::Pairs(read_directory(directory)),
+        warnings: restored.warnings,
+        is_inexact: !restored.verified,
+    })
 }
 
 fn read_directory(directory: &Path) -> State {
@@ -289,4 +319,12 @@ fn read_directory(directory: &Path) -> State {
             .collect()
     });
     visible(&families)
+}
+
+fn keys_of(request: Request) -> Selection {
+    if request.is_part {
+        Selection::Part
+    } else {
+        Selection::All
+    }
 }

@@ -10,13 +10,14 @@ use pitr_format::object_name::{META_DIR, MetaName};
 use pitr_format::seal::{Counters, Round, SEALS_DIR, StoreReading};
 
 use crate::World;
+use crate::oracle::Interval;
 use crate::steps::{Sealing, UndatedName};
 
 /// So few that most sequences have parts, and some merge them.
 const RECENT_METAS: usize = 2;
 
 /// What the store and its coordinator know.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct TikvLog {
     counters: Counters,
     /// The registration of the task, its first checkpoint, and the counters then.
@@ -24,19 +25,30 @@ pub(crate) struct TikvLog {
     /// Metas that the next seal will have.
     unsealed: BTreeSet<String>,
     sealed: BTreeSet<String>,
+    /// The checkpoint before the first flush that awaits its seal.
+    unsealed_since: Option<Ts>,
+    /// The counters of these flushes are gone, so no later seal proves them.
+    has_lost_count: bool,
 }
 
 impl TikvLog {
     /// The process of the store starts again.
     pub fn restart(&mut self, now_ms: u64) {
+        self.lose_count();
         self.counters = Counters {
             started: now_ms,
             ..Counters::default()
         };
     }
 
+    /// The flushes that await their seal can no longer be counted.
+    pub fn lose_count(&mut self) {
+        self.has_lost_count |= self.unsealed_since.is_some();
+    }
+
     /// The next flush belongs to another task.
     pub fn stop_task(&mut self) {
+        self.lose_count();
         self.registration = None;
         self.unsealed.clear();
     }
@@ -50,6 +62,8 @@ impl World {
         let may_lose = self.tikv.unsealed.is_empty() && !self.is_harmed(SEALS_DIR);
         let written = self.remove_chain(sealing);
         self.tikv.unsealed.extend(written.clone());
+        let since = *self.tikv.unsealed_since.get_or_insert(self.checkpoint);
+        self.model.oracle.unsealed.push(Interval::new(since, now));
         if sealing == Sealing::Later || !self.catch_up().await {
             return;
         }
@@ -82,14 +96,21 @@ impl World {
             assert!(self.is_harmed(""), "{error}");
             return;
         }
+        self.tikv.unsealed_since = None;
+        if !std::mem::take(&mut self.tikv.has_lost_count) {
+            self.model
+                .oracle
+                .unsealed
+                .retain(|times| times.after != since);
+        }
         self.tikv.sealed.append(&mut self.tikv.unsealed);
     }
 
     /// Nothing shows that a checkpoint of TiKV has changed, or that a meta is missing which no seal names.
-    pub(crate) fn unprovable_objects(&self) -> BTreeSet<String> {
+    pub(crate) fn unprovable_objects(&self, is_loss: bool) -> BTreeSet<String> {
         let (lacks_seal, lacks_meta) = (self.is_harmed(SEALS_DIR), self.is_harmed(META_DIR));
         let is_unprovable = |path: &&String| {
-            path.ends_with(".ts")
+            path.ends_with(".ts") && !is_loss
                 || path.starts_with(META_DIR) && (lacks_seal || !self.tikv.sealed.contains(*path))
                 || path.starts_with(SEALS_DIR) && lacks_meta
         };

@@ -1,6 +1,7 @@
 //! A cluster, its archive and the model of both, step by step.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -22,8 +23,11 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::cluster::ClusterTarget;
 use crate::copy::{LogState, Original, claim_of};
+use crate::counts::Counts;
 use crate::model::Model;
+use crate::oracle::{Base, Interval};
 use crate::process::Process;
+use crate::rollback::Disks;
 use crate::second_copy::CopyHistory;
 use crate::source::{KEYS, Unflushed};
 use crate::standby::ModelStandby;
@@ -60,6 +64,14 @@ pub struct World {
     pub standby: ModelStandby,
     /// What commands are given; nothing unless the archive is encrypted.
     pub(crate) keys: Keys,
+    /// Another key of the ring.
+    pub(crate) second_keys: Option<Keys>,
+    pub(crate) counts: RefCell<Counts>,
+    /// The commits that depend on each log file and meta.
+    pub(crate) commits_by_object: HashMap<String, Interval>,
+    /// The times of TiKV's log that have lacked a seal after any step.
+    pub(crate) ever_unsealed: Vec<Interval>,
+    pub(crate) saved_disks: Option<Disks>,
     /// How many master keys there have been.
     pub(crate) key_count: u8,
     pub(crate) bug: Option<Bug>,
@@ -121,6 +133,11 @@ impl World {
             copy_history: CopyHistory::default(),
             standby: ModelStandby::default(),
             keys: Keys::default(),
+            second_keys: None,
+            counts: RefCell::default(),
+            commits_by_object: HashMap::new(),
+            ever_unsealed: Vec::new(),
+            saved_disks: None,
             key_count: 0,
             bug,
             process: Arc::default(),
@@ -150,6 +167,9 @@ impl World {
         };
         if setup.is_encrypted {
             world.keys = world.new_master_key();
+        }
+        if !setup.has_older_data {
+            world.model.oracle.bases.push(Base::new(start, None));
         }
         let old = world.planted(b"old");
         for key in KEYS.iter().step_by(2).filter(|_| setup.has_older_data) {
@@ -192,6 +212,8 @@ impl World {
 
     /// Runs steps up to the first violation.
     pub fn run(&mut self, steps: &[Step]) -> Result<(), Violation> {
+        // A test may have damaged an object without a step.
+        self.was_harmed |= !self.storage.contents().harmed.is_empty();
         steps.iter().try_for_each(|step| {
             let (request, uses_target) = match *step {
                 Step::Restore(request) | Step::InterruptRestore(request, _) => {
@@ -203,17 +225,21 @@ impl World {
                 self.other.get_or_insert_with(World::other_task);
             }
             let (runtime, limit) = self.runtime_for(uses_target);
+            let before = self.observe(*step);
             runtime.block_on(in_time(
                 format!("{step:?}"),
                 limit,
                 Box::pin(self.step(*step)),
             ))?;
+            let had_effect = self.observe(*step) != before;
+            self.counts.get_mut().add_step(&step.kind(), had_effect);
             self.check_ciphertext()
         })
     }
 
     /// Checks that the archive works again once all faults have ended.
     pub fn recover(&mut self) -> Result<(), Violation> {
+        self.block_on(self.check_verdicts())?;
         self.repair();
         let (runtime, limit) = self.runtime_for(self.target.cluster.is_some());
         runtime.block_on(in_time(
@@ -274,13 +300,18 @@ impl World {
     }
 
     /// Opens an archive as the command line does.
-    pub(crate) async fn timeline(&self, storage: SharedStorage) -> Result<Timeline, Failure> {
-        let cache = storage.uri().replace("://", "-");
-        let mut timeline = Timeline::open(self.keys.open(storage), self.process.env()).await?;
-        timeline.tables = self.tables.clone();
-        timeline.temp_dir = Some(self.temp_dir());
-        timeline.completeness_cache = Some(self.folder("cache").join(cache));
-        Ok(timeline)
+    pub(crate) fn timeline(
+        &self,
+        storage: SharedStorage,
+    ) -> LocalBoxFuture<'_, Result<Timeline, Failure>> {
+        Box::pin(async move {
+            let cache = storage.uri().replace("://", "-");
+            let mut timeline = Timeline::open(self.keys.open(storage), self.process.env()).await?;
+            timeline.tables = self.tables.clone();
+            timeline.temp_dir = Some(self.temp_dir());
+            timeline.completeness_cache = Some(self.folder("cache").join(cache));
+            Ok(timeline)
+        })
     }
 
     pub(crate) fn temp_dir(&self) -> PathBuf {
@@ -301,10 +332,18 @@ impl World {
         self.last_asked.get()
     }
 
+    /// The largest futures are boxed where they are created, because an unoptimized build would overflow its stack.
     pub(crate) async fn step(&mut self, step: Step) -> Result<(), Violation> {
         match step {
             Step::Flush
             | Step::UseSecondKey
+            | Step::UseUnsharedKey
+            | Step::BeginSnapshot
+            | Step::ResumeSnapshot
+            | Step::SnapshotJob
+            | Step::FindUncapturedKey
+            | Step::FindDifference
+            | Step::SaveDisks
             | Step::Snapshot
             | Step::SnapshotDuringBypass
             | Step::SnapshotElsewhere
@@ -347,12 +386,23 @@ impl World {
             Step::Damage(harm, kind, object, place) => self.damage(harm, kind, object, place).await,
             Step::DamageCache(place) => self.damage_cache(place),
             Step::Repair => self.repair(),
-            Step::CopyArchive(pass) => return Box::pin(self.copy_archive(pass)).await,
+            Step::CopyArchive(pass) => return self.copy_archive(pass).await,
             Step::RetainCopy(time) => return Box::pin(self.retain_copy(time)).await,
             Step::RepairFromCopy => return Box::pin(self.repair_from_copy()).await,
             Step::Follow(time, keys) => return Box::pin(self.follow(time, keys)).await,
             Step::Promote(time) => return Box::pin(self.promote(time)).await,
-            Step::UseSecondKey => return Box::pin(self.use_second_key()).await,
+            Step::UseSecondKey => return Box::pin(self.use_second_key(true)).await,
+            Step::UseUnsharedKey => return Box::pin(self.use_second_key(false)).await,
+            Step::SwitchKey => self.switch_key(),
+            Step::BeginSnapshot => self.begin_snapshot().await,
+            Step::ResumeSnapshot => self.resume_snapshot().await,
+            Step::SnapshotJob => return Box::pin(self.run_snapshot_job()).await,
+            Step::FindUncapturedKey => self.find_uncaptured_key().await,
+            Step::FindDifference => return Box::pin(self.find_difference()).await,
+            Step::SaveDisks => self.save_disks(),
+            Step::RollBack => self.roll_back(),
+            Step::LoseCheckpoint => self.lose_checkpoint(),
+            Step::LoseInCopy(kind, object) => self.lose_in_copy(kind, object),
             Step::RotateKey => return Box::pin(self.rotate_key()).await,
         }
         Ok(())

@@ -244,7 +244,7 @@ pub async fn random_moment(timeline: &Timeline) -> Result<Ts, Failure> {
     let times = stretches
         .iter()
         .map(|stretch| (stretch.from.ts(), stretch.to.ts()));
-    let number = Uuid::new_v4().as_u128();
+    let number = timeline.archive().env().random.uuid().as_u128();
     if let Some(at) = choose(&times.collect::<Vec<_>>(), number) {
         return Ok(at);
     }

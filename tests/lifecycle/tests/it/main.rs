@@ -8,3 +8,4 @@ mod second_copies;
 mod sequences;
 mod standbys;
 mod take_overs;
+mod verdicts;

@@ -1,10 +1,18 @@
 //! Runs the seeds. `PITR_LIFECYCLE_SEEDS=FIRST..END` selects others; a failure prints the shortest sequence that was found.
 
 use std::ops::Range;
+use std::panic::catch_unwind;
+use std::time::{Duration, Instant};
 
-use pitr_lifecycle::{Bug, Invariant, Sequence, run, shrink};
+use pitr_lifecycle::{Bug, Counts, Invariant, Sequence, run, shrink};
 
 const QUICK_SEEDS: Range<u64> = 0..500;
+/// So many sequences are enough for each kind of step to have an effect.
+const REPRESENTATIVE: usize = 250;
+const PROGRESS_INTERVAL: usize = 1000;
+/// Divided among the seeds, so that a long run hardly stops for a failure.
+const SHRINK_LIMIT: Duration = Duration::from_secs(600);
+const MAX_FAILURES: usize = 60;
 
 /// Runs every second seed, so that two processors share the work.
 fn assert_half_holds(half: u64) {
@@ -12,25 +20,58 @@ fn assert_half_holds(half: u64) {
         let (first, end) = range.split_once("..").unwrap();
         first.parse().unwrap()..end.parse().unwrap()
     });
-    let mut failed = Vec::new();
-    for seed in chosen
+    let seeds: Vec<_> = chosen
         .unwrap_or(QUICK_SEEDS)
         .filter(|seed| seed % 2 == half)
-    {
-        let sequence = Sequence::of_seed(seed);
-        if let Err(violation) = run(&sequence, None) {
-            let (sequence, violation) = shrink(sequence, violation, None);
-            println!(
-                "seed {seed}: {:?}: {}\n{sequence:?}\n",
-                violation.invariant, violation.what
-            );
-            failed.push(seed);
+        .collect();
+    let (started, mut counts, mut failed) = (Instant::now(), Counts::default(), Vec::new());
+    for (done, &seed) in (1..).zip(&seeds) {
+        match catch_unwind(|| run_seed(seed, SHRINK_LIMIT / seeds.len() as u32)) {
+            Ok(Some(of_seed)) => counts.add(of_seed),
+            Ok(None) => failed.push(seed),
+            Err(_) => {
+                println!("seed {seed}: panicked\n");
+                failed.push(seed);
+            }
         }
-        if failed.len() == 8 {
+        if done % PROGRESS_INTERVAL == 0 || done == seeds.len() {
+            println!(
+                "{done} of {} sequences, up to seed {seed}, in {:.0?}: {} failed; {counts}",
+                seeds.len(),
+                started.elapsed(),
+                failed.len()
+            );
+        }
+        if failed.len() == MAX_FAILURES {
             break;
         }
     }
+    println!("steps (effective, all): {:?}", counts.steps);
     assert_eq!(failed, [0; 0]);
+    if seeds.len() >= REPRESENTATIVE {
+        assert_eq!(counts.ineffective(), [""; 0], "steps without any effect");
+        assert!(
+            counts.warned > 0
+                && counts.refused > 0
+                && counts.exact > counts.warned + counts.refused,
+            "{counts}"
+        );
+    }
+}
+
+/// Prints a violation, and returns `None` for it.
+fn run_seed(seed: u64, shrink_limit: Duration) -> Option<Counts> {
+    let sequence = Sequence::of_seed(seed);
+    let violation = match run(&sequence, None) {
+        Ok(counts) => return Some(counts),
+        Err(violation) => violation,
+    };
+    let (sequence, violation) = shrink(sequence, violation, shrink_limit);
+    println!(
+        "seed {seed}: {:?}: {}\n{sequence:?}\n",
+        violation.invariant, violation.what
+    );
+    None
 }
 
 #[test]

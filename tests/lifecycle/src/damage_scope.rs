@@ -1,0 +1,80 @@
+//! The restores that each damaged object may affect. An object of a kind that is not named here must affect none.
+
+use pitr_format::Ts;
+use pitr_format::ingested::INGESTED_DIR;
+use pitr_format::key_ring::KEYS_DIR;
+use pitr_format::object_name::{
+    BACKUP_META, CHECKPOINT_DIR, REFERRING_SNAPSHOTS_DIR, START_PROBE, TRUNCATE_SAFEPOINT,
+};
+use pitr_format::seal::SEALS_DIR;
+use pitr_operations::timeline::snapshot_folders::folder_of;
+
+use crate::World;
+use crate::oracle::{Base, Interval};
+use crate::storage::ModelStorage;
+
+/// The effect of all objects of a storage that are damaged, or missing from its listings.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Faults {
+    pub affects_everything: bool,
+    pub affects_checkpoint: bool,
+    /// The commits that depend on damaged log files and metas.
+    pub log: Vec<Interval>,
+    /// The times that damaged seals may prove.
+    pub seals: Vec<Interval>,
+    snapshots: Vec<Ts>,
+}
+
+impl Faults {
+    pub fn is_empty(&self) -> bool {
+        !self.affects_everything
+            && self.log.is_empty()
+            && self.seals.is_empty()
+            && self.snapshots.is_empty()
+    }
+
+    /// Whether anything is damaged that a restore of `time` could need.
+    pub fn begins_by(&self, time: Ts) -> bool {
+        self.affects_everything
+            || self.log.iter().any(|commits| commits.after < time)
+            || self.snapshots.iter().any(|at| *at <= time)
+    }
+
+    pub fn affects(&self, base: &Base) -> bool {
+        let Some(folder) = &base.folder else {
+            return false;
+        };
+        let refers_to_older = folder.starts_with(REFERRING_SNAPSHOTS_DIR);
+        self.snapshots
+            .iter()
+            .any(|at| *at == base.at || refers_to_older && *at < base.at)
+    }
+}
+
+impl World {
+    pub(crate) fn faults(&self, storage: &ModelStorage) -> Faults {
+        let (contents, mut faults) = (storage.contents(), Faults::default());
+        for path in contents.harmed.keys().chain(&contents.unlisted) {
+            if let Some(commits) = self.commits_by_object.get(path) {
+                faults.log.push(*commits);
+            } else if let Some((at, _)) = folder_of(path) {
+                faults.snapshots.push(at);
+            } else if path.starts_with(SEALS_DIR) {
+                faults.seals.push(Interval::new(Ts::ZERO, Ts::MAX));
+            } else {
+                faults.affects_checkpoint |= path.starts_with(CHECKPOINT_DIR);
+                faults.affects_everything |= [
+                    BACKUP_META,
+                    CHECKPOINT_DIR,
+                    INGESTED_DIR,
+                    KEYS_DIR,
+                    START_PROBE,
+                    TRUNCATE_SAFEPOINT,
+                ]
+                .iter()
+                .any(|prefix| path.starts_with(prefix));
+            }
+        }
+        faults
+    }
+}

@@ -1,0 +1,197 @@
+//! Runs the jobs of `serve` on the simulated cluster.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use pitr_archive::sorted::SortedReport;
+use pitr_encryption::Keys;
+use pitr_format::Ts;
+use pitr_jobs::{Host, Job, Load, Snapshots, SourceCluster, Workspace};
+use pitr_operations::failure::Failure;
+use pitr_operations::log::lost_history::SnapshotDue;
+use pitr_operations::ranges::{self, RawRange};
+use pitr_operations::snapshot::backup::SnapshotReport;
+use pitr_operations::snapshot::due;
+use pitr_operations::timeline::Timeline;
+use pitr_operations::timeline::last_runs::LastRun;
+use pitr_restore_worker::sst::Tables;
+use pitr_storage::SharedStorage;
+use tokio::task::{LocalSet, spawn_local};
+
+use crate::oracle::Quality;
+use crate::process::Process;
+use crate::world::{CLUSTER_ID, DAY_MS};
+use crate::{Invariant, Violation, World};
+
+/// The cluster and the process at one instant.
+pub(crate) struct ModelHost {
+    archive: SharedStorage,
+    keys: Keys,
+    ranges: [RawRange; 1],
+    now: Ts,
+    checkpoint: Option<Ts>,
+    process: Arc<Process>,
+    temp_dir: PathBuf,
+    tables: Tables,
+    /// The end of the unlogged change for which PD has a request.
+    requested_after: Option<Ts>,
+    /// The stores take the snapshot when the job has returned.
+    is_snapshot_requested: AtomicBool,
+}
+
+impl ModelHost {
+    /// Runs a job once. Dropping the future kills it.
+    pub async fn run(&self, mut job: impl Job<Self>) -> Result<(), Failure> {
+        LocalSet::new().run_until(Box::pin(job.run(self))).await
+    }
+}
+
+impl World {
+    pub(crate) fn host(&self) -> ModelHost {
+        ModelHost {
+            archive: self.shared(),
+            keys: self.keys.clone(),
+            ranges: [ranges::everything()],
+            now: Ts::compose(self.now_ms, 0),
+            checkpoint: self.model.oracle.log_end,
+            process: self.process.clone(),
+            temp_dir: self.temp_dir(),
+            tables: self.tables.clone(),
+            requested_after: None,
+            is_snapshot_requested: AtomicBool::new(false),
+        }
+    }
+
+    /// The job must take a daily snapshot, one whenever new commits could not be restored exactly, and no other.
+    pub(crate) async fn run_snapshot_job(&mut self) -> Result<(), Violation> {
+        let (mut host, oracle) = (self.host(), &self.model.oracle);
+        // Every other request is lost. The job must then find the need in the archive, but may limit itself to one snapshot an hour.
+        if self.times.len().is_multiple_of(2) && oracle.future() == Quality::Inexact {
+            host.requested_after = oracle.bypasses.last().map(|(_, times)| times.up_to);
+        }
+        let max_age_ms = match (oracle.future(), host.requested_after) {
+            (Quality::Refused, _) | (_, Some(_)) => 0,
+            (Quality::Inexact, None) => DAY_MS / 24,
+            _ => DAY_MS,
+        };
+        if let Err(failure) = host
+            .run(Snapshots::new(Duration::from_millis(DAY_MS), None, true))
+            .await
+        {
+            return self.check_failure(&failure);
+        }
+        let is_requested = host.is_snapshot_requested.into_inner();
+        let is_recent = |at: Ts| self.now_ms - at.physical_ms() < max_age_ms;
+        let is_needed = !oracle
+            .bases
+            .iter()
+            .any(|base| base.folder.is_some() && !base.is_derived && is_recent(base.at));
+        let is_superfluous = !is_needed
+            && oracle
+                .clean_snapshot(Ts::MAX)
+                .is_some_and(|base| !base.is_expired && is_recent(base.at));
+        if !self.was_harmed
+            && if is_requested {
+                is_superfluous
+            } else {
+                is_needed
+            }
+        {
+            return Invariant::SnapshotsFollowNeed
+                .violated(format!("requested: {is_requested}, needed: {is_needed}"));
+        }
+        if self.resumable_snapshot().is_some() {
+            self.resume_snapshot().await;
+        } else if is_requested {
+            self.snapshot(false).await;
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl SourceCluster for ModelHost {
+    fn cluster_id(&self) -> u64 {
+        CLUSTER_ID
+    }
+
+    async fn now(&self) -> Result<Ts, Failure> {
+        Ok(self.now)
+    }
+
+    async fn checkpoint(&self) -> Result<Option<Ts>, Failure> {
+        Ok(self.checkpoint)
+    }
+
+    async fn last_uncovered_import(&self, _: &SharedStorage) -> Result<Option<Ts>, Failure> {
+        Ok(None)
+    }
+
+    async fn requested_snapshot(&self, _: &SharedStorage) -> Result<Option<SnapshotDue>, Failure> {
+        Ok(self.requested_after.map(|after| SnapshotDue {
+            after: after.get(),
+            reason: String::new(),
+            is_repeated: false,
+        }))
+    }
+
+    async fn end_aborted_restores(&self, _: &SharedStorage) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    async fn ensure_snapshot(&self, max_age: Duration) -> Result<Option<SnapshotReport>, Failure> {
+        let timeline = Timeline::open(self.archive.clone(), self.process.env()).await?;
+        self.is_snapshot_requested.store(
+            due::is_needed(&timeline, self.now, Some(max_age)).await?,
+            Relaxed,
+        );
+        Ok(None)
+    }
+}
+
+#[async_trait]
+impl Host for ModelHost {
+    fn task_name(&self) -> &str {
+        "model"
+    }
+
+    fn ranges(&self) -> &[RawRange] {
+        &self.ranges
+    }
+
+    fn open_archive(&self) -> Result<SharedStorage, Failure> {
+        Ok(self.archive.clone())
+    }
+
+    fn keys(&self) -> Result<Keys, Failure> {
+        Ok(self.keys.clone())
+    }
+
+    async fn execute<T, W>(
+        &self,
+        _: Load,
+        work: impl FnOnce(Workspace) -> W + Send + 'static,
+    ) -> Result<T, Failure>
+    where
+        T: Default + Send + 'static,
+        W: Future<Output = Result<T, Failure>> + 'static,
+    {
+        let workspace = Workspace {
+            env: self.process.env(),
+            temp_dir: self.temp_dir.clone(),
+            tables: Some(self.tables.clone()),
+        };
+        spawn_local(work(workspace)).await.unwrap()
+    }
+
+    fn report_snapshots(&self, _: u64, _: Option<&Failure>) {}
+
+    fn report_verifications(&self, _: Vec<LastRun>) {}
+
+    fn sorted_part_reporter(&self) -> Box<dyn Fn(&SortedReport) + Send> {
+        Box::new(|_| ())
+    }
+}
