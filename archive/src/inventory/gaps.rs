@@ -1,11 +1,13 @@
 //! Converts each kind of record and proof in an archive to [`Gap`]s.
 
+use std::path::Path;
+
 use pitr_format::catalog::{DamagedObject, MAX_DAMAGED_OBJECTS};
-use pitr_format::object_name::{FLAG_EMPTY, MetaName, oldest_change};
+use pitr_format::object_name::{BACKUP_LOCK, FLAG_EMPTY, MetaName, oldest_change};
 use pitr_format::{EncodedRange, Ts, ts};
 
 use super::last_check::{LastCheck, interval};
-use crate::coverage::{PastLog, Proof, Stretch};
+use crate::coverage::{self, PastLog, Proof, ProofScope, Stretch};
 use crate::open::{Archive, ArchiveError};
 use crate::snapshots::head::RawRange;
 use crate::verdict::{Cause, Facts, Gap};
@@ -96,6 +98,31 @@ pub fn add_proof(facts: &mut Facts, proof: &Proof) {
                 .map(|stretch| of_stretch(stretch, cause.clone())),
         );
     }
+}
+
+/// Proves a log. An embedder need not record its ranges; then keys that none of its metas mentions do not count as missing.
+pub(crate) async fn prove(
+    archive: &Archive,
+    scope: &ProofScope,
+    cache: Option<&Path>,
+) -> Result<Proof, ArchiveError> {
+    let mut proof = coverage::examine(archive, scope, cache).await?;
+    let found = &mut proof.objects;
+    let is_of_embedder = archive.info.start_probe.is_none()
+        && archive.claim().is_none()
+        && archive.catalog().start.is_none();
+    if is_of_embedder
+        && !found.holes.is_empty()
+        && found.metas > 0
+        && found.missing.is_empty()
+        && found.ingested.is_empty()
+        && archive.storage().head(BACKUP_LOCK).await?.is_none()
+    {
+        found
+            .holes
+            .retain(|hole| Some(hole.from) > found.start || hole.to < found.until);
+    }
+    Ok(proof)
 }
 
 /// Returns the gap with the keys and times of a stretch.

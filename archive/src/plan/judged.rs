@@ -44,7 +44,7 @@ impl JudgedPlan {
             let (plan, scope) = plan_with_scope(archive, window, files.temp_dir).await?;
             (readable(archive, plan).await?, scope)
         };
-        let proof = coverage::examine(archive, &scope, files.proof_cache).await?;
+        let proof = gaps::prove(archive, &scope, files.proof_cache).await?;
         // A restore checks every byte that it reads, and the objects may have been repaired.
         facts.gaps.retain(|gap| gap.cause != Cause::Corrupt);
         gaps::add_proof(&mut facts, &proof);

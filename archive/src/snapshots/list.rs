@@ -67,11 +67,11 @@ impl FileList {
             return Err(ListError::Invalid(what.to_owned()));
         }
         let key_id = folders::key_id(folder, &bytes);
-        let meta = match (key, &key_id) {
+        let decoded = match (key, &key_id) {
             (Some(key), None) => snapshot_meta::decode_encrypted(&bytes, key),
             _ => folders::decode(folder, &bytes),
         };
-        let meta = meta.map_err(|error| ListError::Invalid(error.to_string()))?;
+        let meta = decoded.map_err(|error| ListError::Invalid(error.to_string()))?;
         Ok(FileList { meta, key_id })
     }
 }

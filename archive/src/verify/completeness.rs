@@ -1,6 +1,6 @@
 //! Finds what is missing from an archive whose remaining objects are intact.
 
-use crate::coverage::{self, ProofScope};
+use crate::coverage::ProofScope;
 use crate::damage::Damage;
 use crate::inventory::{Inventory, Query, gaps};
 use crate::open::{Archive, ArchiveError};
@@ -28,7 +28,7 @@ pub(super) async fn find_gaps(
     facts.gaps.retain(|gap| gap.cause != Cause::Corrupt);
     gaps::add_proof(
         &mut facts,
-        &coverage::examine(archive, &ProofScope::up_to(end), None).await?,
+        &gaps::prove(archive, &ProofScope::up_to(end), None).await?,
     );
     // The embedder may have the older data elsewhere.
     facts.starts_empty = true;

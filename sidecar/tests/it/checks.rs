@@ -98,13 +98,13 @@ fn an_archive_with_a_hole_is_told_with_the_moments_that_can_be_restored() {
         text.contains("the latest state cannot be restored"),
         "{text}"
     );
-    // Of damaged records nobody knows the time, so the hole is not all that is lost.
+    // Damage after the hole does not hide the times before it.
     let mut logs = objects(&archive, "v1").into_iter();
     let log = logs.rfind(|path| path.extension().is_some_and(|ending| ending == "log"));
     std::fs::write(log.unwrap(), "x").unwrap();
     assert_ne!(tikv_pitr(&["verify", "data", "-s", &archive.url()]).code, 0);
     let text = cluster.run(&["status"]).stdout;
-    assert!(text.contains("Not every second can be restored."), "{text}");
-    assert!(!text.contains("You can restore"), "{text}");
+    let window = format!("from {printed} to {}", second(end));
+    assert!(text.contains(&window), "{text}");
     sidecar.stop();
 }

@@ -23,7 +23,7 @@ use super::reader::{FoundMeta, Metas};
 use crate::coverage::{Completeness, prove};
 use crate::env::Env;
 use crate::open::{Archive, Original};
-use crate::plan::{Window, plan_in};
+use crate::plan::{Window, plan_with_scope};
 
 /// More than are listed in any case.
 const SOME: u64 = 12_000;
@@ -44,8 +44,8 @@ async fn planned(storage: &SharedStorage) -> String {
         ranges: Vec::new(),
         log_only: true,
     };
-    let plan = plan_in(&archive, &window, &std::env::temp_dir()).await;
-    plan.unwrap().to_string()
+    let plan = plan_with_scope(&archive, &window, Some(&std::env::temp_dir())).await;
+    plan.unwrap().0.to_string()
 }
 
 /// The same by listing and reading every meta.

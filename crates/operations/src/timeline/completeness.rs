@@ -20,7 +20,6 @@ use crate::foundation::plural::counted;
 use crate::ranges::{self, RawRange};
 use crate::time;
 use crate::timeline::archive::oldest_change;
-pub use crate::timeline::assessment::find_gaps;
 use crate::timeline::derivation::Derivation;
 use crate::timeline::doubts;
 use crate::timeline::recovery_window::{ArchiveFacts, DamagedSnapshot, Stretch as Restorable};

@@ -14,7 +14,7 @@ use pitr_operations::failure::Failure;
 use pitr_operations::log::lost_history::{self, REPEATED_SNAPSHOT_INTERVAL, SnapshotDue};
 use pitr_operations::storage::uri_of_task;
 use pitr_operations::time;
-use pitr_operations::timeline::{Timeline, When, catalog, completeness};
+use pitr_operations::timeline::{Timeline, When, assessment, catalog};
 use pitr_storage::SharedStorage;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -136,7 +136,7 @@ async fn assess(storage: SharedStorage) {
     sleep(CHECKPOINT_DELAY).await;
     let assessed = on_own_thread(async move || {
         let timeline = Timeline::open(storage, Env::default()).await?;
-        completeness::find_gaps(&timeline, &When::default())
+        assessment::find_gaps(&timeline, &When::default())
             .await
             .map(drop)
     });

@@ -99,7 +99,8 @@ fn scan(url: &str, at: &str, point: &Point) -> Answer {
     let is_equal = keys
         .map(|key| key.trim_matches('"'))
         .eq(point.keys.iter().copied());
-    if !is_equal && has_warning(&ran) {
+    // An inexact state can be right by chance.
+    if has_warning(&ran) && !ran.stderr.contains("completeness is unknown") {
         return of_command("scan", &ran, &[Inexact]);
     }
     of_data("scan", &ran, is_equal)

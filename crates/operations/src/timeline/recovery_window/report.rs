@@ -94,11 +94,11 @@ impl VerdictReport {
                 && Some(*to) != facts.log_end
                 && facts.snapshots.iter().all(|origin| origin.at != *to)
         };
-        let offered = periods
+        let accepted = periods
             .iter()
             .filter(|period| period.grade < Grade::Inexact);
-        let offered = ts::joined(offered.map(|period| (period.from, period.to.next())));
-        let offered = offered
+        let merged = ts::joined(accepted.map(|period| (period.from, period.to.next())));
+        let offered = merged
             .into_iter()
             .map(|(from, end)| (from, end.prev()))
             .filter(|times| !is_only_start(times));
