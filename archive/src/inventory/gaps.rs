@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use pitr_format::catalog::{DamagedObject, MAX_DAMAGED_OBJECTS};
+use pitr_format::catalog::{DamagedObject, MAX_DAMAGED_OBJECTS, UnloggedChange};
 use pitr_format::object_name::{BACKUP_LOCK, FLAG_EMPTY, MetaName, oldest_change};
-use pitr_format::{EncodedRange, Ts, ts};
+use pitr_format::{EncodedRange, Ts, difference, ts};
 
 use super::last_check::{LastCheck, interval};
 use crate::coverage::{self, PastLog, Proof, ProofScope, Stretch};
@@ -16,15 +16,35 @@ use crate::verdict::{Cause, Facts, Gap};
 pub fn of_catalog(archive: &Archive, keys: Vec<EncodedRange>) -> Facts {
     let info = &archive.info;
     let mut facts = Facts::of_log(info.log_min(), info.log_max, info.proven_empty()).for_keys(keys);
+    let changes = &archive.catalog().unlogged;
     facts.gaps.extend(
-        archive
-            .catalog()
-            .unlogged
+        changes
             .iter()
-            .copied()
-            .map(Gap::of_change),
+            .map(|change| Gap::of_change(reconsidered(*change, changes))),
     );
     facts
+}
+
+/// A range delete or an ingest also changes what the cluster shows of earlier times. If one is noticed between a compared time and
+/// its comparison, the archive may be right at that time, and is known to be wrong only from the comparison on.
+fn reconsidered(change: UnloggedChange, all: &[UnloggedChange]) -> UnloggedChange {
+    if !difference::is_entry(&change) {
+        return change;
+    }
+    let until_comparison = all
+        .iter()
+        .find(|next| difference::entry(change.to, next.to) == Some(**next));
+    let is_explained = |next: &&UnloggedChange| {
+        all.iter().any(|other| {
+            !difference::is_entry(other) && other.from < next.to && next.from < other.to
+        })
+    };
+    until_comparison
+        .filter(is_explained)
+        .map_or(change, |next| UnloggedChange {
+            to: next.to,
+            ..change
+        })
 }
 
 /// Like [`of_catalog`], with the notes of restores and other tools: everything that is known to have bypassed the log.
@@ -150,7 +170,10 @@ pub(super) fn of_seals(archive: &Archive, check: &LastCheck) -> Vec<Gap> {
         unproven.extend(ts::without(unchecked, &[(seals.from, seals.until)]));
     }
     // Only a proof shows whether an earlier one was repaired.
-    let losses = seals.losses.iter().filter(|loss| loss.to.get() > check.at);
+    let losses = seals
+        .losses
+        .iter()
+        .filter(|loss| loss.from.get() >= check.until);
     let losses = losses.map(|loss| Gap::new((loss.from, loss.to), Cause::Missing));
     ts::joined(unproven)
         .into_iter()
@@ -200,4 +223,29 @@ pub fn last_dependent_commit(object: &str, metas: &[MetaName]) -> Option<Ts> {
 fn oldest_record(object: &str) -> Ts {
     let of_meta = MetaName::parse(object).ok().map(|name| name.min_ts);
     of_meta.or(oldest_change(object)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_format::catalog::UnloggedKind;
+
+    use super::*;
+
+    #[test]
+    fn a_range_delete_that_is_noticed_later_can_explain_a_difference() {
+        let at = |ms| Ts::compose(ms, 0);
+        let [first, second] =
+            [(10, 20), (20, 30)].map(|(from, to)| difference::entry(at(from), at(to)).unwrap());
+        for (from, to, wrong_from) in [(25, 35, 30), (30, 35, 20), (1, 5, 20)] {
+            let delete = UnloggedChange {
+                kind: UnloggedKind::RangeDelete,
+                from: at(from),
+                to: at(to),
+            };
+            assert_eq!(
+                reconsidered(first, &[first, second, delete]).to,
+                at(wrong_from)
+            );
+        }
+    }
 }

@@ -58,8 +58,13 @@ impl Snapshot {
                 .snapshots
                 .iter()
                 .filter(|entry| entry.at <= derivation.began_with);
+            let start = archive
+                .info
+                .backup_meta
+                .as_ref()
+                .map_or(Ts::ZERO, |head| head.start_ts);
             let of_cluster = earlier.rfind(|entry| !entry.read_until.is_zero());
-            origin.based_on = of_cluster.map_or(archive.info.log_min(), |entry| entry.at);
+            origin.based_on = of_cluster.map_or(start, |entry| entry.at);
             // Only logs that TiKV writes have seals, and they have every key.
             let is_sealed = (catalog.seals.from..=catalog.seals.until).contains(&self.at);
             origin.may_lack_r_keys = !derivation.proves_r_keys && !is_sealed;

@@ -48,7 +48,18 @@ pub(super) async fn choose(
     let as_asked = |base, origin| as_asked(archive, ranges, when, base, origin);
     let preferred = match begin {
         Begin::Given(base) => {
-            return as_asked(Some(Base::clone(base)), Origin::snapshot(base.ts, base.ts)).await;
+            // It may be one of the archive's own snapshots, or an export of one.
+            let entry = archive
+                .catalog()
+                .snapshots
+                .iter()
+                .find(|entry| entry.at == base.ts);
+            let read_until = entry.map_or(base.ts, |entry| entry.read_until);
+            return as_asked(
+                Some(Base::clone(base)),
+                Origin::snapshot(base.ts, read_until),
+            )
+            .await;
         }
         Begin::LogOnly => return as_asked(None, Origin::state(info.log_min())).await,
         Begin::After(at) => return as_asked(None, Origin::state(*at)).await,
@@ -74,10 +85,12 @@ pub(super) async fn choose(
         }
     }
     let choice = inventory.choose(archive, restored, preferred);
+    // A damaged snapshot after the end of the log would have been the latest state.
+    let is_latest = matches!(point, None | Some(Point::Latest));
     let earlier = inventory
         .snapshots
         .iter()
-        .filter(|snapshot| snapshot.at <= restored);
+        .filter(|snapshot| is_latest || snapshot.at <= restored);
     let damaged = earlier.rev().find_map(DamagedSnapshot::of);
     let base = match (&choice.snapshot, &damaged, facts.origins().next()) {
         (Some(snapshot), ..) => Some(timeline.open_snapshot(&snapshot.folder).await?),

@@ -50,7 +50,7 @@ pub async fn record(state: &CheckedState, now: Ts) -> Result<bool, Failure> {
         .filter(|run| run.kind == Kind::Live && run.outcome == Outcome::Passed);
     let equal_at = passed
         .map(|run| run.moment.ts())
-        .filter(|at| *at < state.restored)
+        .filter(|at| *at <= state.restored)
         .fold(origin.based_on, Ts::max);
     // The second entry covers an unnoticed range delete or ingest after the compared time.
     let entries = [

@@ -1,5 +1,5 @@
-//! Runs every consumer of the verdict against every hazard. The expected answers are in [`HAZARDS`], and the expected data is what the
-//! test has written. `PITR_HAZARD=TEXT` selects the hazards whose names contain that text.
+//! Runs every consumer of the verdict against every hazard. The expected answers are in the table below, and the expected data is what the
+//! test has written.
 //!
 //! ```text
 //! a, snapshot, b │ c, d │ snapshot, e │ snapshot, truncation
@@ -11,9 +11,6 @@ mod consumers;
 mod hazards;
 mod scene;
 
-use std::panic::catch_unwind;
-use std::thread::scope;
-
 use parking_lot::Mutex;
 use pitr_archive::verdict::Grade::{self, Exact, Inexact, Refused, Unproven};
 
@@ -21,9 +18,6 @@ use self::consumers::Answer;
 use self::hazards::*;
 use self::scene::{Point, Scene};
 use crate::system::{Storage, wait_until};
-
-/// The number of hazards that are staged at a time. Each mostly waits for flushes.
-const WORKERS: usize = 3;
 
 /// What makes later points in time exact.
 #[derive(Clone, Copy, PartialEq)]
@@ -46,28 +40,37 @@ struct Hazard {
     remedy: Remedy,
 }
 
-#[rustfmt::skip]
-static HAZARDS: [Hazard; 16] = [
-    Hazard { name: "none",                     stage: Scene::log_changes,      grades: [Exact,    Exact,    Exact],    remedy: Remedy::Manual },
-    Hazard { name: "lost meta",                stage: lose_meta,               grades: [Exact,    Refused,  Refused],  remedy: Remedy::Automatic },
-    Hazard { name: "lost log file",            stage: lose_log,                grades: [Exact,    Refused,  Refused],  remedy: Remedy::Automatic },
-    Hazard { name: "damaged log file",         stage: damage_log,              grades: [Exact,    Refused,  Refused],  remedy: Remedy::Automatic },
-    Hazard { name: "lost checkpoint",          stage: lose_checkpoint,         grades: [Refused,  Refused,  Refused],  remedy: Remedy::Repair },
-    Hazard { name: "damaged snapshot",         stage: damage_snapshot,         grades: [Refused,  Refused,  Refused],  remedy: Remedy::Automatic },
-    Hazard { name: "lost snapshot",            stage: lose_snapshot,           grades: [Refused,  Refused,  Refused],  remedy: Remedy::Automatic },
-    Hazard { name: NO_SNAPSHOT,                stage: Scene::log_changes,      grades: [Refused,  Refused,  Refused],  remedy: Remedy::Automatic },
-    Hazard { name: "range delete",             stage: delete_range,            grades: [Exact,    Inexact,  Inexact],  remedy: Remedy::Automatic },
-    Hazard { name: "delete during a snapshot", stage: delete_during_snapshot,  grades: [Exact,    Inexact,  Inexact],  remedy: Remedy::Automatic },
-    Hazard { name: "import",                   stage: note_import,             grades: [Exact,    Refused,  Refused],  remedy: Remedy::Automatic },
-    Hazard { name: "gap after GC",             stage: accept_gap,              grades: [Exact,    Refused,  Refused],  remedy: Remedy::Automatic },
-    Hazard { name: "uncaptured r keys",        stage: log_with_older_sidecar,  grades: [Unproven, Unproven, Unproven], remedy: Remedy::Automatic },
-    Hazard { name: "unsealed log",             stage: log_without_proof,       grades: [Unproven, Unproven, Unproven], remedy: Remedy::Manual },
-    Hazard { name: "verify live differs",      stage: find_difference,         grades: [Exact,    Inexact,  Inexact],  remedy: Remedy::Automatic },
-    Hazard { name: "closed history",           stage: close_history,           grades: [Exact,    Refused,  Exact],    remedy: Remedy::Impossible },
-];
+/// Declares one test for each row, so that each has its own time limit.
+macro_rules! hazards {
+    ($($name:ident: $stage:expr, $grades:expr, $remedy:ident;)*) => {$(
+        #[test]
+        fn $name() {
+            assert_agreement(&Hazard { name: stringify!($name), stage: $stage, grades: $grades, remedy: Remedy::$remedy });
+        }
+    )*};
+}
+
+hazards! {
+    no_hazard:                Scene::log_changes,      [Exact,    Exact,    Exact],    Manual;
+    lost_meta:                lose_meta,               [Exact,    Refused,  Refused],  Automatic;
+    lost_log_file:            lose_log,                [Exact,    Refused,  Refused],  Automatic;
+    damaged_log_file:         damage_log,              [Exact,    Refused,  Refused],  Automatic;
+    lost_checkpoint:          lose_checkpoint,         [Refused,  Refused,  Refused],  Repair;
+    damaged_snapshot:         damage_snapshot,         [Refused,  Refused,  Refused],  Automatic;
+    lost_snapshot:            lose_snapshot,           [Refused,  Refused,  Refused],  Automatic;
+    no_snapshot:              Scene::log_changes,      [Refused,  Refused,  Refused],  Automatic;
+    range_delete:             delete_range,            [Exact,    Inexact,  Inexact],  Automatic;
+    delete_during_a_snapshot: delete_during_snapshot,  [Exact,    Inexact,  Inexact],  Automatic;
+    import:                   note_import,             [Exact,    Refused,  Refused],  Automatic;
+    gap_after_gc:             accept_gap,              [Exact,    Refused,  Refused],  Automatic;
+    uncaptured_r_keys:        log_with_older_sidecar,  [Unproven, Unproven, Unproven], Automatic;
+    unsealed_log:             log_without_proof,       [Unproven, Unproven, Unproven], Manual;
+    verify_live_differs:      find_difference,         [Exact,    Inexact,  Inexact],  Automatic;
+    closed_history:           close_history,           [Exact,    Refused,  Exact],    Impossible;
+}
 
 /// A log that was started without a snapshot is incomplete, but its objects and its process are intact.
-const NO_SNAPSHOT: &str = "no snapshot";
+const NO_SNAPSHOT: &str = "no_snapshot";
 
 /// Stages a hazard, and passes each answer to `compare`, with the question and the expected grade.
 fn examine(hazard: &Hazard, compare: impl Fn(&str, Grade, Vec<Answer>)) {
@@ -179,51 +182,23 @@ fn examine(hazard: &Hazard, compare: impl Fn(&str, Grade, Vec<Answer>)) {
     }
 }
 
-#[test]
-fn all_consumers_agree_on_every_hazard() {
-    let wanted = std::env::var("PITR_HAZARD").unwrap_or_default();
-    let selected: Vec<_> = HAZARDS
-        .iter()
-        .rev()
-        .filter(|hazard| hazard.name.contains(&wanted))
-        .collect();
-    assert!(!selected.is_empty(), "no hazard is named {wanted}");
-    let (queue, wrong) = (Mutex::new(selected), std::sync::Mutex::new(Vec::new()));
-    let work = || {
-        for hazard in std::iter::from_fn(|| queue.lock().pop()) {
-            let report = |text: String| {
-                wrong
-                    .lock()
-                    .unwrap()
-                    .push(format!("* {}: {text}", hazard.name))
-            };
-            let compare = |question: &str, expected: Grade, answers: Vec<Answer>| {
-                for Answer {
-                    consumer,
-                    grades,
-                    output,
-                } in answers
-                {
-                    if !grades.contains(&expected) {
-                        report(format!(
-                            "{consumer} of {question} is {grades:?}, not {expected:?}: {output}"
-                        ));
-                    }
-                }
-            };
-            if catch_unwind(|| examine(hazard, compare)).is_err() {
-                report("see the panic above".to_owned());
+fn assert_agreement(hazard: &Hazard) {
+    let wrong = Mutex::new(Vec::new());
+    examine(hazard, |question, expected, answers| {
+        for Answer {
+            consumer,
+            grades,
+            output,
+        } in answers
+        {
+            if !grades.contains(&expected) {
+                wrong.lock().push(format!(
+                    "{consumer} of {question} is {grades:?}, not {expected:?}: {output}"
+                ));
             }
         }
-    };
-    scope(|threads| {
-        for _ in 0..WORKERS {
-            threads.spawn(work);
-        }
     });
-    let mut wrong = wrong.into_inner().unwrap();
-    wrong.sort();
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert_eq!(wrong.into_inner(), [""; 0]);
 }
 
 #[test]

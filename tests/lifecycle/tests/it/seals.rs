@@ -10,7 +10,8 @@ use pitr_format::{Ts, checkpoint_ts};
 use pitr_lifecycle::steps::{Command, Reader, Sealing, Time, UndatedName};
 use pitr_lifecycle::{Setup, Step, World};
 use pitr_operations::failure::Failure;
-use pitr_operations::timeline::completeness::{CompletenessReport, Verdict, find_gaps};
+use pitr_operations::timeline::assessment::find_gaps;
+use pitr_operations::timeline::completeness::{CompletenessReport, Verdict};
 use pitr_operations::timeline::{LogSource, Timeline, When};
 
 /// A log with one write in each flush.
