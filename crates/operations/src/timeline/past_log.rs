@@ -46,6 +46,7 @@ mod tests {
 
     use super::*;
     use crate::fixture;
+    use crate::timeline::recovery_window::ArchiveFacts;
 
     #[tokio::test]
     async fn only_restores_of_keys_and_times_of_the_log_bypass_it() {
@@ -71,7 +72,7 @@ mod tests {
                 .unwrap();
         }
         let times = async || {
-            let found = bypasses(&read(&storage).await.unwrap(), &timeline);
+            let found = ArchiveFacts::read(&timeline).await.unwrap().state.bypasses;
             let times = found.iter().map(|hole| (hole.from.tso, hole.to.tso));
             times.collect::<Vec<_>>()
         };
