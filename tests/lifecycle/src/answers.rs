@@ -190,7 +190,15 @@ impl World {
     ) -> Result<(), Violation> {
         require_cause(failure)?;
         let (oracle, keys) = (&model.oracle, question.keys);
-        // Damage to the newest snapshot may show only once it is read.
+        // A damaged snapshot after the checkpoint may have had the latest time.
+        if question.time.is_none()
+            && oracle
+                .bases
+                .iter()
+                .any(|base| Some(base.at) > oracle.log_end && question.faults.affects(base))
+        {
+            return Ok(());
+        }
         let Some(at) = question.time.or(oracle.latest(keys, &Faults::default())) else {
             return Ok(());
         };

@@ -1,6 +1,7 @@
 //! The restores that each damaged object may affect. An object of a kind that is not named here must affect none.
 
 use pitr_format::Ts;
+use pitr_format::claim::CLAIM_DIR;
 use pitr_format::ingested::INGESTED_DIR;
 use pitr_format::key_ring::KEYS_DIR;
 use pitr_format::object_name::{
@@ -59,6 +60,10 @@ impl World {
                 faults.log.push(*commits);
             } else if let Some((at, _)) = folder_of(path) {
                 faults.snapshots.push(at);
+            } else if path.starts_with(CLAIM_DIR) {
+                // An unreadable claim may have closed the archive. A missing one is normal in archives of BR.
+                faults.affects_everything |=
+                    contents.harmed.contains_key(path) && contents.objects.contains_key(path);
             } else if path.starts_with(SEALS_DIR) {
                 faults.seals.push(Interval::new(Ts::ZERO, Ts::MAX));
             } else {

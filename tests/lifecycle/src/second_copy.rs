@@ -79,6 +79,9 @@ impl World {
             if pass == CopyPass::Job {
                 copier = self.copy_history.job.get_or_insert(copier).clone();
             }
+            // The copy does not get a seal that is damaged in the source.
+            let damaged_seals = self.faults(&self.storage).seals;
+            self.ever_unsealed.extend(damaged_seals);
             let lost = copy.contents().harmed.clone();
             let mut source_before = versions(&self.storage);
             copy.contents().states = (pass == CopyPass::CutEverywhere).then(Vec::new);
