@@ -6,6 +6,7 @@ use pitr_storage::{ObjectVersion, StorageError};
 
 use super::last_check::LastCheck;
 use super::{checkpoint, gaps};
+use crate::damage::Damage;
 use crate::open::{Archive, ArchiveError};
 use crate::snapshots::head::RawRange;
 use crate::snapshots::{self, Snapshot, SnapshotState, folders};
@@ -107,6 +108,14 @@ impl Inventory {
             snapshots = examine(archive, query, &check, listed, None).await?;
             facts.snapshots = origins(&snapshots);
         }
+        facts.lost_snapshot = snapshots.iter().rev().find_map(|snapshot| {
+            let what = match &snapshot.state {
+                SnapshotState::InDoubt(what) | SnapshotState::Damaged(what) => what,
+                SnapshotState::Vanished => "the snapshot is missing",
+                SnapshotState::Usable | SnapshotState::Unsuited(_) => return None,
+            };
+            Some((snapshot.at, Damage::new(&snapshot.folder, what)))
+        });
         Ok(Inventory {
             facts,
             snapshots,

@@ -17,6 +17,9 @@ use crate::error::ArchiveError;
 use crate::fetch::{ATTEMPTS, get};
 use crate::migrations::Migrations;
 
+/// Suffix of the second object of a copy's checkpoint. Without it, the loss of the newest checkpoint would go unnoticed.
+pub const CHECKPOINT_TWIN_SUFFIX: &str = ".twin";
+
 /// The names of the truncate safepoint.
 const SPELLINGS: [&str; 2] = [
     object_name::TRUNCATE_SAFEPOINT,
@@ -188,6 +191,11 @@ pub(super) fn closed_at(catalog: &Catalog, claim: Option<&Claim>) -> Option<Ts> 
     catalog.closed_at().or(closed.map(|claim| claim.checkpoint))
 }
 
+/// The path of a checkpoint, given that or the path of its twin.
+fn original(path: &str) -> &str {
+    path.strip_suffix(CHECKPOINT_TWIN_SUFFIX).unwrap_or(path)
+}
+
 /// What a lost `backupmeta` said, as far as other objects have it.
 fn head_of((cluster_id, start_ts): (u64, Ts)) -> LogBackupMeta {
     LogBackupMeta {
@@ -232,7 +240,7 @@ impl Root<'_> {
     async fn checkpoints(&self) -> Result<(Option<Ts>, Vec<String>), StorageError> {
         let (mut max, mut bad, mut archived) = (None, Vec::new(), None);
         let mut listed = self.storage.list(object_name::CHECKPOINT_DIR).await?;
-        listed.retain(|object| object.path.ends_with(object_name::CHECKPOINT_SUFFIX));
+        listed.retain(|object| original(&object.path).ends_with(object_name::CHECKPOINT_SUFFIX));
         let mut has_copy_checkpoint = false;
         for object in listed.into_iter().rev() {
             // A copy in a bucket that forbids deletions has thousands.
@@ -252,7 +260,10 @@ impl Root<'_> {
                 Err(error) => return Err(error),
             };
             match checkpoint_ts::decode(&bytes) {
-                Ok(ts) if !is_of_copy || object.path == object_name::copy_checkpoint_path(ts) => {
+                Ok(ts)
+                    if !is_of_copy
+                        || original(&object.path) == object_name::copy_checkpoint_path(ts) =>
+                {
                     max = max.max(Some(ts));
                     has_copy_checkpoint |= is_of_copy;
                 }

@@ -22,7 +22,7 @@ use pitr_storage::{SharedStorage, Storage, StorageError};
 use crate::env::Env;
 pub use crate::error::ArchiveError;
 pub use claim::StandingClaim;
-pub use info::{ArchiveInfo, Recoverable};
+pub use info::{ArchiveInfo, CHECKPOINT_TWIN_SUFFIX, Recoverable};
 pub use metas::{MetaContent, MetaObject};
 pub(crate) use metas::{read_bytes, read_one};
 pub use names::{Names as MetaNames, undated_metas};

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use pitr_format::{EncodedRange, Ts, r_keys};
 
 use super::gap::{Cause, Gap, Grade, Origin};
+use crate::damage::Damage;
 
 /// Everything that decides what an archive can restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub struct Facts {
     pub log_end: Option<Ts>,
     /// A later time that the log has reached, if its checkpoint is missing.
     pub lost_end: Option<Ts>,
+    /// The time of the newest snapshot that is missing or damaged, and its defect.
+    pub lost_snapshot: Option<(Ts, Damage)>,
     /// Whether a restore can begin at the start of the log, without a snapshot.
     pub starts_empty: bool,
     /// The intact snapshots, in ascending order.
@@ -133,7 +136,7 @@ impl Facts {
     }
 
     /// Returns the time that "latest" means: the checkpoint, or a newer snapshot. It may be refused, because an earlier time would lose
-    /// data unnoticed. For the same reason, this fails if the checkpoint is missing.
+    /// data unnoticed. For the same reason, this fails if the checkpoint or that snapshot is lost.
     pub fn latest(&self) -> Result<Option<Ts>, Gap> {
         let latest = self.latest_until(Ts::MAX);
         match self.lost_end.filter(|end| Some(*end) > latest) {
@@ -141,7 +144,14 @@ impl Facts {
                 (latest.unwrap_or(self.log_start), end),
                 Cause::NoCheckpoint,
             )),
-            None => Ok(latest),
+            None => match (&self.lost_snapshot, latest) {
+                (Some((at, damage)), Some(latest))
+                    if *at > latest && self.origins().next().is_some() =>
+                {
+                    Err(Gap::new((latest, *at), Cause::Damaged(damage.clone())))
+                }
+                _ => Ok(latest),
+            },
         }
     }
 

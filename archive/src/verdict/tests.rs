@@ -2,6 +2,7 @@ use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::{EncodedRange, Ts, difference, r_keys};
 
 use super::{Cause, Facts, Gap, Grade, Origin};
+use crate::damage::Damage;
 
 const OPEN: u64 = u64::MAX;
 
@@ -229,6 +230,16 @@ fn the_latest_time_never_goes_back_silently() {
     };
     assert_eq!(lost(9).latest(), Err(gap(2, 9, Cause::NoCheckpoint)));
     assert_eq!(lost(2).latest(), Ok(Some(ts(2))));
+    let damage = Damage::new("bases/11/", "a file is missing");
+    let without = |at| Facts {
+        lost_snapshot: Some((ts(at), damage.clone())),
+        ..facts.clone()
+    };
+    assert_eq!(
+        without(11).latest(),
+        Err(gap(9, 11, Cause::Damaged(damage.clone())))
+    );
+    assert_eq!(without(9).latest(), Ok(Some(ts(9))));
     let new = Facts::of_log(ts(1), None, true);
     assert_eq!((new.latest(), new.periods()), (Ok(None), Vec::new()));
 }

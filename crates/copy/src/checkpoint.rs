@@ -4,7 +4,7 @@
 //! repaired. It passes a hole only if a snapshot of the copy follows, and then the catalog records the hole first.
 
 use pitr_archive::coverage::{self, Coverage, PastLog, ProofScope};
-use pitr_archive::open::truncated_to;
+use pitr_archive::open::{CHECKPOINT_TWIN_SUFFIX, truncated_to};
 use pitr_archive::plan::plan_with_scope;
 use pitr_archive::verdict::{Cause, Gap};
 use pitr_archive::{Archive, Damage, PlanError, Window};
@@ -252,11 +252,16 @@ async fn removed_from(
 
 pub(crate) async fn publish(transfer: &Transfer, checkpoint: Ts) -> Result<(), Failure> {
     let bytes = checkpoint_ts::encode(checkpoint).to_vec();
-    transfer
-        .complete(&copy_checkpoint_path(checkpoint), bytes.into())
-        .await?;
+    for suffix in ["", CHECKPOINT_TWIN_SUFFIX] {
+        transfer
+            .complete(
+                &(copy_checkpoint_path(checkpoint) + suffix),
+                bytes.clone().into(),
+            )
+            .await?;
+    }
     let listed = transfer.to.list(COPY_CHECKPOINT_PREFIX).await?;
-    for old in &listed[..listed.len().saturating_sub(RETAINED_CHECKPOINTS)] {
+    for old in &listed[..listed.len().saturating_sub(2 * RETAINED_CHECKPOINTS)] {
         // A bucket may forbid this for a while. Readers only read the newest one.
         if let Err(error) = transfer.to.delete(&old.path).await {
             tracing::debug!(%error, "cannot delete an old checkpoint of the copy");

@@ -172,3 +172,43 @@ fn a_copy_whose_terms_are_forgotten_continues_only_while_the_archive_has_its_las
     copy(&archive.url(), &abandoned.url()).fails_with(11, &["nothing shows", "empty storage"]);
     repair(&archive, &abandoned).fails_with(11, &["nothing shows"]);
 }
+
+#[test]
+fn a_copy_survives_the_loss_of_its_newest_checkpoint_and_of_a_log_file_that_comes_back() {
+    let ((cluster, archive), second) = (logged(), Storage::new());
+    let pass = || {
+        tikv_pitr(&[
+            "archive",
+            "copy",
+            "-s",
+            &archive.url(),
+            "--to",
+            &second.url(),
+            "--json",
+        ])
+    };
+    let remove_newest = |storage: &Storage, suffix: &str| {
+        let files = files_below(&storage.dir().join("v1")).into_iter();
+        fs::remove_file(
+            files
+                .filter(|file| file.to_string_lossy().ends_with(suffix))
+                .max()
+                .unwrap(),
+        )
+        .unwrap();
+    };
+    let latest = || tikv_pitr(&["scan", "-s", &second.url(), "--at", "latest"]);
+    pass().json();
+    log(&cluster, "newer");
+    pass().json();
+    remove_newest(&second, ".ts");
+    assert!(latest().stdout.contains("newer"));
+
+    let third = image_of(&archive);
+    remove_newest(&archive, ".log");
+    remove_newest(&second, ".log");
+    assert_ne!(pass().code, 0);
+    assert_ne!(latest().code, 0);
+    repair(&second, &third).json();
+    assert!(latest().stdout.contains("newer"));
+}

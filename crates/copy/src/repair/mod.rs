@@ -235,7 +235,10 @@ impl Repair {
         let archive =
             Archive::open(self.transfer.to.clone(), self.transfer.options.env.clone()).await?;
         timeline::repair::repair(&archive).await?;
-        let (timeline, report) = (Timeline::of(archive).await?, self.report.lock().clone());
+        let (timeline, report) = (
+            Timeline::of(timeline::repair::close_filled_gaps(archive).await?).await?,
+            self.report.lock().clone(),
+        );
         timeline
             .record_damage(
                 |object| {

@@ -101,7 +101,14 @@ impl History {
             }
             is_needed
         });
-        Choice { kept, ..choice }
+        let reason =
+            "more snapshots are retained, because the log before them has a gap or no proof";
+        let extra = (kept.len() > choice.kept.len()).then(|| reason.to_owned());
+        Choice {
+            kept,
+            note: choice.note.or(extra),
+            ..choice
+        }
     }
 
     fn since(&self, ts: Ts) -> Choice {

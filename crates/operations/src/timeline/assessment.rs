@@ -147,7 +147,10 @@ pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<CompletenessR
     }
     let until = begin::checkpoint_or(archive, when.point.as_ref(), when.now)?;
     let mut assessed = assess(timeline, until, Content::AsLastRead).await?;
-    begin::resolve(archive, &assessed.inventory.facts, when)?;
+    // The report lists a lost snapshot, but has no place for a lost checkpoint.
+    if assessed.inventory.facts.lost_end.is_some() {
+        begin::resolve(archive, &assessed.inventory.facts, when)?;
+    }
     assessed
         .report
         .warnings

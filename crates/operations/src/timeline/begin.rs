@@ -49,17 +49,20 @@ pub(super) async fn choose(
     let preferred = match begin {
         Begin::Given(base) => {
             // It may be one of the archive's own snapshots, or an export of one.
-            let entry = archive
+            let mut origin = Origin::snapshot(base.ts, base.ts);
+            if archive
                 .catalog()
                 .snapshots
                 .iter()
-                .find(|entry| entry.at == base.ts);
-            let read_until = entry.map_or(base.ts, |entry| entry.read_until);
-            return as_asked(
-                Some(Base::clone(base)),
-                Origin::snapshot(base.ts, read_until),
-            )
-            .await;
+                .any(|entry| entry.at == base.ts)
+            {
+                let known = timeline.inventory(Some(base.ts)).await?.snapshots;
+                origin = known
+                    .iter()
+                    .find(|snapshot| snapshot.at == base.ts)
+                    .map_or(origin, |snapshot| snapshot.origin(archive));
+            }
+            return as_asked(Some(Base::clone(base)), origin).await;
         }
         Begin::LogOnly => return as_asked(None, Origin::state(info.log_min())).await,
         Begin::After(at) => return as_asked(None, Origin::state(*at)).await,
@@ -85,12 +88,10 @@ pub(super) async fn choose(
         }
     }
     let choice = inventory.choose(archive, restored, preferred);
-    // A damaged snapshot after the end of the log would have been the latest state.
-    let is_latest = matches!(point, None | Some(Point::Latest));
     let earlier = inventory
         .snapshots
         .iter()
-        .filter(|snapshot| is_latest || snapshot.at <= restored);
+        .filter(|snapshot| snapshot.at <= restored);
     let damaged = earlier.rev().find_map(DamagedSnapshot::of);
     let base = match (&choice.snapshot, &damaged, facts.origins().next()) {
         (Some(snapshot), ..) => Some(timeline.open_snapshot(&snapshot.folder).await?),
@@ -149,7 +150,12 @@ pub fn latest(archive: &Archive, facts: &Facts) -> Result<Ts, Failure> {
         ),
         None => "the latest state is unknown".to_owned(),
     };
-    Err(Failure::new(Code::NoCheckpoint, doubts::describe(&lost))
+    let code = if lost.cause.is_loss() {
+        Code::ArchiveDamaged
+    } else {
+        Code::NoCheckpoint
+    };
+    Err(Failure::new(code, doubts::describe(&lost))
         .at(&archive.info.uri)
         .effect(effect)
         .action(doubts::remedy(&lost)))

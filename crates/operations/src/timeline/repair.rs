@@ -1,5 +1,6 @@
 //! Writes the small objects of an archive again from its [catalog](super::catalog), after they were lost or damaged.
 
+use pitr_archive::coverage::{self, ProofScope};
 use pitr_archive::open::truncated_to;
 use pitr_archive::{Archive, Damage};
 use pitr_format::catalog::CATALOG_DIR;
@@ -7,7 +8,7 @@ use pitr_format::object_name::{START_PROBE, TRUNCATE_SAFEPOINT};
 use pitr_format::{start_probe, truncate_safepoint};
 
 use super::base;
-use super::catalog::{has_objects_before, read_optional, reconcile};
+use super::catalog::{has_objects_before, read_optional, reconcile, record_if_writable};
 use crate::failure::Failure;
 use crate::time;
 
@@ -86,4 +87,46 @@ pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
         ));
     }
     Ok(warnings)
+}
+
+/// Drops the recorded gaps of a copy whose objects have come back, and returns the archive without them.
+pub async fn close_filled_gaps(archive: Archive) -> Result<Archive, Failure> {
+    let mut catalog = archive.catalog().clone();
+    let mut filled = catalog
+        .copy
+        .as_mut()
+        .map(|copy| std::mem::take(&mut copy.missed))
+        .unwrap_or_default();
+    let (Some(end), false) = (archive.info.log_max, filled.is_empty()) else {
+        return Ok(archive);
+    };
+    let found = coverage::examine(
+        &archive.assuming(catalog, end),
+        &ProofScope::up_to(end),
+        None,
+    )
+    .await?
+    .objects;
+    let open = found
+        .holes
+        .iter()
+        .chain(&found.unproven)
+        .map(|stretch| (stretch.from, stretch.to))
+        .chain(found.damage_times.iter().copied());
+    filled.retain(|(from, to)| {
+        *to <= end.get()
+            && open
+                .clone()
+                .all(|(after, up_to)| up_to.get() <= *from || *to <= after.get())
+    });
+    if filled.is_empty() {
+        return Ok(archive);
+    }
+    record_if_writable(&archive, |catalog| {
+        if let Some(copy) = &mut catalog.copy {
+            copy.missed.retain(|times| !filled.contains(times));
+        }
+    })
+    .await;
+    Ok(Archive::open(archive.storage().clone(), archive.env().clone()).await?)
 }

@@ -21,7 +21,7 @@ use crate::storage::if_exists;
 use crate::timeline::assessment::{self, Content};
 use crate::timeline::completeness::CompletenessReport;
 use crate::timeline::meanwhile::Watch;
-use crate::timeline::repair::repair;
+use crate::timeline::repair::{close_filled_gaps, repair};
 use crate::timeline::{Timeline, base, latest};
 
 /// What was found.
@@ -122,7 +122,7 @@ pub async fn check_with_key(
                 .action("check the URL, and that the storage is mounted"),
         );
     }
-    let timeline = match Timeline::of(archive).await {
+    let timeline = match Timeline::of(close_filled_gaps(archive).await?).await {
         Err(failure) if failure.code == Code::ArchiveDamaged => {
             checked
                 .found
