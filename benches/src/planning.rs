@@ -8,7 +8,7 @@ use pitr_format::meta::{build_group, build_metadata, encode_metadata};
 use pitr_format::object_name::MetaName;
 use pitr_format::{EncodedKey, Ts};
 use pitr_proto::backup::{DataFileInfo, FileType, Metadata};
-use pitr_restore_worker::plan::{Window, plan_in};
+use pitr_restore_worker::plan::{Window, plan_with_scope};
 use pitr_restore_worker::{Archive, Env};
 use pitr_storage::{ObjectInfo, SharedStorage, open_url};
 
@@ -38,7 +38,7 @@ pub fn run(metas: u64) -> Result<()> {
             ranges: Vec::new(),
             log_only: true,
         };
-        let plan = plan_in(&archive, &window, dir.path()).await?;
+        let (plan, _) = plan_with_scope(&archive, &window, Some(dir.path())).await?;
         let grown = resident()?.saturating_sub(before) >> 20;
         let (slices, seconds) = (plan.write.slices, began.elapsed().as_secs_f64());
         expect_count("slices in the plan", slices, metas * SLICES)?;

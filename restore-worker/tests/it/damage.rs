@@ -77,7 +77,7 @@ async fn a_missing_log_is_named() {
     let damage = damage_of(&golden).await;
     assert_eq!(
         (damage.object.as_str(), damage.what.as_str()),
-        (log.as_str(), "the object is missing")
+        (log.as_str(), "the object is missing, or cut short")
     );
 }
 

@@ -159,7 +159,10 @@ async fn a_meta_that_names_another_object_is_damage_of_that_object() {
     let error = outcome(|metadata| {
         metadata.file_groups[0].path = "v1/elsewhere.log".to_owned();
     });
-    assert_eq!(error.await.unwrap_err(), "the object is missing");
+    assert_eq!(
+        error.await.unwrap_err(),
+        "the object is missing, or cut short"
+    );
     // A check reads on behind it.
     let mut archive = Synthetic::new(10).await;
     archive.flush(&records()).await;

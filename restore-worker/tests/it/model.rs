@@ -12,12 +12,13 @@ use pitr_restore_worker::engine::EngineCf;
 use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, Outcome, SharedRestore, Versions};
 use pitr_restore_worker::rewrite::Rewrite;
 use pitr_restore_worker::target::EngineTarget;
-use pitr_restore_worker::{Env, Report, RestoreOptions, Window, plan, restore};
+use pitr_restore_worker::{Env, Report, RestoreOptions, Window, restore};
 use proptest::prelude::*;
 
 use super::golden::Pairs;
 use super::memory_engine::MemoryEngine;
 use super::sorted::{damage, sort_all};
+use super::synthetic::plan;
 use super::synthetic::{Synthetic, record};
 
 /// What one transaction did to one key.

@@ -12,12 +12,13 @@ use pitr_format::meta::{build_group, build_metadata, encode_metadata};
 use pitr_format::object_name::MetaName;
 use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
 use pitr_proto::backup::{DataFileInfo, FileType};
-use pitr_restore_worker::plan::{PlanError, Slice};
-use pitr_restore_worker::{Archive, Env, Plan, Window, plan, plan_in};
+use pitr_restore_worker::plan::{PlanError, Slice, plan_with_scope};
+use pitr_restore_worker::{Archive, Env, Plan, Window};
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule};
 use pitr_storage::{ObjectInfo, Payload, SharedStorage, Storage, StorageError};
 use proptest::prelude::*;
 
+use super::synthetic::plan;
 use super::synthetic::{Synthetic, short};
 
 /// One slice as a meta tells of it.
@@ -270,8 +271,8 @@ async fn a_list_of_slices_above_its_share_is_refused_without_a_directory_and_wai
 
     let dir = tempfile::tempdir().unwrap();
     let everything = window(10, 100, vec![]);
-    let planned = plan_in(&archive, &everything, dir.path());
-    let planned = planned.await.unwrap();
+    let planned = plan_with_scope(&archive, &everything, Some(dir.path()));
+    let planned = planned.await.unwrap().0;
     let read: usize = planned.reads.iter().map(|read| read.slices.len()).sum();
     assert_eq!((planned.write.slices, read), (20_000, 20_000));
     drop(planned);

@@ -10,6 +10,7 @@ use pitr_format::slice::{SliceBuilder, SliceId};
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{Cf, EncodedKey, KvRecord, OpKind, RecordBatch, Ts};
 use pitr_proto::backup::Metadata;
+use pitr_restore_worker::plan::{Plan, PlanError, Window, plan_with_scope};
 use pitr_restore_worker::{Archive, Env};
 use pitr_storage::SharedStorage;
 
@@ -128,4 +129,9 @@ impl Synthetic {
             .await
             .unwrap()
     }
+}
+
+/// Plans without a proof, because a synthetic archive may have no metas, or metas without their log files.
+pub async fn plan(archive: &Archive, window: &Window) -> Result<Plan, PlanError> {
+    Ok(plan_with_scope(archive, window, None).await?.0)
 }

@@ -40,6 +40,9 @@ fn gaps_before_the_first_flush_reports_that_it_is_waiting() {
     let archive = GoldenArchive::with_head("log-basic");
     fs::remove_file(archive.file(&object_name::checkpoint_path(1))).unwrap();
     tikv_pitr(&["gaps", "-s", &archive.url()])
+        .fails_with(10, &["PITR1402", "no checkpoint covers"]);
+    fs::remove_dir_all(archive.file(object_name::META_DIR)).unwrap();
+    tikv_pitr(&["gaps", "-s", &archive.url()])
         .fails_with(10, &["PITR1402", "waiting for the first flush"]);
 }
 

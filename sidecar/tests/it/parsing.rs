@@ -163,7 +163,7 @@ proptest! {
             _ => drop(letters.remove(at)),
         }
         let wrong: String = letters.into_iter().collect();
-        let wrong = key.replace(name, &wrong);
+        let wrong = format!("{}{wrong}", key.strip_suffix(name).unwrap());
         prop_assume!(!KEYS.iter().any(|doc| doc.key == wrong));
         prop_assume!(!wrong.ends_with('.') && !wrong.ends_with('-') && !wrong.starts_with('-'));
         match with_line(&format!("{wrong} = \"x\"")) {

@@ -15,6 +15,11 @@ const INHERITED_DEFAULTS: &[(&str, &[&str])] = &[
         "GeneratedStorage",
         &["folders", "keys", "list_after", "remove_leftovers"],
     ),
+    // A read-only view of a directory; keys are attached to it afterwards.
+    (
+        "ConfinedDirectory",
+        &["folders", "keys", "remove_leftovers", "replace"],
+    ),
     ("LocalStorage", &["folders", "keys"]),
     (
         "MemoryStorage",

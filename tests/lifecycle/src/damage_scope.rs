@@ -5,7 +5,8 @@ use pitr_format::claim::CLAIM_DIR;
 use pitr_format::ingested::INGESTED_DIR;
 use pitr_format::key_ring::KEYS_DIR;
 use pitr_format::object_name::{
-    BACKUP_META, CHECKPOINT_DIR, REFERRING_SNAPSHOTS_DIR, START_PROBE, TRUNCATE_SAFEPOINT,
+    BACKUP_META, CHECKPOINT_DIR, META_DIR, MetaName, REFERRING_SNAPSHOTS_DIR, START_PROBE,
+    TRUNCATE_SAFEPOINT,
 };
 use pitr_format::seal::SEALS_DIR;
 use pitr_operations::timeline::snapshot_folders::folder_of;
@@ -60,6 +61,9 @@ impl World {
                 faults.log.push(*commits);
             } else if let Some((at, _)) = folder_of(path) {
                 faults.snapshots.push(at);
+            } else if path.starts_with(META_DIR) && MetaName::parse(path).is_err() {
+                // Its name does not show which commits it has.
+                faults.affects_everything = true;
             } else if path.starts_with(CLAIM_DIR) {
                 // An unreadable claim may have closed the archive. A missing one is normal in archives of BR.
                 faults.affects_everything |=

@@ -6,6 +6,8 @@ use std::thread::{JoinHandle, sleep, spawn};
 use std::time::Duration;
 
 use pitr_cluster::tasks::keys;
+use pitr_format::checkpoint_ts;
+use pitr_format::object_name::checkpoint_path;
 use pitr_operations::cluster::pause_key::Pause;
 
 use crate::bucket::Bucket;
@@ -81,7 +83,13 @@ pub(super) fn dead_sidecar() -> Staged {
     // After three flush intervals it adopts the other store, which ends the fault.
     let stays = Sidecar::start_flushing_every(&cluster, "2m");
     let goes = Sidecar::start_at(&cluster, second);
-    wait_protected(&cluster.pd());
+    wait_until("both stores have a sidecar", || {
+        let status = cluster.run(&["status"]).stdout;
+        status
+            .lines()
+            .next()
+            .is_some_and(|line| line.contains("first flush") || line.starts_with("protected: yes"))
+    });
     drop(goes);
     Staged {
         pd: cluster.pd(),
@@ -112,7 +120,7 @@ pub(super) fn unlogged_volume() -> Staged {
     client.put(b"old\xFDsetting", b"{}");
     let archive = Storage::new();
     cluster
-        .log_start_with(&archive.url(), &["--volume", "old"])
+        .log_start_with(&archive.url(), &["--volume", "old", "--with-snapshot"])
         .json();
     let sidecar = Sidecar::start(&cluster);
     wait_protected(&cluster.pd());
@@ -188,9 +196,29 @@ impl OwnLog {
                 running: Some(running),
             },
         };
+        publish_first_checkpoint(&staged.world);
         wait_protected(&staged.world.cluster.pd());
         staged
     }
+}
+
+/// Copies the global checkpoint to the archive and reports that in PD, as TiKV does.
+fn publish_first_checkpoint(world: &World) {
+    let now = world.client.now();
+    let global = || {
+        world
+            .keys
+            .get(&keys::global_checkpoint("t"))
+            .map(|value| u64::from_be_bytes(value.try_into().unwrap()))
+    };
+    wait_until("the checkpoint advances", || global() >= Some(now.get()));
+    let file = world.archive.dir().join(checkpoint_path(1));
+    std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+    std::fs::write(file, checkpoint_ts::encode(now)).unwrap();
+    world.keys.put(
+        keys::storage_checkpoint("t", 1),
+        now.get().to_be_bytes().to_vec(),
+    );
 }
 
 impl OwnLog {

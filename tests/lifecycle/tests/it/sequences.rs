@@ -84,25 +84,44 @@ fn the_sequences_of_odd_seeds_hold() {
     assert_half_holds(1);
 }
 
+/// Injects a bug, and expects one of the quick seeds to violate the invariant.
+fn assert_found(bug: Bug, invariant: Invariant) {
+    let finds_it = |seed| {
+        run(&Sequence::of_seed(seed), Some(bug))
+            .is_err_and(|violation| violation.invariant == invariant)
+    };
+    assert!(QUICK_SEEDS.into_iter().any(finds_it));
+}
+
 #[test]
-fn each_invariant_finds_an_injected_bug_within_the_quick_seeds() {
-    for (bug, invariant) in [
-        (Bug::NoCatalog, Invariant::RightOrRefused),
-        (Bug::GapsOverlookLosses, Invariant::RestorableIsRestored),
-        (
-            Bug::TruncationRemovesTooMuch,
-            Invariant::NothingPromisedIsDeleted,
-        ),
-        (Bug::LockNeverExpires, Invariant::AdviceWorks),
-        (Bug::TargetLosesIdentity, Invariant::AdviceWorks),
-        (Bug::ReadWaitsForever, Invariant::NothingHangs),
-    ] {
-        let finds_it = |seed: &u64| {
-            run(&Sequence::of_seed(*seed), Some(bug))
-                .is_err_and(|violation| violation.invariant == invariant)
-        };
-        let seed = QUICK_SEEDS.into_iter().find(finds_it);
-        println!("{bug:?}: seed {seed:?}");
-        assert!(seed.is_some(), "{bug:?}");
-    }
+fn the_model_finds_a_missing_catalog() {
+    assert_found(Bug::NoCatalog, Invariant::RightOrRefused);
+}
+
+#[test]
+fn the_model_finds_an_overlooked_loss() {
+    assert_found(Bug::GapsOverlookLosses, Invariant::RestorableIsRestored);
+}
+
+#[test]
+fn the_model_finds_an_excessive_truncation() {
+    assert_found(
+        Bug::TruncationRemovesTooMuch,
+        Invariant::NothingPromisedIsDeleted,
+    );
+}
+
+#[test]
+fn the_model_finds_a_lock_that_never_expires() {
+    assert_found(Bug::LockNeverExpires, Invariant::AdviceWorks);
+}
+
+#[test]
+fn the_model_finds_a_target_without_identity() {
+    assert_found(Bug::TargetLosesIdentity, Invariant::AdviceWorks);
+}
+
+#[test]
+fn the_model_finds_a_read_that_hangs() {
+    assert_found(Bug::ReadWaitsForever, Invariant::NothingHangs);
 }

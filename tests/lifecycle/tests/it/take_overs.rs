@@ -101,6 +101,10 @@ fn a_stray_object_among_the_metas_does_not_close_the_archive() {
         .storage
         .contents()
         .set("v1/backupmeta/notes.meta", "".into());
+    world
+        .storage
+        .contents()
+        .harm("v1/backupmeta/notes.meta", Some("".into()));
     world.run(&[Step::TakeOver]).unwrap();
     assert_eq!(open(&world).closed_at(), None);
 }
