@@ -137,6 +137,7 @@ impl Facts {
 
     /// Returns the time that "latest" means: the checkpoint, or a newer snapshot. It may be refused, because an earlier time would lose
     /// data unnoticed. For the same reason, this fails if the checkpoint or that snapshot is lost.
+    #[allow(clippy::result_large_err, reason = "called once per command")]
     pub fn latest(&self) -> Result<Option<Ts>, Gap> {
         let latest = self.latest_until(Ts::MAX);
         match self.lost_end.filter(|end| Some(*end) > latest) {

@@ -76,6 +76,10 @@ pub(crate) async fn advance(
         .map(|(from, to)| (Ts::new(*from), Ts::new(*to)))
         .collect();
     let rechecks = is_full && recorded.iter().any(|(_, to)| *to > begin);
+    if is_full && Some(target) == copied {
+        // One of its two objects may be lost.
+        publish(transfer, target).await?;
+    }
     if target < reached || (Some(target) == copied && !rechecks) {
         return Ok(Vec::new());
     }

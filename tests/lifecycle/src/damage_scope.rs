@@ -5,15 +5,14 @@ use pitr_format::claim::CLAIM_DIR;
 use pitr_format::ingested::INGESTED_DIR;
 use pitr_format::key_ring::KEYS_DIR;
 use pitr_format::object_name::{
-    BACKUP_META, CHECKPOINT_DIR, META_DIR, MetaName, REFERRING_SNAPSHOTS_DIR, START_PROBE,
-    TRUNCATE_SAFEPOINT,
+    BACKUP_META, CHECKPOINT_DIR, REFERRING_SNAPSHOTS_DIR, START_PROBE, TRUNCATE_SAFEPOINT,
 };
 use pitr_format::seal::SEALS_DIR;
 use pitr_operations::timeline::snapshot_folders::folder_of;
 
 use crate::World;
 use crate::oracle::{Base, Interval};
-use crate::storage::ModelStorage;
+use crate::storage::{ModelStorage, is_stray_meta};
 
 /// The effect of all objects of a storage that are damaged, or missing from its listings.
 #[derive(Clone, Debug, Default)]
@@ -61,7 +60,7 @@ impl World {
                 faults.log.push(*commits);
             } else if let Some((at, _)) = folder_of(path) {
                 faults.snapshots.push(at);
-            } else if path.starts_with(META_DIR) && MetaName::parse(path).is_err() {
+            } else if is_stray_meta(path) {
                 // Its name does not show which commits it has.
                 faults.affects_everything = true;
             } else if path.starts_with(CLAIM_DIR) {

@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use pitr_format::catalog::CATALOG_DIR;
+use pitr_format::object_name::{META_DIR, MetaName};
 use pitr_storage::{
     ObjectInfo, ObjectVersion, Payload, Result, Storage, StorageError, StorageErrorKind,
 };
@@ -110,13 +111,22 @@ impl Contents {
         }
     }
 
-    /// Brings every harmed object back.
+    /// Brings every harmed object back, and removes those that do not belong into the archive.
     pub fn repair(&mut self) {
         for (path, bytes) in std::mem::take(&mut self.harmed) {
+            if is_stray_meta(&path) {
+                self.objects.remove(&path);
+                continue;
+            }
             self.set(&path, bytes);
             self.objects.get_mut(&path).unwrap().older = None;
         }
     }
+}
+
+/// Whether an object among the metas has a name that no writer uses.
+pub(crate) fn is_stray_meta(path: &str) -> bool {
+    path.starts_with(META_DIR) && MetaName::parse(path).is_err()
 }
 
 /// See the module.

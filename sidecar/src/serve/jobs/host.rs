@@ -99,10 +99,7 @@ impl Host for TaskHost {
     }
 
     fn keys(&self) -> Result<Keys, Failure> {
-        Ok(keys_of_task(
-            &self.task.info,
-            &storage::keys_of(&self.runner.config),
-        )?)
+        keys_of_task(&self.task.info, &storage::keys_of(&self.runner.config))
     }
 
     async fn execute<T, W>(
