@@ -72,13 +72,13 @@ CASES = {
     ("TikvPitrSnapshotFails", "warning"): (
         {'tikv_pitr_snapshot_failures{task="t"}': "2"}, {'tikv_pitr_snapshot_failures{task="t"}': "0"},
     ),
+    ("TikvPitrRetentionFails", "warning"): (
+        {UPKEEP.format("retention"): "1"}, {UPKEEP.format("retention"): "0", UPKEEP.format("index"): "3"},
+    ),
     ("TikvPitrPinned", "warning"): ({'tikv_pitr_pinned_bytes{task="t",pin="audit"}': "4096"}, {'tikv_pitr_pinned_bytes{task="t"}': "0"}),
     ("TikvPitrNotRestorable", "critical"): (
         {'tikv_pitr_protected{task="t",cause="inexact"}': "0"},
         {'tikv_pitr_protected{task="t",cause="paused"}': "0"},
-    ),
-    ("TikvPitrRetentionFails", "warning"): (
-        {UPKEEP.format("retention"): "1"}, {UPKEEP.format("retention"): "0", UPKEEP.format("index"): "3"},
     ),
     ("TikvPitrStandbyLag", "warning"): (
         {"tikv_pitr_standby_lag_seconds": "601", "tikv_pitr_standby_delay_seconds": "0"},
