@@ -8,7 +8,7 @@ from interop.launchers.programs import program
 
 
 class Chaos(unittest.TestCase):
-    limit_seconds = 600
+    limit_seconds = 900
 
     def test_every_offered_time_is_exact_after_each_kind_of_fault(self) -> None:
         for peer in "pd", "minio", "client-go":

@@ -234,7 +234,8 @@ class Phases(OperatorTest):
         self.assertEqual(self.status("protectedcluster", "main")["writtenBy"], "TiKV")
         own = "--selector app.kubernetes.io/managed-by=tikv-pitr-operator --output name"
         self.assertEqual(self.kubectl(f"get deployments {own}").split(), ["deployment.apps/main-coordinator"])
-        self.wait("protectedcluster/main", "Protected")
+        # These stores have no upload counters, for which the first checkpoint waits 150 seconds.
+        self.wait("protectedcluster/main", "Protected", seconds=400)
         self.wait_logged(self.now(fleet))
         self.change_the_secret(fleet)
         self.delete("protectedcluster main")
