@@ -45,7 +45,8 @@ class Operator(OperatorTest):
         self.assertEqual(Volume(self.place, target, "photos").tree("restored"), volume.tree("source"))
         columns = self.kubectl("get protectedclusters").splitlines()
         self.assertIn("RESTORABLE FROM", columns[0])
-        self.assertRegex(columns[1], r"main +True +\d{4}-\d\d-\d\dT")
+        # The restore needs only the snapshot, and can end before the first flush.
+        self.assertRegex(columns[1], r"main +(True|False(?=.*waiting for the first flush)) +\d{4}-\d\d-\d\dT")
 
     def test_a_volume_that_was_destroyed_comes_back_beside_the_living_ones(self):
         self.install()
