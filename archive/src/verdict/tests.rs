@@ -162,6 +162,8 @@ fn the_worst_and_then_the_earliest_cause_comes_first() {
         &[gaps[2].clone(), gaps[1].clone(), gaps[0].clone()],
     );
     assert!(facts.at(ts(9)).gaps().eq(&gaps));
+    assert_eq!(facts.at(ts(2)).findings, []);
+    assert_eq!(empty_at_start(facts.clone()).at(ts(0)).origin, None);
     let cause = |time| facts.at(ts(time)).findings[0].1.cause.clone();
     assert_eq!(
         [0, 1, 10].map(cause),
@@ -260,6 +262,12 @@ fn a_snapshot_is_needed_if_it_would_help() {
 
 #[test]
 fn a_deletion_is_allowed_exactly_if_no_retained_time_gets_worse() {
+    let at_checkpoint = archive(&[(2, 2), (9, 9)], &[]);
+    assert!(
+        at_checkpoint
+            .without(ts(1), &[ts(9)])
+            .preserves(&at_checkpoint, ts(2))
+    );
     let intervals = (0..9).flat_map(|after| (after + 1..9).map(move |up_to| (after, up_to)));
     let gaps = intervals.flat_map(|(a, b)| {
         [
