@@ -359,8 +359,9 @@ class Faults(Scraped):
         end(self.fleet.sidecars[0], signal.SIGTERM)
         metas.unlink()
         kept.rename(metas)
-        log = next(archives["damaged"].rglob("*.log"))
-        log.write_bytes(log.read_bytes()[:-1] + b"?")
+        # All of them, because no meta refers to the file of a failed flush. The values are random, so a fixed byte might change nothing.
+        for log in archives["damaged"].rglob("*.log"):
+            log.write_bytes(bytes(byte ^ 1 for byte in log.read_bytes()))
         # The flush that brought the change: an empty one is not missed.
         max(archives["holed"].rglob("*.meta"), key=lambda meta: meta.stat().st_size).unlink()
         found = range(1, 64)
