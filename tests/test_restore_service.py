@@ -1,24 +1,28 @@
 """`serve --restore-addr`: the recorded answers of a real TiKV, access rules, limits, and the rules for logs."""
 
 import http.server
+import json
 import os
 import pathlib
 import re
 import shutil
 import signal
+import socket
 import threading
 import unittest
 import uuid
 import zlib
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from typing import Any
 
 import grpc  # type: ignore[import-untyped]
 
 from harness.import_client import WIRE, local, sst_meta
 from harness.import_service import FILES, KEY, WorkerTest, cluster_answers, data_answers, recorded, row, stored_records, summary
-from harness.parts import Cluster
-from harness.workplace import ANSWER_SECONDS, Failure, end
+from harness.parts import Cluster, Sidecar
+from harness.ports import free_port
+from harness.txn_client import TxnClient
+from harness.workplace import ANSWER_SECONDS, ROOT, TARGET, Failure, end, wait_until
 from interop.launchers.certificates import Tls
 
 DENIED = "PITR1540"
@@ -137,6 +141,28 @@ class Access(WorkerTest):
         self.assertIn("CALLERKEY", at_other[0])
         self.assertNotIn("WORKER", "".join(at_other))
 
+    def test_the_same_rule_applies_to_azure_and_gcs(self) -> None:
+        (own, at_own), (other, at_other) = self.empty_bucket(), self.empty_bucket()
+        identity = ["AZURE_STORAGE_ACCOUNT=worker", "AZURE_STORAGE_KEY=c2VjcmV0", "NO_PROXY=127.0.0.1"]
+        flags = "--restore-from", f"azure://bucket/prod?endpoint={own}", "--restore-from", f"gcs://bucket/prod?endpoint={own}"
+        _, driver = self.with_rocksdb(*flags, environment=identity)
+
+        def read(kind: str, **changed: str) -> str:
+            storage = {"endpoint": own, "bucket": "bucket", "prefix": "prod/log", **changed}
+            return str(driver.apply(2, driver.one_row(), storage_backend={kind: storage}).error.message)
+
+        for kind in "azure_blob_storage", "gcs":
+            for changed in {"endpoint": other}, {"bucket": "another"}, {"prefix": "production"}:
+                self.assertIn(DENIED, read(kind, **changed))
+        # Such credentials would make the worker send a local file.
+        external = {"type": "external_account", "token_url": other, "credential_source": {"file": str(self.place.path("token"))}}
+        self.assertIn(DENIED, read("gcs", endpoint=other, credentials_blob=json.dumps(external)))
+        self.assertEqual(at_own + at_other, [])
+        read("azure_blob_storage")
+        self.assertIn("SharedKey worker:", at_own[0])
+        read("azure_blob_storage", endpoint=other, account_name="worker", access_sig="sig=caller")
+        self.assertNotIn("SharedKey", at_other[0])
+
     def test_it_decrypts_a_log_with_its_own_key(self) -> None:
         self.place.path("key").write_text(KEY.hex())
         _, driver = self.with_rocksdb("--set", f"encryption.data-key-file={self.place.path('key')}")
@@ -157,7 +183,7 @@ class BesideStore(WorkerTest):
     def setUp(self) -> None:
         super().setUp()
         self.cluster = Cluster(self.place, "target").start()
-        self.worker, self.driver = self.beside(self.cluster.pd, self.cluster.store)
+        self.worker, self.driver = self.beside(self.cluster.pd, self.cluster.store, "--set", "log-backup.max-flush-interval=1s")
 
     def log_start(self, *flags: str) -> None:
         self.place.tikv_pitr("log", "start", "-u", self.cluster.pd, "--task-name", "t", "-s", self.place.path("archive"), *flags)
@@ -187,6 +213,28 @@ class BesideStore(WorkerTest):
         self.log_start("--prefix", "other")
         self.assert_ok(self.driver.apply(2, self.driver.one_row()))
 
+    def test_the_log_advances_while_the_worker_is_full_and_refuses_requests(self) -> None:
+        self.log_start("--prefix", "other")
+        silent = socket.create_server(("127.0.0.1", 0))
+        self.addCleanup(silent.close)
+        s3 = {"endpoint": f"http://127.0.0.1:{silent.getsockname()[1]}", "bucket": "bucket", "force_path_style": True, "access_key": "a", "secret_access_key": "b"}
+        callers = 190
+        pool = ThreadPoolExecutor(callers)
+        self.addCleanup(pool.shutdown)
+        self.addCleanup(self.worker.kill)
+        # The running ones hold the worker's turns and memory while they wait for the storage.
+        metas = [self.driver.one_row(length=12 << 20, range_length=12 << 20) for _ in range(callers)]
+        calls = [pool.submit(self.driver.apply, 2, meta, storage_backend={"s3": s3}) for meta in metas]
+        self.assertTrue(any("RESOURCE_EXHAUSTED" in str(call.exception()) for call in as_completed(calls)))
+
+        client = TxnClient(self.cluster.pd)
+        txn = client.begin()
+        txn.prewrite(b"other-key", b"value", b"other-key")
+        txn.commit([b"other-key"])
+        scan = "scan", "-s", self.place.path("archive"), "--at", client.now()
+        wait_until("the archive has the key", ANSWER_SECONDS, lambda: "other-key" in self.place.tikv_pitr(*scan, ends=range(76)))
+        self.assertFalse(all(call.done() for call in calls))
+
     def test_a_file_of_another_writer_is_rewritten_even_without_a_rule(self) -> None:
         # The file has the ID of the column family `default`, so a store could not ingest it as it is.
         self.assert_ok(self.driver.ingest(self.driver.download(1, "write", old_key_prefix=b"", new_key_prefix=b"")[0]))
@@ -206,6 +254,29 @@ class BesideStore(WorkerTest):
         self.assertEqual(list(self.cluster.data.glob("import/*.sst")), [])
         self.assertEqual(ingest(data, b"u"), "ok")
         self.assertEqual(len(stored_records(self.cluster.pd)["write"]), 4)
+
+
+class Manifest(WorkerTest):
+    def test_its_restore_section_gives_a_worker_that_restore_point_uses(self) -> None:
+        source, target = (Cluster(self.place, name).start() for name in ("source", "target"))
+        archive = f"local://{self.place.path('archive')}"
+        sidecar = Sidecar(self.place, source, archive)
+        sidecar.log_start()
+        sidecar.start()
+        txn = TxnClient(source.pd).begin()
+        txn.prewrite(b"key", b"value", b"key")
+        txn.commit([b"key"])
+        sidecar.wait_checkpoint(ts := sidecar.now())
+
+        config = re.findall(r"tikv-pitr.toml: \|\n((?:    .*\n)+)", (ROOT / "packaging/kubernetes.yaml").read_text())[0]
+        places = {"pd:2379": target.pd, "POD.tikv:20160": target.store, "POD.tikv": "localhost", "0.0.0.0": "127.0.0.1", "s3://BUCKET/prod": archive}
+        places |= {f":{port}": f":{free_port()}" for port in (20190, 20191, 20192)}
+        config = re.sub("|".join(map(re.escape, places)), lambda found: places[found[0]], config)
+        self.place.path("pod.toml").write_text(re.sub(r"#(?! )", "", config))
+        self.place.spawn("pod", TARGET / "tikv-pitr", "serve", "--config", self.place.path("pod.toml"))
+        wait_until("the worker is announced", ANSWER_SECONDS, lambda: "is announced in PD" in self.place.path("pod.log").read_text())
+        target.restore(archive, ts, by_workers=True)
+        self.assertEqual(target.scan_digest(ts), source.scan_digest(ts))
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ import textwrap
 import time
 import unittest
 
+from harness.restore_worker import is_by_workers
 from harness.workplace import ROOT
 from interop.launchers import programs
 from interop.launchers.debian import FreshDebian, Machine, contained, run
@@ -54,6 +55,7 @@ class Installing(FreshDebian):
             self.machine.run(f"systemd-run {BUILT}/tikv-pitr-playground --data-dir /srv/{host} {addresses}")
         self.protect_and_restore()
         self.upgrade()
+        self.restore_through_the_service()
         self.break_the_configuration()
         self.remove()
         self.install_the_archive()
@@ -94,6 +96,16 @@ class Installing(FreshDebian):
         self.assertEqual(self.property("ActiveState"), "active")
         self.assertNotEqual(after[0], before[0])
         self.assertEqual(after[1], before[1])
+
+    def restore_through_the_service(self) -> None:
+        """Moves the service to a new cluster, with the example of a restore worker enabled."""
+        machine, archive = self.machine, "/var/lib/tikv-pitr/daily"
+        machine.run(f"systemd-run {BUILT}/tikv-pitr-playground --data-dir /srv/third --pd-addr 127.0.0.3:2379 --store-addr 127.0.0.3:20160")
+        edits = rf"/^#\[restore]/,/^$/s/^#//; s|s3://BUCKET/prod|{archive}|; s/10.0.0.5/127.0.0.3/; s/127.0.0.1/127.0.0.3/"
+        machine.run(f"sed -i '{edits}' {CONFIGURATION} && systemctl restart tikv-pitr")
+        machine.wait("journalctl -u tikv-pitr | grep 'is announced in PD'")
+        self.assertNotIn("same priority", machine.run("journalctl -u tikv-pitr"))
+        self.assertTrue(is_by_workers(json.loads(machine.run(f"tikv-pitr restore point -u 127.0.0.3:2379 -s {archive} --json 2>/dev/null"))))
 
     def break_the_configuration(self) -> None:
         """No restart would mend it."""

@@ -9,6 +9,7 @@ import subprocess
 import time
 
 from harness.parts import Cluster, Volume
+from harness.restore_worker import RestoreWorker
 from harness.workplace import JUICEFS, ROOT, TARGET, end, wait_until
 from interop.kubernetes.operator_test import IMAGE, OperatorTest
 
@@ -140,7 +141,7 @@ class Operator(OperatorTest):
         wait_until("the log is started with the new Secret", 60, renewed)
         self.assertEqual(self.tasks(source), [f"{self.namespace}_main"])
 
-    def test_a_cluster_with_certificates_is_restored_into(self):
+    def test_a_cluster_with_certificates_is_restored_into_by_its_worker(self):
         self.install()
         source, volume = self.source()
         folder, target = self.place.path("certificates"), Cluster(self.place, "target")
@@ -151,10 +152,15 @@ class Operator(OperatorTest):
         wait_until("there are certificates", 60, (folder / "key.pem").exists)
         files = " ".join(f"--from-file={key}={folder / name}.pem" for key, name in (("ca.crt", "ca"), ("tls.crt", "cert"), ("tls.key", "key")))
         self.kubectl(f"create secret generic certificates {files}")
+        tls = (f"--{name}={folder / name}.pem" for name in ("ca", "cert", "key"))
+        worker = RestoreWorker(self.place, target.pd, target.store, self.minio.url("main"), *tls)
         encrypted = {"pdAddresses": [target.pd], "tlsSecret": "certificates"}
         restore = {"source": {"protectedCluster": "main"}, "target": encrypted}
         self.apply(self.location(), self.protected(source), self.object("Restore", "drill", restore))
         self.wait("restore/drill", "Complete")
+        self.assertIn("has joined a restore", worker.log.read_text())
+        self.assertNotIn("cannot take part", worker.log.read_text())
+        worker.kill()
         keys = "&".join(f"{key}={folder / name}.pem" for key, name in (("ca", "ca"), ("cert", "cert"), ("key", "key")))
         self.assertEqual(Volume(self.place, target, "photos", f"?{keys}").tree("restored"), volume.tree("source"))
         # The playground writes no log, and its certificate is for this machine alone.
