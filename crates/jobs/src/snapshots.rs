@@ -7,8 +7,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use pitr_format::Ts;
 use pitr_operations::failure::Failure;
-use pitr_operations::log::lost_history;
 use pitr_operations::snapshot::due;
+use pitr_operations::snapshot::request;
 use pitr_operations::time;
 use pitr_operations::time::Schedule;
 use pitr_operations::timeline::Timeline;
@@ -149,7 +149,7 @@ async fn requested_age(host: &impl Host, is_due: bool) -> Option<Duration> {
             let age = time::lag(host.now().await?, Ts::new(due.after));
             let least = due
                 .is_repeated
-                .then_some(lost_history::REPEATED_SNAPSHOT_INTERVAL);
+                .then_some(request::REPEATED_SNAPSHOT_INTERVAL);
             return Ok(Some(age.max(least.unwrap_or_default())));
         }
         if !is_due {

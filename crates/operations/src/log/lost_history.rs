@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::cluster::gc_holds;
 use crate::codes::Code;
 use crate::failure::Failure;
-pub use crate::snapshot::request::*;
+use crate::snapshot::request::{read, require_snapshot};
 use crate::{storage, time};
 
 /// How long GC is held at the new begin, until the sidecars hold it.

@@ -7,12 +7,12 @@ use pitr_format::{Ts, r_keys};
 use pitr_storage::SharedStorage;
 use tokio::time::{sleep, timeout};
 
-use super::lost_history::{self, SnapshotDue};
 use crate::cluster::members::{self, StoreStatus};
 use crate::cluster::{Cluster, scan};
 use crate::codes::Code;
 use crate::failure::{Exit, Failure};
 use crate::ranges::{self, RawRange};
+use crate::snapshot::request::{self, SnapshotDue};
 use crate::storage;
 use crate::timeline::{base, catalog};
 
@@ -53,7 +53,7 @@ pub async fn request_snapshot(
         return Ok(());
     }
     let uri = storage::uri_of_task(&task.info);
-    let pending = lost_history::snapshot_due(cluster, archive, &uri).await?;
+    let pending = request::snapshot_due(cluster, archive, &uri).await?;
     let due = SnapshotDue {
         after: now.get(),
         reason: "sidecars of an older version did not log keys that begin with `r`".to_owned(),
@@ -61,7 +61,7 @@ pub async fn request_snapshot(
         is_repeated: pending.is_none_or(|due| due.is_repeated)
             && has_older_sidecars(cluster).await?,
     };
-    lost_history::require(cluster, &uri, &due).await
+    request::require(cluster, &uri, &due).await
 }
 
 /// A recorded loss is permanent, so the search is retried. But a region that stays down must not keep the log from starting.

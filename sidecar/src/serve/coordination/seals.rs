@@ -11,7 +11,7 @@ use pitr_coordinator::witness::{SealOutcome, Sealers};
 use pitr_format::seal::{Loss, Round};
 use pitr_operations::cluster::Cluster;
 use pitr_operations::failure::Failure;
-use pitr_operations::log::lost_history::{self, REPEATED_SNAPSHOT_INTERVAL, SnapshotDue};
+use pitr_operations::snapshot::request::{self, REPEATED_SNAPSHOT_INTERVAL, SnapshotDue};
 use pitr_operations::storage::uri_of_task;
 use pitr_operations::time;
 use pitr_operations::timeline::{Timeline, When, assessment, catalog};
@@ -127,7 +127,7 @@ impl TaskSealer {
             reason,
             is_repeated,
         };
-        lost_history::require(&self.cluster, &uri_of_task(&self.task.info), &due).await
+        request::require(&self.cluster, &uri_of_task(&self.task.info), &due).await
     }
 }
 

@@ -18,7 +18,7 @@ use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::{Ts, tidb_keys};
 use pitr_operations::cluster::{Cluster, store_metrics, tidb};
 use pitr_operations::failure::Failure;
-use pitr_operations::log::lost_history::{self, REPEATED_SNAPSHOT_INTERVAL, SnapshotDue};
+use pitr_operations::snapshot::request::{self, REPEATED_SNAPSHOT_INTERVAL, SnapshotDue};
 use pitr_operations::storage::uri_of_task;
 use pitr_operations::timeline::{base, catalog, doubts};
 use pitr_operations::{ranges, time};
@@ -289,5 +289,5 @@ async fn record(
         reason = due.reason,
         "the archive needs a snapshot of the cluster"
     );
-    lost_history::require(cluster, uri, &due).await
+    request::require(cluster, uri, &due).await
 }

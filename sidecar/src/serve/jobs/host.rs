@@ -10,10 +10,10 @@ use pitr_encryption::Keys;
 use pitr_format::Ts;
 use pitr_jobs::{Host, Load, SourceCluster, Workspace};
 use pitr_operations::failure::Failure;
-use pitr_operations::log::lost_history::{self, SnapshotDue};
 use pitr_operations::ranges::RawRange;
 use pitr_operations::snapshot::backup::{Progress, Request, SnapshotReport};
 use pitr_operations::snapshot::due;
+use pitr_operations::snapshot::request::{self, SnapshotDue};
 use pitr_operations::storage::{keys_of_task, uri_of_task};
 use pitr_operations::timeline::last_runs::LastRun;
 use pitr_operations::timeline::{ingest_notes, past_log};
@@ -55,8 +55,7 @@ impl SourceCluster for TaskHost {
         &self,
         archive: &SharedStorage,
     ) -> Result<Option<SnapshotDue>, Failure> {
-        lost_history::snapshot_due(&self.runner.cluster, archive, &uri_of_task(&self.task.info))
-            .await
+        request::snapshot_due(&self.runner.cluster, archive, &uri_of_task(&self.task.info)).await
     }
 
     async fn end_aborted_restores(&self, archive: &SharedStorage) -> Result<(), Failure> {
