@@ -213,6 +213,17 @@ class BesideStore(WorkerTest):
         self.log_start("--prefix", "other")
         self.assert_ok(self.driver.apply(2, self.driver.one_row()))
 
+    def test_refused_requests_do_not_keep_the_import_registered(self) -> None:
+        self.log_start("--range", "748000000000000003:75")
+        self.assert_ok(self.driver.apply(2, self.driver.one_row()))
+
+        def starts_log() -> bool:
+            self.assertIn("PITR1511", self.driver.apply(3, self.driver.one_row()).error.message)
+            flags = "-u", self.cluster.pd, "--task-name", "second", "--prefix", "other", "-s", self.place.path("second")
+            return bool(self.place.tikv_pitr("log", "start", *flags, ends=range(76)))
+
+        wait_until("another log starts", ANSWER_SECONDS, starts_log)
+
     def test_the_log_advances_while_the_worker_is_full_and_refuses_requests(self) -> None:
         self.log_start("--prefix", "other")
         silent = socket.create_server(("127.0.0.1", 0))

@@ -67,7 +67,7 @@ impl Schedule<'_> {
         let (mut is_writing, mut is_any_left) = (false, true);
         loop {
             if is_any_left && taking.is_terminated() && !shares.is_empty() {
-                offered = std::mem::take(&mut shares);
+                offered.append(&mut shares);
                 taking.set(self.ledger.take(offered.len()).fuse());
             }
             // What has room in memory is read and proven before the first byte is written: damage then leaves the target empty.
@@ -82,7 +82,9 @@ impl Schedule<'_> {
                 taken = &mut taking, if !taking.is_terminated() => {
                     let taken = taken?;
                     is_any_left = !taken.is_empty();
-                    for (partition, memory) in taken.into_iter().zip(offered.drain(..)) {
+                    // Unused shares are offered again: a worker may have to take over from another.
+                    let used = offered.drain(..taken.len().min(offered.len()));
+                    for (partition, memory) in taken.into_iter().zip(used) {
                         loading.push_back(loader.load(partition, memory, sort_bytes, self.scratch));
                     }
                 }

@@ -353,7 +353,12 @@ impl Args {
             };
         }
         if !self.no_workers && self.base.is_none() {
-            options.workers = options.snapshot_access.clone().map(|archive| WorkerSource {
+            let archive = if self.write.send_snapshot {
+                storage::snapshot_access(&self.storage.storage, None).await
+            } else {
+                options.snapshot_access.clone()
+            };
+            options.workers = archive.map(|archive| WorkerSource {
                 archive,
                 accept_gaps: self.accept_gaps,
                 accept_destroyed: self.accept_destroyed,

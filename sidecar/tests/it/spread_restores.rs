@@ -13,6 +13,9 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
 use crate::command::cache_home;
+use crate::encryption::files_below;
+use crate::lineage::image_of;
+use crate::modelled::flip_bit;
 use crate::recorder::Recorder;
 use crate::restored_volumes::value_of;
 use crate::resumed_restores::{
@@ -277,4 +280,61 @@ fn a_replaced_volume_and_damage_are_refused_as_without_workers() {
     }
     let damaged = pitr_operations::codes::Code::ArchiveDamaged;
     assert_eq!(refusal(&["--accept-destroyed"]), damaged.to_string());
+}
+
+#[test]
+fn damage_that_any_worker_finds_leaves_the_target_empty_for_another_attempt() {
+    let source =
+        Source::with(|cluster, _| drop(cluster.run(&["snapshot", "create", "--json"]).json()));
+    let mut files = files_below(&source.archive.dir().join("bases"));
+    files.retain(|file| file.to_str().unwrap().ends_with("default.sst"));
+    assert_eq!(files.len(), REGIONS);
+    for file in files {
+        let (target, temp, archive) = (Cluster::start(), Storage::new(), image_of(&source.archive));
+        flip_bit(
+            &archive
+                .dir()
+                .join(file.strip_prefix(source.archive.dir()).unwrap()),
+        );
+        let _first = start_worker(&target, &archive.url());
+        let _second = start_second_worker(&target, &archive, &temp);
+        // By itself, the command would read one partition at a time.
+        let ran = end_of(start_restore(
+            &target,
+            &["point", "-s", &archive.url(), "--memory", "64MiB"],
+        ));
+        source.assert_restored(&target, &ran.json());
+        assert_eq!(ran.json()["base"], Value::Null);
+    }
+}
+
+#[test]
+fn the_command_takes_over_if_only_the_copy_that_a_worker_reads_is_damaged() {
+    let (source, target, temp) = (Source::new(), Cluster::start(), Storage::new());
+    let damaged = image_of(&source.archive);
+    for file in files_below(damaged.dir())
+        .iter()
+        .filter(|file| file.extension().is_some_and(|kind| kind == "log"))
+    {
+        fs::write(file, vec![0; fs::read(file).unwrap().len()]).unwrap();
+    }
+    let _refusing = start_worker(&target, &temp.url());
+    let _second = start_second_worker(&target, &damaged, &temp);
+    let ran = end_of(source.start_restore(&target, &[]));
+    assert!(ran.stderr.contains("PITR1407"), "{}", ran.stderr);
+    source.assert_restored(&target, &ran.json());
+}
+
+#[test]
+fn workers_send_the_snapshot_if_the_stores_must_not_get_credentials() {
+    let source =
+        Source::with(|cluster, _| drop(cluster.run(&["snapshot", "create", "--json"]).json()));
+    let target = Cluster::start();
+    let _worker = start_worker(&target, &source.archive.url());
+    let report = end_of(source.start_restore(&target, &["--send-snapshot"])).json();
+    source.assert_restored(&target, &report);
+    assert_eq!(
+        report["workers"][0]["bytes_written"],
+        report["bytes_written"]
+    );
 }

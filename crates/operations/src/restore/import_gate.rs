@@ -63,9 +63,13 @@ impl ImportGate {
             Some((key, _)) => Arc::clone(key),
             None => Arc::new(self.register(ranges).await?),
         };
-        *session = Some((Arc::clone(&key), Instant::now()));
+        session.get_or_insert_with(|| (Arc::clone(&key), Instant::now()));
         drop(session);
         refuse_logs(&self.cluster, ranges).await?;
+        // A caller that repeats a refused request must not block logs.
+        if let Some((_, used)) = &mut *self.session.lock().await {
+            *used = Instant::now();
+        }
         Ok(key)
     }
 

@@ -107,12 +107,12 @@ async fn wait_until_placed(cluster: &Cluster, mut moving: Vec<u64>, until: Insta
             );
             return;
         }
-        let asked = stream::iter(moving).map(async |region| {
+        let asked = stream::iter(moving).map(|region| async move {
             let is_moving = cluster.pd.is_moving(region).await;
             is_moving.unwrap_or(true).then_some(region)
         });
         let asked = asked.buffer_unordered(ASKED_AT_ONCE);
-        moving = asked.filter_map(async |region| region).collect().await;
+        moving = asked.filter_map(std::future::ready).collect().await;
         if !moving.is_empty() {
             sleep(MOVES_CHECKED_EVERY).await;
         }

@@ -28,6 +28,7 @@ const FULL_DISK_TEXTS: [&str; 4] = [
     "diskspacenotenough",
     "no space left on device",
 ];
+const UNREACHABLE: &str = "is unreachable";
 const WAITING: &str = "The restore keeps trying; if it stops, run the command again to resume it";
 
 /// The failures of one restore's calls to its target.
@@ -113,7 +114,7 @@ impl Stalls {
         }
         let unreachable = reachability::find_unreachable(&stores).await;
         for (id, why) in &unreachable {
-            warn(Some(*id), "is unreachable", why, STORE_DOWN_REMEDY);
+            warn(Some(*id), UNREACHABLE, why, STORE_DOWN_REMEDY);
         }
         if unreachable.is_empty() {
             warn(
@@ -131,6 +132,16 @@ impl Stalls {
             tracing::warn!("{warning}");
             entry.insert(warning);
         }
+    }
+
+    /// Returns whether a worker's new warning is about a store that this process can reach.
+    pub async fn is_only_of_worker(&self, cluster: &Cluster, subject: &str) -> bool {
+        if !subject.ends_with(UNREACHABLE) || self.warnings.lock().contains_key(subject) {
+            return false;
+        }
+        let mut stores = cluster.tikv_stores().await.unwrap_or_default();
+        stores.retain(|store| Some(store.id) == store_in(subject));
+        !stores.is_empty() && reachability::find_unreachable(&stores).await.is_empty()
     }
 
     /// The warnings so far, by subject.

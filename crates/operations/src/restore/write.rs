@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::stores::StoreChannels;
-use pitr_restore_worker::restore::{KnownFiles, Ledger, MemoryLedger, Outcome};
+use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, Outcome};
 use pitr_restore_worker::{Progress, Report, RestoreOptions};
 
 use super::import_mode::ImportMode;
@@ -235,27 +235,26 @@ impl Work<'_> {
             };
             let spread =
                 SpreadLedger::find(restore, options, self.registration, region_bytes).await?;
-            let ledger: &dyn Ledger = match &spread {
-                Some(spread) => spread,
-                None => self.ledger,
-            };
-            let engine = RestoreOptions {
+            let engine = || RestoreOptions {
                 // A store that is away for a while costs no more than that time.
                 attempts: TARGET_ATTEMPTS,
                 ..engine_options(plan, &options.temp_dir, options.rate_limit)
             };
             let writing = Writing {
                 versions: options.versions,
-                ledger: Some(ledger),
+                ledger: Some(self.ledger),
                 region_bytes,
                 index: None,
                 known_files: Some(self.known_files),
                 is_durable: true,
             };
-            Ok::<_, Failure>(
-                plan.write_to(&target, writing, engine, progress.clone())
-                    .await,
-            )
+            Ok::<_, Failure>(match &spread {
+                Some(spread) => Box::pin(spread.write(writing, engine, progress)).await,
+                None => {
+                    plan.write_to(&target, writing, engine(), progress.clone())
+                        .await
+                }
+            })
         };
         let mut restoring = Box::pin(restoring);
         let following = rate::follow(self.cluster, Limited::Restores, &rate);

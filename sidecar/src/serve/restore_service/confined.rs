@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -10,7 +11,11 @@ use pitr_storage::{
     ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, Storage, StorageError,
     StorageErrorKind,
 };
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
+/// A dead network mount never answers, and other workers can take over only after an error.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_ONLY: &str = "a restore worker only reads";
 
 /// Whether a path is in one of the directories, after following links. Neither has to exist.
@@ -44,15 +49,31 @@ pub(super) struct ConfinedDirectory {
 }
 
 impl ConfinedDirectory {
-    fn checked(&self, name: &str) -> Result<&SharedStorage> {
-        if is_below(&self.root.join(name), &self.allowed) {
-            return Ok(&self.inner);
-        }
-        Err(self.denied(
-            "read",
-            name,
-            "the file is outside the directories in `--restore-from`",
-        ))
+    async fn read<T>(&self, name: &str, request: impl Future<Output = Result<T>>) -> Result<T> {
+        let (path, allowed) = (self.root.join(name), self.allowed.clone());
+        let checked = async {
+            if !spawn_blocking(move || is_below(&path, &allowed))
+                .await
+                .unwrap_or(false)
+            {
+                return Err(self.denied(
+                    "read",
+                    name,
+                    "the file is outside the directories in `--restore-from`",
+                ));
+            }
+            request.await
+        };
+        timeout(READ_TIMEOUT, checked).await.unwrap_or_else(|_| {
+            Err(StorageError {
+                kind: StorageErrorKind::Transient,
+                ..self.denied(
+                    "read",
+                    name,
+                    &format!("no response within {READ_TIMEOUT:?}; check the mount"),
+                )
+            })
+        })
     }
 
     fn denied(&self, action: &'static str, name: &str, detail: &str) -> StorageError {
@@ -81,23 +102,23 @@ impl Storage for ConfinedDirectory {
     }
 
     async fn get(&self, path: &str) -> Result<Bytes> {
-        self.checked(path)?.get(path).await
+        self.read(path, self.inner.get(path)).await
     }
 
     async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
-        self.checked(path)?.get_range(path, range).await
+        self.read(path, self.inner.get_range(path, range)).await
     }
 
     async fn head(&self, path: &str) -> Result<Option<ObjectInfo>> {
-        self.checked(path)?.head(path).await
+        self.read(path, self.inner.head(path)).await
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
-        self.checked(prefix)?.list(prefix).await
+        self.read(prefix, self.inner.list(prefix)).await
     }
 
     async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
-        self.checked(prefix)?.list_versions(prefix).await
+        self.read(prefix, self.inner.list_versions(prefix)).await
     }
 
     async fn list_after(
@@ -106,10 +127,31 @@ impl Storage for ConfinedDirectory {
         after: &str,
         most: usize,
     ) -> Result<Vec<ObjectVersion>> {
-        self.checked(prefix)?.list_after(prefix, after, most).await
+        self.read(prefix, self.inner.list_after(prefix, after, most))
+            .await
     }
 
     fn uri(&self) -> String {
         self.inner.uri()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_that_hangs_fails() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = ConfinedDirectory {
+            inner: pitr_storage::open_url("memory://").unwrap(),
+            root: dir.path().to_owned(),
+            allowed: [dir.path().to_owned()].into(),
+        };
+        let error = directory
+            .read::<()>("1.log", std::future::pending())
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains("check the mount"), "{error}");
     }
 }

@@ -8,12 +8,14 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::select_all;
 use futures::stream::BoxStream;
-use pitr_restore_worker::Progress;
-use pitr_restore_worker::restore::{Ledger, Partition, RestoredPartition};
+use pitr_format::Class;
+use pitr_restore_worker::restore::{Ledger, Outcome, Partition, RestoredPartition};
 use pitr_restore_worker::target::{Target, TargetError};
+use pitr_restore_worker::{Progress, RestoreOptions};
 use tokio::sync::{Mutex, mpsc};
 
 use super::protocol::{self, CONCURRENT_VERIFICATIONS, FromWorker, Start, Step, ToWorker};
+use super::suspects::Suspects;
 use super::{WorkerProgress, WorkerReport, discovery};
 use crate::failure::Failure;
 use crate::restore::Options;
@@ -21,7 +23,7 @@ use crate::restore::ledger::{Done, PdLedger};
 use crate::restore::proven_ledger::{KeepsProofs, ProvenLedger};
 use crate::restore::registration::Registration;
 use crate::restore::target::ClusterTarget;
-use crate::timeline::CheckedState;
+use crate::timeline::{CheckedState, Writing};
 
 /// The restore that is spread.
 #[derive(Clone, Copy)]
@@ -86,6 +88,7 @@ impl<'a> SpreadLedger<'a> {
             unverified: Vec::new(),
             unassigned: None,
             is_prepared: false,
+            suspects: Vec::new(),
         };
         for address in addresses {
             dispatcher.add(address);
@@ -95,13 +98,44 @@ impl<'a> SpreadLedger<'a> {
             dispatcher: Mutex::new(dispatcher),
         }))
     }
+
+    /// Runs the restore, with the result that [`CheckedState::write_to`] has without workers.
+    pub async fn write(
+        &self,
+        writing: Writing<'_>,
+        options: impl Fn() -> RestoreOptions,
+        progress: &Arc<Progress>,
+    ) -> Result<Outcome, Failure> {
+        let Restore { plan, target, .. } = self.restore;
+        let writing = Writing {
+            ledger: Some(self),
+            ..writing
+        };
+        loop {
+            let result = plan
+                .write_to(target, writing, options(), progress.clone())
+                .await;
+            let mut dispatcher = self.dispatcher.lock().await;
+            if dispatcher.suspects.is_empty() {
+                return result;
+            }
+            let suspects = Suspects {
+                all: dispatcher.partitions.clone(),
+                unread: std::mem::take(&mut dispatcher.suspects).into(),
+            };
+            suspects.check(plan, writing, options()).await?;
+        }
+    }
 }
 
 #[async_trait]
 impl Ledger for SpreadLedger<'_> {
     async fn begin(&self, proposed: Vec<Partition>) -> Result<Vec<Partition>, TargetError> {
-        let (partitions, done) = self.restore.own.open(proposed).await?;
         let mut dispatcher = self.dispatcher.lock().await;
+        if !dispatcher.partitions.is_empty() {
+            return Ok(dispatcher.partitions.clone());
+        }
+        let (partitions, done) = self.restore.own.open(proposed).await?;
         dispatcher.partitions.clone_from(&partitions);
         let unverified = dispatcher.verify(done).await?;
         self.restore.own.read_back(&partitions, unverified).await?;
@@ -161,6 +195,8 @@ struct Dispatcher<'a> {
     /// How many partitions are neither done nor with these workers; `None` if the ledger has to be asked.
     unassigned: Option<usize>,
     is_prepared: bool,
+    /// The partitions of a worker that found a problem with the data before anything was written.
+    suspects: Vec<usize>,
 }
 
 impl Dispatcher<'_> {
@@ -222,6 +258,13 @@ impl Dispatcher<'_> {
             } else {
                 self.handle_next().await?;
             }
+        }
+        if !self.suspects.is_empty() {
+            // Ends the engine, whose memory `SpreadLedger::write` needs to read them.
+            return Err(TargetError::new(
+                Class::Permanent,
+                "a worker has found a problem with the data",
+            ));
         }
         Ok(())
     }
@@ -320,6 +363,16 @@ impl Dispatcher<'_> {
             }
             FromWorker::Heartbeat { stalls } => {
                 for (subject, warning) in stalls {
+                    if restore
+                        .own
+                        .stalls
+                        .is_only_of_worker(restore.own.cluster, &subject)
+                        .await
+                    {
+                        let reason =
+                            format!("{subject} from there; check the network and the firewall");
+                        return self.fail(worker, &reason, false).await;
+                    }
                     restore.own.stalls.warn_once(subject, warning);
                 }
             }
@@ -369,6 +422,9 @@ impl Dispatcher<'_> {
                 reason,
                 is_about_data,
             } => {
+                if is_about_data && !restore.progress.target_touched() {
+                    self.suspects.extend(&link.restoring);
+                }
                 return self.fail(worker, &reason, is_about_data).await;
             }
         }

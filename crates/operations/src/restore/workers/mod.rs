@@ -10,11 +10,15 @@
 //! The command alone is registered in PD and writes the ledger, so a worker that dies leaves nothing there. Workers report only
 //! partitions that they have proven. The command restores all others itself, so every failure and verdict is its own.
 
+mod connection;
 mod discovery;
 mod dispatch;
 mod protocol;
+mod remote_ledger;
 mod service;
 mod session;
+mod suspects;
+mod target;
 
 use std::fmt;
 

@@ -1,43 +1,39 @@
 //! A worker's part in one restore: the usual engine, with the command as its ledger.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::stores::StoreChannels;
-use pitr_format::{Class, EncodedRange, Ts};
-use pitr_proto::backup::{File, StorageBackend};
+use pitr_format::Ts;
+use pitr_proto::backup::StorageBackend;
 use pitr_restore_worker::Env;
-use pitr_restore_worker::base::Base;
-use pitr_restore_worker::restore::{KnownFiles, Ledger, Partition, RestoredPartition, Versions};
-use pitr_restore_worker::sst::SstFile;
-use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
+use pitr_restore_worker::restore::{KnownFiles, RestoredPartition, Versions};
 use pitr_storage::SharedStorage;
 use tokio::sync::{OnceCell, mpsc, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tonic::Streaming;
 
-use super::protocol::{self, CONCURRENT_VERIFICATIONS, FromWorker, Start, Step, ToWorker};
+use super::connection::Connection;
+use super::protocol::{self, CONCURRENT_VERIFICATIONS, FromWorker, Start, ToWorker};
+use super::remote_ledger::RemoteLedger;
+use super::target::WorkerTarget;
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::restore::identity::Identity;
-use crate::restore::ledger::{self, Done};
-use crate::restore::proven_ledger::{KeepsProofs, ProvenLedger};
+use crate::restore::proven_ledger::ProvenLedger;
 use crate::restore::registration::Registration;
 use crate::restore::snapshot_fetch::SnapshotFetch;
-use crate::restore::spread_regions;
-use crate::restore::stalls::{RETRY_INTERVAL, Stalls, TARGET_TIMEOUT};
+use crate::restore::stalls::Stalls;
 use crate::restore::store_access::StoreAccess;
 use crate::restore::target::{ClusterTarget, FileSources};
 use crate::restore::write::engine_options;
+use crate::restore::{checks, ledger};
 use crate::timeline::{
     Begin, CheckedState, KeySelection, Policy, Timeline, When, Writing, kept_files,
 };
@@ -60,16 +56,11 @@ pub struct Host {
     pub open_archive: OpenArchive,
 }
 
-/// The connection to the command.
 struct Session<'a> {
     host: &'a Host,
-    sender: mpsc::Sender<FromWorker>,
-    partitions: tokio::sync::Mutex<mpsc::Receiver<Vec<usize>>>,
-    allowed: watch::Sender<Option<Step>>,
+    command: Connection,
     rate: Arc<AtomicU64>,
     stalls: Arc<Stalls>,
-    /// Whether it is known to read the same data as the command.
-    has_joined: AtomicBool,
 }
 
 /// Works until the command disconnects, or until the first failure.
@@ -84,12 +75,14 @@ pub(super) async fn run(
     let (to_verify, verifications) = mpsc::channel(CONCURRENT_VERIFICATIONS);
     let session = Session {
         host,
-        sender,
-        partitions: partitions.into(),
-        allowed: watch::Sender::new(None),
+        command: Connection {
+            sender,
+            partitions: partitions.into(),
+            allowed: watch::Sender::new(None),
+            has_joined: AtomicBool::new(false),
+        },
         rate: Arc::default(),
         stalls,
-        has_joined: AtomicBool::new(false),
     };
     let listen = async {
         loop {
@@ -104,7 +97,9 @@ pub(super) async fn run(
                     session.rate.store(rate, Relaxed);
                     true
                 }
-                Ok(ToWorker::Allow(step)) => session.allowed.send_replace(Some(step)) < Some(step),
+                Ok(ToWorker::Allow(step)) => {
+                    session.command.allowed.send_replace(Some(step)) < Some(step)
+                }
             };
             if !is_expected {
                 return "the command sent an unexpected message".to_owned();
@@ -113,11 +108,11 @@ pub(super) async fn run(
     };
     let work = async {
         let cluster_id = host.cluster.pd.cluster_id();
-        session.send(FromWorker::Hello { cluster_id }).await;
+        session.command.send(FromWorker::Hello { cluster_id }).await;
         if let Some(start) = start.recv().await
             && let Err(failure) = Box::pin(session.restore(&start, verifications)).await
         {
-            session.fail(&failure).await;
+            session.command.fail(&failure).await;
         }
     };
     tokio::select! {
@@ -128,35 +123,6 @@ pub(super) async fn run(
 }
 
 impl Session<'_> {
-    async fn send(&self, message: FromWorker) {
-        // If the connection is closed, the listener ends the session.
-        let _ = self.sender.send(message).await;
-    }
-
-    async fn fail(&self, failure: &Failure) {
-        let mut reason = failure.one_line();
-        if !self.has_joined.load(Relaxed) {
-            reason = format!("{reason}. On the worker: {}", failure.action);
-        }
-        tracing::warn!(reason, "the worker cannot take part in the restore");
-        let is_about_data = matches!(
-            failure.code,
-            Code::VolumeReplaced | Code::ArchiveDamaged | Code::TargetDiffers
-        ) && self.has_joined.load(Relaxed);
-        self.send(FromWorker::Failed {
-            reason,
-            is_about_data,
-        })
-        .await;
-    }
-
-    async fn ask(&self, step: Step) {
-        self.send(FromWorker::Ask(step)).await;
-        let mut allowed = self.allowed.subscribe();
-        // The sender is a field of `self`, so this cannot fail.
-        let _ = allowed.wait_for(|allowed| *allowed >= Some(step)).await;
-    }
-
     /// Plans the restore that has `begun`, and fails unless it reads the same data as the command.
     async fn plan(
         &self,
@@ -206,7 +172,10 @@ impl Session<'_> {
         };
         let access = StoreAccess::decode(&start.backend, start.snapshot_cipher.as_deref())?;
         let plan = self.plan(start, &access, &begun, versions).await?;
-        self.has_joined.store(true, Relaxed);
+        checks::reachable(cluster, &plan.target_ranges())
+            .await
+            .map_err(|failure| failure.action("check the network and the firewall"))?;
+        self.command.has_joined.store(true, Relaxed);
         tracing::info!(archive = plan.slices.uri, "the worker has joined a restore");
 
         let import =
@@ -224,13 +193,14 @@ impl Session<'_> {
         let target = WorkerTarget {
             target: ClusterTarget::new(cluster, &registration, import, sources)
                 .with_stalls(self.stalls.clone()),
-            session: self,
+            cluster,
+            command: &self.command,
             stores_fetch: start.stores_fetch,
             prepared: OnceCell::new(),
             ingesting: OnceCell::new(),
         };
         let remote = RemoteLedger {
-            session: self,
+            command: &self.command,
             plan: &plan,
             partitions: &partitions,
             proven: Mutex::default(),
@@ -263,11 +233,12 @@ impl Session<'_> {
                 let partition = done.partition;
                 let is_intact =
                     partition < partitions.len() && ledger.is_intact(&partitions, done).await?;
-                self.send(FromWorker::Verified {
-                    partition,
-                    is_intact,
-                })
-                .await;
+                self.command
+                    .send(FromWorker::Verified {
+                        partition,
+                        is_intact,
+                    })
+                    .await;
                 Ok(())
             });
         tokio::try_join!(
@@ -275,147 +246,5 @@ impl Session<'_> {
             verify
         )
         .map(drop)
-    }
-}
-
-/// Gets partitions from the command. It never runs out: until the command disconnects, another worker may leave some.
-struct RemoteLedger<'a> {
-    session: &'a Session<'a>,
-    plan: &'a CheckedState,
-    partitions: &'a [Partition],
-    /// The JuiceFS volumes of partitions that are proven and not reported yet.
-    proven: Mutex<BTreeMap<usize, BTreeSet<String>>>,
-}
-
-#[async_trait]
-impl Ledger for RemoteLedger<'_> {
-    async fn begin(&self, _: Vec<Partition>) -> Result<Vec<Partition>, TargetError> {
-        Ok(self.partitions.to_vec())
-    }
-
-    async fn take(&self, most: usize) -> Result<Vec<usize>, TargetError> {
-        self.session.send(FromWorker::Take(most)).await;
-        let taken = self.session.partitions.lock().await.recv().await;
-        let exists = |number: &usize| *number < self.partitions.len();
-        taken
-            .filter(|taken| (1..=most).contains(&taken.len()) && taken.iter().all(exists))
-            .ok_or_else(|| {
-                TargetError::new(Class::Permanent, "the command sent invalid partitions")
-            })
-    }
-
-    async fn written(&self, partition: RestoredPartition) -> Result<(), TargetError> {
-        let Some(volumes) = self.proven.lock().remove(&partition.partition) else {
-            let what = "the target differs from the restored data, or cannot be read";
-            self.session
-                .fail(&Failure::new(Code::TargetDiffers, what))
-                .await;
-            return Err(TargetError::new(Class::Permanent, what));
-        };
-        let proven = FromWorker::Proven {
-            partition: partition.partition,
-            done: Box::new(Done::of(&partition, Some(volumes))),
-            has_r_keys: self.plan.volumes().has_r_keys(),
-        };
-        self.session.send(proven).await;
-        Ok(())
-    }
-
-    async fn restored(&self) -> Result<Vec<RestoredPartition>, TargetError> {
-        Err(TargetError::new(
-            Class::Permanent,
-            "only the command finishes a restore",
-        ))
-    }
-}
-
-#[async_trait]
-impl KeepsProofs for RemoteLedger<'_> {
-    async fn done_before(&self) -> Result<Vec<RestoredPartition>, TargetError> {
-        Ok(Vec::new())
-    }
-
-    async fn reopen(&self, _: usize) -> Result<(), TargetError> {
-        Ok(())
-    }
-
-    fn is_unproven(&self, partition: usize) {
-        self.proven.lock().remove(&partition);
-    }
-
-    fn set_volumes(&self, partition: usize, volumes: &BTreeSet<String>) {
-        self.proven.lock().insert(partition, volumes.clone());
-    }
-}
-
-/// The cluster, which is changed only after the command has allowed it.
-struct WorkerTarget<'a> {
-    target: ClusterTarget<'a>,
-    session: &'a Session<'a>,
-    stores_fetch: bool,
-    prepared: OnceCell<()>,
-    ingesting: OnceCell<()>,
-}
-
-#[async_trait]
-#[warn(clippy::missing_trait_methods)]
-impl Target for WorkerTarget<'_> {
-    async fn prepare(&self, starts: &[Bytes]) -> Result<(), TargetError> {
-        // The first call is for the bounds of all partitions, which the command prepares. Later ones divide one partition.
-        if self.prepared.initialized() {
-            spread_regions::prepare(&self.session.host.cluster, starts, &[], &[]).await;
-        }
-        self.prepared
-            .get_or_init(|| self.session.ask(Step::Prepare))
-            .await;
-        Ok(())
-    }
-
-    async fn regions(&self, range: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
-        outlast_outage(|| self.target.regions(range)).await
-    }
-
-    async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        self.ingesting
-            .get_or_init(|| self.session.ask(Step::Ingest))
-            .await;
-        outlast_outage(|| self.target.ingest(region, ssts)).await
-    }
-
-    async fn can_fetch(&self, _: &Base) -> bool {
-        self.stores_fetch
-    }
-
-    async fn fetch(
-        &self,
-        region: &TargetRegion,
-        keys: &EncodedRange,
-        snapshot: &Base,
-        files: &[&File],
-    ) -> Result<(), TargetError> {
-        self.ingesting
-            .get_or_init(|| self.session.ask(Step::Ingest))
-            .await;
-        outlast_outage(|| self.target.fetch(region, keys, snapshot, files)).await
-    }
-}
-
-/// The engine of a worker has few attempts, so that others take over soon if it loses the storage. An outage of the target affects all
-/// of them, so it must not use up those attempts.
-async fn outlast_outage<T, Call: Future<Output = Result<T, TargetError>>>(
-    call: impl Fn() -> Call,
-) -> Result<T, TargetError> {
-    let deadline = Instant::now() + TARGET_TIMEOUT;
-    loop {
-        match call().await {
-            Err(error) if error.class == Class::Retry => {
-                if Instant::now() >= deadline {
-                    return Err(TargetError::new(Class::Permanent, error.message));
-                }
-                tracing::debug!(target: "restore_retries", %error, "retrying a call to the target");
-                sleep(error.wait.unwrap_or(RETRY_INTERVAL)).await;
-            }
-            result => return result,
-        }
     }
 }
