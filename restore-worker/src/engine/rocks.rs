@@ -21,7 +21,9 @@ pub struct RocksEngine {
 impl RocksEngine {
     /// Opens or creates the directory with the column families `default`, `lock` and `write`.
     pub fn open(path: &Path) -> Result<Self, EngineError> {
-        Self::open_with(path, Options::default())
+        // Most data is ingested, so the 70 MB that RocksDB reserves for the first write would stay unused.
+        let options = Options::default().get_options_from_string("allow_fallocate=false");
+        Self::open_with(path, options.unwrap_or_default(), Options::default())
     }
 
     /// Like [`RocksEngine::open`], with about `memory` bytes for memtables and indexes, and in a table format that TiKV's RocksDB reads.
@@ -35,11 +37,14 @@ impl RocksEngine {
         let mut cf_options = Options::default();
         cf_options.set_block_based_table_factory(&table);
         cf_options.set_write_buffer_size(share);
-        Self::open_with(path, cf_options)
+        Self::open_with(path, Options::default(), cf_options)
     }
 
-    fn open_with(path: &Path, mut cf_options: Options) -> Result<Self, EngineError> {
-        let mut options = Options::default();
+    fn open_with(
+        path: &Path,
+        mut options: Options,
+        mut cf_options: Options,
+    ) -> Result<Self, EngineError> {
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_max_background_jobs(2);
