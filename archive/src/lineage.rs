@@ -85,7 +85,7 @@ pub enum Witness {
     Present,
     /// The second has a gap in its place, and the writer continued after that: only the archive was rolled back.
     Skipped,
-    /// The second has lost objects of that time.
+    /// The second has lost it.
     Lost,
     /// The second ends before it.
     NotReached,

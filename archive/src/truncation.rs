@@ -7,6 +7,8 @@
 //! `br log truncate` takes single log objects out of a meta (pingcap/tidb `br/pkg/stream/stream_metas.go`). Both may
 //! follow one another on one archive.
 
+use std::collections::HashSet;
+
 use futures::{StreamExt, TryStreamExt};
 use pitr_format::chain::ChainLink;
 use pitr_format::meta::{LogObject, outline};
@@ -126,6 +128,23 @@ impl Truncation {
         let removals = removals.buffer_unordered(AT_A_TIME);
         removals.try_for_each(|()| std::future::ready(Ok(()))).await
     }
+}
+
+/// Returns the log files that an interrupted truncation has deleted or had yet to delete, although their metas remain.
+pub(crate) async fn expired_logs(archive: &Archive) -> Result<HashSet<String>, ArchiveError> {
+    // The safepoint has no checksum.
+    let (until, mut paths) = (archive.catalog().truncated_to, HashSet::new());
+    if !until.is_zero() {
+        for meta in Truncation::plan(archive, until).await?.metas {
+            paths.extend(
+                logs_of(archive, &meta)
+                    .await?
+                    .into_iter()
+                    .map(|log| log.path),
+            );
+        }
+    }
+    Ok(paths)
 }
 
 /// Names say it, but for those of old writers. A meta may have records that are newer than its flush: TiKV takes that ts before

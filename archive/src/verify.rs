@@ -23,6 +23,7 @@ use crate::open::{Archive, ArchiveError, MetaWalk};
 use crate::plaintext;
 use crate::slices::{Read, ReadLimits, Slice, coalesce};
 use crate::sorted::parts;
+use crate::truncation::expired_logs;
 
 /// Bounds of a check.
 #[derive(Clone, Debug)]
@@ -178,7 +179,20 @@ pub async fn verify_objects(
     check_tables(archive, tables, options, &mut check.report).await?;
     let damaged_parts = check_sorted_parts(archive, options).await?;
     check.report.warnings.extend(damaged_parts);
-    Ok(check.finish())
+    let mut report = check.finish();
+    if !report.is_sound()
+        && let Ok(expired) = expired_logs(archive).await
+        && !expired.is_empty()
+    {
+        report
+            .problems
+            .retain(|damage| !expired.contains(&damage.object));
+        report.warnings.push(
+            "a truncation has not finished; run `tikv-pitr log truncate` again to delete the rest"
+                .to_owned(),
+        );
+    }
+    Ok(report)
 }
 
 /// Reads the sorted parts of the log, and says what is wrong with them. The log has the same records.

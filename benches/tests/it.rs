@@ -225,6 +225,8 @@ fn check_opening(name: &str) {
     let more = |word: usize| number(&long[word]) - number(&short[word]);
     // The index has the last day in more or fewer objects.
     assert!(more(2) <= 4.0 && more(4) <= 0.0, "{lines:?}");
+    // Version `f2dccb1b` needed as many listings.
+    assert!(number(&long[4]) <= 22.0, "{lines:?}");
     // A day has 72 metas and as many log files. Only the few objects of its snapshot are listed.
     assert!(more(6) <= 18.0 * 10.0, "{lines:?}");
 }

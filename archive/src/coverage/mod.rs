@@ -235,7 +235,7 @@ async fn look(
             // A truncation is removing it just now.
             Err(_) if is_below(&path, from) => late.add_loss(newest_record(&path)),
             Err(found) => {
-                let (after, up_to) = times_of(&path);
+                let (after, up_to) = times_of_unreadable(&path);
                 // One that was written later is not needed.
                 if after < until {
                     late.add_loss(up_to);
@@ -349,6 +349,19 @@ fn times_of(path: &str) -> (Ts, Ts) {
     match name.filter(|name| name.store_id.is_some()) {
         Some(name) => (name.min_ts.prev(), name.max_ts.max(name.flush_ts)),
         None => (Ts::ZERO, Ts::MAX),
+    }
+}
+
+/// The commits that may be missing without a meta. If only this meta proved an interval, that also shows as a hole.
+fn times_of_unreadable(path: &str) -> (Ts, Ts) {
+    match MetaName::parse(path) {
+        Ok(name) if !name.may_have_records_after(Ts::ZERO) => (name.flush_ts.prev(), name.flush_ts),
+        // A plan reads it from the start of its oldest transaction on.
+        Ok(name) if !name.min_begin_ts.is_zero() => (
+            name.min_begin_ts.min(name.min_ts).prev(),
+            name.max_ts.max(name.flush_ts),
+        ),
+        _ => times_of(path),
     }
 }
 

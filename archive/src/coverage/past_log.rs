@@ -17,7 +17,7 @@ use crate::migrations::{Migrations, uncovered_tables};
 use crate::open::{Archive, ArchiveError};
 
 /// Losses of a log that is whole by its metas.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PastLog {
     /// What restores put into the cluster past its log, ours and BR's, in the order of time.
     pub ingested: Vec<Ingested>,

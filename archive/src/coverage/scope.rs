@@ -10,12 +10,15 @@ use super::outline::{Logs, checksum};
 use super::past_log::PastLog;
 use super::proof::{Coverage, Proof};
 use super::uncaptured::Uncaptured;
+use crate::migrations::Migrations;
 use crate::open::{Archive, ArchiveError};
 
 /// What has to be there for one restore. [`plan_with_scope`](crate::plan::plan_with_scope) returns it.
 #[derive(Clone, Debug)]
 pub struct ProofScope {
     pub(super) until: Ts,
+    /// The caller has found no notes since it opened the archive. A restore that begins later concerns no time up to the checkpoint.
+    pub(crate) has_no_notes: bool,
     planned: Planned,
 }
 
@@ -40,6 +43,7 @@ impl ProofScope {
     pub fn up_to(until: Ts) -> Self {
         ProofScope {
             until,
+            has_no_notes: false,
             planned: Planned::Nothing,
         }
     }
@@ -58,6 +62,7 @@ impl ProofScope {
     ) -> Self {
         ProofScope {
             until,
+            has_no_notes: false,
             planned: Planned::Proven {
                 after,
                 metas,
@@ -73,6 +78,7 @@ impl ProofScope {
         let names = metas.map(|meta| checksum(meta.path.as_bytes()));
         ProofScope {
             until,
+            has_no_notes: false,
             planned: Planned::Listed(names.collect()),
         }
     }
@@ -102,7 +108,15 @@ impl ProofScope {
         if !logs.is_empty() && !Logs::list_since(storage, *after, end).await?.has_all(logs) {
             return Ok(None);
         }
-        let past_log = PastLog::of(archive).await?;
+        // A compaction may have begun since then.
+        let clock = archive.env().clock.as_ref();
+        let past_log = if self.has_no_notes
+            && Migrations::read(storage, clock).await? == Migrations::default()
+        {
+            PastLog::default()
+        } else {
+            PastLog::of(archive).await?
+        };
         let is_bypassed = past_log
             .stretches(*after)
             .iter()

@@ -20,6 +20,7 @@ pub fn of_catalog(archive: &Archive, keys: Vec<EncodedRange>) -> Facts {
     facts.gaps.extend(
         changes
             .iter()
+            .filter(|change| change.to > archive.catalog().truncated_to)
             .map(|change| Gap::of_change(reconsidered(*change, changes))),
     );
     facts
@@ -50,7 +51,9 @@ fn reconsidered(change: UnloggedChange, all: &[UnloggedChange]) -> UnloggedChang
 /// Like [`of_catalog`], with the notes of restores and other tools: everything that is known to have bypassed the log.
 pub async fn of_records(archive: &Archive, keys: &[RawRange]) -> Result<Facts, ArchiveError> {
     let mut facts = of_catalog(archive, EncodedRange::of_user_keys(keys));
-    facts.gaps.extend(of_notes(&PastLog::of(archive).await?));
+    let notes = PastLog::of(archive).await?;
+    facts.has_no_notes = notes == PastLog::default();
+    facts.gaps.extend(of_notes(&notes));
     Ok(facts)
 }
 
@@ -159,7 +162,7 @@ pub(super) fn of_seals(archive: &Archive, check: &LastCheck) -> Vec<Gap> {
     let mut unproven: Vec<_> = check.unproven.iter().copied().map(interval).collect();
     unproven.extend(seals.uncounted.iter().map(|times| (times.from, times.to)));
     if archive.claim().is_some_and(|claim| claim.by_stores) {
-        let mut checked = Ts::new(check.until);
+        let mut checked = check.checked_until();
         if !seals.is_empty() {
             checked = checked.min(seals.until);
         }
@@ -173,7 +176,7 @@ pub(super) fn of_seals(archive: &Archive, check: &LastCheck) -> Vec<Gap> {
     let losses = seals
         .losses
         .iter()
-        .filter(|loss| loss.from.get() >= check.until);
+        .filter(|loss| loss.from >= check.checked_until());
     let losses = losses.map(|loss| Gap::new((loss.from, loss.to), Cause::Missing));
     ts::joined(unproven)
         .into_iter()

@@ -19,6 +19,9 @@ pub struct LastCheck {
     pub at: u64,
     /// Up to which time it checked the log.
     pub until: u64,
+    /// Up to which time the whole log was checked, if this check was of a part only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub whole_until: Option<u64>,
     /// `proven`, `unknown`, `gaps`, [`LastCheck::DAMAGED`], or the result of a restore.
     pub outcome: String,
     /// The intervals in which changes are missing.
@@ -47,6 +50,11 @@ impl LastCheck {
                 .ok()
                 .and_then(|text| serde_json::from_slice(&text).ok())),
         }
+    }
+
+    /// Returns the time up to which all of the log has been checked.
+    pub fn checked_until(&self) -> Ts {
+        Ts::new(self.whole_until.unwrap_or(self.until))
     }
 
     /// Returns whether an outcome means that objects are missing or damaged.

@@ -10,7 +10,7 @@ use crate::damage::Damage;
 use crate::open::{Archive, ArchiveError};
 use crate::snapshots::head::RawRange;
 use crate::snapshots::{self, Snapshot, SnapshotState, folders};
-use crate::verdict::{Facts, Grade, Origin};
+use crate::verdict::{Cause, Facts, Grade, Origin};
 
 /// What to load.
 #[derive(Clone, Debug)]
@@ -147,8 +147,10 @@ impl Inventory {
         };
         let candidates = self.snapshots.iter().rev().filter(is_worth_trying);
         let newest = candidates.clone().next();
-        let best = self
-            .facts
+        // The restore proves its log itself, and a recorded hole may be outdated or concern other keys.
+        let mut facts = self.facts.clone();
+        facts.gaps.retain(|gap| gap.cause != Cause::Missing);
+        let best = facts
             .at(time)
             .origin
             .map_or(newest, |origin| self.snapshot_of(origin));

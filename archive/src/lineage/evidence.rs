@@ -5,11 +5,11 @@ use std::collections::HashSet;
 use pitr_format::Ts;
 use pitr_format::catalog::SnapshotEntry;
 use pitr_format::meta_index::position;
-use pitr_format::object_name::{Generation, META_DIR, MetaName};
+use pitr_format::object_name::{Generation, META_DIR, MetaName, UNDATED_PREFIXES};
 use pitr_storage::StorageError;
 
 use super::{History, Lineage, Witness, compare, take_overs};
-use crate::coverage::{self, PastLog, ProofScope, Stretch};
+use crate::coverage::{self, MissingMetas, PastLog, ProofScope, Stretch};
 use crate::fetch::{ATTEMPTS, get};
 use crate::open::{Archive, ArchiveError, MetaNames};
 
@@ -94,6 +94,17 @@ pub async fn compare_recorded(
         recorded,
         &current,
         look_up(recorded, None, archive).await?,
+    ))
+}
+
+/// Returns whether an archive has the newest witness of a recorded history, or has lost exactly that.
+pub async fn has_witness(recorded: &History, archive: &Archive) -> Result<bool, ArchiveError> {
+    if recorded.last_snapshot.is_some() {
+        return Ok(look_up_snapshot(recorded, archive).await? == Witness::Present);
+    }
+    Ok(matches!(
+        look_up(recorded, None, archive).await?,
+        Witness::Present | Witness::Lost
     ))
 }
 
@@ -231,6 +242,16 @@ async fn list(archive: &Archive, since: Ts, until: Ts) -> Result<Vec<Flush>, Sto
             flushes.extend(Flush::of(&listed.object.path).filter(|flush| flush.times().0 <= until));
         }
     }
+    // Only TiKV writes names that do not begin with their date.
+    if archive.claim().is_none_or(|claim| claim.by_stores) {
+        let [_, with_record_times] = UNDATED_PREFIXES;
+        let listed = archive
+            .storage()
+            .list(&format!("{META_DIR}{with_record_times}"))
+            .await?;
+        let undated = listed.iter().filter_map(|object| Flush::of(&object.path));
+        flushes.extend(undated.filter(|flush| since <= flush.date && flush.times().0 <= until));
+    }
     flushes.sort_by_key(|flush| flush.date);
     Ok(flushes)
 }
@@ -289,7 +310,7 @@ async fn look_up_snapshot(history: &History, archive: &Archive) -> Result<Witnes
         .terms
         .iter()
         .any(|term| term.from < at && !history.terms.contains(term));
-    // Retention deletes a snapshot only if there is a newer one.
+    // Older versions also remove the catalog entry of a snapshot within the log, but only if there is a newer one.
     let may_have_expired = catalog.snapshots.iter().any(|entry| entry.at > at);
     Ok(if is_new_writer {
         Witness::Absent
@@ -349,13 +370,27 @@ async fn look_up_flush(
                 .iter()
                 .any(|stretch| overlaps(&(stretch.from, stretch.to)))
         };
-        let has_lost_metas = proof.missing.iter().any(|metas| metas.flush_ts > from);
-        if proof.damage_times.iter().any(overlaps) || (has_lost_metas && is_in(&proof.holes)) {
+        // The loss of another flush of that time shows nothing: it may be the one that has replaced this one after a rollback.
+        let may_include_it = |metas: &MissingMetas| {
+            metas.flush_ts == flush.date || (metas.count > 1 && metas.flush_ts > flush.date)
+        };
+        let has_lost_others = proof.damage_times.iter().any(overlaps)
+            || (proof.missing.iter().any(|metas| metas.flush_ts > from) && is_in(&proof.holes));
+        if proof
+            .damage
+            .iter()
+            .any(|damage| damage.object == flush.path)
+            || (proof.missing.iter().any(may_include_it) && is_in(&proof.holes))
+        {
             Witness::Lost
-        } else if is_in(&past_log.stretches(Ts::ZERO)) {
+        } else if has_lost_others || is_in(&past_log.stretches(Ts::ZERO)) {
             Witness::Absent
         } else if is_in(&proof.holes) {
-            return Ok(Witness::Skipped);
+            // A damaged checkpoint also leaves a hole, which no flush follows.
+            if !list(&archive, flush.date, Ts::MAX).await?.is_empty() {
+                return Ok(Witness::Skipped);
+            }
+            Witness::Absent
         } else if is_in(&proof.unproven) {
             Witness::Absent
         } else {

@@ -30,7 +30,7 @@ impl JudgedPlan {
         origin: Origin,
         files: WorkFiles<'_>,
     ) -> Result<Self, PlanError> {
-        let (plan, scope) = if origin.is_snapshot && origin.at == window.restored {
+        let (plan, mut scope) = if origin.is_snapshot && origin.at == window.restored {
             // Nothing of the log is needed. It may end earlier, or be damaged there.
             let plan = Plan::of_snapshot(archive.info.uri.clone(), origin.at, archive.env());
             (
@@ -44,6 +44,7 @@ impl JudgedPlan {
             let (plan, scope) = plan_with_scope(archive, window, files.temp_dir).await?;
             (readable(archive, plan).await?, scope)
         };
+        scope.has_no_notes = facts.has_no_notes;
         let proof = gaps::prove(archive, &scope, files.proof_cache).await?;
         // A restore checks every byte that it reads, and the objects may have been repaired.
         facts.gaps.retain(|gap| gap.cause != Cause::Corrupt);

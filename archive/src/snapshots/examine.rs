@@ -54,10 +54,12 @@ impl Snapshot {
         let mut origin =
             Origin::snapshot(self.at, entry.map_or(Ts::ZERO, |entry| entry.read_until));
         if let Some(derivation) = &self.derivation {
+            // A copy sets `read_until` of a derived snapshot whose predecessors the source had already deleted.
+            let is_first_of_source = |at| at == self.at && catalog.copy.is_some();
             let mut earlier = catalog
                 .snapshots
                 .iter()
-                .filter(|entry| entry.at <= derivation.began_with);
+                .filter(|entry| entry.at <= derivation.began_with || is_first_of_source(entry.at));
             let start = archive
                 .info
                 .backup_meta

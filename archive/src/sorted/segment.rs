@@ -202,6 +202,15 @@ impl Segment {
             let Ok(content) = read.content else {
                 return Ok(false);
             };
+            // An interrupted truncation leaves metas without their log files.
+            if flush_ts <= archive.info.truncate_safepoint {
+                let logs: BTreeSet<_> = content.slices.iter().map(|slice| &slice.object).collect();
+                for log in logs {
+                    if archive.storage().head(log).await?.is_none() {
+                        return Ok(false);
+                    }
+                }
+            }
             for slice in content.slices.into_iter().filter(is_read) {
                 self.plain_bytes += slice.info.length;
                 self.slices.push(slice);

@@ -26,6 +26,8 @@ pub struct Facts {
     pub snapshots: Vec<Origin>,
     /// The gaps, in any order.
     pub gaps: Vec<Gap>,
+    /// Whether the notes of restores and other tools were read, and there are none.
+    pub(crate) has_no_notes: bool,
     /// The keys to which all answers refer; all keys if empty.
     pub keys: Vec<EncodedRange>,
 }

@@ -14,6 +14,7 @@ use pitr_format::ts::joined;
 use pitr_format::{Ts, checkpoint_ts, ts};
 use pitr_operations::failure::Failure;
 use pitr_operations::timeline::Timeline;
+use pitr_operations::timeline::repair::is_filled;
 
 use crate::destination::{Pair, open_copy, update_catalog};
 use crate::log::LogPass;
@@ -97,6 +98,7 @@ pub(crate) async fn advance(
         .filter(|_| rechecks)
         .for_each(|state| state.missed.clear());
     let assumed = copy.assuming(catalog, target);
+    let mut filled = Vec::new();
     // Proving a log without chains and seals would read all of its metas, to no effect.
     let (found, unproven) = if pass.is_unchained && seals.is_empty() {
         (Vec::new(), vec![(Ts::ZERO, Ts::MAX)])
@@ -108,6 +110,12 @@ pub(crate) async fn advance(
             target,
         )
         .await?;
+        filled.extend(
+            recorded
+                .iter()
+                .copied()
+                .filter(|times| rechecks && is_filled(*times, &coverage)),
+        );
         (
             holes_of(&assumed, &coverage).await?,
             coverage
@@ -154,13 +162,6 @@ pub(crate) async fn advance(
     if !advances && !rechecks {
         return Ok(holes);
     }
-    let is_filled = |times: &Times| {
-        rechecks
-            && !found
-                .iter()
-                .chain(&unproven)
-                .any(|other| other.0 < times.1 && times.0 < other.1)
-    };
     let passed = holes
         .iter()
         .filter(|(from, _)| advances && *from < checkpoint);
@@ -174,7 +175,7 @@ pub(crate) async fn advance(
                 .iter()
                 .map(|(from, to)| (Ts::new(*from), Ts::new(*to)));
             let missed = known
-                .filter(|times| !(recorded.contains(times) && is_filled(times)))
+                .filter(|times| !filled.contains(times))
                 .chain(passed.clone().copied());
             state.missed = joined(missed)
                 .into_iter()

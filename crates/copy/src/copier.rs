@@ -171,7 +171,7 @@ impl Copier {
             timeline.info().truncate_safepoint,
             *self.deleted_before.lock(),
         );
-        let deleted_before = delete_expired(timeline, period, known).await?;
+        let deleted_before = delete_expired(timeline, period, None, known).await?;
         *self.deleted_before.lock() = deleted_before;
         if deleted_before == known {
             return Ok(());

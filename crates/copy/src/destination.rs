@@ -3,7 +3,7 @@
 use pitr_archive::coverage::PastLog;
 use pitr_archive::encryption::key_rings;
 use pitr_archive::fetch::FetchError;
-use pitr_archive::lineage::evidence::{Depth, compare_archives};
+use pitr_archive::lineage::evidence::Depth;
 use pitr_archive::lineage::{self, History, Lineage, Witness};
 use pitr_archive::open::StandingClaim;
 use pitr_archive::{Archive, ArchiveError};
@@ -22,6 +22,7 @@ use pitr_operations::storage::is_inside;
 use pitr_operations::time;
 use pitr_operations::timeline::archive::refuse_lost_ranges;
 
+use crate::forks;
 use crate::transfer::{Transfer, Write};
 
 /// Both archives as they were at one time.
@@ -257,7 +258,11 @@ async fn check_lineage(
 ) -> Result<(), Failure> {
     let begin_again =
         "copy the archive to an empty storage, and keep this copy for the times that it has";
-    let (what, action) = match Box::pin(compare_archives(copy, source, depth)).await? {
+    let found = forks::compare(copy, source, depth).await?;
+    if matches!(found, Lineage::ForkedAt(_) | Lineage::Unknown) {
+        forks::record(transfer, copy).await?;
+    }
+    let (what, action) = match found {
         Lineage::Same | Lineage::Behind => return Ok(()),
         Lineage::Other => {
             return Err(refusal(

@@ -15,6 +15,7 @@
 mod checkpoint;
 mod copier;
 mod destination;
+mod forks;
 mod log;
 mod losses;
 mod other_tools;

@@ -41,7 +41,12 @@ pub(crate) async fn copy_all(transfer: &Transfer) -> Result<Vec<Damage>, Failure
     };
     let mut damage = Vec::new();
     for (at, folder) in finished.iter().rev() {
-        if !times.contains(at) || is_copied(folder) || copy.is_foreign(folder) {
+        // An interrupted truncation leaves snapshots without the records of what changed while they were read.
+        if *at < source.truncated_to
+            || !times.contains(at)
+            || is_copied(folder)
+            || copy.is_foreign(folder)
+        {
             continue;
         }
         if let Err(found) = tolerate(copy_one(transfer, &pair, *at, folder).await)?
@@ -166,9 +171,13 @@ async fn copy_one(
     if is_referring(folder) {
         transfer.optional(&references::path_of_guard(at)).await?;
     }
-    let read_until = entry
+    let mut read_until = entry
         .or(pair.copy.catalog().snapshot(folder))
         .map_or(Ts::ZERO, |entry| entry.read_until);
+    if at == pair.source.catalog().truncated_to {
+        // A truncation has relied on it, so it is as good as a snapshot of the cluster.
+        read_until = read_until.max(at);
+    }
     let record = |catalog: &mut Catalog, entry: &SnapshotEntry| {
         if at >= catalog.truncated_to {
             catalog.put_snapshot(SnapshotEntry {

@@ -52,9 +52,16 @@ impl<H: Host> Job<H> for RetentionJob {
             return Err(AuthorityError::OtherCluster { uri, found, own }.into());
         }
         let (period, deleted_before) = (self.period, self.deleted_before);
+        let checkpoint = host.checkpoint().await?;
         self.deleted_before = host
             .execute(Load::Data, async move |workspace| {
-                delete_expired(workspace.timeline(storage).await?, period, deleted_before).await
+                delete_expired(
+                    workspace.timeline(storage).await?,
+                    period,
+                    checkpoint,
+                    deleted_before,
+                )
+                .await
             })
             .await?;
         self.pause = MAX_INTERVAL.min(period / RUNS_PER_PERIOD);

@@ -78,7 +78,12 @@ fn nothing_is_merged_after_a_rollback_of_cluster_and_archive() {
     cluster.run(&["snapshot", "create", "--json"]).json();
     copy(&archive.url(), &second.url()).json();
     assert_eq!(keys(&archive, old), ["common", "discarded"]);
-    let copied = files_below(second.dir());
+    let data = || {
+        let mut files = files_below(second.dir());
+        files.retain(|file| !file.starts_with(second.dir().join("tikv-pitr/forks")));
+        files
+    };
+    let copied = data();
 
     let cluster = cluster.set_back(&disks);
     roll_back(&archive, &image);
@@ -104,7 +109,7 @@ fn nothing_is_merged_after_a_rollback_of_cluster_and_archive() {
             set_terms(&second, terms);
         }
         copy(&archive.url(), &second.url()).fails_with(11, &["PITR1417", "rollback"]);
-        assert_eq!(files_below(second.dir()), copied);
+        assert_eq!(data(), copied);
         tikv_pitr(&["scan", "-s", &archive.url(), "--base", &base])
             .fails_with(11, &["different histories"]);
         assert_eq!(repair(&archive, &second).json()["repaired_objects"], 0);
@@ -211,4 +216,26 @@ fn a_copy_survives_the_loss_of_its_newest_checkpoint_and_of_a_log_file_that_come
     assert_ne!(latest().code, 0);
     repair(&second, &third).json();
     assert!(latest().stdout.contains("newer"));
+}
+
+#[test]
+fn a_copy_continues_after_retention_has_removed_a_snapshot_that_was_taken_between_two_terms() {
+    let ((cluster, archive), second) = (logged(), Storage::new());
+    cluster.run(&["snapshot", "create", "--json"]).json();
+    copy(&archive.url(), &second.url()).json();
+    cluster.run(&["snapshot", "create", "--json"]).json();
+    let at = log(&cluster, "newer");
+    tikv_pitr(&[
+        "log",
+        "truncate",
+        "-s",
+        &archive.url(),
+        "--keep-daily",
+        "7",
+        "--yes",
+        "--json",
+    ])
+    .json();
+    copy(&archive.url(), &second.url()).json();
+    assert_eq!(keys(&second, at), ["common", "newer"]);
 }

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 use pitr_archive::lineage::Lineage;
-use pitr_archive::lineage::evidence::{Depth, compare_archives};
+use pitr_archive::lineage::evidence::Depth;
 use pitr_archive::stored::StoredObject;
 use pitr_archive::{Archive, Damage};
 use pitr_format::Ts;
@@ -27,6 +27,7 @@ use pitr_storage::SharedStorage;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::forks;
 use crate::report::{DamageReport, MAX_NAMED};
 use crate::transfer::{Options, Progress, Transfer, TransferError, Write, tolerate};
 
@@ -155,7 +156,7 @@ impl Repair {
         } else {
             (&self.copy, archive)
         };
-        match compare_archives(first, second, Depth::Full).await? {
+        match forks::compare(first, second, Depth::Full).await? {
             found if found.is_one_history() => Ok(None),
             Lineage::ForkedAt(at) => {
                 tracing::warn!(after = time::line(at), "the archive and the copy have different histories; only the common part is repaired");

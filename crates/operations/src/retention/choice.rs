@@ -202,10 +202,22 @@ impl History {
 
     /// The newest snapshot that is as good as everything before it for all times from `ts` on.
     fn snapshot_for(&self, ts: Ts) -> Option<Ts> {
-        self.usable
-            .iter()
-            .copied()
-            .rfind(|at| *at <= ts && self.facts.without(*at, &[]).preserves(&self.facts, ts))
+        // A damaged snapshot may be repaired, and then be better than one that was read during a range delete.
+        let may_be_worse = |at: Ts| {
+            self.damaged
+                .iter()
+                .any(|damaged| (self.facts.log_start..at).contains(damaged))
+                && self
+                    .facts
+                    .snapshots
+                    .iter()
+                    .any(|origin| origin.at == at && !self.facts.is_clean(*origin))
+        };
+        self.usable.iter().copied().rfind(|at| {
+            *at <= ts
+                && !may_be_worse(*at)
+                && self.facts.without(*at, &[]).preserves(&self.facts, ts)
+        })
     }
 }
 

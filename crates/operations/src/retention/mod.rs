@@ -310,9 +310,13 @@ impl Retention {
         // First, so that a reader that misses an object finds the reason.
         let until = self.truncation.until;
         let forget = |catalog: &mut Catalog| {
-            catalog
-                .snapshots
-                .retain(|entry| !self.snapshots.contains(&entry.folder));
+            // An entry without a list remains while the log has its time, so that a copy can tell this from a rollback.
+            for entry in &mut catalog.snapshots {
+                if self.snapshots.contains(&entry.folder) {
+                    entry.list_digest = None;
+                    entry.uses.clear();
+                }
+            }
             catalog::truncate(catalog, until);
         };
         if !until.is_zero() {

@@ -13,15 +13,18 @@ use crate::timeline::{Timeline, base};
 pub const MIN_PERIOD: Duration = Duration::from_secs(3600);
 
 /// Deletes what no point in time within `period` needs. Returns the snapshot before which nothing is left, if that is known: with that as
-/// `deleted_before`, the next call plans nothing until a newer snapshot is old enough.
+/// `deleted_before`, the next call plans nothing until a newer snapshot is old enough. `known_checkpoint` is that of PD: the one in the
+/// archive has no checksum.
 pub async fn delete_expired(
     timeline: Timeline,
     period: Duration,
+    known_checkpoint: Option<Ts>,
     deleted_before: Option<Ts>,
 ) -> Result<Option<Ts>, Failure> {
     let Some(checkpoint) = timeline.info().log_max else {
         return Ok(None);
     };
+    let checkpoint = known_checkpoint.map_or(checkpoint, |known| known.min(checkpoint));
     let start = start_of_period(checkpoint, time::local_now(), period);
     let snapshots = base::list(timeline.storage()).await?;
     let needed = snapshots.iter().map(|(at, _)| *at).rfind(|at| *at <= start);

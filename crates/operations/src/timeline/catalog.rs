@@ -26,6 +26,9 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::ranges::RawRange;
 
+/// The newest unlogged changes before the start of the log remain. A flush of their time may outlast the truncation, and a copy that lags
+/// must not take it without them.
+const EXPIRED_CHANGES: usize = 64;
 /// How long a reader waits to record what it has found.
 const READER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -195,7 +198,15 @@ pub(crate) fn truncate(catalog: &mut Catalog, until: Ts) {
     let until = until.max(catalog.truncated_to);
     catalog.truncated_to = until;
     catalog.snapshots.retain(|entry| entry.at >= until);
-    catalog.unlogged.retain(|change| change.to > until);
+    let expired = catalog
+        .unlogged
+        .iter()
+        .filter(|change| change.to <= until)
+        .count();
+    let mut excess = EXPIRED_CHANGES..expired;
+    catalog
+        .unlogged
+        .retain(|change| change.to > until || excess.next().is_none());
     catalog.seals.truncate(until);
     if let Some(copy) = &mut catalog.copy {
         copy.missed.retain(|(_, to)| *to > until.get());

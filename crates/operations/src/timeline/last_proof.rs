@@ -111,6 +111,7 @@ pub async fn keep(archive: &SharedStorage, look: Look<'_>) {
             holes,
             ..
         } = look.into_check();
+        let whole_until = Some(before.checked_until().get());
         let holes = joined(holes.into_iter().chain(before.holes));
         replace(
             archive,
@@ -120,6 +121,7 @@ pub async fn keep(archive: &SharedStorage, look: Look<'_>) {
                 until,
                 outcome,
                 holes,
+                whole_until,
                 ..before
             },
         )
@@ -210,6 +212,27 @@ mod tests {
         let found = kept(&archive).await.unwrap();
         let holes = found.holes.iter().map(|hole| (hole.from.tso, hole.to.tso));
         assert_eq!(holes.collect::<Vec<_>>(), [(1, 3), (5, 6)]);
+    }
+
+    #[tokio::test]
+    async fn a_check_of_a_part_does_not_extend_the_checked_time() {
+        let archive = pitr_storage::open_url("memory://").unwrap();
+        replace(&archive, &look("gaps", "proven", &[]).into_check()).await;
+        for until in [20, 30].map(Ts::new) {
+            keep(
+                &archive,
+                Look {
+                    until,
+                    ..look("restore point", "restored", &[])
+                },
+            )
+            .await;
+            let check = LastCheck::read(&archive).await.unwrap().unwrap();
+            assert_eq!(
+                (check.until, check.checked_until()),
+                (until.get(), Ts::new(9))
+            );
+        }
     }
 
     #[tokio::test]

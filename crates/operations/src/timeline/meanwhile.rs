@@ -114,11 +114,13 @@ impl Watch {
         let Some((at, folder)) = snapshot_in(&text).filter(|(at, _)| *at != now) else {
             return Ok(None);
         };
-        // A truncation removes the entry in the catalog first.
+        // A truncation updates the catalog first.
         let recorded = pitr_archive::catalog::read(self.storage.as_ref(), &SystemClock::new())
             .await?
             .catalog;
-        if recorded.snapshot(&folder).is_some()
+        if recorded
+            .snapshot(&folder)
+            .is_some_and(|entry| entry.list_digest.is_some())
             || self.storage.head(&list_path(&folder)).await?.is_some()
         {
             return Ok(None);

@@ -1,11 +1,11 @@
 //! Writes the small objects of an archive again from its [catalog](super::catalog), after they were lost or damaged.
 
-use pitr_archive::coverage::{self, ProofScope};
+use pitr_archive::coverage::{self, Coverage, ProofScope};
 use pitr_archive::open::truncated_to;
 use pitr_archive::{Archive, Damage};
 use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::object_name::{START_PROBE, TRUNCATE_SAFEPOINT};
-use pitr_format::{start_probe, truncate_safepoint};
+use pitr_format::{Ts, start_probe, truncate_safepoint, ts};
 
 use super::base;
 use super::catalog::{has_objects_before, read_optional, reconcile, record_if_writable};
@@ -89,6 +89,30 @@ pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
     Ok(warnings)
 }
 
+/// Returns whether a proof covers the times that a copy had missed.
+pub fn is_filled((from, to): (Ts, Ts), proof: &Coverage) -> bool {
+    // No object can fill the hole of an import, which has its own record.
+    let imports = ts::joined(
+        proof
+            .ingested
+            .iter()
+            .map(|note| (note.begin, note.end.unwrap_or(Ts::MAX))),
+    );
+    let holes = proof
+        .holes
+        .iter()
+        .flat_map(|hole| ts::without((hole.from, hole.to), &imports));
+    let unproven = proof
+        .unproven
+        .iter()
+        .map(|stretch| (stretch.from, stretch.to));
+    to <= proof.until
+        && holes
+            .chain(unproven)
+            .chain(proof.damage_times.iter().copied())
+            .all(|(after, up_to)| up_to <= from || to <= after)
+}
+
 /// Drops the recorded gaps of a copy whose objects have come back, and returns the archive without them.
 pub async fn close_filled_gaps(archive: Archive) -> Result<Archive, Failure> {
     let mut catalog = archive.catalog().clone();
@@ -107,18 +131,7 @@ pub async fn close_filled_gaps(archive: Archive) -> Result<Archive, Failure> {
     )
     .await?
     .objects;
-    let open = found
-        .holes
-        .iter()
-        .chain(&found.unproven)
-        .map(|stretch| (stretch.from, stretch.to))
-        .chain(found.damage_times.iter().copied());
-    filled.retain(|(from, to)| {
-        *to <= end.get()
-            && open
-                .clone()
-                .all(|(after, up_to)| up_to.get() <= *from || *to <= after.get())
-    });
+    filled.retain(|(from, to)| is_filled((Ts::new(*from), Ts::new(*to)), &found));
     if filled.is_empty() {
         return Ok(archive);
     }

@@ -17,7 +17,7 @@ use pitr_archive::verdict::Grade::{self, Exact, Inexact, Refused, Unproven};
 use self::consumers::Answer;
 use self::hazards::*;
 use self::scene::{Point, Scene};
-use crate::system::{Storage, wait_until};
+use crate::system::{Cluster, Storage, wait_until};
 
 /// What makes later points in time exact.
 #[derive(Clone, Copy, PartialEq)]
@@ -270,4 +270,39 @@ fn an_unreadable_archive_and_a_stopped_log_are_reported_before_a_flush_fails() {
         health.starts_with("HTTP/1.1 503") && health.contains("the log was stopped")
     });
     assert!(sidecar.page("/readyz").starts_with("HTTP/1.1 200"));
+}
+
+#[test]
+fn a_snapshot_with_a_later_range_delete_is_not_exact_as_a_base_or_as_an_export() {
+    let mut scene = Scene::start(true);
+    delete_during_snapshot(&mut scene);
+    let (url, at) = (scene.archive.url(), scene.before.at.to_string());
+    let base = format!("{url}/bases/{at}");
+    let restore = ["restore", "point", "-s", &url, "--at", &at, "--base", &base];
+    Cluster::start()
+        .run(&restore)
+        .fails_with(23, &["a range of keys was deleted"]);
+    let export = scene.run(&["snapshot", "export", "--to", &Storage::new().url()]);
+    assert!(
+        export.code != 0 && export.stderr.contains("a range of keys was deleted"),
+        "{}{}",
+        export.stdout,
+        export.stderr
+    );
+}
+
+#[test]
+fn only_a_check_of_every_byte_clears_damaged_records() {
+    let mut scene = Scene::start(true);
+    scene.log_changes();
+    let file = &scene.files("v1", ".log")[0];
+    let intact = std::fs::read(file).unwrap();
+    crate::modelled::flip_bit(file);
+    assert_eq!(scene.run(&["verify", "data"]).code, 20);
+    std::fs::write(file, intact).unwrap();
+    for _ in 0..2 {
+        assert_ne!(scene.run(&["gaps"]).code, 0);
+    }
+    scene.run(&["verify", "data"]).json();
+    scene.run(&["gaps"]).json();
 }
