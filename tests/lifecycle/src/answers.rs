@@ -1,7 +1,7 @@
 //! Judges the answer of a reader: its time, its data, and whether its warning or refusal has a cause.
 
 use pitr_format::digest::ScanDigest;
-use pitr_format::object_name::CHECKPOINT_DIR;
+use pitr_format::object_name::{CHECKPOINT_DIR, MetaName};
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
@@ -43,6 +43,10 @@ pub(crate) struct Question {
     pub faults: Faults,
     /// The time in a checkpoint object that is damaged but readable.
     pub wrong_checkpoint: Option<Ts>,
+    /// The newest record in any meta that a listing shows.
+    newest_listed: Ts,
+    /// Also includes repaired objects. A reader avoids them until `verify data` has cleared their record.
+    past_faults: Faults,
 }
 
 /// The quality of an acceptable answer, or an acceptable refusal.
@@ -84,11 +88,19 @@ impl World {
         keys: Selection,
     ) -> Question {
         let faults = self.faults(storage);
+        let past_faults = self.past_faults(storage);
         let contents = storage.contents();
+        let listed = contents
+            .objects
+            .keys()
+            .filter(|path| faults.affects_checkpoint && !contents.unlisted.contains(*path));
+        let newest_listed = listed
+            .filter_map(|path| MetaName::parse(path).ok())
+            .fold(Ts::ZERO, |newest, name| newest.max(name.max_ts));
         let harmed = contents
             .harmed
             .keys()
-            .find(|path| path.starts_with(CHECKPOINT_DIR));
+            .find(|path| path.starts_with(CHECKPOINT_DIR) && !contents.unlisted.contains(*path));
         let wrong_checkpoint =
             harmed.and_then(|path| checkpoint_ts::decode(&contents.objects.get(path)?.bytes).ok());
         Question {
@@ -96,6 +108,8 @@ impl World {
             keys,
             faults,
             wrong_checkpoint,
+            newest_listed,
+            past_faults,
         }
     }
 
@@ -131,7 +145,12 @@ impl World {
                 question.time
             ));
         }
-        let expected = model.oracle.expect(question.keys, at, &question.faults);
+        let mut expected = model.oracle.expect(question.keys, at, &question.faults);
+        let avoiding = model
+            .oracle
+            .expect(question.keys, at, &question.past_faults);
+        expected.worst_warning = expected.worst_warning.max(avoiding.worst_warning);
+        expected.unlogged_keys.extend(avoiding.unlogged_keys);
         if quality > expected.worst_warning
             || answer.warns_of_unlogged_change() && expected.unlogged_keys.is_empty()
         {
@@ -202,8 +221,16 @@ impl World {
         let Some(at) = question.time.or(oracle.latest(keys, &Faults::default())) else {
             return Ok(());
         };
-        let expected = oracle.worst(keys, at, &question.faults);
+        let mut expected = oracle.worst(keys, at, &question.faults);
+        // A damaged record shows only when it is read, after the reader has chosen the snapshot with the better result.
+        if failure.code == Code::ArchiveDamaged
+            && expected > oracle.worst(keys, at, &Faults::default())
+            && question.faults.has_changed_log
+        {
+            return Ok(());
+        }
         let quality = if failure.code == Code::RestoredAroundGaps {
+            expected = expected.max(oracle.expect(keys, at, &question.past_faults).worst_warning);
             Quality::Inexact
         } else {
             Quality::Refused
@@ -230,10 +257,13 @@ impl World {
         match question.wrong_checkpoint {
             // An older checkpoint looks like a log whose other stores have not flushed yet.
             Some(wrong) => at == wrong || at > wrong && is_snapshot,
-            // Without a checkpoint, the end of an idle period is unknown.
+            // Without a checkpoint, nothing shows an idle period, or flushes that are missing at the end.
             None => {
                 question.faults.affects_checkpoint
-                    && latest.is_some_and(|latest| at < latest && model.at(at) == model.at(latest))
+                    && latest.is_some_and(|latest| {
+                        at < latest
+                            && (at >= question.newest_listed || model.at(at) == model.at(latest))
+                    })
             }
         }
     }

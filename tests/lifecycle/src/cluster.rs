@@ -1,6 +1,6 @@
 //! A playground cluster as the target of restores. It answers over sockets, so its steps run in real time.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::future::pending;
 use std::path::Path;
 use std::sync::Arc;
@@ -25,9 +25,13 @@ use crate::answers::{Answer, Data};
 use crate::model::State;
 use crate::steps::Change;
 use crate::targets::FOREIGN_KEY;
+use crate::worker::Worker;
 
 /// See the module.
 pub(crate) struct ClusterTarget {
+    pub worker: Worker,
+    /// Whether the worker has written a part of a finished restore.
+    pub has_used_worker: Cell<bool>,
     playground: Playground,
     _dir: TempDir,
 }
@@ -35,8 +39,11 @@ pub(crate) struct ClusterTarget {
 impl ClusterTarget {
     pub fn start(parent: &Path) -> Self {
         let dir = tempfile::tempdir_in(parent).unwrap();
+        let playground = Playground::start(PlaygroundConfig::new(dir.path())).unwrap();
         ClusterTarget {
-            playground: Playground::start(PlaygroundConfig::new(dir.path())).unwrap(),
+            worker: Worker::start(&[playground.pd_addr().to_string()], parent),
+            has_used_worker: Cell::new(false),
+            playground,
             _dir: dir,
         }
     }
@@ -87,6 +94,13 @@ impl ClusterTarget {
             restored = Box::pin(restore::run(job, &watch)) => restored?,
             never = signalling => never,
         };
+        self.has_used_worker.set(
+            restored
+                .written
+                .workers
+                .iter()
+                .any(|worker| worker.partitions > 0),
+        );
         match restored.problem {
             // It has ended all the same, and its warnings say what is missing.
             Some(problem) if problem.code != Code::RestoredAroundGaps => Err(problem),

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use pitr_archive::sorted::pace::Limits;
-use pitr_format::Ts;
 use pitr_format::lock::TRUNCATING;
-use pitr_format::object_name::{HOLDS_DIR, ROOT_DIR};
+use pitr_format::object_name::{HOLDS_DIR, ROOT_DIR, checkpoint_path};
 use pitr_format::sorted_part::SORTED_DIR;
+use pitr_format::{Ts, checkpoint_ts};
 use pitr_jobs::{
     Completeness, DerivedSnapshots, Flushes, Index, LogSorting, RetentionJob, Verifications,
 };
@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 
 use crate::answers::{Judged, require_cause};
 use crate::copy::LogState;
-use crate::oracle::{Base, Quality, Selection};
+use crate::oracle::{Base, Oracle, Quality, Selection};
 use crate::steps::{Command, Step, Time};
 use crate::storage::{Kill, ModelStorage};
 use crate::{Bug, Invariant, Violation, World};
@@ -121,6 +121,17 @@ impl World {
         let ended = self.execute(command, &mut promised_from).await;
         // It has not read what it did not see.
         self.has_silent_damage = has_silent_damage;
+        if matches!(
+            command,
+            Command::VerifyData | Command::VerifyJob | Command::GapsJob
+        ) {
+            // These record what they did not see as lost, until the next check.
+            let contents = &mut *self.storage.contents();
+            contents
+                .once_harmed
+                .extend(contents.unlisted.iter().cloned());
+            self.was_harmed |= !contents.unlisted.is_empty();
+        }
         self.end_lag();
         ended.or_else(|failure| require_cause(&failure))?;
         self.check_promises(before, promised_from, self.checkpoint)
@@ -241,6 +252,8 @@ impl World {
                     let checked = data::check(storage, env, &self.temp_dir(), |_| ()).await?;
                     self.has_silent_damage = false;
                     checked.judge()?;
+                    let mut contents = self.storage.contents();
+                    contents.once_harmed = contents.harmed.keys().cloned().collect();
                 }
                 Command::Upkeep => self.host().run(Index::default()).await?,
                 Command::SortJob => {
@@ -296,6 +309,30 @@ impl World {
         }
     }
 
+    /// `--keep-daily` counts back from the end of the archive. After an unfinished take-over, or with a damaged checkpoint, that is not the
+    /// end of the model's log.
+    fn start_of_stored_days(&self, days: usize) -> Ts {
+        if self.log_state != LogState::Stopped && !self.faults(&self.storage).affects_checkpoint {
+            return Ts::ZERO;
+        }
+        let contents = self.storage.contents();
+        let snapshots = contents.objects.keys().filter_map(|path| {
+            snapshot_folders::folder_of(path)
+                .filter(|(_, folder)| *path == snapshot_folders::list_path(folder))
+        });
+        let stored = Oracle {
+            bases: snapshots
+                .map(|(at, folder)| Base::new(at, Some(folder)))
+                .collect(),
+            log_end: contents
+                .objects
+                .get(&checkpoint_path(1))
+                .and_then(|object| checkpoint_ts::decode(&object.bytes).ok()),
+            ..Oracle::default()
+        };
+        stored.start_of_days(days, self.start)
+    }
+
     async fn truncate(
         &mut self,
         keep: Keep,
@@ -306,7 +343,10 @@ impl World {
             Keep::Since(ts) | Keep::Period(ts) => ts,
             Keep::Daily(days) => {
                 self.model.oracle.expire_within_days();
-                self.model.oracle.start_of_days(days, self.start)
+                self.model
+                    .oracle
+                    .start_of_days(days, self.start)
+                    .max(self.start_of_stored_days(days))
             }
         };
         *promised_from = Some(self.give_up_before(from));
@@ -381,6 +421,24 @@ impl World {
                 if let Ok(earlier) = self.probe_best(&before, at, &begins, false).await?
                     && earlier < *now.as_ref().unwrap_or(&Quality::Refused)
                 {
+                    // The command may have recorded damage, which a reader avoids even after its repair.
+                    if now.is_ok() && !after.contents().once_harmed.is_empty() {
+                        let checked = after.fork();
+                        let _ = Box::pin(data::check(
+                            self.keys.open(checked.clone()),
+                            self.process.env(),
+                            &self.temp_dir(),
+                            |_| (),
+                        ))
+                        .await;
+                        if self
+                            .probe_best(&checked, at, &begins, true)
+                            .await?
+                            .is_ok_and(|quality| quality <= earlier)
+                        {
+                            continue;
+                        }
+                    }
                     return Invariant::NothingPromisedIsDeleted
                         .violated(format!("{at} was {earlier:?}, and is now {now:?}"));
                 }

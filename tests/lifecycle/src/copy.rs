@@ -10,6 +10,7 @@ use pitr_operations::log::move_out::move_out_or_close;
 use pitr_operations::timeline::archive;
 
 use crate::answers::require_cause;
+use crate::oracle::Interval;
 use crate::source::Unflushed;
 use crate::storage::Kill;
 use crate::world::CLUSTER_ID;
@@ -96,6 +97,17 @@ impl World {
         self.tikv.stop_task();
         self.copy_history.abandon(&self.model);
         let common_until = original.checkpoint;
+        self.copy_history.taken_over =
+            Some(Interval::new(common_until, Ts::compose(self.now_ms, 0)));
+        let is_foreign = |path: &&String| {
+            path.starts_with(META_DIR)
+                && self
+                    .commits_by_object
+                    .get(*path)
+                    .is_some_and(|commits| commits.after >= common_until)
+        };
+        self.foreign_metas
+            .extend(storage.contents().harmed.keys().filter(is_foreign).cloned());
         (self.writer, self.checkpoint) = (None, common_until);
         self.model.oracle.log_end = original.model.oracle.log_end;
         self.model

@@ -5,14 +5,16 @@ use pitr_format::claim::CLAIM_DIR;
 use pitr_format::ingested::INGESTED_DIR;
 use pitr_format::key_ring::KEYS_DIR;
 use pitr_format::object_name::{
-    BACKUP_META, CHECKPOINT_DIR, REFERRING_SNAPSHOTS_DIR, START_PROBE, TRUNCATE_SAFEPOINT,
+    BACKUP_META, CHECKPOINT_DIR, REFERRING_SNAPSHOTS_DIR, SNAPSHOT_HEAD, START_PROBE,
+    TRUNCATE_SAFEPOINT,
 };
 use pitr_format::seal::SEALS_DIR;
 use pitr_operations::timeline::snapshot_folders::folder_of;
+use serde_json::Value;
 
 use crate::World;
 use crate::oracle::{Base, Interval};
-use crate::storage::{ModelStorage, is_stray_meta};
+use crate::storage::{Contents, ModelStorage, is_stray_meta};
 
 /// The effect of all objects of a storage that are damaged, or missing from its listings.
 #[derive(Clone, Debug, Default)]
@@ -21,8 +23,12 @@ pub(crate) struct Faults {
     pub affects_checkpoint: bool,
     /// The commits that depend on damaged log files and metas.
     pub log: Vec<Interval>,
+    /// One of them exists with other content.
+    pub has_changed_log: bool,
     /// The times that damaged seals may prove.
     pub seals: Vec<Interval>,
+    /// Derived snapshots whose head, which has no checksum, now reads like that of a version that did not log every key.
+    pub older_heads: Vec<Ts>,
     snapshots: Vec<Ts>,
 }
 
@@ -54,12 +60,45 @@ impl Faults {
 
 impl World {
     pub(crate) fn faults(&self, storage: &ModelStorage) -> Faults {
-        let (contents, mut faults) = (storage.contents(), Faults::default());
-        for path in contents.harmed.keys().chain(&contents.unlisted) {
+        let contents = storage.contents();
+        self.faults_of(&contents, contents.harmed.keys())
+    }
+
+    /// Includes the files and metas that were repaired since the last `verify data`.
+    pub(crate) fn past_faults(&self, storage: &ModelStorage) -> Faults {
+        let contents = storage.contents();
+        let recordable = contents
+            .once_harmed
+            .iter()
+            .filter(|path| self.commits_by_object.contains_key(*path) || folder_of(path).is_some());
+        self.faults_of(&contents, contents.harmed.keys().chain(recordable))
+    }
+
+    fn faults_of<'a>(
+        &'a self,
+        contents: &'a Contents,
+        harmed: impl Iterator<Item = &'a String>,
+    ) -> Faults {
+        let mut faults = Faults::default();
+        let foreign = self
+            .foreign_metas
+            .iter()
+            .filter(|path| contents.objects.contains_key(*path));
+        for path in harmed.chain(&contents.unlisted).chain(foreign) {
             if let Some(commits) = self.commits_by_object.get(path) {
                 faults.log.push(*commits);
+                faults.has_changed_log |=
+                    contents.harmed.contains_key(path) && contents.objects.contains_key(path);
             } else if let Some((at, _)) = folder_of(path) {
                 faults.snapshots.push(at);
+                if path.ends_with(SNAPSHOT_HEAD)
+                    && contents
+                        .objects
+                        .get(path)
+                        .is_some_and(|head| is_head_of_older_version(&head.bytes))
+                {
+                    faults.older_heads.push(at);
+                }
             } else if is_stray_meta(path) {
                 // Its name does not show which commits it has.
                 faults.affects_everything = true;
@@ -85,4 +124,9 @@ impl World {
         }
         faults
     }
+}
+
+fn is_head_of_older_version(bytes: &[u8]) -> bool {
+    serde_json::from_slice::<Value>(bytes)
+        .is_ok_and(|head| !head["made_from"].is_null() && head["proves_r_keys"].is_null())
 }

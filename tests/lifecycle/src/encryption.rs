@@ -28,11 +28,14 @@ impl World {
             return Ok(());
         }
         let contents = self.storage.contents();
+        let newest = contents.objects.values().map(|object| object.version).max();
+        let searched = self.searched_version.replace(newest);
         match contents.objects.iter().find(|(_, object)| {
-            object
-                .bytes
-                .windows(PLANTED.len())
-                .any(|bytes| bytes == PLANTED)
+            Some(object.version) > searched
+                && object
+                    .bytes
+                    .windows(PLANTED.len())
+                    .any(|bytes| bytes == PLANTED)
         }) {
             Some((path, _)) => {
                 Invariant::NothingIsInPlaintext.violated(format!("{path} contains a value"))

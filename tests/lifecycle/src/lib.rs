@@ -31,9 +31,11 @@ pub mod storage;
 mod tables;
 mod targets;
 mod tikv_log;
+mod worker;
 mod world;
 mod writer;
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 pub use counts::Counts;
@@ -100,7 +102,8 @@ pub enum Bug {
     ReadWaitsForever,
 }
 
-/// Runs a sequence, and then checks that the archive recovers from all that happened to it.
+/// Runs a sequence, and then checks that the archive recovers from all that happened to it. After a violation, the archive and its copy
+/// are written below the directory `PITR_LIFECYCLE_EXPORT`, if that is set.
 pub fn run(sequence: &Sequence, bug: Option<Bug>) -> Result<Counts, Violation> {
     let mut world = World::with_bug(sequence.setup, bug);
     let ended = world.run(&sequence.steps).and_then(|()| world.recover());
@@ -110,6 +113,12 @@ pub fn run(sequence: &Sequence, bug: Option<Bug>) -> Result<Counts, Violation> {
             let damaged = [&world.storage, &world.second_copy]
                 .map(|storage| Vec::from_iter(storage.contents().harmed.keys().cloned()));
             violation.what += &format!("\ndamaged in the archive and in its copy: {damaged:?}");
+            if let Some(dir) = std::env::var_os("PITR_LIFECYCLE_EXPORT").map(PathBuf::from) {
+                let dir = tempfile::tempdir_in(dir).unwrap().keep();
+                World::export(&world.storage, &dir.join("archive"));
+                World::export(&world.second_copy, &dir.join("copy"));
+                violation.what += &format!(", exported to {}", dir.display());
+            }
             violation
         })
 }

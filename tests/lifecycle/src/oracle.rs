@@ -124,6 +124,9 @@ impl Oracle {
             worst_warning: Quality::Exact,
             unlogged_keys: BTreeSet::new(),
         };
+        if keys == Selection::All && faults.older_heads.iter().any(|at| *at <= time) {
+            expected.worst_warning = Quality::Inexact;
+        }
         // An external snapshot may be of any time.
         let external = Base::new(Ts::ZERO, None);
         for base in self
@@ -183,7 +186,9 @@ impl Oracle {
     /// The first time that `--keep-daily` retains.
     pub fn start_of_days(&self, days: usize, log_start: Ts) -> Ts {
         let end = self.log_end.unwrap_or(log_start);
-        if days > 1 && (end.physical_ms() - log_start.physical_ms()) / DAY_MS < days as u64 {
+        if days > 1
+            && end.physical_ms().saturating_sub(log_start.physical_ms()) / DAY_MS < days as u64
+        {
             return Ts::ZERO;
         }
         self.last_of_each_day()

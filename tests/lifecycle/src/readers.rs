@@ -69,7 +69,7 @@ impl World {
                 }
                 Reader::Verify => self.verify(when).await,
                 Reader::Library => return self.check_library(question).await,
-                Reader::Scan => self.scan(when).await,
+                Reader::Scan => self.scan_as_advised(when).await,
             };
             self.judge(&question, answer).map(drop)
         })
@@ -270,6 +270,20 @@ impl World {
             warnings: verified.warnings,
             is_inexact: false,
         })
+    }
+
+    /// A scan may have printed keys before it finds a damaged snapshot, so only the next one uses another.
+    async fn scan_as_advised(&self, when: When) -> Result<Answer, Failure> {
+        for _ in &self.model.oracle.bases {
+            match Box::pin(self.scan(when.clone())).await {
+                Err(failure)
+                    if failure
+                        .action
+                        .contains("the damaged snapshot is skipped from now on") => {}
+                answer => return answer,
+            }
+        }
+        Box::pin(self.scan(when)).await
     }
 
     async fn scan(&self, when: When) -> Result<Answer, Failure> {

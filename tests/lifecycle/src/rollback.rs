@@ -44,6 +44,7 @@ impl World {
         };
         self.copy_history.abandon(&self.model);
         self.copy_history.has_forked |= !self.second_copy.contents().objects.is_empty();
+        self.copy_history.rolled_back_at = Ts::compose(self.now_ms, 0);
         *self.storage.contents() = disks.archive;
         (self.model, self.unflushed, self.checkpoint, self.tikv) =
             (disks.model, disks.unflushed, disks.checkpoint, disks.tikv);

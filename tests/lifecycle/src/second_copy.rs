@@ -16,9 +16,9 @@ use pitr_operations::timeline::recovery_window::ArchiveFacts;
 
 use crate::answers::{Answer, require_cause};
 use crate::model::Model;
-use crate::oracle::{Quality, Selection};
+use crate::oracle::{Interval, Quality, Selection};
 use crate::steps::{CopyPass, Time};
-use crate::storage::{Kill, ModelStorage};
+use crate::storage::{Kill, ModelStorage, Object};
 use crate::{Invariant, Violation, World};
 
 /// What the model knows of the second copy.
@@ -34,6 +34,12 @@ pub(crate) struct CopyHistory {
     retained_from: Ts,
     /// The source has had two histories since the copy began.
     pub has_forked: bool,
+    /// The times that a take-over has removed, including snapshots that the original took after its checkpoint.
+    pub taken_over: Option<Interval>,
+    /// Snapshots whose head may have been copied with a damaged field.
+    older_heads: Vec<Ts>,
+    /// When the source was rolled back.
+    pub rolled_back_at: Ts,
     /// The times that it has called restorable.
     promised: Vec<Ts>,
     /// The restores so far, by the fingerprint of the copy and the time.
@@ -80,8 +86,9 @@ impl World {
                 copier = self.copy_history.job.get_or_insert(copier).clone();
             }
             // The copy does not get a seal that is damaged in the source.
-            let damaged_seals = self.faults(&self.storage).seals;
-            self.ever_unsealed.extend(damaged_seals);
+            let faults = self.faults(&self.storage);
+            self.ever_unsealed.extend(faults.seals);
+            self.copy_history.older_heads.extend(faults.older_heads);
             let lost = copy.contents().harmed.clone();
             let mut source_before = versions(&self.storage);
             copy.contents().states = (pass == CopyPass::CutEverywhere).then(Vec::new);
@@ -117,11 +124,19 @@ impl World {
                     object.older = None;
                 }
             }
+            // An object without a digest may have been copied while it was truncated in the source.
+            let is_completed =
+                |older: &[u8], object: &Object| self.was_harmed && older.len() < object.bytes.len();
             let overwritten = copy
                 .contents()
                 .objects
                 .iter()
-                .find(|(_, object)| object.older.is_some())
+                .find(|(_, object)| {
+                    object
+                        .older
+                        .as_ref()
+                        .is_some_and(|older| !is_completed(older, object))
+                })
                 .map(|(path, _)| path.clone());
             if let Some(path) = overwritten {
                 return Invariant::CopyOnlyAdds.violated(format!("it has overwritten {path}"));
@@ -176,6 +191,10 @@ impl World {
     }
 
     pub(crate) async fn repair_from_copy(&mut self) -> Result<(), Violation> {
+        // Until the cluster logs again, only the user knows that it was rolled back too. The refusal of the copy explains both cases.
+        if self.checkpoint < self.copy_history.rolled_back_at {
+            return Ok(());
+        }
         let before = self.storage.fork();
         let request = repair::Request {
             archive: self.storage.clone(),
@@ -318,6 +337,10 @@ impl World {
             .and_then(|timeline| timeline.archive().closed_at());
         let promised = &mut self.copy_history.promised;
         promised.retain(|at| closed_at.is_none_or(|end| *at <= end));
+        let taken_over = self.copy_history.taken_over;
+        promised.retain(|at| {
+            taken_over.is_none_or(|times| !times.overlaps(Interval::new(at.prev(), *at)))
+        });
         promised.extend(&claimed);
         promised.sort();
         promised.dedup();
@@ -326,6 +349,18 @@ impl World {
             promised.len().min(2)..promised.len().saturating_sub(2).max(promised.len().min(2)),
         );
         let mut times = [&promised[..], &claimed].concat();
+        // The edges of a stretch do not show that it wrongly spans an unlogged change.
+        let changes = self
+            .model
+            .oracle
+            .bypasses
+            .iter()
+            .map(|(_, times)| times.up_to);
+        times.extend(changes.filter(|at| {
+            claimed
+                .chunks(2)
+                .any(|stretch| (stretch[0]..stretch[1]).contains(at))
+        }));
         times.sort();
         times.dedup();
         let mut answers = Vec::new();
@@ -345,6 +380,10 @@ impl World {
             }
             // The seals of the copy may be older than those of the source.
             question.faults.seals.extend(&self.ever_unsealed);
+            question
+                .faults
+                .older_heads
+                .extend(&self.copy_history.older_heads);
             answers.push((question.unpromised(), answer));
         }
         let judge_all = |history: &Model| -> Result<Vec<_>, _> {

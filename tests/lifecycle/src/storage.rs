@@ -47,6 +47,8 @@ pub struct Contents {
     pub objects: BTreeMap<String, Object>,
     /// The right content of the objects that were harmed, until the product writes or deletes them.
     pub harmed: BTreeMap<String, Bytes>,
+    /// The objects that were harmed since the archive last passed `verify data`.
+    pub once_harmed: BTreeSet<String>,
     /// Objects that listings lack.
     pub unlisted: BTreeSet<String>,
     /// Requests so far.
@@ -105,6 +107,7 @@ impl Contents {
     pub fn harm(&mut self, path: &str, wrong: Option<Bytes>) {
         let right = self.objects[path].bytes.clone();
         self.harmed.entry(path.to_owned()).or_insert(right);
+        self.once_harmed.insert(path.to_owned());
         match wrong {
             Some(bytes) => self.set(path, bytes),
             None => drop(self.objects.remove(path)),

@@ -186,7 +186,9 @@ impl World {
                     .violated(format!("the restore does not resume: {failure}"));
             }
             Err(failure) => {
-                let is_first_attempt = reads.is_none() && self.target.unfinished.is_empty();
+                let is_first_attempt = reads.is_none()
+                    && self.target.unfinished.is_empty()
+                    && !self.target.has_unverified_restore;
                 if is_first_attempt && !state_of(&world.model, keys, attempt.at).is_empty() {
                     world.judge(&question, Err(failure.clone())).map(drop)?;
                 }
@@ -235,7 +237,7 @@ impl World {
             if attempt.request.is_part {
                 source.keys = part_selection();
             }
-            let options = restore::Options {
+            let mut options = restore::Options {
                 temp_dir: self.temp_dir(),
                 ..restore::Options::default()
             };
@@ -248,9 +250,17 @@ impl World {
             };
             let stops_at_ingest = reads > Some(LAST_INTERRUPTED_READ);
             let restored = if let Some(cluster) = &self.target.cluster {
-                cluster
+                // The attempts of one restore may differ in this.
+                let has_worker = !attempt.request.is_part
+                    && !(self.times.len() + self.target.unfinished.len()).is_multiple_of(3);
+                options.workers = has_worker.then(|| cluster.worker.source(world.shared()));
+                let restored = cluster
                     .restore(source, options, killed, stops_at_ingest)
-                    .await
+                    .await;
+                self.counts
+                    .borrow_mut()
+                    .add_step("RestoreWorker", cluster.has_used_worker.take());
+                restored
             } else {
                 restore_directory(source, &self.directory(), &options, killed, stops_at_ingest)
                     .await

@@ -29,12 +29,15 @@ pub(crate) struct TikvLog {
     unsealed_since: Option<Ts>,
     /// The counters of these flushes are gone, so no later seal proves them.
     has_lost_count: bool,
+    /// The store has restarted since the last seal.
+    has_restarted: bool,
 }
 
 impl TikvLog {
     /// The process of the store starts again.
     pub fn restart(&mut self, now_ms: u64) {
         self.lose_count();
+        self.has_restarted = true;
         self.counters = Counters {
             started: now_ms,
             ..Counters::default()
@@ -62,6 +65,10 @@ impl World {
         let may_lose = self.tikv.unsealed.is_empty() && !self.is_harmed(SEALS_DIR);
         let written = self.remove_chain(sealing);
         self.tikv.unsealed.extend(written.clone());
+        if self.tikv.has_restarted {
+            // Either process of the store may have raised the checkpoint that has no seal.
+            self.tikv.lose_count();
+        }
         let since = *self.tikv.unsealed_since.get_or_insert(self.checkpoint);
         self.model.oracle.unsealed.push(Interval::new(since, now));
         if sealing == Sealing::Later || !self.catch_up().await {
@@ -84,7 +91,9 @@ impl World {
         if resolved <= self.checkpoint {
             return;
         }
-        if let Some(meta) = written.filter(|_| sealing == Sealing::AfterLoss && may_lose) {
+        if let Some(meta) = written
+            .filter(|_| sealing == Sealing::AfterLoss && may_lose && !self.tikv.has_lost_count)
+        {
             self.storage.contents().harm(&meta, None);
             self.tikv.unsealed.clear();
             (self.was_harmed, self.target.may_refuse) = (true, true);
@@ -96,7 +105,7 @@ impl World {
             assert!(self.is_harmed(""), "{error}");
             return;
         }
-        self.tikv.unsealed_since = None;
+        (self.tikv.unsealed_since, self.tikv.has_restarted) = (None, false);
         if !std::mem::take(&mut self.tikv.has_lost_count) {
             self.model
                 .oracle

@@ -74,6 +74,8 @@ pub struct World {
     pub(crate) saved_disks: Option<Disks>,
     /// How many master keys there have been.
     pub(crate) key_count: u8,
+    /// Objects up to this version have been searched for plaintext.
+    pub(crate) searched_version: Cell<Option<u64>>,
     pub(crate) bug: Option<Bug>,
     pub(crate) process: Arc<Process>,
     /// The times at which something has happened, ascending.
@@ -93,6 +95,8 @@ pub struct World {
     pub(crate) tikv: TikvLog,
     /// Set while a copy of the cluster has the archive.
     pub(crate) original: Option<Original>,
+    /// Metas of a clone that were damaged during a take-over, which therefore could not remove them.
+    pub(crate) foreign_metas: Vec<String>,
     pub(crate) target: Target,
     /// They are stopped outside of a runtime.
     pub(crate) used_clusters: Vec<ClusterTarget>,
@@ -139,6 +143,7 @@ impl World {
             ever_unsealed: Vec::new(),
             saved_disks: None,
             key_count: 0,
+            searched_version: Cell::default(),
             bug,
             process: Arc::default(),
             times: vec![start],
@@ -152,6 +157,7 @@ impl World {
             log_state: LogState::Running,
             tikv: TikvLog::default(),
             original: None,
+            foreign_metas: Vec::new(),
             target: Target::default(),
             used_clusters: Vec::new(),
             other: None,

@@ -1,4 +1,4 @@
-//! Runs the seeds. `PITR_LIFECYCLE_SEEDS=FIRST..END` selects others; a failure prints the shortest sequence that was found.
+//! Runs the seeds. `PITR_LIFECYCLE_SEEDS=FIRST..END,SEED` selects others; a failure prints the shortest sequence that was found.
 
 use std::ops::Range;
 use std::panic::catch_unwind;
@@ -12,18 +12,21 @@ const REPRESENTATIVE: usize = 250;
 const PROGRESS_INTERVAL: usize = 1000;
 /// Divided among the seeds, so that a long run hardly stops for a failure.
 const SHRINK_LIMIT: Duration = Duration::from_secs(600);
-const MAX_FAILURES: usize = 60;
+const MAX_FAILURES: usize = 200;
+
+fn parse_seeds(text: &str) -> Range<u64> {
+    match text.split_once("..") {
+        Some((first, end)) => first.parse().unwrap()..end.parse().unwrap(),
+        None => text.parse().map(|seed| seed..seed + 1).unwrap(),
+    }
+}
 
 /// Runs every second seed, so that two processors share the work.
 fn assert_half_holds(half: u64) {
-    let chosen = std::env::var("PITR_LIFECYCLE_SEEDS").map(|range| {
-        let (first, end) = range.split_once("..").unwrap();
-        first.parse().unwrap()..end.parse().unwrap()
-    });
-    let seeds: Vec<_> = chosen
-        .unwrap_or(QUICK_SEEDS)
-        .filter(|seed| seed % 2 == half)
-        .collect();
+    let chosen = std::env::var("PITR_LIFECYCLE_SEEDS")
+        .map(|list| list.split(',').flat_map(parse_seeds).collect());
+    let mut seeds: Vec<_> = chosen.unwrap_or_else(|_| QUICK_SEEDS.collect());
+    seeds.retain(|seed| seed % 2 == half);
     let (started, mut counts, mut failed) = (Instant::now(), Counts::default(), Vec::new());
     for (done, &seed) in (1..).zip(&seeds) {
         match catch_unwind(|| run_seed(seed, SHRINK_LIMIT / seeds.len() as u32)) {
@@ -82,6 +85,16 @@ fn the_sequences_of_even_seeds_hold() {
 #[test]
 fn the_sequences_of_odd_seeds_hold() {
     assert_half_holds(1);
+}
+
+/// These seeds found defects that need a certain damaged object, which a fixed list of steps cannot name.
+#[test]
+fn the_sequences_that_once_failed_hold() {
+    for seed in [
+        762, 3057, 3399, 3996, 4076, 5788, 27198, 29116, 29547, 35950, 35976,
+    ] {
+        assert!(run_seed(seed, Duration::ZERO).is_some());
+    }
 }
 
 /// Injects a bug, and expects one of the quick seeds to violate the invariant.

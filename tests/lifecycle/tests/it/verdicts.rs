@@ -3,7 +3,7 @@
 use pitr_lifecycle::Step::*;
 use pitr_lifecycle::steps::Command::*;
 use pitr_lifecycle::steps::Time::{Back, End};
-use pitr_lifecycle::steps::{CopyPass, Reader};
+use pitr_lifecycle::steps::{CopyPass, Reader, Sealing, UndatedName};
 use pitr_lifecycle::{Sequence, Setup, Step, run};
 
 const COPY: Step = CopyArchive(CopyPass::Whole);
@@ -89,4 +89,110 @@ fn a_pass_notices_that_the_copy_has_lost_an_object() {
     for kind in 0..5 {
         assert_holds(&[Snapshot, Write(64), Flush, COPY, LoseInCopy(kind, 0), COPY]);
     }
+}
+
+#[test]
+fn a_copy_remembers_a_fork_whose_evidence_retention_has_deleted() {
+    assert_holds(&[
+        Snapshot,
+        Flush,
+        SaveDisks,
+        Write(64),
+        Flush,
+        COPY,
+        RollBack,
+        Write(66),
+        Flush,
+        COPY,
+        Snapshot,
+        Flush,
+        Run(TruncateUntil(End)),
+        COPY,
+    ]);
+}
+
+#[test]
+fn a_meta_without_a_date_in_its_name_shows_a_fork() {
+    let undated = FlushSealed(Sealing::Undated(UndatedName::Hex));
+    assert_holds(&[
+        Snapshot,
+        Write(65),
+        Flush,
+        SaveDisks,
+        Write(64),
+        undated,
+        COPY,
+        RollBack,
+        Write(66),
+        Flush,
+        Snapshot,
+        Flush,
+        COPY,
+    ]);
+}
+
+#[test]
+fn the_remains_of_an_interrupted_truncation_are_not_damage() {
+    for changes in 6..16 {
+        let interrupted = Interrupt(TruncateUntil(End), changes);
+        assert_holds(&[
+            Write(64),
+            Flush,
+            Snapshot,
+            Write(65),
+            Flush,
+            interrupted,
+            Run(VerifyData),
+            Run(Compact),
+        ]);
+    }
+}
+
+#[test]
+fn a_snapshot_that_an_interrupted_truncation_has_left_is_not_copied() {
+    for changes in 3..9 {
+        assert_holds(&[
+            Snapshot,
+            Flush,
+            COPY,
+            SnapshotDuringBypass,
+            Flush,
+            Snapshot,
+            Flush,
+            Interrupt(TruncateUntil(End), changes),
+            COPY,
+        ]);
+    }
+}
+
+#[test]
+fn a_recorded_import_of_other_keys_does_not_change_the_choice_of_a_snapshot() {
+    assert_holds(&[
+        Snapshot,
+        Bypass,
+        Flush,
+        Gaps,
+        BeginSnapshot,
+        DeleteRange,
+        ResumeSnapshot,
+        Flush,
+        Read(Reader::RestorePart, Back(5)),
+    ]);
+}
+
+#[test]
+fn a_copy_that_lags_learns_of_a_range_delete_before_the_truncation_point() {
+    assert_holds(&[
+        Snapshot,
+        Write(64),
+        Flush,
+        COPY,
+        DeleteRange,
+        Write(66),
+        Snapshot,
+        Write(67),
+        Flush,
+        Run(TruncateUntil(End)),
+        COPY,
+    ]);
 }
