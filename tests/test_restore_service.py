@@ -228,7 +228,8 @@ class BesideStore(WorkerTest):
         self.log_start("--prefix", "other")
         silent = socket.create_server(("127.0.0.1", 0))
         self.addCleanup(silent.close)
-        s3 = {"endpoint": f"http://127.0.0.1:{silent.getsockname()[1]}", "bucket": "bucket", "force_path_style": True, "access_key": "a", "secret_access_key": "b"}
+        endpoint = f"http://127.0.0.1:{silent.getsockname()[1]}"
+        s3 = {"endpoint": endpoint, "bucket": "bucket", "force_path_style": True, "access_key": "a", "secret_access_key": "b"}
         callers = 190
         pool = ThreadPoolExecutor(callers)
         self.addCleanup(pool.shutdown)
