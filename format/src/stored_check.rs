@@ -67,6 +67,7 @@ pub struct StoredCheck {
     offset: u64,
     hash: Sha256,
     plain_len: u64,
+    has_frame_ended: bool,
     decoder: Option<(Decoder<'static>, Vec<u8>)>,
 }
 
@@ -80,6 +81,7 @@ impl StoredCheck {
             offset: 0,
             hash: Sha256::new(),
             plain_len: 0,
+            has_frame_ended: false,
             decoder: None,
         }
     }
@@ -134,14 +136,18 @@ impl StoredCheck {
             none => none.insert((Decoder::new()?, vec![0; BUFFER_LEN])),
         };
         loop {
+            if self.has_frame_ended {
+                return Err(std::io::Error::other("bytes follow the end of its frame"));
+            }
             let status = decoder.run_on_buffers(input, buffer)?;
+            self.has_frame_ended = status.remaining == 0;
             self.hash.update(&buffer[..status.bytes_written]);
             self.plain_len += status.bytes_written as u64;
             if self.plain_len > limit {
                 return Err(std::io::Error::other("it is longer than its metadata says"));
             }
             input = &input[status.bytes_read..];
-            if input.is_empty() && status.bytes_written < buffer.len() {
+            if input.is_empty() && (self.has_frame_ended || status.bytes_written < buffer.len()) {
                 return Ok(());
             }
         }
@@ -156,8 +162,17 @@ impl StoredCheck {
         {
             return Err(self.error("does not have the SHA-256 of its metadata".to_owned()));
         }
+        // A damaged frame header can leave the plaintext intact, but restores reject the frame.
+        if !self.has_frame_ended
+            && self
+                .extents
+                .front()
+                .is_some_and(|extent| extent.plain_len.is_some())
+        {
+            return Err(self.error("does not decompress: its frame is incomplete".to_owned()));
+        }
         self.extents.pop_front();
-        self.plain_len = 0;
+        (self.plain_len, self.has_frame_ended) = (0, false);
         Ok(())
     }
 
@@ -173,7 +188,7 @@ impl StoredCheck {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compress::compress;
+    use crate::compress::{compress, decompress};
 
     /// Two compressed slices with a stray byte between them.
     fn object() -> (Vec<u8>, Vec<Extent>) {
@@ -208,6 +223,32 @@ mod tests {
         for piece in 1..=bytes.len() {
             check(&bytes, &extents, piece).unwrap();
             check(&bytes[..piece - 1], &extents, 7).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn no_changed_byte_passes_that_a_restore_rejects() {
+        let (intact, extents) = object();
+        for (position, bit) in
+            (0..intact.len()).flat_map(|position| (0..8).map(move |bit| (position, bit)))
+        {
+            let mut bytes = intact.clone();
+            bytes[position] ^= 1 << bit;
+            let is_readable = extents.iter().all(
+                |Extent {
+                     range, plain_len, ..
+                 }| {
+                    decompress(
+                        &bytes[range.start as usize..range.end as usize],
+                        plain_len.unwrap(),
+                    )
+                    .is_ok()
+                },
+            );
+            assert!(
+                is_readable || check(&bytes, &extents, 5).is_err(),
+                "bit {bit} of byte {position}"
+            );
         }
     }
 

@@ -9,9 +9,10 @@ use pitr_format::object_name::{Generation, META_DIR, MetaName, UNDATED_PREFIXES}
 use pitr_storage::StorageError;
 
 use super::{History, Lineage, Witness, compare, take_overs};
-use crate::coverage::{self, MissingMetas, PastLog, ProofScope, Stretch};
+use crate::coverage::{self, Coverage, MissingMetas, PastLog, ProofScope, Stretch};
 use crate::fetch::{ATTEMPTS, get};
 use crate::open::{Archive, ArchiveError, MetaNames};
+use crate::snapshots::folders::list_path;
 
 const MINUTE_MS: u64 = 60 * 1000;
 /// How far back each attempt lists. TiKV writes no meta while a cluster is idle.
@@ -294,7 +295,7 @@ async fn look_up_snapshot(history: &History, archive: &Archive) -> Result<Witnes
         return Ok(Witness::Unavailable);
     };
     let (at, catalog) = (Ts::new(*at), archive.catalog());
-    if at < archive.info.log_min() {
+    if has_expired(at, archive).await? {
         return Ok(Witness::Unavailable);
     }
     if catalog.snapshot(folder).is_some()
@@ -310,17 +311,34 @@ async fn look_up_snapshot(history: &History, archive: &Archive) -> Result<Witnes
         .terms
         .iter()
         .any(|term| term.from < at && !history.terms.contains(term));
-    // Older versions also remove the catalog entry of a snapshot within the log, but only if there is a newer one.
-    let may_have_expired = catalog.snapshots.iter().any(|entry| entry.at > at);
+    let has_newer = catalog.snapshots.iter().any(|entry| entry.at > at);
     Ok(if is_new_writer {
         Witness::Absent
-    } else if may_have_expired || at.get() <= history.end {
+    } else if at.get() <= history.end {
+        // The log is the witness then. Older versions delete a snapshot within the log together with its catalog entry.
         Witness::Unavailable
-    } else if archive.info.log_max < Some(at) {
+    } else if archive.info.log_max < Some(at) && !has_newer {
         Witness::NotReached
     } else {
         Witness::Absent
     })
+}
+
+/// Returns whether a truncation has passed a snapshot. The safepoint has no checksum, so an older snapshot that remains overrules it.
+async fn has_expired(at: Ts, archive: &Archive) -> Result<bool, StorageError> {
+    let catalog = archive.catalog();
+    let older = catalog
+        .snapshots
+        .iter()
+        .rfind(|entry| entry.at < at && entry.list_digest.is_some());
+    match older {
+        Some(older) if (catalog.truncated_to..archive.info.log_min()).contains(&at) => Ok(archive
+            .storage()
+            .head(&list_path(&older.folder))
+            .await?
+            .is_none()),
+        _ => Ok(at < archive.info.log_min()),
+    }
 }
 
 /// Finds out why an archive lacks a flush that has records.
@@ -386,8 +404,7 @@ async fn look_up_flush(
         } else if has_lost_others || is_in(&past_log.stretches(Ts::ZERO)) {
             Witness::Absent
         } else if is_in(&proof.holes) {
-            // A damaged checkpoint also leaves a hole, which no flush follows.
-            if !list(&archive, flush.date, Ts::MAX).await?.is_empty() {
+            if is_skipped(flush, &proof, &archive).await? {
                 return Ok(Witness::Skipped);
             }
             Witness::Absent
@@ -401,6 +418,26 @@ async fn look_up_flush(
         Some(holder) if has_log_file(flush, holder, &archive).await? => Ok(Witness::Lost),
         _ => Ok(found),
     }
+}
+
+/// Returns whether the hole at the time of a flush has no other explanation than that flush.
+async fn is_skipped(
+    flush: &Flush,
+    proof: &Coverage,
+    archive: &Archive,
+) -> Result<bool, StorageError> {
+    let later = list(archive, flush.times().0, Ts::MAX).await?;
+    let damaged = proof.damage_times.iter().map(|(_, up_to)| *up_to);
+    let losses: Vec<_> = damaged
+        .chain(proof.missing.iter().map(|metas| metas.flush_ts))
+        .collect();
+    // An earlier loss also leaves a hole where the transactions commit that were open then.
+    let needs_lost_values = |other: &Flush| {
+        let begin = other.name.min_begin_ts;
+        !begin.is_zero() && losses.iter().any(|loss| (begin..flush.date).contains(loss))
+    };
+    // So does a damaged checkpoint, but no flush follows that hole.
+    Ok(later.iter().any(|other| other.date >= flush.date) && !later.iter().any(needs_lost_values))
 }
 
 /// Log files have random names, so an archive that has one of a flush has only lost the meta.

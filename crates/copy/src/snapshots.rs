@@ -1,5 +1,6 @@
 //! Copies the finished snapshots of an archive, newest first: that one lets the copy restore the present.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 
 use futures::{StreamExt, TryStreamExt};
@@ -32,7 +33,9 @@ pub(crate) async fn copy_all(transfer: &Transfer) -> Result<Vec<Damage>, Failure
             .filter(|entry| entry.list_digest.is_some())
             .map(|entry| (entry.at, entry.folder.clone())),
     );
-    let finished: BTreeSet<_> = finished.into_iter().collect();
+    // Of two snapshots of one time, the one that readers prefer comes first.
+    finished.sort_by_key(|(at, folder)| (Reverse(*at), is_referring(folder)));
+    finished.dedup();
     let times = pair.copy.info.log_min()..=pair.copy.closed_at().unwrap_or(Ts::MAX);
     let is_copied = |folder: &String| {
         copy.copy
@@ -40,7 +43,7 @@ pub(crate) async fn copy_all(transfer: &Transfer) -> Result<Vec<Damage>, Failure
             .is_some_and(|state| state.snapshots.contains(folder))
     };
     let mut damage = Vec::new();
-    for (at, folder) in finished.iter().rev() {
+    for (at, folder) in &finished {
         // An interrupted truncation leaves snapshots without the records of what changed while they were read.
         if *at < source.truncated_to
             || !times.contains(at)

@@ -34,6 +34,8 @@ struct OpenTransaction {
 pub(crate) struct Unflushed {
     records: Vec<KvRecord>,
     open_transaction: Option<OpenTransaction>,
+    /// The objects of the last flush, if it has the value of a commit in `records`.
+    objects_with_values: Vec<String>,
     /// The time of a snapshot whose process was killed.
     pub begun_snapshot: Option<Ts>,
 }
@@ -146,12 +148,21 @@ impl World {
         }
         // Includes the commit of the open transaction, whose value is in this flush.
         let commits = Interval::new(previous, Ts::compose(self.now_ms, 0));
+        // Metas record the oldest value per slice, so the later commits of that slice depend on it too.
+        for path in self.unflushed.objects_with_values.drain(..) {
+            self.commits_by_object
+                .entry(path)
+                .and_modify(|earlier| earlier.up_to = now);
+        }
         let contents = self.storage.contents();
         for path in contents.objects.keys().chain(contents.harmed.keys()) {
             if (path.starts_with(META_DIR) || path.ends_with(LOG_SUFFIX))
                 && !self.commits_by_object.contains_key(path)
             {
                 self.commits_by_object.insert(path.clone(), commits);
+                if !self.unflushed.records.is_empty() {
+                    self.unflushed.objects_with_values.push(path.clone());
+                }
             }
         }
     }

@@ -63,8 +63,12 @@ impl History {
         if let Some(hold) = self.holds.first() {
             let held_from = hold.at.ts();
             promised_from = promised_from.min(held_from);
-            // Without a snapshot before it, the time of the full copy that it needs is not known.
-            let needed = self.snapshot_for(held_from);
+            // Without an exact origin before it, it may rely on an external snapshot, whose time is not known.
+            let has_origin = self
+                .facts
+                .origins()
+                .any(|origin| origin.at <= held_from && self.facts.is_clean(origin));
+            let needed = self.snapshot_for(held_from).filter(|_| has_origin);
             if needed < choice.log_begins {
                 let note = format!(
                     "the pin `{}` protects every point in time from {} on; `tikv-pitr release NAME -s URL` removes it",

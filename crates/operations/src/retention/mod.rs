@@ -33,7 +33,7 @@ use crate::timeline::assessment::{self, Content};
 use crate::timeline::base::{self, SnapshotState};
 use crate::timeline::references::{self, References};
 use crate::timeline::running::Lock;
-use crate::timeline::snapshot_folders::{self, finished, folder_of, list_path};
+use crate::timeline::snapshot_folders::{self, finished, folder_of, is_referring, list_path};
 use crate::timeline::{Timeline, catalog, holds};
 
 /// Objects of a snapshot that are removed at a time.
@@ -323,7 +323,12 @@ impl Retention {
             self.truncation.begin(&archive).await?;
         }
         catalog::record(&archive, forget).await?;
-        for folder in &self.snapshots {
+        // An interruption must not leave a snapshot that refers to deleted files.
+        let (referring, whole): (Vec<_>, Vec<_>) = self
+            .snapshots
+            .iter()
+            .partition(|folder| is_referring(folder));
+        for folder in referring.into_iter().rev().chain(whole) {
             remove_snapshot(storage, folder, &references, lock).await?;
         }
         self.remove_guards(&finished).await?;

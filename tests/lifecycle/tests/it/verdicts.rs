@@ -196,3 +196,16 @@ fn a_copy_that_lags_learns_of_a_range_delete_before_the_truncation_point() {
         COPY,
     ]);
 }
+
+#[test]
+fn a_newer_snapshot_does_not_hide_a_rollback_from_a_copy_without_log() {
+    assert_holds(&[
+        SaveDisks,
+        Write(41),
+        Snapshot,
+        COPY,
+        RollBack,
+        Snapshot,
+        COPY,
+    ]);
+}
