@@ -98,7 +98,7 @@ pub async fn examine(
 }
 
 /// Looks at what the index has. What is not proven by that may have been missing there alone.
-async fn look_twice(
+pub(crate) async fn look_twice(
     archive: &Archive,
     scope: &ProofScope,
     kept: Option<&Path>,

@@ -150,7 +150,7 @@ async fn compare_by_first(
         }
     }
     let since = second.info.log_min();
-    let flushes = list(first, since, until).await?;
+    let flushes = list(first, second.catalog().truncated_to, until).await?;
     let own = with_witnesses(own, first, &flushes, until);
     let mut witness = look_up(&own, Some(first), second).await?;
     let shared: HashSet<_> = list(second, since, until)
@@ -363,15 +363,21 @@ async fn look_up_flush(
             newest
         },
     );
-    if newest <= archive.info.log_min()
-        || past_log
-            .compactions
-            .iter()
-            .any(|compaction| compaction.times.meets(from, to))
+    if past_log
+        .compactions
+        .iter()
+        .any(|compaction| compaction.times.meets(from, to))
     {
         return Ok(Witness::Unavailable);
     }
-    let found = if end <= newest {
+    let contradicted =
+        Witness::Contradicted(Ts::new(History::of(&archive).start.unwrap_or_default()));
+    let found = if newest <= archive.info.log_min() {
+        if end <= newest || !is_complete_before_safepoint(&archive, (from, newest)).await? {
+            return Ok(Witness::Unavailable);
+        }
+        contradicted
+    } else if end <= newest {
         let later = list(&archive, flush.date, Ts::MAX).await?;
         if later.is_empty() {
             Witness::NotReached
@@ -411,13 +417,37 @@ async fn look_up_flush(
         } else if is_in(&proof.unproven) {
             Witness::Absent
         } else {
-            Witness::Contradicted(Ts::new(History::of(&archive).start.unwrap_or_default()))
+            contradicted
         }
     };
     match holder {
         Some(holder) if has_log_file(flush, holder, &archive).await? => Ok(Witness::Lost),
         _ => Ok(found),
     }
+}
+
+/// Returns whether an interval is still proven although the safepoint has passed it. The safepoint has no checksum, and may be damaged.
+async fn is_complete_before_safepoint(
+    archive: &Archive,
+    (from, to): (Ts, Ts),
+) -> Result<bool, ArchiveError> {
+    let mut archive = archive.clone();
+    archive.info.truncate_safepoint = archive.catalog().truncated_to;
+    if to <= archive.info.log_min() {
+        return Ok(false);
+    }
+    let scope = ProofScope::up_to(archive.info.log_max.unwrap_or_default());
+    let proof = Box::pin(coverage::look_twice(&archive, &scope, None))
+        .await?
+        .objects;
+    let open = proof
+        .holes
+        .iter()
+        .chain(&proof.unproven)
+        .map(|stretch| (stretch.from, stretch.to));
+    Ok(open
+        .chain(proof.damage_times)
+        .all(|(after, up_to)| to <= after || up_to <= from))
 }
 
 /// Returns whether the hole at the time of a flush has no other explanation than that flush.
