@@ -26,9 +26,13 @@ pub const FEWER_KEYS: &str = "the snapshot does not have all keys of the log";
 /// Snapshots that are examined at the same time. Each takes the memory of its `backupmeta`.
 const EXAMINED_AT_ONCE: usize = 2;
 
+/// The cache is cleared at this size, because it also has the snapshots that were deleted.
+const MAX_CACHED_SNAPSHOTS: usize = 1 << 16;
+
 /// Results for the folder of each snapshot, by its URL, with the digest of its listing. Sidecars ask every few minutes, a
 /// `backupmeta` may have hundreds of megabytes, and a finished snapshot does not change.
-static EXAMINED: Mutex<BTreeMap<String, (u64, Snapshot)>> = Mutex::new(BTreeMap::new());
+static EXAMINED: Mutex<BTreeMap<String, (u64, Snapshot)>> =
+    parking_lot::const_mutex(BTreeMap::new());
 
 /// A finished snapshot in an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -184,7 +188,11 @@ pub async fn examine(
             None => examine_one(archive, at, folder, criteria, sizes).await?,
         };
         if let Some(digest) = digest {
-            EXAMINED.lock().insert(place, (digest, examined.clone()));
+            let mut cache = EXAMINED.lock();
+            if cache.len() >= MAX_CACHED_SNAPSHOTS {
+                cache.clear();
+            }
+            cache.insert(place, (digest, examined.clone()));
         }
         Ok::<_, StorageError>(examined)
     });

@@ -41,6 +41,11 @@ impl Process {
         .await
     }
 
+    /// Drops the workers. They refer to the process, so neither would be freed.
+    pub fn stop(&self) {
+        self.workers.lock().clear();
+    }
+
     /// Returns whether any had something to do.
     fn step_workers(&self) -> bool {
         let mut has_worked = false;

@@ -111,6 +111,12 @@ pub struct World {
     runtime: Rc<Runtime>,
 }
 
+impl Drop for World {
+    fn drop(&mut self) {
+        self.process.stop();
+    }
+}
+
 impl World {
     /// A log that has just been started.
     pub fn new(setup: Setup) -> Self {
