@@ -73,7 +73,8 @@ impl Truncation {
         let (mut logs, mut bytes) = (0, 0);
         let mut outlines = futures::stream::iter(&metas)
             .map(|path| logs_of(archive, path))
-            .buffer_unordered(AT_A_TIME);
+            .buffer_unordered(AT_A_TIME)
+            .boxed();
         while let Some(found) = outlines.try_next().await? {
             logs += found.len() as u64;
             bytes += found.iter().map(|log| log.size).sum::<u64>();

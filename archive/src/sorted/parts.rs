@@ -159,11 +159,16 @@ impl Candidates {
     pub(crate) async fn drop_if_locked(&mut self, storage: &dyn Storage) {
         let Some(keys) = storage.keys() else { return };
         for content in &self.contents {
-            if let Content::Known(slices, _) = content
-                && let Some(slice) = slices.first()
-                && let Some(info) = &slice.info.file_encryption_info
-                && let Err(error) = keys.of_slice(&slice.object, info).await
-            {
+            let Content::Known(slices, _) = content else {
+                continue;
+            };
+            let Some(slice) = slices.first() else {
+                continue;
+            };
+            let Some(info) = &slice.info.file_encryption_info else {
+                continue;
+            };
+            if let Err(error) = keys.of_slice(&slice.object, info).await {
                 tracing::info!(%error, "the log is read instead of its sorted parts");
                 return self.contents.fill_with(|| Content::Unreadable);
             }
@@ -174,6 +179,7 @@ impl Candidates {
         let reads = parts.iter().map(|(_, object)| read(storage, object));
         let contents = futures::stream::iter(reads)
             .buffered(CONCURRENT_READS)
+            .boxed()
             .collect()
             .await;
         Candidates {

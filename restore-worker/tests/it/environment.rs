@@ -134,3 +134,21 @@ pub fn env(clock: &TestClock, threads: &Arc<Threads>, budget: &Arc<MemoryBudget>
         budget: Arc::clone(budget),
     }
 }
+
+/// A stream whose closure takes a reference can make the compiler reject this, unless the stream is boxed.
+#[tokio::test]
+async fn plans_checks_and_restores_run_in_a_spawned_task() {
+    let task = tokio::spawn(async {
+        let golden = crate::golden::Golden::proven_empty("log-basic");
+        let archive = golden.open().await;
+        assert!(
+            pitr_restore_worker::verify(&archive, &Default::default())
+                .await
+                .unwrap()
+                .is_sound()
+        );
+        let window = crate::golden::up_to(golden.times.end_ts);
+        crate::golden::restore_new(&golden, &window).await.1
+    });
+    assert!(task.await.unwrap().written > 0);
+}
