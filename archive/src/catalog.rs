@@ -1,4 +1,4 @@
-//! Reads and changes the [catalog](pitr_format::catalog) of an archive.
+//! Reads and changes the [catalog] of an archive.
 //!
 //! Each generation is stored twice, and readers take the newer of both. So the loss of either object, an older version in its place, or a
 //! listing that lags loses no change. A change is committed by the conditional write of its generation. In a copy, where nothing may be

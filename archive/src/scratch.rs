@@ -1,12 +1,14 @@
 //! The directory of one restore below `temp_dir`: locked while the restore runs, so that the next one knows which
 //! directories killed restores left behind.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use pitr_env::Random;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 use rustix::process::geteuid;
 use tempfile::TempDir;
 
@@ -39,7 +41,7 @@ impl Scratch {
             let path = dir.path().join(LOCK);
             let lock = File::create_new(&path)?;
             // Where there are no locks, nobody removes anything.
-            let is_taken = matches!(lock.try_lock(), Err(TryLockError::WouldBlock));
+            let is_taken = try_lock(&lock) == Err(Errno::WOULDBLOCK);
             if !is_taken && path.exists() {
                 return Ok(Scratch { dir, _lock: lock });
             }
@@ -53,6 +55,10 @@ impl Scratch {
     pub fn path(&self) -> &Path {
         self.dir.path()
     }
+}
+
+fn try_lock(file: &File) -> Result<(), Errno> {
+    flock(file, FlockOperation::NonBlockingLockExclusive)
 }
 
 /// What cannot be removed costs room only.
@@ -70,7 +76,7 @@ fn remove_leftovers(parent: &Path) {
         let Ok(lock) = File::options().write(true).open(dir.join(LOCK)) else {
             continue;
         };
-        if lock.try_lock().is_err() {
+        if try_lock(&lock).is_err() {
             continue;
         }
         match fs::remove_dir_all(&dir) {

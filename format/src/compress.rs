@@ -2,7 +2,7 @@
 //!
 //! TiKV's restore stops after the first frame of a slice, so a second one would be lost; its
 //! decoder and BR's refuse windows above 2^27. The frame is therefore walked block by block
-//! ([`FrameShape::read`]) before libzstd sees it: that proves where it ends, and bounds what it
+//! (`FrameShape::read`) before libzstd sees it: that proves where it ends, and bounds what it
 //! can decode to, before anything is allocated. Format: RFC 8878 §3.1.1. Called by
 //! [`crate::slice`].
 

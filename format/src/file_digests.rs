@@ -48,14 +48,11 @@ impl FileDigests {
     /// Reads the object; `None` if it is damaged, or of a newer version.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let entries = sealed::open(HEAD, bytes).ok()?;
-        let (entries, []) = entries.as_chunks::<{ ID + DIGEST }>() else {
-            return None;
-        };
-        let entry = |entry: &[u8; ID + DIGEST]| {
+        let entry = |entry: &[u8]| {
             let (id, digest) = entry.split_first_chunk::<ID>()?;
             Some((*id, ScanDigest::from_bytes(digest.first_chunk()?)))
         };
-        let digests: Option<_> = entries.iter().map(entry).collect();
+        let digests: Option<_> = entries.chunks(ID + DIGEST).map(entry).collect();
         digests.map(FileDigests)
     }
 }

@@ -1,7 +1,7 @@
 //! Seals: the proof of a log that TiKV writes. Its metas have no [chain](crate::chain), but each store counts the log files that it has
 //! uploaded. The coordinator compares these counters with the metas, and records the metas that it saw.
 //!
-//! The [catalog](crate::catalog) has the sealed time and the newest metas. Older ones are in parts, which it names by their digests:
+//! The [catalog] has the sealed time and the newest metas. Older ones are in parts, which it names by their digests:
 //!
 //! ```text
 //! tikv-pitr/seals/{created:X16}-{digest}:  "tikv-pitr seal 1\n"  length (u64)  zstd([SealedMeta, …] as JSON)  SHA-256

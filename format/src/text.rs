@@ -50,10 +50,11 @@ fn utf8(bytes: Vec<u8>) -> Result<String, TextError> {
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
+    let pairs = bytes.chunks_exact(2);
+    let rest = pairs.remainder();
     let mut text = String::with_capacity(pairs.len());
     let line = |text: &str| 1 + text.matches('\n').count();
-    for letter in char::decode_utf16(pairs.iter().copied().map(unit)) {
+    for letter in char::decode_utf16(pairs.map(|pair| unit([pair[0], pair[1]]))) {
         match letter {
             Ok(letter) => text.push(letter),
             Err(_) => return Err(TextError::NotUtf16 { line: line(&text) }),

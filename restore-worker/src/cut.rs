@@ -343,8 +343,10 @@ impl<'a> Cutter<'a> {
 
     /// Everything of the present key.
     fn take_key(&mut self, files: &mut Files<'_>) -> Result<(), CutError> {
-        while let Some(mark) = self.marks.get(self.marked.len())
-            && mark[..] <= self.key[..]
+        while self
+            .marks
+            .get(self.marked.len())
+            .is_some_and(|mark| mark[..] <= self.key[..])
         {
             let (before, _) = self.tally();
             self.marked.push(before);
@@ -419,7 +421,10 @@ impl<'a> Cutter<'a> {
         let mut is_same_key = self.has_values;
         // The value that was written last.
         let mut written = None;
-        while is_same_key && let Some(entry) = self.default.peek() {
+        while is_same_key {
+            let Some(entry) = self.default.peek() else {
+                break;
+            };
             let ts = version(entry.key);
             if entry.tag == Tag::Value {
                 if written == Some(ts) {

@@ -44,14 +44,14 @@ impl RegionTable {
                 _ => break,
             }
         }
-        if let Some(covered) = covered
-            && (range.end.is_empty() || covered < range.end)
-        {
-            let message = format!(
-                "the regions of {range:?} are not known completely (up to {})",
-                hex::encode_upper(&covered)
-            );
-            return Err(TargetError::new(Class::Refresh, message));
+        if let Some(covered) = covered {
+            if range.end.is_empty() || covered < range.end {
+                let message = format!(
+                    "the regions of {range:?} are not known completely (up to {})",
+                    hex::encode_upper(&covered)
+                );
+                return Err(TargetError::new(Class::Refresh, message));
+            }
         }
         let known = std::mem::take(&mut self.regions);
         self.regions = known.iter().flat_map(|old| rests(old, &fresh)).collect();

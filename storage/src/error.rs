@@ -218,7 +218,8 @@ impl Context<'_> {
             K::PermissionDenied | K::ReadOnlyFilesystem => StorageErrorKind::PermissionDenied,
             K::AlreadyExists => StorageErrorKind::AlreadyExists,
             K::StorageFull | K::QuotaExceeded | K::FileTooLarge => StorageErrorKind::NoSpace,
-            K::InvalidFilename => StorageErrorKind::InvalidPath,
+            // Rust 1.86 has no stable name for this kind.
+            _ if kind == rustix::io::Errno::NAMETOOLONG.kind() => StorageErrorKind::InvalidPath,
             K::Unsupported => StorageErrorKind::InvalidConfig,
             // A name of which a part is a plain file, or that is itself a directory: no object of
             // that name exists, and none can be written.

@@ -107,11 +107,12 @@ pub(crate) async fn look_twice(
     let is_sealed = begin_of(&archive.info).is_some_and(|begin| seals.proves(begin, scope.until));
     // A plan has read the metas anew, and a changed one may still have its version.
     let kept = kept.filter(|_| seals.is_empty() || !scope.is_limited());
-    if !scope.is_limited()
-        && let Some(metas) = Metas::trusting(archive, is_sealed).await?
-        && let Some(coverage) = look(archive, metas, scope.until, kept).await?
-    {
-        return Ok(coverage);
+    if !scope.is_limited() {
+        if let Some(metas) = Metas::trusting(archive, is_sealed).await? {
+            if let Some(coverage) = look(archive, metas, scope.until, kept).await? {
+                return Ok(coverage);
+            }
+        }
     }
     loop {
         let mut metas = Metas::listing(archive).await?;
@@ -251,8 +252,9 @@ async fn look(
     let missing = chains.finish(until, &mut map);
     // Stores that write the log themselves raise the checkpoint before there is a change, and write no meta then.
     if count == 0
-        && let Some(found) = StandingClaim::read(storage).await?
-        && found.claim.by_stores
+        && StandingClaim::read(storage)
+            .await?
+            .is_some_and(|found| found.claim.by_stores)
     {
         let (range, to) = (EncodedRange::ALL, until);
         map.cover(&Stretch { range, from, to }, false);
@@ -380,7 +382,7 @@ async fn save(archive: &Archive, file: &Path, outlines: Vec<Outline>) {
     let saved = archive
         .env()
         .unblock(move || KeptOutlines::save(&path, outlines));
-    if let Err(error) = saved.await.flatten() {
+    if let Err(error) = saved.await.unwrap_or_else(Err) {
         tracing::info!(file = %shown, %error, "cannot cache the metadata that was read from the archive");
     }
 }

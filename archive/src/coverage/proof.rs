@@ -60,7 +60,7 @@ impl Coverage {
     }
 }
 
-/// The result of [`examine`].
+/// The result of [`examine`](super::examine).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Proof {

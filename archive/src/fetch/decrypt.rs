@@ -99,10 +99,10 @@ impl<'a> SliceKeys<'a> {
     }
 
     pub async fn get(&mut self, info: &'a FileEncryptionInfo) -> Result<DataKey, StorageError> {
-        if let Some((last, key)) = &self.last
-            && (&last.mode, last.encryption_method) == (&info.mode, info.encryption_method)
-        {
-            return Ok(key.clone());
+        if let Some((last, key)) = &self.last {
+            if (&last.mode, last.encryption_method) == (&info.mode, info.encryption_method) {
+                return Ok(key.clone());
+            }
         }
         let key = require_keys(self.storage, self.object)?
             .of_slice(self.object, info)

@@ -117,10 +117,10 @@ pub async fn compare_archives(
 ) -> Result<Lineage, ArchiveError> {
     let found = compare_by_first(first, second, depth).await?;
     // Only the archive that reaches further can contradict a witness of the other.
-    if found == Lineage::Ahead
-        && let fork @ Lineage::ForkedAt(_) = compare_by_first(second, first, depth).await?
-    {
-        return Ok(fork);
+    if found == Lineage::Ahead {
+        if let fork @ Lineage::ForkedAt(_) = compare_by_first(second, first, depth).await? {
+            return Ok(fork);
+        }
     }
     Ok(found)
 }
@@ -161,11 +161,14 @@ async fn compare_by_first(
     let is_unshared = |flush: &&Flush| {
         flush.has_records() && flush.times().1 > since && !shared.contains(&flush.path)
     };
-    if let Some(older) = flushes.iter().rfind(is_unshared)
-        && (witness == Witness::Present || Some(&older.path) != own.last_change.as_ref())
-        && let found @ Witness::Contradicted(_) = look_up_flush(older, Some(first), second).await?
-    {
-        witness = found;
+    if let Some(older) = flushes.iter().rfind(is_unshared) {
+        if witness == Witness::Present || Some(&older.path) != own.last_change.as_ref() {
+            if let found @ Witness::Contradicted(_) =
+                look_up_flush(older, Some(first), second).await?
+            {
+                witness = found;
+            }
+        }
     }
     if let Witness::Contradicted(common) = &mut witness {
         let before = flushes.iter().take_while(|flush| !is_unshared(flush));

@@ -95,7 +95,7 @@ impl Buffer {
     /// it touches the next ones in a loop of its own, in which the processor fetches many at a time.
     #[inline]
     pub(super) fn get_in_order(&self, index: usize) -> Option<EntryRef<'_>> {
-        if index.is_multiple_of(READ_AHEAD) {
+        if index % READ_AHEAD == 0 {
             let mut touched = 0;
             for slot in self.slots.iter().skip(index).take(READ_AHEAD) {
                 let bytes = &self.chunks[slot.chunk as usize][slot.offset as usize..];

@@ -203,14 +203,16 @@ impl Writer<'_> {
         while let Some(next) = names.peek().await? {
             // Names of one moment stay together.
             let next_ts = flushed_at(&next.object.path);
-            if (metas.len() >= MOST || bytes >= MOST_BYTES)
-                && let Some(ts) = next_ts.filter(|ts| *ts > from)
-                && metas
-                    .last()
-                    .is_some_and(|last: &ObjectVersion| last.object.path < position(ts))
-            {
-                to = ts;
-                break;
+            if metas.len() >= MOST || bytes >= MOST_BYTES {
+                if let Some(ts) = next_ts.filter(|ts| *ts > from) {
+                    if metas
+                        .last()
+                        .is_some_and(|last: &ObjectVersion| last.object.path < position(ts))
+                    {
+                        to = ts;
+                        break;
+                    }
+                }
             }
             bytes += next.object.size;
             metas.extend(names.next().await?);
@@ -346,11 +348,11 @@ impl Writer<'_> {
             .await?
             .is_some_and(|next| *next.object.path < *until)
         {
-            if let Some(listed) = names.next().await?
-                && let Some(meta) = self.read(listed).await?
-            {
-                writer.push(&meta).map_err(|error| self.failed(&error))?;
-                late += 1;
+            if let Some(listed) = names.next().await? {
+                if let Some(meta) = self.read(listed).await? {
+                    writer.push(&meta).map_err(|error| self.failed(&error))?;
+                    late += 1;
+                }
             }
         }
         Ok(late)

@@ -21,7 +21,7 @@
 //! After migrations that took records out of the log, the index is not used at all. Metas that `log start --take-over` moved out are
 //! known by the copies that it leaves.
 //!
-//! **Levels.** New metas are copied a few at a time. Four objects of a size are merged into one of the next, up to [`parts::MAX_PART`]; they are
+//! **Levels.** New metas are copied a few at a time. Four objects of a size are merged into one of the next, up to `parts::MAX_PART`; they are
 //! removed after it is durable. Two writers may be at work at once: objects may overlap, and each has all metas of its time.
 
 pub(crate) mod compare;

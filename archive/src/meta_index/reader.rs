@@ -279,7 +279,7 @@ impl Metas {
             let is_moved_out = self.moved_out.contains(&indexed.path);
             if listed.is_some() || self.trusted.contains(&indexed.path) && !is_moved_out {
                 self.handed_out += 1;
-                if self.handed_out.is_multiple_of(TURN) {
+                if self.handed_out % TURN == 0 {
                     tokio::task::yield_now().await;
                 }
                 return Ok(Some(self.found(indexed, listed, is_moved_out)));

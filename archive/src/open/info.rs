@@ -334,10 +334,10 @@ impl Root<'_> {
             max = max.max(safepoint);
         }
         // `br log truncate --clean-up-compactions` writes it only there. A damaged one is refused when the log is planned.
-        if let Some(bytes) = self.optional(migration::BASE).await?
-            && let Ok(effects) = migration::read(migration::BASE, &bytes)
-        {
-            max = max.max(effects.truncated_to);
+        if let Some(bytes) = self.optional(migration::BASE).await? {
+            if let Ok(effects) = migration::read(migration::BASE, &bytes) {
+                max = max.max(effects.truncated_to);
+            }
         }
         Ok(max)
     }

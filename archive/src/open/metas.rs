@@ -166,21 +166,21 @@ fn group_bounds(groups: &[DataFileGroup]) -> Option<(u64, u64)> {
 }
 
 fn check_name(name: &MetaName, store_id: i64, groups: &[DataFileGroup]) -> Result<(), String> {
-    if let Some(store) = name.store_id
-        && u64::try_from(store_id) != Ok(store)
-    {
-        return Err(format!(
-            "its name indicates store {store}, but its content store {store_id}"
-        ));
+    if let Some(store) = name.store_id {
+        if u64::try_from(store_id) != Ok(store) {
+            return Err(format!(
+                "its name indicates store {store}, but its content store {store_id}"
+            ));
+        }
     }
     let empty = name.flags.map(|flags| flags & FLAG_EMPTY != 0);
-    if let Some(empty) = empty
-        && empty != groups.iter().all(|g| g.data_files_info.is_empty())
-    {
-        let (named, held) = (if empty { "no" } else { "some" }, groups.len());
-        return Err(format!(
-            "its name indicates {named} files, but it contains {held} groups"
-        ));
+    if let Some(empty) = empty {
+        if empty != groups.iter().all(|g| g.data_files_info.is_empty()) {
+            let (named, held) = (if empty { "no" } else { "some" }, groups.len());
+            return Err(format!(
+                "its name indicates {named} files, but it contains {held} groups"
+            ));
+        }
     }
     if name.generation < Generation::G2 || name.max_ts.is_zero() || empty == Some(true) {
         return Ok(());

@@ -48,7 +48,7 @@ pub struct Sealer {
     recounts: Recounts,
     /// The newest record of each meta whose name has no date, by [`name_hash`]. Every listing includes these metas, however old they are.
     dates: HashMap<u64, Ts>,
-    /// See [`RECENT_METAS`].
+    /// See `RECENT_METAS`.
     pub recent_metas: usize,
 }
 

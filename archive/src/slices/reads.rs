@@ -95,10 +95,10 @@ impl<I: Iterator<Item = Slice>> Requests<I> {
             range: range_of(&first)?,
             slices: vec![first],
         };
-        while let Some(next) = self.slices.peek()
-            && next.object == read.object
-            && let Some(joined) = join(&read.range, &range_of(next)?, &self.limits)
-        {
+        while let Some(next) = self.slices.peek().filter(|next| next.object == read.object) {
+            let Some(joined) = join(&read.range, &range_of(next)?, &self.limits) else {
+                break;
+            };
             read.range = joined;
             read.slices.extend(self.slices.next());
         }

@@ -151,21 +151,21 @@ impl Segment {
         let mut segment: Option<Segment> = None;
         while let Some((flush_ts, meta)) = metas.pop_front() {
             // Flushes with one ts stay together.
-            if let Some(open) = &segment
-                && open.until < flush_ts
-            {
-                let is_full = open.plain_bytes >= request.part_bytes
-                    || open.slices.len() as u64 >= most_slices;
-                // Parts do not overlap.
-                let is_cut = parts
-                    .iter()
-                    .any(|part| open.until <= part.after && part.until < flush_ts);
-                if is_full || (is_cut && open.plain_bytes >= request.least_bytes) {
-                    metas.push_front((flush_ts, meta));
-                    return Ok(segment);
-                }
-                if is_cut {
-                    segment = None;
+            if let Some(open) = &segment {
+                if open.until < flush_ts {
+                    let is_full = open.plain_bytes >= request.part_bytes
+                        || open.slices.len() as u64 >= most_slices;
+                    // Parts do not overlap.
+                    let is_cut = parts
+                        .iter()
+                        .any(|part| open.until <= part.after && part.until < flush_ts);
+                    if is_full || (is_cut && open.plain_bytes >= request.least_bytes) {
+                        metas.push_front((flush_ts, meta));
+                        return Ok(segment);
+                    }
+                    if is_cut {
+                        segment = None;
+                    }
                 }
             }
             let began = archive.env().clock.now();

@@ -12,10 +12,10 @@ pub(super) async fn find_gaps(
     archive: &Archive,
 ) -> Result<(Option<Damage>, Vec<String>), ArchiveError> {
     let inventory = Inventory::load(archive, &Query::all(archive)).await?;
-    if inventory.facts.present().origin.is_none()
-        && let Some(damage) = inventory.snapshots.iter().rev().find_map(damage_of)
-    {
-        return Ok((Some(damage), Vec::new()));
+    if inventory.facts.present().origin.is_none() {
+        if let Some(damage) = inventory.snapshots.iter().rev().find_map(damage_of) {
+            return Ok((Some(damage), Vec::new()));
+        }
     }
     let mut facts = inventory.facts.for_keys(Vec::new());
     if let Err(lost) = facts.latest() {

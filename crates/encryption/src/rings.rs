@@ -219,7 +219,7 @@ async fn wrapping_key_of_entry(
     clouds: &CloudAccess,
 ) -> Result<Option<WrappingKey>, KeyError> {
     let url = master.to_string();
-    let field = |name| str::from_utf8(content.metadata.get(name)?).ok();
+    let field = |name| std::str::from_utf8(content.metadata.get(name)?).ok();
     match (field(KMS_ALIAS), field(KMS_ARN)) {
         (Some(alias), Some(arn)) if alias == url => match master
             .with_key_id(arn)

@@ -99,14 +99,20 @@ pub async fn record_arns(storage: &SharedStorage, keys: &Keys) -> Result<(), Key
             .wrapped
             .iter()
             .position(|entry| entry.name == master.to_string())
-            && let Some(mut open) =
-                open_entry(&only(master, keys), before, &before.wrapped[index]).await?
-            && let Some(wrapping_key) = open.wrapping_key.take().filter(|key| key.arn().is_some())
         {
-            open.ring.wrapped[index] = rings::wrap_for(master, &wrapping_key, &open.data_key)?;
-            open.share(&[wrapping_key])?;
-            // If another process was first, the next call records what is still missing.
-            rings::store(storage, &rings::next_generation(before, open.ring)).await?;
+            if let Some(mut open) =
+                open_entry(&only(master, keys), before, &before.wrapped[index]).await?
+            {
+                if let Some(wrapping_key) =
+                    open.wrapping_key.take().filter(|key| key.arn().is_some())
+                {
+                    open.ring.wrapped[index] =
+                        rings::wrap_for(master, &wrapping_key, &open.data_key)?;
+                    open.share(&[wrapping_key])?;
+                    // If another process was first, the next call records what is still missing.
+                    rings::store(storage, &rings::next_generation(before, open.ring)).await?;
+                }
+            }
         }
     }
     Ok(())

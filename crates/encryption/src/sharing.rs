@@ -93,7 +93,9 @@ pub(crate) async fn unshared_keys(
         let Some(content) = contents.first().filter(|_| !shared.iter().any(opens)) else {
             continue;
         };
-        found.extend(files.extract_if(.., |key| opens(key)));
+        let (opening, others): (Vec<_>, _) = files.into_iter().partition(opens);
+        found.extend(opening);
+        files = others;
         // With a KMS, each process of TiKV has its own wrapping key.
         if KmsOrigin::of(content).is_some_and(|origin| requested.insert(origin)) {
             for master in &keys.masters {

@@ -117,11 +117,11 @@ impl SliceBuilder {
         if self.is_empty() {
             return Err(SliceBuildError::Empty);
         }
-        if let Some(scratch) = scratch
-            && self.plain_len() <= AT_ONCE
-        {
-            let frame = encoder.frame_at_once(scratch, self.plain.into_chunks())?;
-            return Ok(EncodedSlice::new(self.facts, frame));
+        if let Some(scratch) = scratch {
+            if self.plain_len() <= AT_ONCE {
+                let frame = encoder.frame_at_once(scratch, self.plain.into_chunks())?;
+                return Ok(EncodedSlice::new(self.facts, frame));
+            }
         }
         encoder.begin(self.plain_len() as u64)?;
         for chunk in self.plain.into_chunks() {

@@ -254,6 +254,8 @@ impl MergedBody {
             path: "temporary files".into(),
             source,
         };
-        proven.map_err(lost).flatten().map_err(SendError::Spill)
+        proven
+            .unwrap_or_else(|error| Err(lost(error)))
+            .map_err(SendError::Spill)
     }
 }

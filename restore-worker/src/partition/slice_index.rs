@@ -167,11 +167,13 @@ impl SliceIndex {
 /// The whole slices of a block, and their length in it.
 fn decode(block: &[u8]) -> std::io::Result<(Vec<Slice>, usize)> {
     let (mut slices, mut rest) = (Vec::new(), block);
-    while let Some((found, behind)) = rest.split_first_chunk::<HEAD>()
-        && let [a, b, c, d, ..] = *found
-        && let Some((bytes, behind)) =
+    while let Some((found, behind)) = rest.split_first_chunk::<HEAD>() {
+        let [a, b, c, d, ..] = *found;
+        let Some((bytes, behind)) =
             behind.split_at_checked(u32::from_le_bytes([a, b, c, d]) as usize)
-    {
+        else {
+            break;
+        };
         let slice = Slice::decode(bytes).filter(|_| *found == head(bytes));
         slices.push(slice.ok_or(std::io::ErrorKind::InvalidData)?);
         rest = behind;

@@ -125,13 +125,13 @@ impl Ingest<'_> {
                 let regions = shared.regions.lock().clone();
                 let batch = cutter.next_batch(&regions)?;
                 let (tally, duplicates) = cutter.tally();
-                if let Some(batch) = &batch
-                    && let Ok((last_key, _)) = decode_prefix(&batch.last)
-                {
-                    parts.push(ExpectedPart {
-                        last_key,
-                        until_here: tally.expected_scan,
-                    });
+                if let Some(batch) = &batch {
+                    if let Ok((last_key, _)) = decode_prefix(&batch.last) {
+                        parts.push(ExpectedPart {
+                            last_key,
+                            until_here: tally.expected_scan,
+                        });
+                    }
                 }
                 // The receiver is gone only when the restore has failed.
                 let is_sent = batch.is_some_and(|batch| sender.blocking_send(batch).is_ok());
@@ -259,9 +259,9 @@ struct Done {
 
 /// Ingest by move may have taken the file; what is left goes with the directory.
 fn remove(path: &Path) {
-    if let Err(e) = std::fs::remove_file(path)
-        && e.kind() != std::io::ErrorKind::NotFound
-    {
-        tracing::debug!(path = %path.display(), error = %e, "cannot delete an SST file; it remains until the restore ends");
+    if let Err(e) = std::fs::remove_file(path) {
+        if e.kind() != std::io::ErrorKind::NotFound {
+            tracing::debug!(path = %path.display(), error = %e, "cannot delete an SST file; it remains until the restore ends");
+        }
     }
 }

@@ -470,10 +470,10 @@ impl Sink for Keep<'_> {
         if let Some(observer) = self.observer {
             observer(cf, key, value);
         }
-        if let Some(changed) = &mut self.changed
-            && cf == Cf::Write
-        {
-            changed.add(encoded(key));
+        if let Some(changed) = &mut self.changed {
+            if cf == Cf::Write {
+                changed.add(encoded(key));
+            }
         }
         match cf {
             Cf::Default => self.sorters.default.push(key, Tag::Value, value),

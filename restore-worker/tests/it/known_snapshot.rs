@@ -33,7 +33,7 @@ fn key(number: usize) -> Vec<u8> {
 
 /// Every second value is a long one. They cannot be compressed.
 fn old_value(number: usize) -> Bytes {
-    let length = if number.is_multiple_of(2) { 40 } else { 400 };
+    let length = if number % 2 == 0 { 40 } else { 400 };
     let hashes =
         (0u64..).map(|part| Sha256::digest([number as u64, part].map(u64::to_le_bytes).concat()));
     hashes.flatten().take(length).collect()

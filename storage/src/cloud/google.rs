@@ -158,11 +158,12 @@ impl FromFile {
         if state.looked.elapsed() >= LOOK {
             state.looked = Instant::now();
             // A file that is half written is read again later.
-            if let Ok(text) = read(&self.file)
-                && text != state.text
-                && let Ok(provider) = (self.build)(&text)
-            {
-                (state.text, state.provider) = (text, provider);
+            if let Ok(text) = read(&self.file) {
+                if text != state.text {
+                    if let Ok(provider) = (self.build)(&text) {
+                        (state.text, state.provider) = (text, provider);
+                    }
+                }
             }
         }
         Arc::clone(&state.provider)

@@ -356,11 +356,10 @@ impl Service {
                     StatusCode::BAD_REQUEST,
                     StatusCode::FORBIDDEN,
                 ];
-                if *method == Method::HEAD
-                    && silent.contains(&head.status)
-                    && let Some(said) = self.ask_why(s3, uri).await
-                {
-                    body = said;
+                if *method == Method::HEAD && silent.contains(&head.status) {
+                    if let Some(said) = self.ask_why(s3, uri).await {
+                        body = said;
+                    }
                 }
                 let (headers, region) = (&head.headers, s3.region());
                 let keys = (s3.keys, are_temporary);
@@ -372,17 +371,17 @@ impl Service {
             }
             Protocol::Azure { ended } => {
                 let word = head.headers.get("x-ms-error-code");
-                if let Some(word) = word.and_then(|word| word.to_str().ok())
-                    && body.is_empty()
-                {
-                    body = format!("<Error><Code>{word}</Code></Error>");
+                if let Some(word) = word.and_then(|word| word.to_str().ok()) {
+                    if body.is_empty() {
+                        body = format!("<Error><Code>{word}</Code></Error>");
+                    }
                 }
                 let over = ended.filter(|sas| sas.at <= jiff::Timestamp::now());
-                if let Some(sas) = over
-                    && head.status == StatusCode::FORBIDDEN
-                {
-                    let advice = sas.keys.advice_when_ended();
-                    body = format!("{advice} (sas-token, at {}): {body}", sas.at);
+                if let Some(sas) = over {
+                    if head.status == StatusCode::FORBIDDEN {
+                        let advice = sas.keys.advice_when_ended();
+                        body = format!("{advice} (sas-token, at {}): {body}", sas.at);
+                    }
                 }
             }
             Protocol::Other => {}

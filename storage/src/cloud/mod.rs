@@ -3,12 +3,12 @@
 //!
 //! A place is held as the message that a task in PD carries (`backup.S3`, `backup.GCS`,
 //! `backup.AzureBlobStorage`), because that is what BR, TiKV and this project hand to each other:
-//! [`url`] makes it from a URL with BR's parameters, [`connect`] opens it, [`storage`] keeps the
+//! `url` makes it from a URL with BR's parameters, `connect` opens it, `storage` keeps the
 //! promises of [`crate::Storage`] on it. Environment variables are the binary's business: it passes
 //! what it found as [`CloudAccess`], which fills what the place leaves open.
 //!
-//! Who asks is decided in [`variables`] and [`connect`]; keys that end are renewed by [`lender`]; what a refusal
-//! means is told by [`http_client`].
+//! Who asks is decided in `variables` and `connect`; keys that end are renewed by `lender`; what a refusal
+//! means is told by `http_client`.
 //!
 //! Invariant: no secret of a place or of the options is in any `Debug`, `Display` or error
 //! ([`crate::redact`]).
@@ -200,10 +200,10 @@ impl CloudLocation {
     #[cfg(feature = "cloud")]
     pub async fn settle_region(&mut self, access: &CloudAccess) {
         let network = connect::network_of(self, access);
-        if let Backend::S3(s3) = &mut self.backend
-            && s3.region.is_empty()
-        {
-            s3.region = connect::region_to_settle(s3, access, network).await;
+        if let Backend::S3(s3) = &mut self.backend {
+            if s3.region.is_empty() {
+                s3.region = connect::region_to_settle(s3, access, network).await;
+            }
         }
     }
 

@@ -113,12 +113,12 @@ impl Profile {
                 if is_inside {
                     settings.get_or_insert_with(Vec::new);
                 }
-            } else if let (true, Some((key, value))) = (is_inside, line.split_once('='))
-                && !line.starts_with(['#', ';'])
-            {
-                let value = without_comment(value).trim().to_owned();
-                let setting = (key.trim().to_ascii_lowercase(), value);
-                settings.get_or_insert_with(Vec::new).push(setting);
+            } else if let (true, Some((key, value))) = (is_inside, line.split_once('=')) {
+                if !line.starts_with(['#', ';']) {
+                    let value = without_comment(value).trim().to_owned();
+                    let setting = (key.trim().to_ascii_lowercase(), value);
+                    settings.get_or_insert_with(Vec::new).push(setting);
+                }
             }
         }
         settings.map(Self)

@@ -236,9 +236,10 @@ impl CloudStorage {
                 true => 1,
                 false => PARTS_UNDER_WAY,
             };
-            while under_way.len() >= most
-                && let Some(sent) = under_way.next().await
-            {
+            while under_way.len() >= most {
+                let Some(sent) = under_way.next().await else {
+                    break;
+                };
                 arrived(sent)?;
             }
             let range = start..(start + part).min(data.len());

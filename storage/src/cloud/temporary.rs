@@ -21,7 +21,11 @@ impl CloudLocation {
         match &self.backend {
             Backend::S3(s3) if !s3.session_token.is_empty() => Some(TemporaryKeys { end: None }),
             Backend::AzureBlobStorage(azure) => {
-                let end = Some(end_of_sas(&azure.access_sig)?.into());
+                let since_epoch = end_of_sas(&azure.access_sig)?
+                    .as_duration()
+                    .try_into()
+                    .unwrap_or_default();
+                let end = SystemTime::UNIX_EPOCH.checked_add(since_epoch);
                 Some(TemporaryKeys { end })
             }
             _ => None,

@@ -108,7 +108,7 @@ fn slices(number: u64) -> Vec<DataFileInfo> {
 
 /// Whether nothing happened before the flush.
 pub fn is_idle(number: u64) -> bool {
-    mix(number ^ 99).is_multiple_of(10)
+    mix(number ^ 99) % 10 == 0
 }
 
 pub fn log_of(number: u64) -> String {

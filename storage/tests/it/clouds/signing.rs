@@ -138,7 +138,7 @@ fn seconds_of(time: &str) -> Option<u64> {
     let digits: String = time.chars().filter(char::is_ascii_digit).collect();
     let part = |range: std::ops::Range<usize>| digits.get(range)?.parse::<u64>().ok();
     let (year, month, day) = (part(0..4)?, part(4..6)?, part(6..8)?);
-    let leap = |y: u64| y.is_multiple_of(4) && (!y.is_multiple_of(100) || y.is_multiple_of(400));
+    let leap = |y: u64| y % 4 == 0 && (y % 100 != 0 || y % 400 == 0);
     let years: u64 = (1970..year).map(|y| 365 + u64::from(leap(y))).sum();
     let lengths = [
         31,
