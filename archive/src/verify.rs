@@ -12,7 +12,9 @@ use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
 use pitr_format::digest::Crc64Xor;
 use pitr_format::record::RecordIter;
+use pitr_format::slice::check_record;
 use pitr_format::{Class, EncodedRange};
+use pitr_proto::backup::FileType;
 use pitr_storage::{ObjectInfo, StorageError};
 
 use crate::compacted::{CompactedLog, FoundTable, Table};
@@ -155,9 +157,10 @@ pub async fn verify_objects(
     let mut newest_plaintext = None;
     let mut running = FuturesUnordered::new();
     loop {
-        while running.len() < options.fetches.max(1)
-            && let Some(read) = check.next_read().await?
-        {
+        while running.len() < options.fetches.max(1) {
+            let Some(read) = check.next_read().await? else {
+                break;
+            };
             newest_plaintext = newest_plaintext.max(plaintext::newest(&read.slices));
             running.push(check_read(archive, read, options));
         }
@@ -180,17 +183,18 @@ pub async fn verify_objects(
     let damaged_parts = check_sorted_parts(archive, options).await?;
     check.report.warnings.extend(damaged_parts);
     let mut report = check.finish();
-    if !report.is_sound()
-        && let Ok(expired) = expired_logs(archive).await
-        && !expired.is_empty()
-    {
-        report
-            .problems
-            .retain(|damage| !expired.contains(&damage.object));
-        report.warnings.push(
+    if !report.is_sound() {
+        if let Ok(expired) = expired_logs(archive).await {
+            if !expired.is_empty() {
+                report
+                    .problems
+                    .retain(|damage| !expired.contains(&damage.object));
+                report.warnings.push(
             "a truncation has not finished; run `tikv-pitr log truncate` again to delete the rest"
                 .to_owned(),
         );
+            }
+        }
     }
     Ok(report)
 }
@@ -359,10 +363,10 @@ impl Check {
             let Some((meta, original)) = self.walk.next_original().await? else {
                 return Ok(None);
             };
-            if let Some(original) = original
-                && let Some(what) = self.copies.compare(&meta.path, &original).await
-            {
-                self.report.warnings.push(what);
+            if let Some(original) = original {
+                if let Some(what) = self.copies.compare(&meta.path, &original).await {
+                    self.report.warnings.push(what);
+                }
             }
             self.report.metas += 1;
             let reads = meta.content.and_then(|content| {
@@ -449,13 +453,34 @@ fn check_slices(read: &Read, bytes: &[u8], max_plain: u64) -> VerifyReport {
         ..VerifyReport::default()
     };
     for slice in &read.slices {
-        match open_slice(read, slice, bytes, max_plain) {
-            Ok(plain) => {
+        match open_slice(read, slice, bytes, max_plain)
+            .and_then(|plain| decode_records(slice, &plain))
+        {
+            Ok(records) => {
                 found.slices += 1;
-                found.records += RecordIter::new(&plain).flatten().count() as u64;
+                found.records += records;
             }
             Err(damage) => found.problems.push(damage),
         }
     }
     found
+}
+
+/// Returns the number of records. A slice with correct digests may still contain what no restore can decode.
+fn decode_records(slice: &Slice, plain: &[u8]) -> Result<u64, Damage> {
+    let is_restored = slice.info.r#type() != FileType::Delete;
+    let mut count = 0;
+    for (key, value) in RecordIter::new(plain).flatten() {
+        if is_restored {
+            check_record(slice.cf, key, value).map_err(|error| {
+                let offset = slice.info.range_offset;
+                Damage::new(
+                    &slice.object,
+                    format!("slice at offset {offset}, record {count}: {error}"),
+                )
+            })?;
+        }
+        count += 1;
+    }
+    Ok(count)
 }

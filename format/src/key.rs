@@ -158,6 +158,19 @@ pub fn split_versioned(versioned: &[u8]) -> Result<(&[u8], Ts), KeyError> {
     }
 }
 
+/// Like [`split_versioned`], but also checks the encoding.
+#[inline]
+pub fn check_versioned(versioned: &[u8]) -> Result<(&[u8], Ts), KeyError> {
+    let (encoded, ts) = split_versioned(versioned)?;
+    match check_prefix(encoded)? {
+        used if used == encoded.len() => Ok((encoded, ts)),
+        offset => Err(KeyError::BadEncoding {
+            reason: "bytes between key and ts",
+            offset,
+        }),
+    }
+}
+
 /// The smallest key behind all keys with this prefix; `None` when there is none, as
 /// behind an empty one.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {

@@ -4,14 +4,15 @@
 //! applied before it in the same shard, because slices and claims are taken in the same call and
 //! all events of a subscription pass through one shard in order. The simulation steps the
 //! workers of several shards in any order; [`crate::Observer`] starts one worker per
-//! shard ([`crate::shard_worker`]).
+//! shard (`crate::shard_worker`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pitr_budget::Reservation;
-use pitr_format::slice::SliceBuildError;
-use pitr_format::{RecordBatch, Ts};
+use pitr_format::key::{DATA_PREFIX, check_versioned};
+use pitr_format::slice::{SliceBuildError, check_record};
+use pitr_format::{OpKind, RecordBatch, Ts};
 use prometheus::Histogram;
 use tokio::sync::oneshot;
 
@@ -117,11 +118,16 @@ impl ShardCore {
         let short = self.env.budget.used() > self.env.budget.limit() / 2;
         let close_at = if short { CLOSE_SHORT_AT } else { CLOSE_AT };
         for record in records {
-            if !self.ranges.contains(record.key) {
+            if !self.ranges.contains(record.key) && !has_data_prefix(record.key) {
                 self.env.metrics.skip_kv_count.inc();
                 continue;
             }
-            let appended = self.slices.append(region_id, resolved, record, close_at);
+            let checked = match record.op {
+                OpKind::Put => check_record(record.cf, record.key, record.value),
+                OpKind::Delete => Ok(()),
+            };
+            let appended =
+                checked.and_then(|()| self.slices.append(region_id, resolved, record, close_at));
             if let Err(error) = appended {
                 self.fault(sub, region_id, &error);
                 // The rest of the batch is kept: rows do no harm, and the claim stands still.
@@ -174,6 +180,11 @@ impl ShardCore {
     pub(crate) fn env(&self) -> &Env {
         &self.env
     }
+}
+
+/// Returns whether a source has passed the key as its engine stores it. Such a key only seems to be outside the task.
+fn has_data_prefix(key: &[u8]) -> bool {
+    matches!(key, [DATA_PREFIX, rest @ ..] if check_versioned(rest).is_ok())
 }
 
 impl Drop for ShardCore {

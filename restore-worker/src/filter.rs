@@ -10,7 +10,7 @@
 //! collapses a rollback record at ts X, then another transaction commits at X (tikv/tikv
 //! `src/storage/txn/actions/cleanup.rs`); applying it "after all puts" would lose the commit.
 
-use pitr_format::key::{TS_LEN, check_prefix, decode_prefix, split_versioned};
+use pitr_format::key::{TS_LEN, check_versioned, decode_prefix};
 use pitr_format::write_cf::{WriteRecord, WriteType, WriteView};
 use pitr_format::{Cf, EncodedRange, Ts};
 
@@ -109,11 +109,7 @@ impl Filter {
         let malformed = |e: &dyn std::fmt::Display| {
             FilterError::Malformed(format!("{cf} record {}: {e}", hex::encode_upper(key)))
         };
-        let (encoded, ts) = split_versioned(key).map_err(|e| malformed(&e))?;
-        let used = check_prefix(encoded).map_err(|e| malformed(&e))?;
-        if used != encoded.len() {
-            return Err(malformed(&"bytes between key and ts"));
-        }
+        let (encoded, ts) = check_versioned(key).map_err(|e| malformed(&e))?;
         if !self.in_ranges(encoded) {
             filtered.count(LeftOut::Range);
             return Ok(());

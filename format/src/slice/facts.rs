@@ -9,9 +9,9 @@ use pitr_proto::backup::{CompressionType, DataFileInfo, FileType};
 use super::SliceId;
 use super::checksum::SliceChecksum;
 use crate::compress::CompressError;
-use crate::key::split_versioned;
+use crate::key::{check_versioned, split_versioned};
 use crate::record::{MAX_STREAM_LEN, RecordError};
-use crate::write_cf::{WriteError, start_ts_of};
+use crate::write_cf::{WriteError, WriteView, start_ts_of};
 use crate::{Cf, Class, KeyError, OpKind, RecordRef, Ts};
 
 /// Why a record was not appended or a slice not sealed.
@@ -52,6 +52,16 @@ impl SliceBuildError {
     pub fn class(&self) -> Class {
         Class::Permanent
     }
+}
+
+/// Fails unless a restore can decode the key and the value of a put.
+#[inline]
+pub fn check_record(cf: Cf, key: &[u8], value: &[u8]) -> Result<(), SliceBuildError> {
+    check_versioned(key)?;
+    if cf == Cf::Write {
+        WriteView::parse(value)?;
+    }
+    Ok(())
 }
 
 /// Timestamps of a record that was looked at.

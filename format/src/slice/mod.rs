@@ -13,7 +13,7 @@ mod plain;
 mod verify;
 
 pub use build::{EncodedSlice, SealedSlice, SliceBuilder};
-pub use facts::SliceBuildError;
+pub use facts::{SliceBuildError, check_record};
 pub use verify::{SliceError, verify_slice};
 
 use crate::{Cf, OpKind};

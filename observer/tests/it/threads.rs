@@ -235,3 +235,33 @@ fn one_ts_of_many_subscriptions_counts_for_each_and_behind_its_rows() {
             .all(|line| line.ts == Ts::new(60))
     );
 }
+
+#[test]
+fn a_record_that_no_restore_can_decode_stops_its_subscription() {
+    let (mut prefixed, mut truncated) = (row(b"key", 5), row(b"key", 5));
+    prefixed.key = pitr_format::key::data_key(&prefixed.key).into();
+    truncated.value.truncate(5);
+    for record in [prefixed, truncated] {
+        for keys in [
+            EncodedRange::ALL,
+            EncodedRange::new(bound(b"k"), bound(b"l")),
+        ] {
+            let observer = Observer::start(
+                ObserverConfig::default(),
+                crate::support::env(),
+                [keys.clone()],
+            )
+            .unwrap();
+            for event in [
+                started(1, region(1, keys), 1),
+                batch(1, vec![record.clone()]),
+                resolved(1, 9),
+            ] {
+                send_patiently(&observer, event);
+            }
+            let generation = sealed(&observer);
+            assert_eq!(generation.faults().len(), 1);
+            assert_eq!(generation.progress()[0].ts, Ts::new(1));
+        }
+    }
+}

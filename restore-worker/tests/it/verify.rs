@@ -5,6 +5,7 @@ use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule};
 
 use super::golden::Golden;
 use super::sorted::sort;
+use super::synthetic::{Synthetic, short};
 
 #[tokio::test]
 async fn golden_archives_are_sound_and_every_record_is_counted() {
@@ -73,4 +74,18 @@ async fn a_sorted_part_that_is_removed_during_the_check_is_no_damage() {
     let report = verify(&archive, &Default::default()).await.unwrap();
     assert!(!path.exists());
     assert_eq!((&*report.problems, &*report.warnings), (&[][..], &[][..]));
+}
+
+#[tokio::test]
+async fn a_key_that_no_restore_can_decode_is_damage() {
+    let (mut archive, mut record) = (Synthetic::new(1).await, short(b"key", 10, 11, "value"));
+    record.key = pitr_format::key::data_key(&record.key).into();
+    archive.flush(&[record]).await;
+    let report = verify(&archive.open().await, &Default::default())
+        .await
+        .unwrap();
+    assert!(
+        report.problems[0].what.contains("not a memcomparable key"),
+        "{report:?}"
+    );
 }
