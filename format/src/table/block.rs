@@ -27,7 +27,7 @@ const ZSTD: u8 = 7;
 /// Largest block in plaintext. TiKV's have 64 KiB, and one entry more.
 const MAX_PLAIN: usize = 256 << 20;
 /// Kind of a key that has a value.
-const VALUE: u8 = 1;
+pub(super) const VALUE: u8 = 1;
 
 /// A small block, read whole.
 pub type Entries = BTreeMap<Vec<u8>, Vec<u8>>;

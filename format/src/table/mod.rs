@@ -11,6 +11,7 @@
 //! Source: facebook/rocksdb `table/format.cc`, `table/block_based/`.
 
 pub mod block;
+pub mod write;
 
 use block::{BlockHandle, Checksum, Entries, for_each_entry, index_entries};
 

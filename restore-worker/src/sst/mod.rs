@@ -19,6 +19,7 @@ use crate::engine::Pair;
 #[cfg(feature = "rocks")]
 mod collected;
 mod newest;
+mod portable;
 #[cfg(feature = "rocks")]
 pub mod rocks;
 #[cfg(feature = "rocks")]
@@ -110,6 +111,14 @@ pub struct Tables {
 }
 
 impl Tables {
+    /// Needs no RocksDB. The reader opens the files of TiKV and of this writer; RocksDB cannot ingest the latter.
+    pub fn portable() -> Self {
+        Tables {
+            writer: Arc::new(portable::PortableTables),
+            reader: Arc::new(portable::PortableTables),
+        }
+    }
+
     /// RocksDB's.
     #[cfg(feature = "rocks")]
     pub fn rocks() -> Self {
