@@ -1,8 +1,8 @@
-# `make demo` runs the main job; CI runs `make lint test interop`. All set up what is missing first.
+# `make demo` runs the main job; CI runs `make lint libraries test interop`. All set up what is missing first.
 include scripts/env.mk
 SHELL := bash
 
-.PHONY: setup build package test embedded lint demo playground soak bench bench-history bench-volume bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
+.PHONY: setup build package test embedded libraries lint demo playground soak bench bench-history bench-volume bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
 
 setup:
 	@scripts/setup
@@ -41,12 +41,17 @@ chaos: build
 	scripts/interop build pd minio client-go moto
 	PYTHONPATH=tests $(PITR_VENV)/bin/python -m chaos $(FLAGS)
 
-# What an engine fork links: both libraries without RocksDB, gRPC and the clouds' HTTP client, and the example engine.
+# What an engine fork links: both libraries without features, in a host with the version bounds of TiKV.
 embedded: setup
-	cargo check --locked -p pitr-observer -p pitr-restore-worker --no-default-features
-	cargo check --locked -p pitr-toy-engine
-	@! cargo tree --locked -p pitr-observer -p pitr-restore-worker --no-default-features -e normal | grep -E 'rocksdb|reqwest' || \
-	{ echo 'embedded: a library links RocksDB or an HTTP client without its feature'; exit 1; }
+	scripts/embedded
+
+# What users of the published crates depend on: the oldest compiler, the documentation and the packages.
+LIBRARIES = $(addprefix -p pitr-,archive budget encryption env format observer proto restore-worker storage)
+libraries: setup
+	scripts/embedded --oldest-rust
+	cargo check --locked -p pitr-restore-worker --no-default-features --features import
+	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps $(LIBRARIES)
+	cargo package --quiet --locked --allow-dirty --no-verify $(LIBRARIES)
 
 lint: setup
 	cargo fmt --check

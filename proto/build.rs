@@ -12,10 +12,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let set = protox::compile(&files, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), set.encode_to_vec())?;
-    tonic_prost_build::configure()
-        .bytes(".")
-        .emit_rerun_if_changed(false)
-        .compile_fds(set)?;
+    generator().bytes(["."]).compile_fds(set)?;
     raw(&out, "rawkv")?;
     raw(&out, "rawbatch")
 }
@@ -28,10 +25,17 @@ fn raw(out: &Path, name: &str) -> Result<(), Box<dyn std::error::Error>> {
     let out = out.join(name);
     std::fs::create_dir_all(&out)?;
     std::fs::write(out.join("descriptors.bin"), set.encode_to_vec())?;
-    tonic_prost_build::configure()
+    generator()
         .extern_path(".kvrpcpb", "crate::kvrpcpb")
         .out_dir(out)
-        .emit_rerun_if_changed(false)
         .compile_fds(set)?;
     Ok(())
+}
+
+fn generator() -> prost_build::Config {
+    #[cfg_attr(not(feature = "grpc"), allow(unused_mut))]
+    let mut config = prost_build::Config::new();
+    #[cfg(feature = "grpc")]
+    config.service_generator(tonic_prost_build::configure().service_generator());
+    config
 }

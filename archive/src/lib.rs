@@ -8,7 +8,7 @@
 //! | [`damage`] | what is wrong with an object |
 //! | [`verdict`] | decides which points in time are exact, unproven, inexact or refused; no I/O |
 //! | `error` | the errors that most modules share |
-//! | [`env`] | clock, threads, randomness and memory of the embedder |
+//! | [`env`](mod@env) | clock, threads, randomness and memory of the embedder |
 //! | [`scratch`] | a temporary directory |
 //! | [`merge`] | external sort within a memory bound |
 //! | `slices` | slices of log objects, and the range requests that read them |
@@ -30,9 +30,9 @@
 //! | [`coverage`] | whether the log is complete: what its metas cover of the task's keys and time |
 //! | [`snapshots`] | finds the snapshots, and checks their metadata |
 //! | [`inventory`] | loads the facts for the verdict, and chooses the snapshot of a restore |
-//! | [`plan`] | metas and window → range requests; printable |
+//! | [`plan`](mod@plan) | metas and window → range requests; printable |
 //! | [`lineage`] | whether two archives, or an archive and its reader or writer, have the same history |
-//! | [`verify`] | checks an archive without restoring it |
+//! | [`verify`](mod@verify) | checks an archive without restoring it |
 //! | [`inspect`] | lists, sums up, shows and searches |
 //!
 //! Everything that reads an archive begins here: a restore, the verbs that list and search, the import service. The
@@ -75,3 +75,7 @@ pub use env::Env;
 pub use open::{Archive, ArchiveError};
 pub use plan::{Plan, PlanError, Window, plan, plan_in};
 pub use verify::{VerifyReport, verify};
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -12,3 +12,7 @@ mod memory;
 pub mod spill;
 
 pub use memory::{MemoryBudget, Reservation};
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -18,3 +18,7 @@ pub use clock::{Clock, Sleep, SystemClock};
 pub use random::{Random, SystemRandom};
 pub use spawn::{Spawn, Step, SystemSpawner, Worker, unblock};
 pub use wait::{back_off, back_off_as_asked, within};
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -57,3 +57,7 @@ pub use key::{EncodedKey, KeyError, VersionedKey};
 pub use kv::{Cf, KvRecord, OpKind};
 pub use range::EncodedRange;
 pub use ts::Ts;
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -1,4 +1,8 @@
-//! Changes of a store in, a durable log out.
+#![doc = include_str!("../README.md")]
+//!
+//! # Engines with regions
+//!
+//! [`Log`] combines the following parts for one stream of changes.
 //!
 //! ```text
 //! source → tracker → router → slices → generation → upload → meta → publish
@@ -42,6 +46,7 @@
 //! let storage = pitr_storage::open_url("memory://")?;
 //! let all = EncodedRange::ALL;
 //! let start_ts = Ts::new(100);
+//! create_archive(&storage, 1, start_ts).await?;
 //! let config = PublisherConfig {
 //!     task: "daily".to_owned(),
 //!     store_id: 1,
@@ -71,7 +76,9 @@
 //! publisher.absorb(&proof);
 //! publisher.publish().await?;
 //! assert_eq!(publisher.checkpoint(), Ts::new(150));
-//! assert!(storage.head("v1/global_checkpoint/1.ts").await?.is_some());
+//! # let archive = pitr_archive::Archive::open(storage, Default::default()).await?;
+//! # let window = pitr_archive::Window { start: None, restored: Ts::new(150), ranges: vec![], log_only: false };
+//! # assert!(!pitr_archive::plan(&archive, &window).await?.reads.is_empty());
 //! # Ok(())
 //! # }
 //! ```
@@ -83,6 +90,7 @@ pub mod env;
 pub mod flush;
 pub mod flush_loop;
 pub mod frontier;
+mod log;
 pub mod log_writer;
 pub mod metrics;
 pub mod observer;
@@ -103,6 +111,7 @@ pub use flush::flusher::{FlushError, Flusher, FlusherConfig};
 pub use flush::generation::{FlushedProof, Generation, SealError};
 pub use flush_loop::FlushLoop;
 pub use frontier::{FrontierMap, RangeProgress, SharedFrontier};
+pub use log::{Log, LogError, create_archive};
 pub use log_writer::{LogHost, LogWriter};
 pub use metrics::{Metrics, TaskStatus};
 pub use observer::{Observer, ObserverConfig, ObserverHandle, SendError};
@@ -114,3 +123,10 @@ pub use router::TaskRanges;
 pub use schedule::{FlushReason, FlushSchedule};
 pub use shard::{Fault, ShardCore};
 pub use source::{RegionMeta, SourceEvent, SubId};
+
+// The crates whose types appear in this API, so that a host needs no other dependency.
+#[cfg(feature = "encryption")]
+pub use pitr_encryption;
+pub use pitr_format::Ts;
+pub use pitr_storage::open_url;
+pub use {pitr_budget, pitr_env, pitr_format, pitr_proto, pitr_storage};

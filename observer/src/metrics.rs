@@ -5,10 +5,16 @@
 //! `tikv_pitr_`. The registry is the caller's.
 
 use pitr_format::Ts;
+pub use prometheus::Registry;
 use prometheus::{
     GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
-    IntGaugeVec, Opts, Registry, core::Collector, exponential_buckets,
+    IntGaugeVec, Opts, TextEncoder, core::Collector, exponential_buckets,
 };
+
+/// Returns the metrics in the Prometheus text format. A host with another metrics library appends this to its own page.
+pub fn to_text(registry: &Registry) -> Result<String, prometheus::Error> {
+    TextEncoder::new().encode_to_string(&registry.gather())
+}
 
 /// State of a task as `tikv_log_backup_task_status` shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

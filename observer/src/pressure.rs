@@ -84,11 +84,10 @@ impl Pressure {
             return;
         };
         let mut spill = self.spill.lock();
-        if let Err(error) = self.spill_until_low(&mut spill, dir)
-            && !error.is_full()
-            && !self.told.swap(true, Ordering::Relaxed)
-        {
-            tracing::error!(%error, "nothing can be spilled; rows wait in memory only");
+        if let Err(error) = self.spill_until_low(&mut spill, dir) {
+            if !error.is_full() && !self.told.swap(true, Ordering::Relaxed) {
+                tracing::error!(%error, "nothing can be spilled; rows wait in memory only");
+            }
         }
         self.gauge.set(dir.used() as i64);
     }

@@ -6,7 +6,7 @@
 macro_rules! package {
     ($module:ident, $name:literal) => {
         pub mod $module {
-            tonic::include_proto!($name);
+            include!(concat!(env!("OUT_DIR"), "/", $name, ".rs"));
         }
     };
 }
@@ -28,6 +28,7 @@ package!(tikvpb, "tikvpb");
 macro_rules! raw_calls {
     ($(#[$doc:meta])* $module:ident) => {
         $(#[$doc])*
+        #[cfg(feature = "grpc")]
         pub mod $module {
             include!(concat!(env!("OUT_DIR"), "/", stringify!($module), "/tikvpb.rs"));
 
@@ -54,3 +55,7 @@ raw_calls!(
 /// The compiled `FileDescriptorSet` of all of the above, for tests that parse text-format
 /// messages and for the comparison with the wire table.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

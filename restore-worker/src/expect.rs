@@ -49,11 +49,11 @@ impl Expected {
 
     /// The same, if only the digest of this key and value is known.
     pub(crate) fn known_value(&mut self, key: &[u8], digest: &[u8]) {
-        if self.is_awaited(key)
-            && let Some(digest) = digest.first_chunk()
-        {
-            self.awaited = None;
-            self.digest.merge(&ScanDigest::from_bytes(digest));
+        if self.is_awaited(key) {
+            if let Some(digest) = digest.first_chunk() {
+                self.awaited = None;
+                self.digest.merge(&ScanDigest::from_bytes(digest));
+            }
         }
     }
 

@@ -1,21 +1,25 @@
-//! Durable log to engine: select, plan, fetch, verify, filter, rewrite, merge, SST, ingest.
+#![doc = include_str!("../README.md")]
+//!
+//! # Modules
+//!
+//! [`State`] combines the following steps.
 //!
 //! | module | step |
 //! |---|---|
-//! | [`env`] | clock, threads, randomness and memory of the embedder |
+//! | [`env`](mod@env) | clock, threads, randomness and memory of the embedder |
 //! | [`archive`] | opens an archive: what it says about itself, its metas |
 //! | [`inventory`], [`verdict`] | which points in time are exact, unproven, inexact or refused |
 //! | [`point`] | chooses the snapshot for a point in time, and plans the log since |
-//! | [`plan`] | metas and window → range requests; printable |
+//! | [`plan`](mod@plan) | metas and window → range requests; printable |
 //! | [`fetch`] | bytes of a request, proved slice by slice |
 //! | `partition` | which keys are restored together |
 //! | [`filter`], [`rewrite`] | which records, under which key |
 //! | [`merge`] | external sort within a memory bound |
 //! | [`cut`], [`sst`] | join of values and write records, files per target region |
 //! | [`base`] | a snapshot that the log goes on from |
-//! | [`restore`] | the driver: all of the above into a [`target`], with a report and its proof |
-//! | [`verify`] | checks an archive without restoring it |
-//! | `service` (feature `grpc`) | `import_sstpb.ImportSST` over an engine |
+//! | [`restore`](mod@restore) | the driver: all of the above into a [`target`], with a report and its proof |
+//! | [`verify`](mod@verify) | checks an archive without restoring it |
+//! | `service` (feature `import`) | `import_sstpb.ImportSST` over an engine |
 //! | [`engine`], [`browse`], [`digest`] | an engine to restore into and to read afterwards |
 //!
 //! An engine fork brings its own [`engine::Engine`] or [`target::Target`] and its own
@@ -30,17 +34,16 @@
 //! use pitr_restore_worker::engine::rocks::RocksEngine;
 //! use pitr_restore_worker::sst::Tables;
 //! use pitr_restore_worker::target::EngineTarget;
-//! use pitr_restore_worker::{Archive, Env, RestoreOptions, plan_point, restore_onto};
+//! use pitr_restore_worker::{Archive, Env, State};
 //!
 //! let storage = pitr_storage::open_existing_url("local:///backup/daily")?;
 //! let env = Env::system(MemoryBudget::new(512 << 20));
-//! let archive = Archive::open(storage.clone(), env.clone()).await?;
+//! let archive = Archive::open(storage, env.clone()).await?;
 //! // The latest point in time. A gap or a missing checkpoint is an error.
-//! let point = plan_point(&archive, None, &Tables::rocks(), temp).await?;
+//! let state = State::latest(&archive, temp).await?;
 //! let engine = Arc::new(RocksEngine::open(&temp.join("db"))?);
 //! let target = EngineTarget::new(engine, env.spawner.clone());
-//! let options = RestoreOptions::rocks(temp, env);
-//! let report = restore_onto(point.base.as_ref(), &point.plan, storage, &target, options, Arc::default()).await?;
+//! let report = state.restore_into(&target, Tables::rocks().writer).await?;
 //! println!("{} records, digest {}", report.written, report.digest_out);
 //! # Ok(())
 //! # }
@@ -65,9 +68,10 @@ pub mod point;
 pub mod regions;
 pub mod restore;
 pub mod rewrite;
-#[cfg(feature = "grpc")]
+#[cfg(feature = "import")]
 pub mod service;
 pub mod sst;
+mod state;
 pub mod target;
 
 // What lies in `pitr-archive` is offered under its old paths too.
@@ -77,3 +81,11 @@ pub use pitr_archive::{
 };
 pub use point::plan_point;
 pub use restore::{Progress, Report, RestoreError, RestoreOptions, restore, restore_onto};
+pub use state::State;
+
+// The crates whose types appear in this API, so that a host needs no other dependency.
+#[cfg(feature = "encryption")]
+pub use pitr_encryption;
+pub use pitr_format::Ts;
+pub use pitr_storage::open_existing_url;
+pub use {pitr_budget, pitr_env, pitr_format, pitr_proto, pitr_storage};

@@ -29,12 +29,16 @@ mod golden;
 mod known_snapshot;
 #[path = "it/lies.rs"]
 mod lies;
+#[path = "it/log_and_state.rs"]
+mod log_and_state;
 #[path = "it/memory_engine.rs"]
 mod memory_engine;
 #[path = "it/model.rs"]
 mod model;
 #[path = "it/planning.rs"]
 mod planning;
+#[path = "it/portable_tables.rs"]
+mod portable_tables;
 #[path = "it/reading.rs"]
 mod reading;
 #[path = "it/restore.rs"]

@@ -30,6 +30,8 @@ mod command;
 mod coordination;
 #[path = "it/derived_snapshots.rs"]
 mod derived_snapshots;
+#[path = "it/embedded_log.rs"]
+mod embedded_log;
 #[path = "it/encryption.rs"]
 mod encryption;
 #[path = "it/faults/mod.rs"]

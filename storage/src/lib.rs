@@ -159,3 +159,7 @@ pub trait Storage: Send + Sync {
         None
     }
 }
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -27,3 +27,7 @@ mod wrapping_key;
 pub use error::KeyError;
 pub use keys::{Keys, read_data_key};
 pub use master_key::MasterKey;
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -23,3 +23,7 @@ pub mod txn;
 
 /// Whatever a part of the example reports.
 pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/embedding.md")]
+struct Guide;

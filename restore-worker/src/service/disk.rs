@@ -27,7 +27,7 @@ impl DiskFile {
     ) -> Result<Self, ImportDirError> {
         let named = path.to_owned();
         let opened = env.unblock(move || open(&named)).await;
-        let file = opened.flatten().map_err(io_error(action, path))?;
+        let file = opened.unwrap_or_else(Err).map_err(io_error(action, path))?;
         Ok(DiskFile {
             file: Some(file),
             path: path.to_owned(),
@@ -58,7 +58,10 @@ impl DiskFile {
         let done = self
             .env
             .unblock(move || work(&mut file).map(|done| (file, done)));
-        let (file, done) = done.await.flatten().map_err(io_error(action, &self.path))?;
+        let (file, done) = done
+            .await
+            .unwrap_or_else(Err)
+            .map_err(io_error(action, &self.path))?;
         self.file = Some(file);
         Ok(done)
     }

@@ -265,10 +265,10 @@ impl ImportDir {
     /// Removes a file and its record.
     pub(super) fn discard(&self, path: &Path) {
         for path in [path, &record_path(path)] {
-            if let Err(e) = std::fs::remove_file(path)
-                && e.kind() != io::ErrorKind::NotFound
-            {
-                tracing::warn!(path = %path.display(), error = %e, "file stays until the sweep");
+            if let Err(e) = std::fs::remove_file(path) {
+                if e.kind() != io::ErrorKind::NotFound {
+                    tracing::warn!(path = %path.display(), error = %e, "file stays until the sweep");
+                }
             }
         }
     }

@@ -1,20 +1,23 @@
-//! `import_sstpb.ImportSST` over an [`Engine`]: the calls that a restore driver makes on a store.
+//! `import_sstpb.ImportSST` over an [`Engine`](crate::engine::Engine): the calls that a restore driver makes on a store.
 //!
 //! Served: `Upload`, `Download`, `BatchDownload`, `SetDownloadSpeedLimit`, `Ingest`, `MultiIngest`,
 //! `Apply`, `ClearFiles`, `SwitchMode`. The forms of answers are those of TiKV (tikv/tikv
 //! `src/import/sst_service.rs`, `src/import/ingest.rs`); where TiKV accepts in silence what it
-//! cannot have meant, this service refuses: see [`apply`] and [`download`].
+//! cannot have meant, this service refuses: see [`apply`] and `download`.
 //!
-//! The owner of the store implements [`ImportHost`], serves [`ImportService::into_server`] and
+//! The owner of the store implements [`ImportHost`], serves [`ImportService::calls`] or, with tonic, `into_server`, and
 //! runs [`ImportService::upkeep`] beside it.
 
 pub mod apply;
 mod cache;
+mod calls;
 pub mod cipher;
 pub mod destination;
 mod disk;
 mod download;
 pub mod error;
+#[cfg(feature = "grpc")]
+mod grpc;
 pub mod host;
 pub mod import_dir;
 mod ingest;
@@ -33,31 +36,20 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use pitr_proto::errorpb;
-use pitr_proto::import_sstpb::import_sst_server::{ImportSst, ImportSstServer};
-use pitr_proto::import_sstpb::{
-    self, ApplyRequest, ApplyResponse, ClearRequest, ClearResponse, DownloadRequest,
-    DownloadResponse, IngestRequest, IngestResponse, MultiIngestRequest,
-    SetDownloadSpeedLimitRequest, SetDownloadSpeedLimitResponse, SwitchModeRequest,
-    SwitchModeResponse, UploadRequest, UploadResponse,
-};
-use tonic::{Request, Response, Status, Streaming};
 
 use crate::env::Env;
 use cache::SliceCache;
+pub use calls::{CallError, ImportCalls};
 use destination::Destination;
-use download::Form;
 pub use error::ImportError;
 pub use host::{ImportHost, RegionError, Replica, WriteFailure};
 pub use import_dir::{ImportDir, ImportDirError};
 use mode::Mode;
-use policy::{ImportPolicy, Transfer, Unrestricted};
+use policy::{ImportPolicy, Unrestricted};
 use speed::SpeedLimits;
 use storages::Storages;
 
-/// TiKV does not limit what it receives; senders of SST files use a few MiB a message.
-const MAX_MESSAGE: usize = 64 << 20;
 /// How often caches are looked through (TiKV: the same).
 const TICK: Duration = Duration::from_secs(10);
 
@@ -145,9 +137,9 @@ impl<H: Destination> ImportService<H> {
         Arc::clone(&self.shared.dir)
     }
 
-    /// The tonic server, which takes data messages of up to 64 MiB.
-    pub fn into_server(self) -> ImportSstServer<Self> {
-        ImportSstServer::new(self).max_decoding_message_size(MAX_MESSAGE)
+    /// Returns the calls of the service, for a host with its own gRPC library.
+    pub fn calls(&self) -> ImportCalls<H> {
+        ImportCalls(Arc::clone(&self.shared))
     }
 
     /// Gives back what is unused: cached slices and clients, import mode after its time, stale
@@ -195,33 +187,6 @@ impl<H: Destination> Shared<H> {
             Err(error) => tracing::warn!(%error, "import directory not swept"),
         }
     }
-
-    async fn ingest(
-        &self,
-        request: MultiIngestRequest,
-    ) -> Result<Response<IngestResponse>, Status> {
-        let (policy, dir) = (Arc::clone(&self.policy), Arc::clone(&self.dir));
-        let ingest = move |host: &H| {
-            let size = |sst| Some(dir.path(sst).ok()?.metadata().ok()?.len());
-            let bytes = request.ssts.iter().filter_map(size).sum();
-            host.ingest_files(&dir, &request)
-                .inspect(|()| policy.record(Transfer::Ingest, bytes))
-        };
-        let result = self
-            .blocking(ingest)
-            .await
-            .map_err(|e| Status::unknown(e.to_string()))?;
-        Ok(Response::new(IngestResponse {
-            error: result.err().map(|e| *e),
-        }))
-    }
-}
-
-fn downloaded(answer: Result<DownloadResponse, ImportError>) -> Response<DownloadResponse> {
-    Response::new(answer.unwrap_or_else(|e| DownloadResponse {
-        error: Some(e.into_message()),
-        ..DownloadResponse::default()
-    }))
 }
 
 /// The region error of a context that names another store; TiKV tests it first.
@@ -242,106 +207,4 @@ fn check_store<H: ImportHost>(
         }),
         ..errorpb::Error::default()
     }))
-}
-
-#[async_trait]
-impl<H: Destination> ImportSst for ImportService<H> {
-    /// Always successful, as in TiKV.
-    async fn switch_mode(
-        &self,
-        request: Request<SwitchModeRequest>,
-    ) -> Result<Response<SwitchModeResponse>, Status> {
-        let import = request.get_ref().mode == import_sstpb::SwitchMode::Import as i32;
-        self.shared.mode.switch(import, self.shared.host.as_ref());
-        let requested = self
-            .shared
-            .blocking(move |host| host.mode_requested(import));
-        requested
-            .await
-            .map_err(|e| Status::unknown(e.to_string()))?;
-        Ok(Response::new(SwitchModeResponse::default()))
-    }
-
-    async fn set_download_speed_limit(
-        &self,
-        request: Request<SetDownloadSpeedLimitRequest>,
-    ) -> Result<Response<SetDownloadSpeedLimitResponse>, Status> {
-        match self.shared.speed.set(request.get_ref()) {
-            Ok(()) => Ok(Response::new(SetDownloadSpeedLimitResponse::default())),
-            Err(what) => Err(Status::unknown(what)),
-        }
-    }
-
-    async fn upload(
-        &self,
-        request: Request<Streaming<UploadRequest>>,
-    ) -> Result<Response<UploadResponse>, Status> {
-        let (env, dir) = (&self.shared.env, &self.shared.dir);
-        match upload::upload(env, self.shared.policy.as_ref(), dir, request.into_inner()).await {
-            Ok(()) => Ok(Response::new(UploadResponse::default())),
-            Err(e) => Err(Status::unknown(e.to_string())),
-        }
-    }
-
-    async fn download(
-        &self,
-        request: Request<DownloadRequest>,
-    ) -> Result<Response<DownloadResponse>, Status> {
-        let answer = download::download(&self.shared, request.get_ref(), Form::Single).await;
-        Ok(downloaded(answer))
-    }
-
-    async fn batch_download(
-        &self,
-        request: Request<DownloadRequest>,
-    ) -> Result<Response<DownloadResponse>, Status> {
-        let answer = download::download(&self.shared, request.get_ref(), Form::Batch).await;
-        Ok(downloaded(answer))
-    }
-
-    async fn ingest(
-        &self,
-        request: Request<IngestRequest>,
-    ) -> Result<Response<IngestResponse>, Status> {
-        let IngestRequest { context, sst } = request.into_inner();
-        let ssts = sst.into_iter().collect();
-        self.shared
-            .ingest(MultiIngestRequest { context, ssts })
-            .await
-    }
-
-    async fn multi_ingest(
-        &self,
-        request: Request<MultiIngestRequest>,
-    ) -> Result<Response<IngestResponse>, Status> {
-        self.shared.ingest(request.into_inner()).await
-    }
-
-    async fn apply(
-        &self,
-        request: Request<ApplyRequest>,
-    ) -> Result<Response<ApplyResponse>, Status> {
-        let answer = apply::apply(&self.shared, request.get_ref()).await;
-        Ok(Response::new(match answer {
-            Ok(range) => ApplyResponse { range, error: None },
-            Err(e) => ApplyResponse {
-                range: None,
-                error: Some(e.into_message()),
-            },
-        }))
-    }
-
-    async fn clear_files(
-        &self,
-        request: Request<ClearRequest>,
-    ) -> Result<Response<ClearResponse>, Status> {
-        let (dir, prefix) = (Arc::clone(&self.shared.dir), request.into_inner().prefix);
-        let result = self.shared.env.unblock(move || dir.remove(&prefix)).await;
-        let result = result.map_err(|e| Status::unknown(e.to_string()))?;
-        let error = result.err().map(|e| import_sstpb::Error {
-            message: format!("failed to remove directory: {e}"),
-            store_error: None,
-        });
-        Ok(Response::new(ClearResponse { error }))
-    }
 }

@@ -46,19 +46,19 @@ impl Destination for OwnRocksDb {
         };
         let sent = context.region_epoch.unwrap_or_default();
         let mut epochs = self.epochs.lock();
-        if let Some(current) = epochs.get(&context.region_id)
-            && sent.version < current.version
-        {
-            return Err(Box::new(errorpb::Error {
-                message: format!(
-                    "EpochNotMatch current epoch of region {} is {current:?}, but you sent {sent:?}",
-                    context.region_id
-                ),
-                epoch_not_match: Some(errorpb::EpochNotMatch {
-                    current_regions: vec![region(Some(*current))],
-                }),
-                ..errorpb::Error::default()
-            }));
+        if let Some(current) = epochs.get(&context.region_id) {
+            if sent.version < current.version {
+                return Err(Box::new(errorpb::Error {
+                    message: format!(
+                        "EpochNotMatch current epoch of region {} is {current:?}, but you sent {sent:?}",
+                        context.region_id
+                    ),
+                    epoch_not_match: Some(errorpb::EpochNotMatch {
+                        current_regions: vec![region(Some(*current))],
+                    }),
+                    ..errorpb::Error::default()
+                }));
+            }
         }
         epochs.insert(context.region_id, sent);
         if epochs.len() > MAX_REGIONS {

@@ -230,11 +230,10 @@ fn prove(meta: &KvMeta, slice: &CachedSlice) -> Proof {
         .file_encryption_info
         .as_ref()
         .map(|info| &info.checksum);
-    if let (Some(expected), Some(got)) = (encrypted, &slice.stored_sha256)
-        && !expected.is_empty()
-        && expected[..] != got[..]
-    {
-        return differ("encrypted", expected, got);
+    if let (Some(expected), Some(got)) = (encrypted, &slice.stored_sha256) {
+        if !expected.is_empty() && expected[..] != got[..] {
+            return differ("encrypted", expected, got);
+        }
     }
     if !meta.sha256.is_empty() && meta.sha256[..] != slice.sha256[..] {
         return differ("plaintext", &meta.sha256, &slice.sha256);

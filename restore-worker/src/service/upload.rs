@@ -7,7 +7,6 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt};
 use pitr_proto::import_sstpb::upload_request::Chunk;
 use pitr_proto::import_sstpb::{DownloadResponse, UploadRequest};
-use tonic::Status;
 
 use super::disk::DiskFile;
 use super::import_dir::{ImportDir, ImportDirError, Record, io_error};
@@ -19,14 +18,17 @@ pub(super) async fn upload(
     env: &Env,
     policy: &dyn ImportPolicy,
     dir: &Arc<ImportDir>,
-    mut stream: impl Stream<Item = Result<UploadRequest, Status>> + Unpin,
+    mut stream: impl Stream<Item = std::io::Result<UploadRequest>> + Unpin,
 ) -> Result<(), ImportDirError> {
     let Some(Chunk::Meta(meta)) = next_chunk(&mut stream).await? else {
         return Err(ImportDirError::InvalidChunk);
     };
     let (path, temp) = (dir.path(&meta)?, dir.temp_path(&meta)?);
     let known = path.clone();
-    let exists = env.unblock(move || known.try_exists()).await.flatten();
+    let exists = env
+        .unblock(move || known.try_exists())
+        .await
+        .unwrap_or_else(Err);
     if exists.map_err(io_error("look for", &path))? {
         return Err(ImportDirError::FileExists(path));
     }
@@ -70,7 +72,7 @@ pub(super) async fn upload(
 }
 
 async fn receive(
-    stream: &mut (impl Stream<Item = Result<UploadRequest, Status>> + Unpin),
+    stream: &mut (impl Stream<Item = std::io::Result<UploadRequest>> + Unpin),
     mut file: DiskFile,
     admit: impl Fn(u64) -> Result<(), ImportDirError>,
 ) -> Result<(u32, u64), ImportDirError> {
@@ -93,15 +95,15 @@ async fn receive(
 
 /// The next message's content; `None` at the end of the stream.
 async fn next_chunk(
-    stream: &mut (impl Stream<Item = Result<UploadRequest, Status>> + Unpin),
+    stream: &mut (impl Stream<Item = std::io::Result<UploadRequest>> + Unpin),
 ) -> Result<Option<Chunk>, ImportDirError> {
     match stream.next().await {
         None => Ok(None),
         Some(Ok(request)) => request.chunk.map(Some).ok_or(ImportDirError::InvalidChunk),
-        Some(Err(status)) => Err(ImportDirError::Io {
+        Some(Err(source)) => Err(ImportDirError::Io {
             action: "receive",
             path: PathBuf::new(),
-            source: std::io::Error::other(status),
+            source,
         }),
     }
 }
@@ -117,11 +119,12 @@ impl TempFile {
 
 impl Drop for TempFile {
     fn drop(&mut self) {
-        if let Some(path) = &self.0
-            && let Err(e) = std::fs::remove_file(path)
-            && e.kind() != std::io::ErrorKind::NotFound
-        {
-            tracing::debug!(path = %path.display(), error = %e, "unfinished upload stays");
+        if let Some(path) = &self.0 {
+            if let Err(e) = std::fs::remove_file(path) {
+                if e.kind() != std::io::ErrorKind::NotFound {
+                    tracing::debug!(path = %path.display(), error = %e, "unfinished upload stays");
+                }
+            }
         }
     }
 }

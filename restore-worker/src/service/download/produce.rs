@@ -54,10 +54,10 @@ struct Leftovers(Vec<PathBuf>);
 impl Drop for Leftovers {
     fn drop(&mut self) {
         for path in &self.0 {
-            if let Err(e) = std::fs::remove_file(path)
-                && e.kind() != std::io::ErrorKind::NotFound
-            {
-                tracing::debug!(path = %path.display(), error = %e, "file stays until the sweep");
+            if let Err(e) = std::fs::remove_file(path) {
+                if e.kind() != std::io::ErrorKind::NotFound {
+                    tracing::debug!(path = %path.display(), error = %e, "file stays until the sweep");
+                }
             }
         }
     }

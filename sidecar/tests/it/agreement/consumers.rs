@@ -9,10 +9,10 @@ use pitr_operations::timeline::Timeline;
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_operator::protected_cluster::facts::ClusterFacts;
 use pitr_operator::storage_location::decide;
+use pitr_restore_worker::State;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::sst::Tables;
 use pitr_restore_worker::target::EngineTarget;
-use pitr_restore_worker::{RestoreOptions, plan_point, restore_onto};
 use serde_json::Value;
 
 use super::scene::{Point, Scene, block_on, connect, open};
@@ -111,20 +111,14 @@ fn library(url: &str, at: Option<Ts>) -> Answer {
     let temp = tempfile::tempdir().unwrap();
     let restored = block_on(async {
         let archive = open(url).await;
-        let point = plan_point(&archive, at, &Tables::rocks(), temp.path()).await?;
+        let state = match at {
+            Some(at) => State::at(&archive, at, temp.path()).await?,
+            None => State::latest(&archive, temp.path()).await?,
+        };
         let engine = Arc::new(RocksEngine::open(&temp.path().join("db")).unwrap());
         let target = EngineTarget::new(engine, archive.env().spawner.clone());
-        let options = RestoreOptions::rocks(temp.path(), archive.env().clone());
-        restore_onto(
-            point.base.as_ref(),
-            &point.plan,
-            archive.storage().clone(),
-            &target,
-            options,
-            Arc::default(),
-        )
-        .await?;
-        Ok::<_, Box<dyn std::error::Error>>(point.verdict.grade)
+        state.restore_into(&target, Tables::rocks().writer).await?;
+        Ok::<_, Box<dyn std::error::Error>>(state.verdict().grade)
     });
     let consumer = "the library's restore";
     match restored {

@@ -1,0 +1,101 @@
+//! Converts and checks what a caller sends to a [`Log`](super::Log).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use pitr_format::key::split_versioned;
+use pitr_format::key_version::KeyVersion;
+use pitr_format::slice::check_record;
+use pitr_format::write_cf::{WriteType, WriteView};
+use pitr_format::{Cf, OpKind, RecordBatch, RecordRef, Ts};
+
+use super::LogError;
+
+/// Archives use zero for "none", and the largest timestamp for "no end".
+pub(super) fn check_time(time: Ts) -> Result<(), LogError> {
+    if time.is_zero() || i64::try_from(time.get()).is_err() {
+        return Err(LogError::Rejected(format!(
+            "timestamp {time} is not between 1 and 2^63 - 1"
+        )));
+    }
+    Ok(())
+}
+
+/// The commit timestamp and the key of a change.
+pub(super) type Position = (Ts, Bytes);
+
+/// Returns the records of a transaction, and the position of its last change. Positions must ascend, because two values at one position
+/// would make every restore fail.
+pub(super) fn records_of<K: AsRef<[u8]>, V: AsRef<[u8]>>(
+    commit_ts: Ts,
+    changes: impl IntoIterator<Item = (K, Option<V>)>,
+    mut last: Position,
+) -> Result<(RecordBatch, Position), LogError> {
+    let copy = Bytes::copy_from_slice;
+    let mut last_changes = BTreeMap::new();
+    for (key, value) in changes {
+        last_changes.insert(copy(key.as_ref()), value.map(|value| copy(value.as_ref())));
+    }
+    let mut records = RecordBatch::default();
+    for (key, value) in last_changes {
+        if key.is_empty() {
+            return Err(LogError::rejected("a key is empty"));
+        }
+        if (commit_ts, &key) <= (last.0, &last.1) {
+            return Err(LogError::Rejected(format!(
+                "commit {commit_ts} follows commit {}; send transactions in time order, and the parts of one in key order",
+                last.0
+            )));
+        }
+        last = (commit_ts, key.clone());
+        let version = KeyVersion {
+            key,
+            value,
+            start_ts: commit_ts.prev(),
+            commit_ts,
+        };
+        for cf in [Cf::Default, Cf::Write] {
+            if let Some((key, value)) = version.record(cf) {
+                records
+                    .push(cf, OpKind::Put, &key, &value)
+                    .map_err(LogError::rejected)?;
+            }
+        }
+    }
+    Ok((records, last))
+}
+
+/// Returns the timestamp of a record that may follow the time `resolved`.
+pub(super) fn check(record: RecordRef<'_>, resolved: Ts) -> Result<Ts, LogError> {
+    if record.op == OpKind::Delete {
+        return Err(LogError::rejected(
+            "restores ignore the removal of a record; to delete a key, put a write record of the type `Delete`",
+        ));
+    }
+    check_record(record.cf, record.key, record.value).map_err(|error| {
+        let key = record.key[..record.key.len().min(64)].escape_ascii();
+        LogError::Rejected(format!("{} record `{key}`: {error}; send records in the format of TiKV, without the `z` prefix", record.cf))
+    })?;
+    let (_, time) = split_versioned(record.key).map_err(LogError::rejected)?;
+    check_time(time)?;
+    if record.cf == Cf::Default {
+        return Ok(time);
+    }
+    let write = WriteView::parse(record.value).map_err(LogError::rejected)?;
+    check_time(write.start_ts)?;
+    // A rollback can arrive at any time, and can rewrite an earlier commit to mark it.
+    let is_commit =
+        matches!(write.kind, WriteType::Put | WriteType::Delete) && !write.overlapped_rollback;
+    if is_commit && time <= write.start_ts {
+        return Err(LogError::Rejected(format!(
+            "commit timestamp {time} must be after start timestamp {}",
+            write.start_ts
+        )));
+    }
+    if is_commit && time <= resolved {
+        return Err(LogError::Rejected(format!(
+            "commit timestamp {time} must be after {resolved}, up to which the log was declared complete"
+        )));
+    }
+    Ok(time)
+}
