@@ -18,6 +18,8 @@ from interop.launchers.programs import program
 from interop.launchers.tikv_stores import server
 
 REGIONS, VALUE_BYTES, STORES = 12, 1 << 20, 3
+# More partitions than the workers take at once, so that some are left when the first one is done.
+VALUES_PER_REGION = 5
 WAIT_SECONDS = 420
 
 
@@ -50,7 +52,8 @@ class SpreadRestores(unittest.TestCase):
         sidecar.log_start()
         sidecar.start()
         for key in keys:
-            write(key + b"/new", chance.randbytes(VALUE_BYTES))
+            for number in range(VALUES_PER_REGION):
+                write(key + b"/%d" % number, chance.randbytes(VALUE_BYTES))
         write(keys[3], None)
         ts = sidecar.now()
         sidecar.wait_checkpoint(ts)
