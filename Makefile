@@ -41,9 +41,10 @@ chaos: build
 	scripts/interop build pd minio client-go moto
 	PYTHONPATH=tests $(PITR_VENV)/bin/python -m chaos $(FLAGS)
 
-# What an engine fork links: both libraries without features, in a host with the version bounds of TiKV.
+# What an engine fork links: both libraries without features, in a host with the version bounds of TiKV and in the example engine.
 embedded: setup
 	scripts/embedded
+	cargo check --locked -p pitr-toy-engine
 
 # What users of the published crates depend on: the oldest compiler, the documentation and the packages.
 LIBRARIES = $(addprefix -p pitr-,archive budget encryption env format observer proto restore-worker storage)
