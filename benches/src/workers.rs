@@ -99,6 +99,7 @@ fn start_worker(cluster: &Cluster, id: u64, storage: SharedStorage, dir: &Path) 
         cluster: cluster.clone(),
         env: Env::system(MemoryBudget::new(WORKER_MEMORY)),
         temp_dir: dir.to_owned(),
+        storage_timeout: workers::STORAGE_TIMEOUT,
         open_archive: Arc::new(move |_| Ok(storage.clone())),
     });
     tokio::spawn(Server::builder().serve_with_incoming(service, incoming));

@@ -3,10 +3,13 @@
 use std::fs;
 use std::process::{Child, Command};
 use std::sync::Arc;
+use std::time::Duration;
 
 use pitr_cluster::kv::KvClient;
 use pitr_format::Ts;
 use pitr_operations::restore::workers::{self, Host, WorkerService};
+use pitr_storage::SharedStorage;
+use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tonic::transport::Server;
@@ -93,8 +96,17 @@ pub fn start_worker(target: &Cluster, allowed: &str) -> Sidecar {
 
 /// A second worker for a cluster of one store. It ends with the runtime.
 fn start_second_worker(target: &Cluster, archive: &Storage, temp: &Storage) -> Runtime {
-    let runtime = Runtime::new().unwrap();
     let storage = pitr_storage::open_url(&archive.url()).unwrap();
+    start_second_worker_on(target, storage, workers::STORAGE_TIMEOUT, temp)
+}
+
+fn start_second_worker_on(
+    target: &Cluster,
+    storage: SharedStorage,
+    storage_timeout: Duration,
+    temp: &Storage,
+) -> Runtime {
+    let runtime = Runtime::new().unwrap();
     let cluster = runtime.block_on(async {
         let cluster = pitr_operations::cluster::Cluster::connect(&target.pds(), &target.security())
             .await
@@ -105,6 +117,7 @@ fn start_second_worker(target: &Cluster, archive: &Storage, temp: &Storage) -> R
             cluster: cluster.clone(),
             env: Default::default(),
             temp_dir: temp.dir().to_owned(),
+            storage_timeout,
             open_archive: Arc::new(move |_| Ok(storage.clone())),
         });
         tokio::spawn(Server::builder().serve_with_incoming(service, incoming));
@@ -337,4 +350,24 @@ fn workers_send_the_snapshot_if_the_stores_must_not_get_credentials() {
         report["workers"][0]["bytes_written"],
         report["bytes_written"]
     );
+}
+
+#[test]
+fn the_command_takes_over_from_a_worker_whose_storage_hangs() {
+    let (source, target, temp) = (Source::new(), Cluster::start(), Storage::new());
+    let hang = Rule::always(Call::Read, Fault::Delay(Duration::from_secs(86_400)))
+        .on_names(|name| name.ends_with(".log"));
+    let storage = FaultyStorage::new(
+        pitr_storage::open_url(&source.archive.url()).unwrap(),
+        FaultPlan::none().with(hang),
+    );
+    let _refusing = start_worker(&target, &temp.url());
+    let _second = start_second_worker_on(&target, storage, Duration::from_secs(2), &temp);
+    let ran = end_of(source.start_restore(&target, &[]));
+    assert!(
+        ran.stderr.contains("has not responded for 2s"),
+        "{}",
+        ran.stderr
+    );
+    source.assert_restored(&target, &ran.json());
 }

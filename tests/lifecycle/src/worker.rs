@@ -38,6 +38,7 @@ impl Worker {
                 cluster: cluster.clone(),
                 env: Default::default(),
                 temp_dir: temp_dir.to_owned(),
+                storage_timeout: workers::STORAGE_TIMEOUT,
                 open_archive: Arc::new(move |_| Ok(current.lock().clone().unwrap())),
             });
             tokio::spawn(Server::builder().serve_with_incoming(service, incoming));

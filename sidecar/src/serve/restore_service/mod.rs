@@ -72,6 +72,7 @@ impl Worker {
             cluster: self.cluster.clone(),
             env: self.env.clone(),
             temp_dir: self.temp_dir.clone(),
+            storage_timeout: workers::STORAGE_TIMEOUT,
             open_archive: Arc::new(move |backend| {
                 let storage = access.open(backend)?;
                 Ok(access.keys(backend, Vec::new())?.open(storage))

@@ -17,6 +17,7 @@ mod protocol;
 mod remote_ledger;
 mod service;
 mod session;
+mod storage_watchdog;
 mod suspects;
 mod target;
 
@@ -30,6 +31,7 @@ pub use discovery::{addresses, announce};
 pub(super) use dispatch::{Restore, SpreadLedger};
 pub use service::WorkerService;
 pub use session::{Host, OpenArchive};
+pub use storage_watchdog::STORAGE_TIMEOUT;
 
 use super::store_access::StoreAccess;
 use crate::foundation::plural::counted;

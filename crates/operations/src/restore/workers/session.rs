@@ -12,15 +12,15 @@ use pitr_cluster::stores::StoreChannels;
 use pitr_format::Ts;
 use pitr_proto::backup::StorageBackend;
 use pitr_restore_worker::Env;
-use pitr_restore_worker::restore::{KnownFiles, RestoredPartition, Versions};
+use pitr_restore_worker::restore::{KnownFiles, Partition, RestoredPartition, Versions};
 use pitr_storage::SharedStorage;
 use tokio::sync::{OnceCell, mpsc, watch};
-use tokio::time::timeout;
 use tonic::Streaming;
 
 use super::connection::Connection;
 use super::protocol::{self, CONCURRENT_VERIFICATIONS, FromWorker, Start, ToWorker};
 use super::remote_ledger::RemoteLedger;
+use super::storage_watchdog::StorageWatchdog;
 use super::target::WorkerTarget;
 use crate::cluster::Cluster;
 use crate::codes::Code;
@@ -38,9 +38,6 @@ use crate::timeline::{
     Begin, CheckedState, KeySelection, Policy, Timeline, When, Writing, kept_files,
 };
 
-/// A worker that cannot reach the storage delays a restore by at most this.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Opens the archive that a caller names, with its keys, if the access policy of the worker allows it.
 pub type OpenArchive = Arc<dyn Fn(&StorageBackend) -> Result<SharedStorage, Failure> + Send + Sync>;
 
@@ -54,6 +51,8 @@ pub struct Host {
     pub temp_dir: PathBuf,
     /// The only way to a storage.
     pub open_archive: OpenArchive,
+    /// Normally [`STORAGE_TIMEOUT`](super::STORAGE_TIMEOUT).
+    pub storage_timeout: Duration,
 }
 
 struct Session<'a> {
@@ -61,6 +60,14 @@ struct Session<'a> {
     command: Connection,
     rate: Arc<AtomicU64>,
     stalls: Arc<Stalls>,
+}
+
+/// The restore that the command has registered in PD.
+struct Joined {
+    begun: Identity,
+    partitions: Vec<Partition>,
+    registration: Registration,
+    access: StoreAccess,
 }
 
 /// Works until the command disconnects, or until the first failure.
@@ -127,16 +134,12 @@ impl Session<'_> {
     async fn plan(
         &self,
         start: &Start,
-        access: &StoreAccess,
+        storage: SharedStorage,
         begun: &Identity,
         versions: Versions,
     ) -> Result<CheckedState, Failure> {
-        let storage = (self.host.open_archive)(access.backend())?;
         let uri = storage.uri();
-        let opened = timeout(OPEN_TIMEOUT, Timeline::open(storage, self.host.env.clone())).await;
-        let mut timeline = opened.map_err(|_| {
-            Failure::new(Code::StorageUnreachable, "the storage does not respond").at(&uri)
-        })??;
+        let mut timeline = Timeline::open(storage, self.host.env.clone()).await?;
         timeline.temp_dir = Some(self.host.temp_dir.clone());
         let policy = Policy {
             begin: match begun.subject.snapshot_ts {
@@ -160,18 +163,45 @@ impl Session<'_> {
     async fn restore(
         &self,
         start: &Start,
+        verifications: mpsc::Receiver<RestoredPartition>,
+    ) -> Result<(), Failure> {
+        let (begun, partitions) = ledger::unfinished(&self.host.cluster).await?;
+        let registration =
+            Registration::join(&self.host.cluster, &begun, &start.registration).await?;
+        let access = StoreAccess::decode(&start.backend, start.snapshot_cipher.as_deref())?;
+        let storage = StorageWatchdog::new((self.host.open_archive)(access.backend())?);
+        let joined = Joined {
+            begun,
+            partitions,
+            registration,
+            access,
+        };
+        tokio::select! {
+            result = Box::pin(self.write(start, joined, storage.clone(), verifications)) => result,
+            failure = storage.stalled(self.host.storage_timeout) => Err(failure),
+        }
+    }
+
+    async fn write(
+        &self,
+        start: &Start,
+        joined: Joined,
+        storage: SharedStorage,
         mut verifications: mpsc::Receiver<RestoredPartition>,
     ) -> Result<(), Failure> {
         let cluster = &self.host.cluster;
-        let (begun, partitions) = ledger::unfinished(cluster).await?;
-        let registration = Registration::join(cluster, &begun, &start.registration).await?;
+        let Joined {
+            begun,
+            partitions,
+            registration,
+            access,
+        } = joined;
         let versions = if begun.subject.newest_only {
             Versions::Newest
         } else {
             Versions::All
         };
-        let access = StoreAccess::decode(&start.backend, start.snapshot_cipher.as_deref())?;
-        let plan = self.plan(start, &access, &begun, versions).await?;
+        let plan = self.plan(start, storage, &begun, versions).await?;
         checks::reachable(cluster, &plan.target_ranges())
             .await
             .map_err(|failure| failure.action("check the network and the firewall"))?;
