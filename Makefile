@@ -47,10 +47,9 @@ embedded: setup
 	cargo check --locked -p pitr-toy-engine
 
 # What users of the published crates depend on: the oldest compiler, the documentation and the packages.
-LIBRARIES = $(addprefix -p pitr-,archive budget encryption env format observer proto restore-worker storage)
+LIBRARIES = $(addprefix -p pitr-,archive authority budget capture cluster coordinator encryption env format observer proto restore-worker storage)
 libraries: setup
 	scripts/embedded --oldest-rust
-	cargo check --locked -p pitr-restore-worker --no-default-features --features import
 	RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps $(LIBRARIES)
 	cargo package --quiet --locked --allow-dirty --no-verify $(LIBRARIES)
 

@@ -34,8 +34,8 @@ class Embedded(unittest.TestCase):
         for library in libraries:
             self.assertEqual(lower_bounds(library) - LOCKED, set(), library)
 
-    def test_it_has_no_rocksdb_grpc_http_client_or_allocator(self) -> None:
-        self.assertEqual([name for name, _ in LOCKED if re.search("rocksdb|tonic|hyper|reqwest|jemalloc", name)], [])
+    def test_it_has_no_rocksdb_or_allocator(self) -> None:
+        self.assertEqual([name for name, _ in LOCKED if re.search("rocksdb|jemalloc", name)], [])
 
 
 if __name__ == "__main__":

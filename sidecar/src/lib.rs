@@ -7,7 +7,6 @@ pub mod config;
 mod earlier_identity;
 pub mod front;
 pub mod json;
-pub mod log_backup;
 pub mod serve;
 mod stderr;
 pub mod storage;

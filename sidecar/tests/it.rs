@@ -32,6 +32,8 @@ mod coordination;
 mod derived_snapshots;
 #[path = "it/embedded_log.rs"]
 mod embedded_log;
+#[path = "it/embedded_stores.rs"]
+mod embedded_stores;
 #[path = "it/encryption.rs"]
 mod encryption;
 #[path = "it/faults/mod.rs"]

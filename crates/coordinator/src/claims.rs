@@ -98,11 +98,11 @@ impl Sidecars {
             .collect();
         self.known.retain(|address, _| addresses.contains(&address));
         for address in addresses {
-            if !self.known.contains_key(address)
-                && let Ok(client) = client(&self.security, address)
-            {
-                let told = None;
-                self.known.insert(address.clone(), Sidecar { client, told });
+            if !self.known.contains_key(address) {
+                if let Ok(client) = client(&self.security, address) {
+                    let told = None;
+                    self.known.insert(address.clone(), Sidecar { client, told });
+                }
             }
         }
         let registered = self.registered;

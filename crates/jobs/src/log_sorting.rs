@@ -47,7 +47,7 @@ impl Flushes {
     pub fn of_coordinator(source: Source) -> Self {
         let age = match source {
             Source::Cdc => LEFT_AGE,
-            Source::Builtin => AGE,
+            Source::Builtin | Source::Embedded => AGE,
         };
         Flushes { stores: None, age }
     }

@@ -6,11 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use parking_lot::Mutex;
-use pitr_format::backup_meta::{self, LogBackupMeta};
-use pitr_format::object_name::{BACKUP_META, START_PROBE};
-use pitr_format::start_probe::{self, StartProbe};
 use pitr_format::{EncodedRange, KvRecord, RecordBatch, Ts};
 use pitr_observer::log_writer::{Step, StepError};
 use pitr_observer::{
@@ -51,28 +47,6 @@ impl ProgressSink for Checkpoint {
     async fn set_storage_checkpoint(&self, _ts: Ts) -> std::result::Result<(), SinkError> {
         Ok(())
     }
-}
-
-/// Writes what an archive says about itself: whose log it is, from when on, and that nothing was
-/// in the store before, so that the log alone is a full restore.
-pub async fn describe_archive(storage: &SharedStorage, start_ts: Ts) -> Result<()> {
-    let meta = LogBackupMeta {
-        cluster_id: 1,
-        cluster_version: "toy".to_owned(),
-        start_ts,
-        backup_schema_version: backup_meta::SCHEMA_VERSION,
-    };
-    let bytes = backup_meta::encode(&meta);
-    storage.put_new(BACKUP_META, bytes.into()).await?;
-    let probe = StartProbe {
-        task: "toy".to_owned(),
-        start_ts,
-        ranges: vec![(Bytes::new(), Bytes::new())],
-        empty: true,
-    };
-    let bytes = start_probe::encode(&probe)?;
-    storage.put_new(START_PROBE, bytes.into()).await?;
-    Ok(())
 }
 
 /// What the writer of the log asks the engine: the time.

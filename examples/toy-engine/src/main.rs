@@ -1,10 +1,11 @@
 //! A toy engine is backed up while it is written to, and restored to a moment in between.
 
 use pitr_format::Ts;
+use pitr_observer::create_archive;
 use pitr_restore_worker::digest::scan_digest;
 use pitr_storage::open_url;
 use toy_engine::Result;
-use toy_engine::backup::{Backup, describe_archive};
+use toy_engine::backup::Backup;
 use toy_engine::environment::{environment, restore_environment};
 use toy_engine::log::ReplicatedLog;
 use toy_engine::restore::restore_into;
@@ -17,7 +18,7 @@ async fn main() -> Result<()> {
     let storage = open_url("memory://")?;
     let store = Store::new(ReplicatedLog::new(3), Ts::compose(1_700_000_000_000, 0));
     let start_ts = store.tso();
-    describe_archive(&storage, start_ts).await?;
+    create_archive(&storage, 1, start_ts).await?;
     for round in 0..10 {
         store.write(round_of(round)).await;
     }

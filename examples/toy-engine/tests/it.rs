@@ -4,10 +4,11 @@
 
 use bytes::Bytes;
 use pitr_format::Ts;
+use pitr_observer::create_archive;
 use pitr_restore_worker::digest::scan_digest;
 use pitr_storage::{SharedStorage, open_url};
 use prometheus::Registry;
-use toy_engine::backup::{Backup, describe_archive};
+use toy_engine::backup::Backup;
 use toy_engine::environment::{environment, restore_environment};
 use toy_engine::log::ReplicatedLog;
 use toy_engine::restore::restore_into;
@@ -21,7 +22,7 @@ fn one(key: &str, value: &str) -> Vec<(Bytes, Option<Bytes>)> {
 
 async fn archive(start_ts: Ts) -> SharedStorage {
     let storage = open_url("memory://").unwrap();
-    describe_archive(&storage, start_ts).await.unwrap();
+    create_archive(&storage, 1, start_ts).await.unwrap();
     storage
 }
 

@@ -10,7 +10,6 @@ use pitr_operations::cluster::pause_key::Pause;
 use pitr_operations::cluster::task_state::TaskState;
 use pitr_operations::status::health::{self, Severity, TaskFacts};
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
-use pitr_operations::time;
 use tokio::time::Instant;
 
 /// Shared by the runners and the server.
@@ -171,18 +170,7 @@ impl Board {
     /// Notes a failure: attempts count up while it keeps failing, and since when stays.
     pub fn set_failing(&self, name: &str, reason: &str, gap: bool) {
         self.task(name, |task| {
-            let (since, attempts) = match &task.state {
-                TaskState::Failing {
-                    since, attempts, ..
-                } => (since.clone(), attempts + 1),
-                _ => (time::show(time::local_now()).utc, 1),
-            };
-            task.state = TaskState::Failing {
-                reason: reason.to_owned(),
-                since,
-                attempts,
-                gap,
-            };
+            task.state = task.state.after_failure(reason.to_owned(), gap);
             self.note_loading(name, &task.state);
             let mut outages = self.outages.lock();
             outages.entry(name.to_owned()).or_insert_with(Instant::now);
@@ -208,6 +196,8 @@ impl Board {
 mod tests {
     use pitr_operations::cluster::task_state::HeldBy;
     use pitr_operations::status::sidecar_status::RegionStatus;
+
+    use pitr_operations::time;
 
     use super::*;
 

@@ -61,7 +61,7 @@ pub struct Args {
     end_ts: Option<String>,
     #[command(flatten)]
     ranges: RangeArgs,
-    /// Who writes the log. Default: `builtin` if the log backup of TiKV is enabled, otherwise `cdc`.
+    /// Who writes the log. Default: `builtin` if the log backup of TiKV is enabled, `embedded` if a store embeds the library, otherwise `cdc`.
     #[arg(long, value_enum, value_name = "SOURCE", hide_short_help = true)]
     source: Option<Source>,
     /// Start a task that can crash this TiKV version, or whose key it ignores (`PITR1107`).

@@ -82,7 +82,7 @@ pub struct Args {
     #[arg(long, value_name = "NAME", hide_short_help = true)]
     task_name: Option<String>,
     /// Who writes the log. Default: `cdc` with a store address, otherwise `builtin`.
-    #[arg(long, value_name = "SOURCE", value_parser = ["builtin", "cdc"], hide_short_help = true)]
+    #[arg(long, value_name = "SOURCE", value_parser = ["builtin", "cdc", "embedded"], hide_short_help = true)]
     source: Option<String>,
     /// Start a task, or serve restores, although that is unsafe on this TiKV version (`PITR1107`).
     #[arg(long, hide_short_help = true)]

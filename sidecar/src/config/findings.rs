@@ -122,16 +122,16 @@ pub(super) fn duration_warnings(given: &toml::Table) -> Vec<String> {
 
 /// Describes the settings that differ from their default and change nothing.
 fn without_effect(config: &Config) -> Vec<String> {
-    let is_builtin = config.source == Source::Builtin;
+    let stores_write = config.source != Source::Cdc;
     let reason = |key: &str| {
         let is_storage_key = matches!(key, "task-name" | "storage.send-credentials-to-tikv");
         let reasons = [
             (
-                is_builtin && SIDECAR_KEYS.contains(&key),
+                stores_write && SIDECAR_KEYS.contains(&key),
                 "TiKV writes the log",
             ),
             (
-                !is_builtin && key == "lock-standstill",
+                !stores_write && key == "lock-standstill",
                 "sidecars write the log",
             ),
             (

@@ -92,9 +92,9 @@ pub const KEYS: &[KeyDoc] = &[
     },
     KeyDoc {
         key: "source",
-        unit: "cdc or builtin",
+        unit: "cdc, builtin or embedded",
         default: None,
-        doc: "Who writes the log. `builtin`: TiKV's own log backup (`log-backup.enable = true` in TiKV), coordinated by one `serve` per cluster. `cdc`: one `serve` next to each store. Default: `cdc` if `store-id` or `store-address` is set, otherwise `builtin`.",
+        doc: "Who writes the log. `builtin`: TiKV's own log backup (`log-backup.enable = true` in TiKV), coordinated by one `serve` per cluster. `cdc`: one `serve` next to each store. `embedded`: a fork of TiKV with `pitr-capture`, coordinated like `builtin`. Default: `cdc` if `store-id` or `store-address` is set, otherwise `builtin`.",
     },
     KeyDoc {
         key: "allow-unsafe-version",

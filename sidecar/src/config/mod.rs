@@ -532,17 +532,22 @@ impl Config {
                 return refuse("store-id", "0".to_owned(), "store ids begin with 1");
             }
             (Source::Cdc, Some(_), None) | (Source::Cdc, None, Some(_)) => {}
-            (Source::Builtin, None, None) if self.coordinator => {}
+            (Source::Builtin | Source::Embedded, None, None) if self.coordinator => {}
             // The store is that of the restore worker.
-            (Source::Builtin, Some(_), None) | (Source::Builtin, None, Some(_))
+            (Source::Builtin | Source::Embedded, Some(_), None)
+            | (Source::Builtin | Source::Embedded, None, Some(_))
                 if self.restore.addr.is_some() => {}
-            (Source::Builtin, None, None) => {
-                let rule = "with `source = \"builtin\"` there is nothing else to do";
+            (Source::Builtin | Source::Embedded, None, None) => {
+                let rule = "without a store to tail there is nothing else to do";
                 return refuse("coordinator", "false".to_owned(), rule);
             }
             (Source::Builtin, ..) => {
                 let rule = "with `source = \"builtin\"` no store is tailed: leave out `store-id` and `store-address`";
                 return refuse("source", "\"builtin\"".to_owned(), rule);
+            }
+            (Source::Embedded, ..) => {
+                let rule = "no store is tailed: leave out `store-id` and `store-address`";
+                return refuse("source", "\"embedded\"".to_owned(), rule);
             }
             (Source::Cdc, ..) => {
                 return refuse(

@@ -4,18 +4,16 @@
 //! serve
 //! ├─ startup         listens, connects to PD, finds the store, opens memory and temporary files
 //! ├─ protection      starts or continues the log in `storage.url`
-//! ├─ authority       takes the store; permits for archives and checkpoints
-//! ├─ supervisor      follows the task registry, with one runner per task
-//! │  └─ capture      the change stream of the store → observer → archive
+//! ├─ pitr_capture    takes the store, follows the tasks, and writes their logs
+//! │  └─ capture      its source: the change stream of the store
 //! ├─ coordination    the coordinator, if this process is elected
 //! ├─ jobs            snapshots, retention, verification, sorting, index, the second copy
 //! ├─ restore_service the restore worker, if it has an address
 //! └─ reporting       status page and metrics
 //! ```
 //!
-//! With `source = "builtin"` TiKV writes the log, and [`builtin`] only coordinates.
+//! With `source = "builtin"` or `"embedded"` the stores write the log, and [`builtin`] only coordinates.
 
-mod authority;
 mod builtin;
 mod capture;
 mod coordination;
@@ -26,37 +24,30 @@ mod protection;
 mod reporting;
 mod restore_service;
 mod startup;
-mod supervisor;
 
 use std::sync::Arc;
 
 use pitr_authority::claim::Periods;
+pub use pitr_capture::OpenStorage;
+use pitr_capture::log_backup::ServiceState;
+use pitr_capture::{Clients, Context, supervisor};
 use pitr_cluster::tls::Security;
 use pitr_operations::Source;
 use pitr_operations::failure::Failure;
-use pitr_proto::backup::StreamBackupTaskInfo;
-use pitr_storage::{SharedStorage, StorageError};
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::log_backup::ServiceState;
 use crate::storage;
-use authority::archive_access::ArchiveAccess;
-use authority::archive_claims::ArchiveClaims;
-use capture::{Capture, Settings};
+use capture::{Capture, RegionMoves, Settings};
 use coordination::Coordination;
+use coordination::archive_claims::ArchiveClaims;
 use jobs::JobRunner;
 use reporting::Reports;
 use reporting::recovery_windows::RecoveryWindows;
+use reporting::task_reporter::TaskReporter;
 use reporting::temp_disk;
 use restore_service::RestoreService;
 use startup::{ConnectedStore, listeners, startup_check};
-use supervisor::Supervisor;
-
-/// How the storage of a task is opened; another one than [`storage::open_task`] is for
-/// tests that let it fail.
-pub type OpenStorage =
-    Arc<dyn Fn(&StreamBackupTaskInfo) -> Result<SharedStorage, StorageError> + Send + Sync>;
 
 /// Runs the sidecar until `stop` turns true (or its sender is gone).
 pub async fn serve(config: Config, stop: watch::Receiver<bool>) -> Result<(), Failure> {
@@ -125,7 +116,7 @@ async fn run_service(
         stopped(&mut stop).await;
         return Ok(());
     }
-    if config.source == Source::Builtin {
+    if config.source != Source::Cdc {
         let address = admin.addr();
         return builtin::serve(config, security, reports, open_storage, address, &mut stop).await;
     }
@@ -168,27 +159,42 @@ async fn run_service(
         .spill
         .as_ref()
         .and_then(|dir| temp_disk::watch(dir.path(), dir.quota(), &reports));
-    let archives = ArchiveAccess::new(&cluster, &seat, open_storage, &service.grants, periods);
     let settings = Settings {
         jobs,
         exceptions: config.exceptions(),
         store_status_addr: config.store_status_addr.clone(),
         log_backup: config.log_backup.clone(),
     };
-    let capture = Capture::new(
-        (cluster, store, seat.clone()),
-        archives,
-        (service, reports),
+    let capture = Capture {
+        moves: RegionMoves::start(seat.clone(), security.clone(), service.hints.clone()),
+        hints: service.hints.clone(),
+        seat: seat.clone(),
+        env: env.clone(),
+        cluster,
+        store,
+        open_storage,
+        reports,
         imports,
         settings,
+    };
+    let context = Context {
+        cluster: Clients::clone(&capture.cluster),
+        seat: seat.clone(),
+        reporter: Arc::new(TaskReporter::new(&capture.cluster, &capture.reports)),
+        host: capture.into_host(),
+        settings: pitr_capture::Settings {
+            flush_interval: config.log_backup.max_flush_interval.get(),
+            file_size_limit: config.log_backup.file_size_limit.get(),
+            threads: config.log_backup.num_threads,
+            claim_renewal: config.claim_renewal.get(),
+        },
+        service,
         env,
-    );
-    let keeper = tokio::spawn(seat.clone().keep());
-    let ended = Supervisor::new(capture).run(stop).await;
-    keeper.abort();
+    };
+    let ended = supervisor::run(context, stopped(&mut stop)).await;
     // Without PD each of them waits until its time is over.
     tokio::join!(coordination.leave(), seat.leave());
-    ended
+    Ok(ended?)
 }
 
 /// Waits until `stop` turns true.

@@ -22,6 +22,7 @@ use super::answers::{KeysOf, meaning_of_s3};
 use super::guessed_region::{self, GuessedRegion};
 use super::network::{Network, Proxy};
 use super::sendable::check_url;
+use super::temporary::system_time;
 use crate::redact::{Secret, scrub};
 
 /// The header of S3's protocol that temporary keys come with.
@@ -376,7 +377,8 @@ impl Service {
                         body = format!("<Error><Code>{word}</Code></Error>");
                     }
                 }
-                let over = ended.filter(|sas| sas.at <= jiff::Timestamp::now());
+                let over = ended
+                    .filter(|sas| system_time(sas.at).is_some_and(|end| end.elapsed().is_ok()));
                 if let Some(sas) = over {
                     if head.status == StatusCode::FORBIDDEN {
                         let advice = sas.keys.advice_when_ended();

@@ -112,7 +112,7 @@ impl Lender for Role {
 
 /// How long keys are good for that end at a given time (RFC 3339).
 pub(super) fn lasts(expiration: Option<&str>) -> Duration {
-    let end = expiration.and_then(|end| end.parse::<jiff::Timestamp>().ok());
-    let left = end.map(|end| SystemTime::from(end).duration_since(SystemTime::now()));
+    let end = expiration.and_then(|end| super::temporary::system_time(end.parse().ok()?));
+    let left = end.map(|end| end.duration_since(SystemTime::now()));
     left.map_or(LASTS, Result::unwrap_or_default)
 }

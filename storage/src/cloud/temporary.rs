@@ -21,16 +21,17 @@ impl CloudLocation {
         match &self.backend {
             Backend::S3(s3) if !s3.session_token.is_empty() => Some(TemporaryKeys { end: None }),
             Backend::AzureBlobStorage(azure) => {
-                let since_epoch = end_of_sas(&azure.access_sig)?
-                    .as_duration()
-                    .try_into()
-                    .unwrap_or_default();
-                let end = SystemTime::UNIX_EPOCH.checked_add(since_epoch);
+                let end = system_time(end_of_sas(&azure.access_sig)?);
                 Some(TemporaryKeys { end })
             }
             _ => None,
         }
     }
+}
+
+/// Times before 1970 become 1970. The conversion of `jiff` needs its feature `std`.
+pub(super) fn system_time(time: Timestamp) -> Option<SystemTime> {
+    SystemTime::UNIX_EPOCH.checked_add(time.as_duration().try_into().unwrap_or_default())
 }
 
 /// The end that a shared access signature names (`se=`). One that refers to a policy of the container has none.

@@ -134,7 +134,7 @@ impl ClusterTarget {
 
     async fn client(&self) -> KvClient {
         let cluster = Cluster::connect(&self.endpoints(), &Security::default()).await;
-        KvClient::new(cluster.unwrap().pd)
+        KvClient::new(cluster.unwrap().pd.clone())
     }
 
     fn endpoints(&self) -> Vec<String> {

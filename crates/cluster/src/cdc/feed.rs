@@ -376,11 +376,11 @@ impl Feed {
 
     /// Tells the records of the batch.
     fn flush(&mut self, out: &mut Vec<CdcEvent>) {
-        if let Some(sub) = self.batch_of
-            && !self.batch.is_empty()
-        {
-            let records = self.batch.finish();
-            out.push(CdcEvent::Records { sub, records });
+        if let Some(sub) = self.batch_of {
+            if !self.batch.is_empty() {
+                let records = self.batch.finish();
+                out.push(CdcEvent::Records { sub, records });
+            }
         }
     }
 

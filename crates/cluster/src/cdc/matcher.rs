@@ -224,10 +224,10 @@ impl Matcher {
         let mut behind = *at;
         let mut initialized = self.initialized;
         let (mut keys, mut values, mut keeps) = (Layout::default(), Layout::default(), false);
-        while stage.rows.len() < STAGE_ROWS
-            && behind - *at < STAGE_BYTES
-            && let Some(row) = wire::next_row(rows, &mut behind)?
-        {
+        while stage.rows.len() < STAGE_ROWS && behind - *at < STAGE_BYTES {
+            let Some(row) = wire::next_row(rows, &mut behind)? else {
+                break;
+            };
             let kind = LogType::try_from(row.kind).unwrap_or(LogType::Unknown);
             initialized |= kind == LogType::Initialized;
             // A command with nothing but a default-CF put has no key.

@@ -265,9 +265,10 @@ impl Pool {
         while moved < BATCH {
             let mut blocks = Vec::new();
             let mut bytes = 0;
-            while bytes < EXTENT
-                && let Some(candidate) = self.candidates.pop_front()
-            {
+            while bytes < EXTENT {
+                let Some(candidate) = self.candidates.pop_front() else {
+                    break;
+                };
                 if let Some(block) = candidate.upgrade() {
                     bytes += block.values_len;
                     blocks.push(block);

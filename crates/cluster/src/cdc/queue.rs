@@ -227,12 +227,12 @@ impl Inner {
                 }
             }
         };
-        if let CdcEvent::Records { sub, .. } = &event
-            && let Some(held) = self.held.get_mut(sub)
-        {
-            *held = held.saturating_sub(size);
-            if *held == 0 {
-                self.held.remove(sub);
+        if let CdcEvent::Records { sub, .. } = &event {
+            if let Some(held) = self.held.get_mut(sub) {
+                *held = held.saturating_sub(size);
+                if *held == 0 {
+                    self.held.remove(sub);
+                }
             }
         }
         Some(event)
@@ -251,11 +251,11 @@ impl Inner {
     fn purge(&mut self, victim: SubId) {
         self.held.remove(&victim);
         for slot in &mut self.slots {
-            if let Slot::Memory { event, size, .. } = slot
-                && let CdcEvent::Resolved { subs, .. } = event
-            {
-                subs.retain(|sub| *sub != victim);
-                *size = charge(event);
+            if let Slot::Memory { event, size, .. } = slot {
+                if let CdcEvent::Resolved { subs, .. } = event {
+                    subs.retain(|sub| *sub != victim);
+                    *size = charge(event);
+                }
             }
         }
         self.slots.retain(|slot| match slot {

@@ -41,7 +41,7 @@ impl EtcdMembers {
         let members = Arc::new(EtcdMembers {
             members,
             cluster_id,
-            current: watch::Sender::default(),
+            current: watch::Sender::new(None),
         });
         tokio::spawn(keep_up(Arc::downgrade(&members), refresh));
         members

@@ -227,14 +227,14 @@ impl Search {
                     let mut state = self.state.lock();
                     if self.read(&pairs, &region, cursor.pages == 0, &mut state.seen) {
                         state.queue.clear();
-                    } else if let Some(rest) = rest(&cursor.range, &pairs, &region)
-                        && cursor.pages + 1 < PAGES
-                    {
-                        state.queue.push_back(Cursor {
-                            range: rest,
-                            pages: cursor.pages + 1,
-                            failures: 0,
-                        });
+                    } else if let Some(rest) = rest(&cursor.range, &pairs, &region) {
+                        if cursor.pages + 1 < PAGES {
+                            state.queue.push_back(Cursor {
+                                range: rest,
+                                pages: cursor.pages + 1,
+                                failures: 0,
+                            });
+                        }
                     }
                 }
                 Page::Failed if cursor.failures + 1 < ATTEMPTS => {

@@ -53,16 +53,17 @@ impl KvClient {
             };
             let (records, region) = self.record_page(page, &key, &from, &end).await?;
             for record in &records {
-                if let Ok((key, commit_ts)) = split_versioned(&record.key)
-                    && commit_ts > ts
-                    && key != ignored.as_bytes()
-                    && !WriteView::parse(&record.value)
-                        .is_ok_and(|write| write.txn_source == RESTORE_SOURCE)
-                {
-                    return Ok(Some(NewerWrite {
-                        key: user_key(key),
-                        commit_ts: Some(commit_ts),
-                    }));
+                if let Ok((key, commit_ts)) = split_versioned(&record.key) {
+                    if commit_ts > ts
+                        && key != ignored.as_bytes()
+                        && !WriteView::parse(&record.value)
+                            .is_ok_and(|write| write.txn_source == RESTORE_SOURCE)
+                    {
+                        return Ok(Some(NewerWrite {
+                            key: user_key(key),
+                            commit_ts: Some(commit_ts),
+                        }));
+                    }
                 }
             }
             next = match records.last() {

@@ -208,10 +208,10 @@ pub(super) fn judge_header(
     header: Option<&pdpb::ResponseHeader>,
 ) -> Option<Verdict> {
     let header = header?;
-    if let Some(error) = &header.error
-        && error.r#type != pdpb::ErrorType::Ok as i32
-    {
-        return Some(judge_header_error(attempt, error));
+    if let Some(error) = &header.error {
+        if error.r#type != pdpb::ErrorType::Ok as i32 {
+            return Some(judge_header_error(attempt, error));
+        }
     }
     let (found, expected) = (header.cluster_id, attempt.cluster_id);
     (found != 0 && expected != 0 && found != expected).then(|| {

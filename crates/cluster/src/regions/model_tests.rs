@@ -471,10 +471,10 @@ impl World {
                 CdcEvent::Ended { sub: id, reason }
             }
         };
-        if let CdcEvent::Initialized { sub } = &event
-            && let Some(claim) = self.claims.get_mut(sub)
-        {
-            claim.initialized = true;
+        if let CdcEvent::Initialized { sub } = &event {
+            if let Some(claim) = self.claims.get_mut(sub) {
+                claim.initialized = true;
+            }
         }
         self.core.on_cdc(event, self.now);
         true

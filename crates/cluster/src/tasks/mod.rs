@@ -38,6 +38,16 @@ pub struct Task {
     pub paused: bool,
 }
 
+/// [`Task::is_encrypted`] for a registration.
+pub fn is_encrypted(info: &StreamBackupTaskInfo) -> bool {
+    let config = info.security_config.as_ref();
+    match config.and_then(|config| config.encryption.as_ref()) {
+        Some(Encryption::PlaintextDataKey(cipher)) => !cipher.cipher_key.is_empty(),
+        Some(Encryption::MasterKeyConfig(master)) => !master.master_keys.is_empty(),
+        None => false,
+    }
+}
+
 impl Task {
     /// Whether only one of them can be registered: both log keys of the same range, or write into the same storage.
     pub fn excludes(&self, other: &Task) -> bool {
@@ -53,12 +63,7 @@ impl Task {
 
     /// Whether it names a key. As in TiKV, an empty key or an empty list of master keys is none.
     pub fn is_encrypted(&self) -> bool {
-        let config = self.info.security_config.as_ref();
-        match config.and_then(|config| config.encryption.as_ref()) {
-            Some(Encryption::PlaintextDataKey(cipher)) => !cipher.cipher_key.is_empty(),
-            Some(Encryption::MasterKeyConfig(master)) => !master.master_keys.is_empty(),
-            None => false,
-        }
+        is_encrypted(&self.info)
     }
 
     /// Whether it is the same log as an earlier registration, with other credentials or keys at most: it goes on from the

@@ -402,11 +402,11 @@ fn assemble(
         tasks.insert(name.to_owned(), (task, kv.mod_revision));
     }
     for kv in ranges {
-        if let Some((name, start)) = keys::split_range(&kv.key)
-            && let Some((task, _)) = tasks.get_mut(name)
-        {
-            let start = kv.key.slice_ref(start);
-            task.ranges.push((start, kv.value.clone()));
+        if let Some((name, start)) = keys::split_range(&kv.key) {
+            if let Some((task, _)) = tasks.get_mut(name) {
+                let start = kv.key.slice_ref(start);
+                task.ranges.push((start, kv.value.clone()));
+            }
         }
     }
     for kv in pauses {

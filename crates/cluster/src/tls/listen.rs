@@ -104,6 +104,7 @@ fn at_once(stream: TcpStream) -> TcpStream {
     stream
 }
 
+#[cfg(feature = "axum")]
 impl axum::serve::Listener for Listener {
     type Io = ServerStream;
     type Addr = SocketAddr;

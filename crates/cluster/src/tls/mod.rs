@@ -158,13 +158,13 @@ impl Credentials {
             },
             Err(error) => Some(error.to_string()),
         };
-        if let Some(reason) = &complaint
-            && state.complaint != complaint
-        {
-            tracing::warn!(
-                reason,
-                "the new certificates cannot be used; continuing with the previous ones"
-            );
+        if let Some(reason) = &complaint {
+            if state.complaint != complaint {
+                tracing::warn!(
+                    reason,
+                    "the new certificates cannot be used; continuing with the previous ones"
+                );
+            }
         }
         state.complaint = complaint;
     }

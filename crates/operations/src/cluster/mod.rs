@@ -2,27 +2,27 @@
 //! once per verb (or sidecar) and shared.
 
 pub mod advancer;
+mod capture_errors;
 pub mod gc_holds;
-pub mod members;
 pub mod pages;
 pub mod pause_key;
 pub mod raw_keys;
 pub mod reachability;
 pub mod scan;
 pub mod store_metrics;
-pub mod task_state;
 pub mod tidb;
 
-use std::sync::Arc;
+use std::ops::Deref;
 use std::time::Duration;
 
-use pitr_cluster::etcd::{EtcdClient, EtcdError};
+use pitr_capture::Clients;
+pub use pitr_capture::{members, task_state};
+use pitr_cluster::etcd::EtcdError;
 use pitr_cluster::kv::KvClient;
-use pitr_cluster::pd::{PdClient, PdError, PdOptions, Region};
-use pitr_cluster::tasks::{TaskError, TaskRegistry};
+use pitr_cluster::pd::{PdError, Region};
+use pitr_cluster::tasks::TaskError;
 use pitr_cluster::tls::{Security, TlsError};
 use pitr_format::{Class, EncodedRange, Ts};
-use pitr_proto::metapb;
 use tokio::time::timeout;
 
 use self::store_metrics::StoreMetrics;
@@ -30,20 +30,13 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::time;
 
-/// A sidecar asks PD something every two seconds at least.
-const PD_AWAY: Duration = Duration::from_secs(5);
 /// How long PD is asked for a time that the local clock has too.
 const NOW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Clients of one cluster.
 #[derive(Clone)]
 pub struct Cluster {
-    /// Placement driver.
-    pub pd: Arc<PdClient>,
-    /// Key-value store inside PD.
-    pub etcd: Arc<EtcdClient>,
-    /// The tasks that are registered there.
-    pub tasks: TaskRegistry,
+    clients: Clients,
     /// The metrics of its stores.
     pub metrics: StoreMetrics,
 }
@@ -51,26 +44,10 @@ pub struct Cluster {
 impl Cluster {
     /// Connects; fails with code 75 when nobody answers within some seconds.
     pub async fn connect(endpoints: &[String], security: &Security) -> Result<Self, Failure> {
-        let options = PdOptions {
-            security: security.clone(),
-            ..PdOptions::default()
-        };
-        let pd = PdClient::connect_with(endpoints, options).await?;
-        let etcd = EtcdClient::of(&pd)?;
-        let tasks = TaskRegistry::new(etcd.clone());
-        let metrics = StoreMetrics::new(pd.security().clone());
         Ok(Cluster {
-            pd,
-            etcd,
-            tasks,
-            metrics,
+            clients: Clients::connect(endpoints, security).await?,
+            metrics: StoreMetrics::new(security.clone()),
         })
-    }
-
-    /// Whether no member of PD has answered for longer than one that works ever takes. A PD that
-    /// elects a leader answers.
-    pub fn is_pd_away(&self) -> bool {
-        self.pd.silent_for() >= PD_AWAY
     }
 
     /// PD's time.
@@ -91,21 +68,14 @@ impl Cluster {
         }
         Ok(regions)
     }
-
-    /// Stores that hold data of TiKV: neither removed ones nor TiFlash.
-    pub async fn tikv_stores(&self) -> Result<Vec<metapb::Store>, PdError> {
-        let stores = self.pd.stores().await?;
-        Ok(stores.into_iter().filter(is_tikv).collect())
-    }
 }
 
-fn is_tikv(store: &metapb::Store) -> bool {
-    let tombstone = store.state == metapb::StoreState::Tombstone as i32;
-    let flash = store
-        .labels
-        .iter()
-        .any(|label| label.key == "engine" && label.value.starts_with("tiflash"));
-    !tombstone && !flash
+impl Deref for Cluster {
+    type Target = Clients;
+
+    fn deref(&self) -> &Clients {
+        &self.clients
+    }
 }
 
 /// PD's time, or the local clock when PD does not answer at once.

@@ -116,7 +116,7 @@ pub async fn look(
 ) -> Result<Option<RawKeys>, Failure> {
     let scope = match source {
         Source::Cdc => RawScope::Regions,
-        Source::Builtin => RawScope::Ranges,
+        Source::Builtin | Source::Embedded => RawScope::Ranges,
     };
     let stores = StoreChannels::new(cluster.pd.clone());
     let ranges = EncodedRange::of_user_keys(ranges);

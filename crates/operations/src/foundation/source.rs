@@ -13,4 +13,6 @@ pub enum Source {
     Cdc,
     /// TiKV's own log backup, which one `serve` coordinates.
     Builtin,
+    /// A fork of TiKV that embeds `pitr-capture`, which one `serve` coordinates.
+    Embedded,
 }

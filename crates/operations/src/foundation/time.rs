@@ -1,13 +1,11 @@
 //! Points in time: how people write them, and how we show them.
 
-use std::fmt;
 use std::time::Duration;
 
-use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::Timestamp;
+use pitr_capture::time::show_in;
+pub use pitr_capture::time::{Shown, lag, local_now};
 use pitr_format::Ts;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use crate::codes::Code;
 use crate::failure::Failure;
@@ -23,69 +21,9 @@ impl From<TimeError> for Failure {
     }
 }
 
-/// The local clock as a ts, for when PD cannot be asked.
-pub fn local_now() -> Ts {
-    let ms = Timestamp::now().as_millisecond();
-    Ts::compose(u64::try_from(ms).unwrap_or(0), 0)
-}
-
-/// One point in all the forms that we print.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Shown {
-    /// The TSO.
-    pub tso: u64,
-    /// Local wall clock with offset.
-    pub local: String,
-    /// UTC.
-    pub utc: String,
-}
-
-impl Shown {
-    /// The point itself.
-    pub fn ts(&self) -> Ts {
-        Ts::new(self.tso)
-    }
-
-    /// The local wall clock to the second.
-    pub fn to_second(&self) -> String {
-        let Some((seconds, fraction)) = self.local.split_once('.') else {
-            return self.local.clone();
-        };
-        let offset = fraction.trim_start_matches(|c: char| c.is_ascii_digit());
-        format!("{seconds} {offset}")
-    }
-}
-
 /// Shows a ts in the machine's time zone; in UTC if that is unknown.
 pub fn show(ts: Ts) -> Shown {
     show_in(ts, shown_zone())
-}
-
-fn show_in(ts: Ts, zone: TimeZone) -> Shown {
-    let ms = i64::try_from(ts.physical_ms()).unwrap_or(i64::MAX);
-    match Timestamp::from_millisecond(ms) {
-        Ok(at) => Shown {
-            tso: ts.get(),
-            local: Zoned::new(at, zone)
-                .strftime("%Y-%m-%d %H:%M:%S%.3f%:z")
-                .to_string(),
-            utc: at.strftime("%Y-%m-%dT%H:%M:%S%.3fZ").to_string(),
-        },
-        Err(_) => Shown {
-            tso: ts.get(),
-            local: "out of range".to_owned(),
-            utc: "out of range".to_owned(),
-        },
-    }
-}
-
-impl fmt::Display for Shown {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.local.ends_with("+00:00") {
-            return write!(f, "{} ({})", self.tso, self.local);
-        }
-        write!(f, "{} ({}; {})", self.tso, self.local, self.utc)
-    }
 }
 
 /// The physical part of a ts; the end of the calendar if it lies beyond that.
@@ -107,11 +45,6 @@ pub fn line(ts: Ts) -> String {
     show(ts).to_string()
 }
 
-/// How far `ts` lies behind `now`; zero when it does not.
-pub fn lag(now: Ts, ts: Ts) -> Duration {
-    Duration::from_millis(now.physical_ms().saturating_sub(ts.physical_ms()))
-}
-
 /// MB a second of `n` bytes in `elapsed`.
 pub fn mb_per_second(n: u64, elapsed: Duration) -> f64 {
     n as f64 / 1e6 / elapsed.as_secs_f64().max(1e-3)
@@ -119,6 +52,8 @@ pub fn mb_per_second(n: u64, elapsed: Duration) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use jiff::tz::TimeZone;
+
     use super::*;
 
     #[test]

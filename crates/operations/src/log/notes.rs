@@ -117,7 +117,7 @@ impl fmt::Display for Note {
                     None => "within hours".to_owned(),
                 };
                 let renew = match source {
-                    Source::Cdc => "run this command again with new credentials to continue it",
+                    Source::Cdc | Source::Embedded => "run this command again with new credentials to continue it",
                     Source::Builtin => "then stop it, and start it again with new credentials",
                 };
                 write!(
@@ -130,7 +130,7 @@ impl fmt::Display for Note {
                 Source::Cdc => {
                     "`ca-path` applies only to this command: set `storage.ca-path` in the configuration of every `serve`"
                 }
-                Source::Builtin => {
+                Source::Builtin | Source::Embedded => {
                     "`ca-path` applies only to this command: every TiKV must have the CA in its system trust store, \
                      and `serve` needs `storage.ca-path`"
                 }

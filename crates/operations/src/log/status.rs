@@ -8,6 +8,7 @@ use futures::stream::{StreamExt, TryStreamExt, iter};
 use pitr_archive::open::ArchiveInfo;
 use pitr_authority::archive_identity;
 use pitr_authority::history::FORK_CODE;
+pub use pitr_capture::broken_task::GAP_CODE;
 use pitr_cluster::kv::KvError;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
@@ -36,8 +37,6 @@ use crate::timeline::recovery_window::{
 };
 use crate::{storage, time};
 
-/// The error code under which a sidecar tells PD that GC removed history which the log needs.
-pub const GAP_CODE: &str = "PITR:Gap";
 /// How long a store is waited for.
 const STORE_PATIENCE: Duration = Duration::from_secs(2);
 /// Timeout for the state of an archive: a dozen calls, one after the other.

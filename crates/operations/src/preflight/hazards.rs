@@ -52,7 +52,7 @@ pub async fn refuse_unsafe_key(
 ) -> Result<(), Failure> {
     let limitations = limitations_of_key(key);
     let mut stores = affected_stores(cluster, &limitations).await?;
-    if source == Source::Cdc {
+    if source != Source::Builtin {
         stores = Writers::read(cluster, stores).await?.tikv;
     }
     limitations.into_iter().try_for_each(|limitation| {

@@ -82,14 +82,22 @@ pub async fn is_on_everywhere(cluster: &Cluster, stores: &[Store]) -> bool {
 /// Finds out who would write a new log: TiKV if its own log backup is on, because no sidecar can serve such a store.
 pub async fn detect_source(cluster: &Cluster) -> Result<Source, Failure> {
     let answers = read_all(cluster, &cluster.tikv_stores().await?).await;
+    let coordinators = members::coordinators(&cluster.etcd).await?;
+    let is_embedded = coordinators.iter().any(|member| member.embedded)
+        || members::stores(cluster)
+            .await?
+            .iter()
+            .any(StoreStatus::is_embedded);
     let is_builtin = if answers.iter().any(|(_, answer)| answer.is_ok()) {
         // With both kinds of stores, the start then names those on which it is off.
         !stores_with(&answers, true).is_empty()
     } else {
-        !members::coordinators(&cluster.etcd).await?.is_empty()
+        !is_embedded && !coordinators.is_empty()
     };
     Ok(if is_builtin {
         Source::Builtin
+    } else if is_embedded {
+        Source::Embedded
     } else {
         Source::Cdc
     })

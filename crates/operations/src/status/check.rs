@@ -387,6 +387,17 @@ struct Writers<'a> {
 impl Writers<'_> {
     /// Checks that every store has a writer, and that somebody coordinates TiKV's own.
     fn check(&self, report: &mut Report) {
+        let without: Vec<_> = self
+            .stores
+            .iter()
+            .filter(|store| store.sidecar.is_none())
+            .map(|store| store.store_id.to_string())
+            .collect();
+        if self.stores.iter().any(StoreStatus::is_embedded)
+            || self.coordinators.iter().any(|member| member.embedded)
+        {
+            return self.check_embedded(report, &without);
+        }
         if let Some(coordinator) = self.coordinators.first() {
             let found = format!("TiKV itself, coordinated from {}", coordinator.address);
             return report.add("log writers", found);
@@ -399,12 +410,6 @@ impl Writers<'_> {
                 "run one `tikv-pitr serve -u PD:2379 -s URL` for the whole cluster",
             );
         }
-        let without: Vec<_> = self
-            .stores
-            .iter()
-            .filter(|store| store.sidecar.is_none())
-            .map(|store| store.store_id.to_string())
-            .collect();
         if without.is_empty() {
             return report.add("sidecars", "one for each store");
         }
@@ -415,6 +420,38 @@ impl Writers<'_> {
             "run `tikv-pitr serve -u PD:2379 -s URL`: once for the cluster if TiKV writes the log, or with \
              `--store-address` next to each TiKV",
         );
+    }
+
+    /// `without` has the stores that nobody writes for.
+    fn check_embedded(&self, report: &mut Report, without: &[String]) {
+        let sidecars = self
+            .stores
+            .iter()
+            .filter_map(|store| store.sidecar.as_ref())
+            .filter(|member| !member.embedded);
+        let coordinator = self
+            .coordinators
+            .iter()
+            .filter(|member| member.embedded)
+            .chain(sidecars)
+            .next();
+        let (found, action) = match coordinator {
+            None => (
+                "the stores, but no coordinator is running".to_owned(),
+                "run one `tikv-pitr serve --source embedded -u PD:2379 -s URL`",
+            ),
+            Some(member) if without.is_empty() => {
+                return report.add(
+                    "log writers",
+                    format!("the stores, coordinated from {}", member.address),
+                );
+            }
+            Some(_) => (
+                format!("none for store {}", without.join(", ")),
+                "start the store, or look for an error of `pitr_capture::join` in its log",
+            ),
+        };
+        report.mend("log writers", Verdict::Warn, found, action);
     }
 }
 

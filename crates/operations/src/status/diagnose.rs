@@ -60,7 +60,10 @@ pub async fn collect(
         Ok((tikv, stores)) => (String::new(), tikv, stores),
         Err(failure) => (failure.one_line(), Vec::new(), Vec::new()),
     };
-    let known = stores.iter().filter_map(|store| store.sidecar.as_ref());
+    let known = stores
+        .iter()
+        .filter(|store| !store.is_embedded())
+        .filter_map(|store| store.sidecar.as_ref());
     let known = known.map(|member| member.address.clone());
     let addresses: Vec<String> = known.chain(sidecar.map(str::to_owned)).collect();
     let asked = addresses.into_iter().map(|address| async {

@@ -205,6 +205,7 @@ async fn ask(
     if request.sidecar.is_none() && request.ask_pd {
         let known = stores
             .iter()
+            .filter(|store| !store.is_embedded())
             .filter_map(|store| Some((Some(store.store_id), store.sidecar.as_ref()?)))
             .chain(coordinators.iter().map(|member| (None, member)));
         let ask = |(store_id, member): (Option<u64>, &Member)| {

@@ -92,13 +92,12 @@ impl Announcement {
         match members::stores(&self.cluster).await {
             Ok(mut stores) => {
                 // Whether a TiKV writes the log is known once it was asked.
-                stores.retain(|store| store.sidecar.is_some() || !store.tikv_logs.is_empty());
+                stores.retain(|store| {
+                    self.me.embedded || store.sidecar.is_some() || !store.tikv_logs.is_empty()
+                });
                 self.reports.show_stores(stores);
             }
-            Err(failure) => {
-                let reason = failure.one_line();
-                tracing::debug!(reason, "cannot list the stores");
-            }
+            Err(error) => tracing::debug!(%error, "cannot list the stores"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A process that serves no store: every TiKV writes its own log backup, and this process only coordinates.
+//! A process that serves no store: every TiKV writes the log, with its own log backup or with [`pitr_capture`], and this process only coordinates.
 //!
 //! ```text
 //! serve
@@ -8,7 +8,7 @@
 //! └─ announcement     publishes that in PD's etcd, for `status` and `check`
 //! ```
 //!
-//! If GC passes a checkpoint all the same, history may be missing, and the task is declared broken.
+//! If GC passes a checkpoint of TiKV's own log all the same, history may be missing, and the task is declared broken.
 
 mod announcement;
 mod flush_monitor;
@@ -24,8 +24,8 @@ use pitr_cluster::tls::Security;
 use pitr_operations::failure::Failure;
 use tokio::sync::watch;
 
-use super::authority::archive_claims::ArchiveClaims;
 use super::coordination::Coordination;
+use super::coordination::archive_claims::ArchiveClaims;
 use super::jobs::JobRunner;
 use super::reporting::Reports;
 use super::reporting::recovery_windows::RecoveryWindows;
@@ -53,7 +53,12 @@ pub(super) async fn serve(
     reports.show_connected(&cluster, None);
     reports.board.update(|page| page.daemon.clone_from(&daemon));
     let cluster_id = cluster.pd.cluster_id();
-    tracing::info!(cluster = cluster_id, "coordinating TiKV's own log backup");
+    let logs = if me.embedded {
+        "embedded logs"
+    } else {
+        "TiKV's own log backup"
+    };
+    tracing::info!(cluster = cluster_id, "coordinating {logs}");
     let periods = Periods::of(config.claim_renewal.get());
     let _check = startup_check::start(config, security, &cluster);
     let _windows = RecoveryWindows::watch(&cluster, open_storage.clone(), &reports);
@@ -75,6 +80,7 @@ pub(super) async fn serve(
     let mut until_stopped = stop.clone();
     let announced = announcement.run(async move { stopped(&mut until_stopped).await });
     let watcher = TaskWatcher {
+        source: config.source,
         cluster,
         reports,
         open_storage,

@@ -3,9 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pitr_capture::broken_task;
+use pitr_capture::task_state::StateOnStore;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::{Task, TaskError, TaskEvent};
 use pitr_format::Ts;
+use pitr_operations::Source;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::cluster::pause_key;
 use pitr_operations::cluster::task_state::{TaskState, TikvLog};
@@ -17,10 +20,13 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::flush_monitor::{FlushMonitor, FlushReport};
-use crate::serve::capture::broken_task;
+use crate::serve::reporting::task_reporter::TaskReporter;
 use crate::serve::reporting::{BackgroundTask, Reports};
 use crate::serve::{OpenStorage, stopped};
 
+/// What an operator has to do where TiKV writes it.
+const START_NEW_TASK: &str = "stop the task, and start a new one in an empty storage: \
+     `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`";
 /// How often the checkpoints are read.
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Stands for "no store" where a store id is asked for.
@@ -31,6 +37,7 @@ const FLUSH_ERROR: &str = "flush";
 /// Reports how the tasks advance.
 #[derive(Clone)]
 pub(super) struct TaskWatcher {
+    pub source: Source,
     pub cluster: Cluster,
     pub reports: Reports,
     pub open_storage: OpenStorage,
@@ -107,12 +114,14 @@ impl TaskWatcher {
                 broken = false;
             }
             match looked {
+                // These stores detect a gap themselves, and continue after it.
+                Ok(_) if self.source == Source::Embedded => self.show_stores(&task),
                 Ok(Some(reason)) if !broken => {
                     broken = true;
                     broken_task::declare(
                         &self.cluster,
-                        &self.reports,
-                        &task.name,
+                        &self.reporter(),
+                        &task,
                         NO_STORE,
                         (GAP_CODE, &reason),
                     )
@@ -138,6 +147,35 @@ impl TaskWatcher {
                 }
             }
             sleep(CHECKPOINT_POLL_INTERVAL).await;
+        }
+    }
+
+    fn reporter(&self) -> TaskReporter {
+        TaskReporter::new(&self.cluster, &self.reports)
+    }
+
+    /// Shows a task as failing while a store that embeds the library reports a failure.
+    fn show_stores(&self, task: &Task) {
+        if !self.is_written(&task.name) {
+            return;
+        }
+        let page = self.reports.board.snapshot();
+        let failure = page
+            .stores
+            .iter()
+            .find_map(|store| match store.task(&task.name).state {
+                StateOnStore::Known(TaskState::Failing { reason, .. }) => {
+                    Some(format!("{reason} (store {})", store.store_id))
+                }
+                _ => None,
+            });
+        match (
+            failure,
+            page.tasks.get(&task.name).map(|shown| &shown.state),
+        ) {
+            (Some(failure), Some(TaskState::Failing { reason, .. })) if *reason == failure => {}
+            (Some(failure), _) => self.reports.show_failing(&task.name, &failure, None),
+            (None, _) => self.reports.show_working(&task.name, task.info.start_ts),
         }
     }
 
@@ -239,22 +277,14 @@ impl TaskWatcher {
             board.set_state(&task.name, start.get(), TaskState::Finished);
         }
         let is_lost = is_history_lost(global, safe_point) && !is_finished;
-        Ok(is_lost.then(|| broken_task::reason(global, safe_point, broken_task::START_NEW_TASK)))
+        Ok(is_lost
+            .then(|| broken_task::reason(&self.reporter(), global, safe_point, START_NEW_TASK)))
     }
 }
 
 /// The state of a store that fails, and may have failed before.
 fn still_failing(before: Option<&TaskState>, failure: &Failure) -> TaskState {
-    let (since, attempts) = match before {
-        Some(TaskState::Failing {
-            since, attempts, ..
-        }) => (since.clone(), attempts + 1),
-        _ => (time::show(time::local_now()).utc, 1),
-    };
-    TaskState::Failing {
-        reason: failure.one_line(),
-        since,
-        attempts,
-        gap: false,
-    }
+    before
+        .unwrap_or(&TaskState::Running)
+        .after_failure(failure.one_line(), false)
 }

@@ -10,10 +10,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use pitr_capture::host::Interruption;
 use pitr_cluster::etcd::EtcdClient;
 use pitr_cluster::tasks::import_events::{self, Import, ImportEvent};
 use pitr_cluster::tasks::{Task, imports};
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::EncodedRange;
 use pitr_operations::cluster::pause_key::Pause;
 use pitr_operations::failure::Failure;
 use tokio::sync::watch;
@@ -103,31 +104,27 @@ impl BrRestores {
     }
 }
 
-/// Shows a task as paused, and holds GC for it, until no restore is at work any more.
-pub(super) async fn wait(capture: &Capture, task: &Task, restore: &str) {
-    let message = format!(
+/// Ends a session because of the restore with this key in PD.
+pub(super) fn suspension(restore: &str) -> Interruption {
+    let reason = format!(
         "BR is restoring into the cluster ({restore}): the log resumes automatically afterwards"
     );
+    Interruption::Suspended { reason }
+}
+
+/// Shows a task as paused until no restore is running.
+pub(super) async fn wait(capture: &Capture, task: &Task, reason: &str) {
     tracing::warn!(
         task = task.name,
-        restore,
+        reason,
         "the log is paused while BR restores into its keys"
     );
-    let pause = Pause::by_us(Some(&message));
+    let pause = Pause::by_us(Some(reason));
     let reports = &capture.reports;
     reports.show_paused(&task.name, task.info.start_ts, Some(pause));
-    let start_ts = Ts::new(task.info.start_ts);
-    let global = capture.cluster.tasks.global_checkpoint(&task.name).await;
-    let checkpoint = global.ok().flatten().unwrap_or(start_ts).max(start_ts);
-    if let Err(error) = capture.gc.hold(&task.name, checkpoint).await {
-        tracing::warn!(task = task.name, %error, "GC is not blocked for the paused log yet");
-    }
-    let (_keeps_holding, checkpoints) = watch::channel(checkpoint);
-    let mut restores = BrRestores::of(&capture.imports, &task.encoded_ranges());
-    tokio::select! {
-        () = capture.gc.clone().follow(task.name.clone(), checkpoints) => {}
-        () = restores.wait_end() => {}
-    }
+    BrRestores::of(&capture.imports, &task.encoded_ranges())
+        .wait_end()
+        .await;
     tracing::info!(
         task = task.name,
         "the BR restore has finished; resuming the log"

@@ -5,18 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_capture::Feed;
+use pitr_capture::host::Interruption;
 use pitr_cluster::cdc::CdcOptions;
 use pitr_cluster::regions::{Hint, RegionTracker, TrackerOptions};
 use pitr_format::EncodedRange;
 use pitr_observer::{ObserverHandle, SharedFrontier, SourceEvent};
 use pitr_operations::cluster::members::StoreStatus;
+use pitr_operations::failure::Failure;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::Capture;
 use super::br_restores::BrRestores;
-use super::source::{Lost, Pump};
+use super::pump::Pump;
 use super::store_adoption::{Seen, StoreAdoption};
 use crate::serve::reporting::checkpoint_blockers::{CheckpointBlockers, Located};
 use crate::serve::reporting::region_page::RegionPage;
@@ -41,7 +44,7 @@ pub(super) struct CapturedStores {
     observer: ObserverHandle,
     blockers: CheckpointBlockers,
     page: Arc<RegionPage>,
-    lost: mpsc::Sender<Lost>,
+    lost: mpsc::Sender<Interruption>,
     adoption: StoreAdoption,
     /// By store.
     followers: BTreeMap<u64, Follower>,
@@ -67,20 +70,21 @@ impl CapturedStores {
     pub fn new(
         capture: &Arc<Capture>,
         ranges: Vec<EncodedRange>,
-        frontier: SharedFrontier,
-        observer: ObserverHandle,
-        task: &str,
+        feed: &Feed,
         blockers: CheckpointBlockers,
-        lost: mpsc::Sender<Lost>,
+        lost: mpsc::Sender<Interruption>,
     ) -> Self {
         let interval = capture.settings.log_backup.max_flush_interval.get();
         CapturedStores {
             capture: capture.clone(),
             ranges,
-            frontier,
-            observer,
+            frontier: feed.frontier().clone(),
+            observer: feed.observer().clone(),
             blockers,
-            page: Arc::new(RegionPage::new(capture.reports.clone(), task.to_owned())),
+            page: Arc::new(RegionPage::new(
+                capture.reports.clone(),
+                feed.task().to_owned(),
+            )),
             lost,
             adoption: StoreAdoption::new(capture.store.id, interval, Instant::now()),
             followers: BTreeMap::new(),
@@ -118,7 +122,7 @@ impl CapturedStores {
             poll_interval: self.capture.settings.log_backup.max_flush_interval.get()
                 / POLLS_PER_FLUSH,
             first_sub: self.begun * SUBSCRIPTION_IDS + 1,
-            hints: self.capture.service.hints.clone(),
+            hints: self.capture.hints.clone(),
             ..TrackerOptions::new(
                 store,
                 address,
@@ -139,10 +143,10 @@ impl CapturedStores {
         let (lost, own) = (self.lost.clone(), self.capture.store.id);
         let pump = tokio::spawn(async move {
             match pump.run().await {
-                Lost::Broken(failure) if store != own => {
+                Interruption::Failed(error) if store != own => {
                     tracing::warn!(
                         store,
-                        reason = failure.one_line(),
+                        reason = Failure::from(error).one_line(),
                         "cannot capture this store"
                     );
                 }
@@ -166,7 +170,7 @@ impl CapturedStores {
             _ => return,
         };
         if asked.is_none_or(|(_, asked)| now >= asked + FULL_LOOKUP_INTERVAL) {
-            self.capture.service.hints.tell(Hint::LookAtAll);
+            self.capture.hints.tell(Hint::LookAtAll);
             self.deserted = Some((asked.map_or(now, |(since, _)| since), now));
         }
     }

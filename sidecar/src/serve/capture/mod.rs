@@ -1,37 +1,34 @@
 //! Captures the changes of the tasks on one store: the change stream feeds the observer, which writes the log.
 //!
 //! ```text
-//! runner → session → source → captured_stores → tracker of a store ─► observer ─► archive
+//! pitr_capture → source → captured_stores → pump of a store ─► observer ─► archive
 //! ```
 
 pub(super) mod br_restores;
-pub(super) mod broken_task;
 mod captured_stores;
-mod gc_safepoint;
+mod pump;
 mod region_moves;
 mod requirements;
-pub(super) mod runner;
 mod second_writer;
-mod session;
 mod source;
 mod store_adoption;
 
 use std::sync::Arc;
 
+use pitr_capture::host::Host;
+use pitr_capture::store_seat::StoreSeat;
+use pitr_cluster::regions::Hints;
 use pitr_observer::Env;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::preflight::Exception;
 use pitr_proto::metapb;
 
-use super::authority::archive_access::ArchiveAccess;
-use super::authority::store_seat::StoreSeat;
+use super::OpenStorage;
 use super::jobs::JobRunner;
 use super::reporting::Reports;
 use crate::config::LogBackupConfig;
-use crate::log_backup::ServiceState;
 use br_restores::RunningImports;
-use gc_safepoint::GcSafepoints;
-use region_moves::RegionMoves;
+pub(super) use region_moves::RegionMoves;
 
 /// What the configuration says about captured tasks.
 pub(super) struct Settings {
@@ -51,9 +48,9 @@ pub(super) struct Capture {
     /// As PD has it.
     pub store: metapb::Store,
     pub seat: Arc<StoreSeat>,
-    pub archives: ArchiveAccess,
-    pub gc: GcSafepoints,
-    pub service: ServiceState,
+    pub open_storage: OpenStorage,
+    /// Regions that the store leads, according to other processes.
+    pub hints: Hints,
     pub reports: Reports,
     /// Tools of others that write into the cluster.
     pub imports: RunningImports,
@@ -64,27 +61,7 @@ pub(super) struct Capture {
 }
 
 impl Capture {
-    pub fn new(
-        (cluster, store, seat): (Cluster, metapb::Store, Arc<StoreSeat>),
-        archives: ArchiveAccess,
-        (service, reports): (ServiceState, Reports),
-        imports: RunningImports,
-        settings: Settings,
-        env: Env,
-    ) -> Self {
-        let security = cluster.pd.security().clone();
-        Capture {
-            gc: GcSafepoints::new(&cluster, store.id, &reports),
-            moves: RegionMoves::start(seat.clone(), security, service.hints.clone()),
-            cluster,
-            store,
-            seat,
-            archives,
-            service,
-            reports,
-            imports,
-            settings,
-            env,
-        }
+    pub fn into_host(self) -> Box<dyn Host> {
+        Box::new(source::SidecarHost(Arc::new(self)))
     }
 }

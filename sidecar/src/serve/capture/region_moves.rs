@@ -2,21 +2,20 @@
 //! regions every few seconds.
 //!
 //! The message is a request that every log backup service answers: how far is this region durable? A sidecar that does not capture it
-//! then looks it up ([`crate::log_backup`]). A lost message only costs time: PD's regions are compared now and then.
+//! then looks it up ([`pitr_capture::log_backup`]). A lost message only costs time: PD's regions are compared now and then.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{StreamExt, iter};
+use pitr_capture::store_seat::StoreSeat;
 use pitr_cluster::regions::{Hint, Hints};
 use pitr_cluster::tls::Security;
 use pitr_coordinator::streams::client;
 use pitr_proto::logbackup::{GetLastFlushTsOfRegionRequest, RegionIdentity};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-
-use crate::serve::authority::store_seat::StoreSeat;
 
 /// Messages that may wait; more are dropped.
 const QUEUE_SIZE: usize = 4096;

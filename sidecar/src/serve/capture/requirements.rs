@@ -1,31 +1,30 @@
 //! Checks that a task can be captured before a session begins ([`pitr_operations::preflight`]).
 
-use pitr_cluster::pd::is_history_lost;
+use std::sync::Arc;
+
 use pitr_cluster::tasks::Task;
 use pitr_encryption::Keys;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::juicefs;
 use pitr_operations::preflight::{
-    Command, FREQUENT_FLUSHES, KEPT_HISTORY, ONE_WRITER_PER_STORE, Preflight, STABLE_TIKV,
-    tikv_version,
+    Command, FREQUENT_FLUSHES, ONE_WRITER_PER_STORE, Preflight, STABLE_TIKV, tikv_version,
 };
 use pitr_operations::storage::keys_of_task;
 use pitr_operations::timeline::archive;
 use pitr_proto::metapb;
 use pitr_storage::SharedStorage;
 
-use super::{Capture, broken_task, second_writer};
+use super::{Capture, second_writer};
 
 /// Asks for requirements on behalf of one session.
-pub(super) struct Requirements<'a> {
-    capture: &'a Capture,
+pub(super) struct Requirements {
+    capture: Arc<Capture>,
     preflight: Preflight,
 }
 
-impl<'a> Requirements<'a> {
-    pub fn new(capture: &'a Capture) -> Self {
+impl Requirements {
+    pub fn new(capture: Arc<Capture>) -> Self {
         let exceptions = capture.settings.exceptions.clone();
         Requirements {
             capture,
@@ -35,7 +34,7 @@ impl<'a> Requirements<'a> {
 
     /// Fails if TiKV writes the same log itself.
     pub async fn check_writers(&mut self) -> Result<(), Failure> {
-        let capture = self.capture;
+        let capture = &self.capture;
         let status_address = capture.settings.store_status_addr.as_deref();
         let alone =
             second_writer::refuse_second_writer(&capture.cluster, capture.store.id, status_address);
@@ -68,35 +67,17 @@ impl<'a> Requirements<'a> {
         let frequent = juicefs::refuse_rare_flushes(cluster, &task.ranges, now, interval);
         self.preflight.require(&FREQUENT_FLUSHES, frequent.await)
     }
-
-    /// Fails if GC has removed changes after the checkpoint `global`.
-    pub fn check_history(&mut self, global: Ts, safe_point: Ts) -> Result<(), Failure> {
-        let kept = if is_history_lost(global, safe_point) {
-            let reason = broken_task::reason(global, safe_point, broken_task::LOG_CONTINUES);
-            Err(Failure::new(KEPT_HISTORY.code, reason))
-        } else {
-            Ok(())
-        };
-        self.preflight.require(&KEPT_HISTORY, kept)
-    }
 }
 
 /// Refuses a task that cannot be done as it asks.
 pub(super) fn check_task(task: &Task) -> Result<(), Failure> {
-    if task.encoded_ranges().is_empty() {
-        // A task without ranges would look complete immediately.
-        return Err(
-            Failure::new(Code::TaskWithoutRanges, "the task has no key ranges")
-                .effect("nothing is captured, and the checkpoint does not advance")
-                .action("stop the task and start it again"),
-        );
-    }
     keys_of_task(&task.info, &Keys::default()).map(drop)
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use pitr_operations::codes::Code;
     use pitr_proto::backup::stream_backup_task_security_config::Encryption;
     use pitr_proto::backup::{CipherInfo, StreamBackupTaskInfo, StreamBackupTaskSecurityConfig};
     use pitr_proto::encryptionpb::EncryptionMethod;
@@ -114,14 +95,6 @@ mod tests {
 
     fn everything() -> Vec<(Bytes, Bytes)> {
         vec![(Bytes::new(), Bytes::from_static(&[0xFF; 32]))]
-    }
-
-    #[test]
-    fn a_task_without_ranges_is_refused_because_its_checkpoint_would_mean_nothing() {
-        let info = StreamBackupTaskInfo::default();
-        assert!(check_task(&task(everything(), info.clone())).is_ok());
-        let refused = check_task(&task(Vec::new(), info)).unwrap_err();
-        assert!(refused.what.contains("no key ranges"));
     }
 
     #[test]

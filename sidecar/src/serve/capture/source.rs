@@ -1,285 +1,164 @@
-//! Feeds the change stream of a store into the observer, one event after the other.
-//!
-//! While the observer has no room, the next event waits. The bounded queue of the stream then gives up whole regions instead of slowing the
-//! store down. Nothing is ever left out: an event that cannot be delivered ends the source.
+//! The change stream of TiKV as the source of [`pitr_capture`].
 
-use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
-use pitr_cluster::cdc::EndKind;
-use pitr_cluster::regions::{RegionTracker, TrackerEvent};
-use pitr_format::{EncodedRange, Ts};
-use pitr_observer::{ObserverHandle, RegionMeta, SharedFrontier, SourceEvent};
-use pitr_operations::codes::Code;
+use async_trait::async_trait;
+use futures::future::BoxFuture;
+use pitr_capture::host::{Host, Interruption, Source};
+use pitr_capture::task_state::{self, HeldBy};
+use pitr_capture::{BackgroundTask, CaptureError, Feed, members};
+use pitr_cluster::tasks::Task;
+use pitr_format::{Ts, r_keys};
+use pitr_observer::Flusher;
 use pitr_operations::failure::Failure;
-use pitr_operations::time;
+use pitr_operations::log::uncaptured_keys;
+use pitr_operations::preflight::tikv_version;
 use pitr_proto::metapb;
+use pitr_storage::{SharedStorage, StorageError};
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
-use tokio::time::{Duration, Interval, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 use super::Capture;
-use super::br_restores::BrRestores;
-use super::broken_task;
+use super::br_restores::{self, BrRestores, suspension};
 use super::captured_stores::CapturedStores;
-use super::region_moves::{Moved, RegionMoves};
-use crate::serve::reporting::checkpoint_blockers::CheckpointBlockers;
-use crate::serve::reporting::region_page::RegionPage;
+use super::requirements::{self, Requirements};
+use crate::serve::reporting::checkpoint_blockers::{CheckpointBlockers, Rate};
 
-/// How often the state of the regions is reported.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) struct SidecarHost(pub Arc<Capture>);
 
-/// Why no more changes come.
-pub(super) enum Lost {
-    /// GC removed history of which this sidecar does not know that it is durable.
-    Gap {
-        /// What is missing, and what to do.
-        reason: String,
-        /// PD's GC safepoint.
-        safe_point: Ts,
-    },
-    /// A restore by BR writes rows that no log can take.
-    RowsOfRestore {
-        /// Its key in PD.
-        restore: String,
-    },
-    /// Anything that a new session may mend.
-    Broken(Failure),
-}
-
-/// Tails the regions that the store leads, and those of stores without a sidecar, until dropped.
-pub(super) struct Source {
-    reader: JoinHandle<()>,
-    lost: mpsc::Receiver<Lost>,
-    blockers: CheckpointBlockers,
-}
-
-impl Drop for Source {
-    fn drop(&mut self) {
-        self.reader.abort();
+#[async_trait]
+impl Host for SidecarHost {
+    fn open_storage(&self, task: &Task) -> Result<SharedStorage, StorageError> {
+        (self.0.open_storage)(&task.info)
     }
-}
 
-impl Source {
-    /// Starts tailing `ranges` from the frontier into `observer`.
-    pub fn start(
-        capture: &Arc<Capture>,
-        ranges: Vec<EncodedRange>,
-        frontier: SharedFrontier,
-        observer: ObserverHandle,
-        task: &str,
-    ) -> Source {
-        let (ended, lost) = mpsc::channel(1);
-        let blockers = CheckpointBlockers::default();
-        let stores = CapturedStores::new(
+    async fn new_source(&self, task: &Task) -> Result<Box<dyn Source>, Interruption> {
+        let capture = self.0.clone();
+        requirements::check_task(task)?;
+        let stores = capture.cluster.tikv_stores().await.map_err(Failure::from)?;
+        if tikv_version::aborts_at_old_commits(&stores)
+            && let Some(restore) =
+                BrRestores::of(&capture.imports, &task.encoded_ranges()).running()
+        {
+            return Err(suspension(&restore));
+        }
+        let mut requirements = Requirements::new(capture.clone());
+        requirements.check_writers().await?;
+        Ok(Box::new(ChangeStream {
             capture,
-            ranges,
-            frontier,
-            observer,
-            task,
-            blockers.clone(),
-            ended,
-        );
-        Source {
-            reader: tokio::spawn(stores.run()),
-            lost,
-            blockers,
+            task: task.clone(),
+            stores,
+            requirements,
+            blockers: CheckpointBlockers::default(),
+            rate: Rate::new(Instant::now()),
+        }))
+    }
+
+    async fn wait_while_suspended(&self, task: &Task, reason: &str) {
+        br_restores::wait(&self.0, task, reason).await;
+    }
+}
+
+/// Tails the regions that the store leads, and those of stores without a sidecar.
+struct ChangeStream {
+    capture: Arc<Capture>,
+    task: Task,
+    stores: Vec<metapb::Store>,
+    requirements: Requirements,
+    blockers: CheckpointBlockers,
+    rate: Rate,
+}
+
+#[async_trait]
+impl Source for ChangeStream {
+    async fn check_archive(
+        &mut self,
+        archive: &SharedStorage,
+        checkpoint: Option<Ts>,
+    ) -> Result<(), Interruption> {
+        Ok(self
+            .requirements
+            .check_versions(&self.stores, checkpoint, archive)
+            .await?)
+    }
+
+    async fn check_start(&mut self, now: Ts) -> Result<(), Interruption> {
+        Ok(self.requirements.check_flushes(&self.task, now).await?)
+    }
+
+    async fn check_previous_log(
+        &mut self,
+        archive: &SharedStorage,
+        flusher: &Flusher,
+    ) -> Result<(), Interruption> {
+        if flusher
+            .previous_writer()
+            .is_some_and(r_keys::may_be_omitted_by)
+        {
+            uncaptured_keys::request_snapshot(&self.capture.cluster, &self.task, archive).await?;
         }
+        Ok(())
     }
 
-    /// Why the checkpoint does not advance.
-    pub fn blockers(&self) -> &CheckpointBlockers {
-        &self.blockers
-    }
-
-    /// Ends the subscriptions. What they delivered stays with the observer.
-    pub fn stop(&self) {
-        self.reader.abort();
-    }
-
-    /// Waits until the source ends, which it only does when it must. Cancel-safe; to be awaited
-    /// to its end at most once.
-    pub async fn lost(&mut self) -> Lost {
-        let broke = || Failure::new(Code::Internal, "the reader of the change stream failed");
-        let lost = self.lost.recv().await;
-        lost.unwrap_or_else(|| Lost::Broken(broke()))
-    }
-}
-
-/// Hands over what one store sends.
-pub(super) struct Pump {
-    pub store: u64,
-    pub tracker: RegionTracker,
-    pub observer: ObserverHandle,
-    pub page: Arc<RegionPage>,
-    pub blockers: CheckpointBlockers,
-    pub moves: RegionMoves,
-    pub restores: BrRestores,
-}
-
-impl Pump {
-    /// Runs until it must end.
-    pub async fn run(mut self) -> Lost {
-        let mut tick = interval(REPORT_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            let event = tokio::select! {
-                event = self.tracker.next_event() => event,
-                _ = tick.tick() => {
-                    self.show();
-                    continue;
-                }
-            };
-            let Some(event) = event else {
-                return Lost::Broken(Failure::new(
-                    Code::ChangeStreamEnded,
-                    "the change stream ended",
-                ));
-            };
-            if let TrackerEvent::Moved {
-                region_id,
-                store_id,
-            } = event
-            {
-                self.moves.notify(Moved {
-                    region_id,
-                    store_id,
-                });
-                continue;
+    fn start(&mut self, feed: Feed) -> BoxFuture<'static, Interruption> {
+        let (capture, ranges) = (&self.capture, self.task.encoded_ranges());
+        let mut restores = BrRestores::of(&capture.imports, &ranges);
+        let restores_abort_stores = tikv_version::aborts_at_old_commits(&self.stores);
+        let (lost, mut losses) = mpsc::channel(1);
+        let stores = CapturedStores::new(capture, ranges, &feed, self.blockers.clone(), lost);
+        let jobs = capture
+            .settings
+            .jobs
+            .clone()
+            .run_for_store(self.task.clone(), capture.store.id);
+        Box::pin(async move {
+            let _running = [
+                BackgroundTask::spawn(stores.run()),
+                BackgroundTask::spawn(jobs),
+            ];
+            let panicked = CaptureError::Internal("the reader of the change stream failed");
+            tokio::select! {
+                cause = losses.recv() => cause.unwrap_or(Interruption::Failed(panicked)),
+                // This is before BR writes its first row, because it reads its backup first.
+                restore = restores.wait_begin(), if restores_abort_stores => suspension(&restore),
             }
-            if let TrackerEvent::Ended { reason, .. } = &event
-                && reason.kind == EndKind::MissingPrewrite
-                && let Some(restore) = self.restores.running()
-            {
-                return Lost::RowsOfRestore { restore };
-            }
-            let handing = take(self.store, &self.observer, &self.blockers, event);
-            let handed = meanwhile(handing, &mut tick, || self.show()).await;
-            if let Err(lost) = handed {
-                self.show();
-                return lost;
-            }
-        }
+        })
     }
 
-    fn show(&self) {
-        self.page.show(self.store, &self.tracker);
-        let holds = self
-            .tracker
-            .holds()
-            .into_iter()
-            .map(|(sub, holder)| (sub.0, holder));
-        self.blockers.held(self.store, holds.collect());
-    }
-}
-
-/// Waits for `work` and goes on showing: the hand-over waits while the observer has no room, and just
-/// then people look at the page.
-async fn meanwhile<T>(
-    work: impl Future<Output = T>,
-    tick: &mut Interval,
-    mut show: impl FnMut(),
-) -> T {
-    let mut work = pin!(work);
-    loop {
-        tokio::select! {
-            done = &mut work => return done,
-            _ = tick.tick() => show(),
-        }
-    }
-}
-
-async fn take(
-    store: u64,
-    observer: &ObserverHandle,
-    blockers: &CheckpointBlockers,
-    event: TrackerEvent,
-) -> Result<(), Lost> {
-    let handed = match event {
-        TrackerEvent::Gap {
-            range,
-            checkpoint_ts,
-            safe_point,
-        } => {
-            let reason = format!(
-                "GC removed history of range {range:?}: it must be read from {}, the GC safepoint is {}; {}",
-                time::line(checkpoint_ts),
-                time::line(safe_point),
-                broken_task::LOG_CONTINUES,
-            );
-            return Err(Lost::Gap { reason, safe_point });
-        }
-        TrackerEvent::Failed { text } => {
-            let failure = Failure::new(Code::ChangeStreamEnded, text);
-            return Err(Lost::Broken(
-                failure.effect("the checkpoint does not advance"),
-            ));
-        }
-        TrackerEvent::Resolved { subs, ts } => {
-            let subs: Vec<u64> = subs.into_iter().map(|sub| sub.0).collect();
-            observer.send_resolved(&subs, ts).await
-        }
-        TrackerEvent::Started {
-            sub,
-            region,
-            checkpoint_ts,
-        } => {
-            let region = region_meta(&region);
-            blockers.started(sub.0, store, region.id, region.range.clone());
-            let started = SourceEvent::Started {
-                sub: sub.0,
-                region,
-                checkpoint_ts,
-            };
-            observer.send(started).await
-        }
-        TrackerEvent::Records { sub, records } => {
-            let sub = sub.0;
-            observer.send(SourceEvent::Batch { sub, records }).await
-        }
-        // Of no interest to the observer.
-        TrackerEvent::Moved { .. } => Ok(()),
-        TrackerEvent::Ended { sub, reason } => {
-            tracing::debug!(sub = sub.0, %reason, "a subscription ended");
-            blockers.ended(sub.0, reason.to_string());
-            observer.send(SourceEvent::Ended { sub: sub.0 }).await
-        }
-    };
-    handed.map_err(|error| Lost::Broken(Failure::from_error(Code::ChangeStreamEnded, &error)))
-}
-
-fn region_meta(region: &metapb::Region) -> RegionMeta {
-    let epoch = region.region_epoch.unwrap_or_default();
-    RegionMeta {
-        id: region.id,
-        conf_ver: epoch.conf_ver,
-        version: epoch.version,
-        range: EncodedRange::new(region.start_key.clone(), region.end_key.clone()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::sync::oneshot;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn the_page_is_refreshed_while_a_hand_over_waits() {
-        let (free, waits) = oneshot::channel();
-        let mut tick = interval(Duration::from_millis(1));
-        let mut free = Some(free);
-        let mut shown = 0;
-        // It waits until the page was shown three times: without that it would wait for ever.
-        let done = meanwhile(waits, &mut tick, || {
-            shown += 1;
-            if shown == 3
-                && let Some(free) = free.take()
-            {
-                free.send("handed over").unwrap();
+    fn tick(&mut self, feed: &Feed, now: Ts, failure: Option<&str>) {
+        let buffered = feed.observer().buffered_bytes();
+        let metrics = &self.capture.reports.metrics.observer;
+        let events = metrics.handle_kv_batch.get_sample_sum() as u64;
+        let measured = self.rate.measure(Instant::now(), events);
+        let held_by = measured.and_then(|_| self.held_by(feed, now, failure));
+        let observer = feed.observer();
+        let (used, budget) = (observer.memory_used(), observer.memory_budget());
+        self.capture.reports.board.task(&self.task.name, |status| {
+            status.buffered_bytes = buffered;
+            status.memory_used_bytes = used;
+            status.memory_budget_bytes = budget;
+            status.events = events;
+            if let Some(rate) = measured {
+                status.events_per_second = rate;
+                status.held_by = held_by;
             }
         });
-        let done = tokio::time::timeout(Duration::from_secs(10), done).await;
-        assert_eq!(done.unwrap(), Ok("handed over"));
+    }
+}
+
+impl ChangeStream {
+    /// Returns what holds the checkpoint, if it lags by more than two flushes.
+    fn held_by(&self, feed: &Feed, now: Ts, failure: Option<&str>) -> Option<HeldBy> {
+        let usual =
+            self.capture.settings.log_backup.max_flush_interval.get() * 2 + Duration::from_secs(5);
+        let lowest = feed.frontier().lowest()?;
+        let blocker = self.blockers.held_by(lowest, now, usual, failure)?;
+        if !blocker.is_served_elsewhere {
+            return Some(blocker.held_by);
+        }
+        // The sidecar that captures the region says whether it is the one that holds the checkpoint, and why.
+        let stores = members::task_on_stores(&self.capture.seat.stores(), &self.task.name);
+        task_state::first_blocker(&stores).cloned()
     }
 }

@@ -1,6 +1,7 @@
 //! The coordinator in this process: a candidate like that of every other store. It ends after the last flush of this store was reported, and
 //! gives its place up so that the next one leads at once.
 
+pub(super) mod archive_claims;
 mod import_gaps;
 mod seals;
 mod task_recovery;
@@ -20,11 +21,11 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::authority::archive_claims::ArchiveClaims;
 use super::jobs::JobRunner;
 use super::reporting::Reports;
 use crate::config::Config;
 use crate::storage;
+use archive_claims::ArchiveClaims;
 use import_gaps::ImportGaps;
 use task_recovery::SidecarRecovery;
 use unlogged_changes::with_unlogged_changes;
@@ -58,20 +59,21 @@ impl Coordination {
             };
         }
         let builtin = config.source == Source::Builtin;
+        // Sidecars resolve the locks of the regions that they tail.
+        let resolves_locks = config.source != Source::Cdc;
         let options = Options {
             id: daemon.to_owned(),
             policy: Policy {
                 flush_interval: config.log_backup.max_flush_interval.get(),
                 lag_limit: config.pause_lag_limit.get(),
-                // Otherwise whoever tails the regions resolves what holds them.
-                standstill: builtin.then(|| config.lock_standstill.get()),
+                standstill: resolves_locks.then(|| config.lock_standstill.get()),
             },
             recovery: Arc::new(SidecarRecovery {
                 cluster: cluster.clone(),
                 open_storage: storage::opener(config),
                 source: config.source,
             }),
-            locks: builtin.then(|| locks(cluster, LockMode::LeaveAlive)),
+            locks: resolves_locks.then(|| locks(cluster, LockMode::LeaveAlive)),
             metrics: metrics_page(cluster),
             beside: Some(with_jobs(
                 cluster,

@@ -1,15 +1,15 @@
 //! What the status page and the metrics show of the running sidecar.
 
 pub(super) mod checkpoint_blockers;
-pub(super) mod lag;
 pub(super) mod recovery_windows;
 pub(super) mod region_page;
-pub(super) mod slow_storage;
+pub(super) mod task_reporter;
 pub(super) mod temp_disk;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) use pitr_capture::BackgroundTask;
 use pitr_cluster::tls::Security;
 use pitr_observer::TaskStatus as MetricStatus;
 use pitr_operations::cluster::Cluster;
@@ -19,7 +19,6 @@ use pitr_operations::cluster::task_state::TaskState;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::time;
-use tokio::task::JoinHandle;
 
 use crate::admin::{Board, Metrics};
 use crate::config::Config;
@@ -121,20 +120,5 @@ impl Reports {
             self.metrics.show_stores(&stores, page.tasks.keys());
             page.stores = stores;
         });
-    }
-}
-
-/// Work in the background that ends when this is dropped.
-pub(super) struct BackgroundTask(JoinHandle<()>);
-
-impl BackgroundTask {
-    pub fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Self {
-        BackgroundTask(tokio::spawn(work))
-    }
-}
-
-impl Drop for BackgroundTask {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }

@@ -11,21 +11,23 @@ pub(super) mod store;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use pitr_capture::log_backup::{LogBackupService, ServiceState};
+use pitr_capture::store_seat::StoreSeat;
 use pitr_cluster::tls::Security;
 use pitr_observer::Env;
+use pitr_operations::Source;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::cluster::members::Member;
 use pitr_operations::failure::Failure;
-use pitr_operations::process::{ProcessName, host_name};
-use pitr_operations::time;
+use pitr_operations::process::host_name;
 use pitr_proto::metapb;
+use tonic::service::Routes;
 
-use super::authority::store_seat::StoreSeat;
 use super::capture::br_restores::{self, RunningImports};
 use super::reporting::Reports;
+use super::reporting::task_reporter::TaskReporter;
 use crate::config::Config;
 use crate::front::grpc::GrpcFront;
-use crate::log_backup::{LogBackupService, ServiceState};
 use startup_retry::retry_startup;
 
 /// A store that this process serves.
@@ -63,15 +65,22 @@ pub(super) async fn connect(
     let cluster = connect_to_pd(config, security, reports).await?;
     let store = retry_startup("its store", board, || store::resolve(&cluster, config)).await?;
     let env = memory::environment(config, store.id, reports.metrics.observer.clone())?;
-    let routes = LogBackupService {
-        store_id: store.id,
-        state: service.clone(),
-    }
-    .routes();
+    let routes = Routes::new(
+        LogBackupService {
+            store_id: store.id,
+            state: service.clone(),
+        }
+        .into_server(),
+    );
     let log_backup = listeners::log_backup(config, &cluster, &store.address, routes).await?;
     let me = introduce(config, &store.address, admin, log_backup.addr());
     board.update(|page| page.daemon.clone_from(&me.daemon));
-    let take_store = || StoreSeat::take(&cluster, store.id, me.clone(), reports.clone());
+    let reporter = Arc::new(TaskReporter::new(&cluster, reports));
+    let take_store = || async {
+        StoreSeat::take(&cluster, store.id, me.clone(), reporter.clone())
+            .await
+            .map_err(Failure::from)
+    };
     let seat = retry_startup("PD", board, take_store).await?;
     let follow_imports = || br_restores::follow(cluster.etcd.clone(), reports.metrics.clone());
     let imports = retry_startup("PD", board, follow_imports).await?;
@@ -89,10 +98,13 @@ pub(super) async fn connect(
 pub(super) fn introduce_coordinator(config: &Config, admin: SocketAddr) -> Member {
     // It is next to no store, so its own machine's name is the address that others may reach.
     let host = format!("{}:0", host_name());
-    introduce_at(
-        addresses::advertised_admin(config, &host, admin),
-        String::new(),
-    )
+    Member {
+        embedded: config.source == Source::Embedded,
+        ..Member::new(
+            addresses::advertised_admin(config, &host, admin),
+            String::new(),
+        )
+    }
 }
 
 /// What this process says about itself.
@@ -102,23 +114,8 @@ fn introduce(
     admin: SocketAddr,
     log_backup: SocketAddr,
 ) -> Member {
-    introduce_at(
+    Member::new(
         addresses::advertised_admin(config, store_address, admin),
         addresses::advertised_log_backup(config, store_address, log_backup),
     )
-}
-
-fn introduce_at(address: String, log_backup_address: String) -> Member {
-    Member {
-        daemon: uuid::Uuid::new_v4().to_string(),
-        address,
-        log_backup_address,
-        host: host_name(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        started_at: time::show(time::local_now()).utc,
-        process: ProcessName::own(),
-        tasks: Vec::new(),
-        temp_disk_problem: None,
-        logs_r_keys: true,
-    }
 }

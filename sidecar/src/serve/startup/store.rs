@@ -1,5 +1,6 @@
 //! Finds the store that this sidecar serves. Its id comes from PD, because safepoints and object names contain it.
 
+use pitr_capture::CaptureError;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
@@ -13,7 +14,9 @@ pub async fn resolve(cluster: &Cluster, config: &Config) -> Result<metapb::Store
     let stores = cluster.tikv_stores().await?;
     let store = match choose(&stores, config.store_id, config.store_address.as_deref()) {
         Err(unknown) => match config.store_id {
-            Some(id) if cluster.pd.is_tombstone(id).await? => return Err(removed(id)),
+            Some(id) if cluster.pd.is_tombstone(id).await? => {
+                return Err(CaptureError::StoreRemoved(id).into());
+            }
             _ => return Err(unknown),
         },
         Ok(store) => store,
@@ -32,12 +35,6 @@ pub async fn find(cluster: &Cluster, config: &Config) -> Result<metapb::Store, F
         config.store_id,
         config.store_address.as_deref(),
     )
-}
-
-/// The end of a sidecar whose store is gone for good.
-pub(in crate::serve) fn removed(store_id: u64) -> Failure {
-    let what = format!("store {store_id} was removed from the cluster");
-    Failure::new(Code::StoreRemoved, what)
 }
 
 fn choose(

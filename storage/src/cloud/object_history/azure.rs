@@ -10,6 +10,7 @@ use object_store::client::HttpRequest;
 use serde::Deserialize;
 
 use super::{Call, Listed, Retention, Service, StoredVersion, encode, encode_path, request};
+use crate::cloud::temporary::system_time;
 
 /// A container.
 pub(in crate::cloud) struct AzureContainer {
@@ -114,7 +115,7 @@ impl Service for AzureContainer {
             let stored = StoredVersion {
                 is_current: !blob.deleted && (blob.version_id.is_none() || blob.is_current_version),
                 size: blob.properties.length,
-                written: modified.ok().map(|time| time.timestamp().into()),
+                written: modified.ok().and_then(|time| system_time(time.timestamp())),
                 digest: blob.properties.md5,
                 is_archived: blob.properties.tier == "Archive",
             };

@@ -170,7 +170,7 @@ struct StoredVersion {
 
 /// Reads a time in RFC 3339.
 fn parse_time(text: &str) -> Option<SystemTime> {
-    text.parse::<jiff::Timestamp>().ok().map(SystemTime::from)
+    super::temporary::system_time(text.parse().ok()?)
 }
 
 /// How one service is asked. Objects have their full names here.

@@ -1,4 +1,4 @@
-//! What the writer of a log asks the sidecar before it flushes and publishes.
+//! What the writer of a log checks with PD and the archive before it flushes and publishes.
 
 use std::sync::Arc;
 
@@ -8,13 +8,11 @@ use pitr_cluster::pd::PdClient;
 use pitr_format::Ts;
 use pitr_observer::log_writer::StepError;
 use pitr_observer::{FlushedProof, Generation, LogHost, SharedFrontier};
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::time;
 
-use crate::serve::reporting::lag::LagClock;
+use super::lag::LagClock;
+use crate::CaptureError;
 
-pub(in crate::serve) struct SidecarLogHost {
+pub(crate) struct ClusterLogHost {
     pub pd: Arc<PdClient>,
     pub authority: Arc<LogAuthority>,
     /// How far the log is durable.
@@ -25,13 +23,13 @@ pub(in crate::serve) struct SidecarLogHost {
 }
 
 #[async_trait]
-impl LogHost for SidecarLogHost {
-    type Error = Failure;
+impl LogHost for ClusterLogHost {
+    type Error = CaptureError;
 
     async fn authorize_flush(
         &mut self,
         _generation: &Generation,
-    ) -> Result<Ts, StepError<Failure>> {
+    ) -> Result<Ts, StepError<CaptureError>> {
         let now = self
             .pd
             .tso()
@@ -50,29 +48,28 @@ impl LogHost for SidecarLogHost {
 
     /// The meta of the flush and `backupmeta` have to be in one place: what was written while the archive was not mounted
     /// is not in it, however late that is looked at.
-    async fn confirm_durable(&mut self, proof: &FlushedProof) -> Result<(), StepError<Failure>> {
+    async fn confirm_durable(
+        &mut self,
+        proof: &FlushedProof,
+    ) -> Result<(), StepError<CaptureError>> {
         self.authorize_publish().await?;
         let archive = self.authority.archive();
         let found = archive.head(proof.meta_path()).await;
         match found.map_err(|error| StepError::Retry(error.into()))? {
             Some(_) => Ok(()),
-            None => Err(StepError::Restart(
-                Failure::new(Code::ObjectNotFound, "the last flush is not in the archive")
-                    .at(format!("{} in {}", proof.meta_path(), archive.uri()))
-                    .effect(
-                        "its checkpoint is not published; its changes are read and written again",
-                    ),
-            )),
+            None => Err(StepError::Restart(CaptureError::FlushMissing {
+                place: format!("{} in {}", proof.meta_path(), archive.uri()),
+            })),
         }
     }
 
-    async fn authorize_publish(&mut self) -> Result<(), StepError<Failure>> {
+    async fn authorize_publish(&mut self) -> Result<(), StepError<CaptureError>> {
         self.authority.authorize_publish().await.map_err(step_error)
     }
 }
 
 /// A new session reports to everybody what ended the earlier one for good.
-fn step_error(error: AuthorityError) -> StepError<Failure> {
+fn step_error(error: AuthorityError) -> StepError<CaptureError> {
     if error.ends_session() {
         StepError::Restart(error.into())
     } else {
@@ -82,17 +79,9 @@ fn step_error(error: AuthorityError) -> StepError<Failure> {
 
 /// A clock behind the checkpoint means that its clock went backwards (a restore of PD): commits that it hands
 /// out now would lie below what counts as durable, and no scan would find them.
-pub(in crate::serve) fn check_clock(now: Ts, checkpoint: Ts) -> Result<(), Failure> {
+pub(crate) fn check_clock(now: Ts, checkpoint: Ts) -> Result<(), CaptureError> {
     if now >= checkpoint {
         return Ok(());
     }
-    Err(
-        Failure::new(Code::ClockBehind, "PD's clock is behind the checkpoint")
-            .at(format!(
-                "now {}, checkpoint {}",
-                time::line(now),
-                time::line(checkpoint)
-            ))
-            .effect("no checkpoint is published, because new changes would be mistaken for archived ones"),
-    )
+    Err(CaptureError::ClockBehind { now, checkpoint })
 }

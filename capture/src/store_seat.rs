@@ -4,18 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_authority::StoreAuthority;
+use pitr_authority::process::ProcessName;
 use pitr_authority::seat::{Seat, SeatError};
 use pitr_authority::store_authority::SEAT_TTL;
-use pitr_operations::cluster::Cluster;
-use pitr_operations::cluster::members::{self, Member, StoreStatus};
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::process::ProcessName;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::serve::reporting::Reports;
-use crate::serve::startup::store;
+use crate::members::{self, Member, StoreStatus};
+use crate::reporter::Reporter;
+use crate::{CaptureError, Clients};
 
 /// How often etcd looks for ended leases, at least. A dead sidecar is gone after its lease and this.
 const LEASE_EXPIRY_DELAY: Duration = Duration::from_secs(2);
@@ -33,11 +30,11 @@ const MARK_INTERVAL: Duration = Duration::from_secs(10);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The seat of the store that this process serves.
-pub(crate) struct StoreSeat {
+pub struct StoreSeat {
     authority: Arc<StoreAuthority>,
-    cluster: Cluster,
+    cluster: Clients,
     me: Member,
-    reports: Reports,
+    reporter: Arc<dyn Reporter>,
     /// The stores of the cluster and the sidecars that serve them.
     stores: watch::Sender<Arc<Vec<StoreStatus>>>,
     /// How many times in a row PD did not list the store.
@@ -46,12 +43,12 @@ pub(crate) struct StoreSeat {
 
 impl StoreSeat {
     /// Takes the store, after waiting for the lease of a predecessor that died.
-    pub(in crate::serve) async fn take(
-        cluster: &Cluster,
+    pub async fn take(
+        cluster: &Clients,
         store_id: u64,
         me: Member,
-        reports: Reports,
-    ) -> Result<Arc<Self>, Failure> {
+        reporter: Arc<dyn Reporter>,
+    ) -> Result<Arc<Self>, CaptureError> {
         let until = Instant::now() + SEAT_TTL + LEASE_EXPIRY_DELAY;
         let mut buried = None;
         let mut waiting_for = String::new();
@@ -63,9 +60,9 @@ impl StoreSeat {
                         authority,
                         cluster: cluster.clone(),
                         me,
-                        reports,
-                        stores: watch::Sender::default(),
-                        missing: watch::Sender::default(),
+                        reporter,
+                        stores: watch::Sender::new(Arc::default()),
+                        missing: watch::Sender::new(0),
                     }));
                 }
                 Err(holder) => holder,
@@ -79,16 +76,17 @@ impl StoreSeat {
                 continue;
             }
             if Instant::now() >= until {
-                let what = format!("store {store_id} is served by {member}");
-                return Err(Failure::new(Code::StoreTaken, what).at(member.address));
+                return Err(CaptureError::StoreTaken {
+                    store_id,
+                    holder: Box::new(member),
+                });
             }
             let what = format!("store {store_id}, which is held by {member}");
             if waiting_for != what {
                 tracing::warn!(
                     "waiting for {what}: that process is still running, or its lease has not expired yet"
                 );
-                let board = &reports.board;
-                board.update(|page| page.waiting_for.clone_from(&what));
+                reporter.waiting_for(&what);
                 waiting_for = what;
             }
             sleep(SEAT_POLL_INTERVAL).await;
@@ -96,33 +94,37 @@ impl StoreSeat {
     }
 
     /// Issues the permits of this process for its store.
-    pub(in crate::serve) fn authority(&self) -> &Arc<StoreAuthority> {
+    pub(crate) fn authority(&self) -> &Arc<StoreAuthority> {
         &self.authority
     }
 
     /// Id of this process.
-    pub(in crate::serve) fn daemon(&self) -> &str {
+    pub fn daemon(&self) -> &str {
         &self.me.daemon
     }
 
     /// Returns the stores of the cluster and the sidecars that serve them, as last read from PD; empty
     /// before the first time.
-    pub(in crate::serve) fn stores(&self) -> Arc<Vec<StoreStatus>> {
+    pub fn stores(&self) -> Arc<Vec<StoreStatus>> {
         self.stores.borrow().clone()
     }
 
     /// Waits until another sidecar has the store. Returns what this process ends with.
-    pub(in crate::serve) async fn lost(&self) -> Failure {
+    pub(crate) async fn lost(&self) -> CaptureError {
         let by = self.authority.lost().await;
-        members::store_taken(self.authority.store_id(), &by)
+        SeatError::Taken {
+            store_id: self.authority.store_id(),
+            by,
+        }
+        .into()
     }
 
     /// Waits until the store is no longer one of the cluster. Returns what this process ends with.
-    pub(in crate::serve) async fn removed(&self) -> Failure {
+    pub(crate) async fn removed(&self) -> CaptureError {
         let mut missing = self.missing.subscribe();
         // The sender lives as long as this.
         let _ = missing.wait_for(|times| *times >= MISSING_LISTINGS).await;
-        store::removed(self.authority.store_id())
+        CaptureError::StoreRemoved(self.authority.store_id())
     }
 
     /// PD lists neither tombstones nor stores that it has forgotten.
@@ -136,31 +138,23 @@ impl StoreSeat {
     }
 
     /// Keeps the seat, and the list of all stores up to date, until another sidecar has the store.
-    pub(in crate::serve) async fn keep(self: Arc<Self>) {
+    pub(crate) async fn keep(self: Arc<Self>) {
         let mut listed: Option<Instant> = None;
         let mut marked: Option<Instant> = None;
         let mut is_pd_away = false;
         loop {
-            let page = self.reports.board.snapshot();
-            let me = Member {
-                tasks: page.member_tasks(),
-                temp_disk_problem: page.temp_disk_problem,
-                ..self.me.clone()
-            };
+            let me = self.reporter.complete(self.me.clone());
             match self.authority.renew(me.encode().into()).await {
                 Ok(()) => {
                     if std::mem::take(&mut is_pd_away) {
-                        self.reports.board.update(|page| page.waiting_for.clear());
+                        self.reporter.waiting_for("");
                     }
                 }
                 Err(SeatError::Taken { .. }) => return,
                 Err(error) if is_pd_away => tracing::debug!(%error, "the seat is not renewed"),
                 Err(error) => {
                     is_pd_away = true;
-                    let waiting_for = format!("PD: {error}");
-                    self.reports
-                        .board
-                        .update(|page| page.waiting_for = waiting_for);
+                    self.reporter.waiting_for(&format!("PD: {error}"));
                     tracing::warn!(%error, "the seat of the store is not renewed; capture continues");
                 }
             }
@@ -182,18 +176,15 @@ impl StoreSeat {
         match members::stores(&self.cluster).await {
             Ok(stores) => {
                 self.look_for_own(&stores);
-                self.stores.send_replace(Arc::new(stores.clone()));
-                self.reports.show_stores(stores);
+                self.reporter.stores_listed(&stores);
+                self.stores.send_replace(Arc::new(stores));
             }
-            Err(failure) => {
-                let reason = failure.one_line();
-                tracing::debug!(reason, "cannot list the other stores");
-            }
+            Err(error) => tracing::debug!(%error, "cannot list the other stores"),
         }
     }
 
     /// Gives the store up, so that a successor need not wait.
-    pub(in crate::serve) async fn leave(&self) {
+    pub async fn leave(&self) {
         match timeout(LEAVE_TIMEOUT, self.authority.leave()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {

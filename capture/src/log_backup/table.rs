@@ -28,11 +28,20 @@ use tokio::sync::watch;
 const CHUNK: usize = 1024;
 
 /// The tables of all loaded tasks.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct FlushTables {
     state: Mutex<State>,
     /// Number of the newest table.
     newest: watch::Sender<u64>,
+}
+
+impl Default for FlushTables {
+    fn default() -> Self {
+        FlushTables {
+            state: Mutex::default(),
+            newest: watch::Sender::new(0),
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -219,10 +228,10 @@ impl Subscription {
 fn known(tables: &[&TaskTable], id: u64) -> Option<Known> {
     let mut least: Option<Known> = None;
     for table in tables {
-        if let Some(known) = table.known.get(&id)
-            && least.as_ref().is_none_or(|least| known.ts < least.ts)
-        {
-            least = Some(known.clone());
+        if let Some(known) = table.known.get(&id) {
+            if least.as_ref().is_none_or(|least| known.ts < least.ts) {
+                least = Some(known.clone());
+            }
         }
     }
     let least = least?;

@@ -4,17 +4,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use pitr_authority::seat::{self, SeatError};
+use pitr_authority::process::{ProcessName, host_name};
+use pitr_authority::seat;
 use pitr_cluster::etcd::{EtcdClient, EtcdError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::Cluster;
-use crate::cluster::task_state::{MemberTask, StateOnStore, TaskOnStore, TaskState};
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::foundation::json;
-use crate::process::ProcessName;
+use crate::task_state::{MemberTask, StateOnStore, TaskOnStore, TaskState};
+use crate::{CaptureError, Clients, time};
 
 /// Keys of the processes that coordinate logs which TiKV writes (`source = "builtin"`): id → [`Member`]. Each ends with its process.
 pub const TIKV_LOG_COORDINATORS: &str = "/tikv-pitr/v1/tikv-log-coordinator/";
@@ -55,6 +52,9 @@ pub struct Member {
     pub temp_disk_problem: Option<String>,
     /// Whether it logs keys that begin with `r`. Older versions do not.
     pub logs_r_keys: bool,
+    /// Whether this is a store that embeds the library, or the coordinator of such stores. Such a store has no admin pages.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub embedded: bool,
 }
 
 /// A store of the cluster and who serves it.
@@ -72,9 +72,25 @@ pub struct StoreStatus {
 }
 
 impl Member {
+    /// Describes this process under a new ID.
+    pub fn new(address: String, log_backup_address: String) -> Self {
+        Member {
+            daemon: uuid::Uuid::new_v4().to_string(),
+            address,
+            log_backup_address,
+            host: host_name(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            started_at: time::show_utc(time::local_now()).utc,
+            process: ProcessName::own(),
+            logs_r_keys: true,
+            ..Member::default()
+        }
+    }
+
     /// As it stands in PD's etcd.
     pub fn encode(&self) -> Vec<u8> {
-        json::encode(self)
+        // Strings, numbers and lists always have a JSON form.
+        serde_json::to_vec(self).unwrap_or_default()
     }
 
     /// A value that is not understood is that of a sidecar all the same.
@@ -93,10 +109,14 @@ impl fmt::Display for Member {
             "" => "unknown".to_owned(),
             text => text.to_owned(),
         };
+        if self.embedded {
+            f.write_str("the embedded library")?;
+        } else {
+            write!(f, "the sidecar at {}", known(&self.address))?;
+        }
         write!(
             f,
-            "the sidecar at {} on host {} (daemon {}, started {})",
-            known(&self.address),
+            " on host {} (daemon {}, started {})",
             known(&self.host),
             known(&self.daemon),
             known(&self.started_at)
@@ -105,6 +125,11 @@ impl fmt::Display for Member {
 }
 
 impl StoreStatus {
+    /// Returns whether the store itself runs this library.
+    pub fn is_embedded(&self) -> bool {
+        self.sidecar.as_ref().is_some_and(|member| member.embedded)
+    }
+
     /// Whether its sidecar loses changes to keys that begin with `r`.
     pub fn omits_r_keys(&self) -> bool {
         self.sidecar
@@ -182,7 +207,7 @@ pub fn task_on_stores(stores: &[StoreStatus], name: &str) -> Vec<TaskOnStore> {
 }
 
 /// Every store that PD or a sidecar knows, by id.
-pub async fn stores(cluster: &Cluster) -> Result<Vec<StoreStatus>, Failure> {
+pub async fn stores(cluster: &Clients) -> Result<Vec<StoreStatus>, CaptureError> {
     let known = cluster.tikv_stores().await?;
     let holders = seat::holders(&cluster.etcd).await?;
     let stores = known.into_iter().map(|store| (store.id, store.address));
@@ -229,31 +254,10 @@ fn join(stores: BTreeMap<u64, String>, mut members: BTreeMap<u64, Member>) -> Ve
     all.into_iter().map(status).collect()
 }
 
-impl From<SeatError> for Failure {
-    fn from(error: SeatError) -> Self {
-        match &error {
-            SeatError::Taken { store_id, by } => store_taken(*store_id, by),
-            SeatError::Unknown { source, .. } => {
-                let code = Failure::from(source.clone()).code;
-                Failure::from_error(code, &error)
-                    .effect("no progress is published; capture continues")
-            }
-        }
-    }
-}
-
-/// The failure of a sidecar whose store another one serves now.
-pub fn store_taken(store_id: u64, by: &[u8]) -> Failure {
-    let by = Member::decode(by);
-    let what = format!("store {store_id} was taken over by {by}");
-    Failure::new(Code::StoreTaken, what).at(by.address)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::task_state::{HeldBy, TikvLog, holds, table};
-    use crate::fixture::on_store;
+    use crate::task_state::{HeldBy, TikvLog, holds, table};
 
     #[test]
     fn of_all_that_wait_the_store_that_leads_the_region_says_why() {
@@ -262,11 +266,11 @@ mod tests {
                 store_id: held_at,
                 region_id: None,
                 range: String::new(),
-                ts: crate::time::show(pitr_format::Ts::new(ts)),
+                ts: time::show_utc(pitr_format::Ts::new(ts)),
                 reason: reason.to_owned(),
                 lock: None,
             }),
-            ..on_store(store_id, StateOnStore::Known(TaskState::Running))
+            ..join([(store_id, String::new())].into(), BTreeMap::new())[0].task("t")
         };
         let free = TaskOnStore {
             held_by: None,

@@ -12,7 +12,6 @@ use pitr_proto::logbackup::{
     SubscribeFlushEventResponse,
 };
 use tokio::time::Instant;
-use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use super::ServiceState;
@@ -27,8 +26,8 @@ pub struct LogBackupService {
 
 impl LogBackupService {
     /// The service for a server.
-    pub fn routes(self) -> Routes {
-        Routes::new(LogBackupServer::new(self))
+    pub fn into_server(self) -> LogBackupServer<Self> {
+        LogBackupServer::new(self)
     }
 
     /// Whoever asks for a region that is not known here believes that the store leads it.

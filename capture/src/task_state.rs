@@ -6,7 +6,6 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::foundation::plural::counted;
 use crate::time;
 
 /// Where a task stands on this store.
@@ -47,6 +46,23 @@ impl TaskState {
         }
     }
 
+    /// Returns the state after one more failed attempt.
+    #[must_use]
+    pub fn after_failure(&self, reason: String, gap: bool) -> Self {
+        let (since, attempts) = match self {
+            TaskState::Failing {
+                since, attempts, ..
+            } => (since.clone(), attempts + 1),
+            _ => (time::show_utc(time::local_now()).utc, 1),
+        };
+        TaskState::Failing {
+            reason,
+            since,
+            attempts,
+            gap,
+        }
+    }
+
     /// The state with what failed, or without that if `known` has it.
     pub fn without_known_reason(&self, known: &str) -> String {
         let TaskState::Failing {
@@ -60,13 +76,17 @@ impl TaskState {
         };
         // A reason is a whole failure in one line: what, effect, action.
         let what = reason.split("; ").next().unwrap_or_default();
-        let shown = format!("failing since {since} ({})", counted(attempts, "time"));
+        let shown = format!("failing since {since} ({})", times(*attempts));
         if known.contains(what) {
             shown
         } else {
             format!("{shown}: {what}")
         }
     }
+}
+
+fn times(count: u64) -> String {
+    format!("{count} time{}", if count == 1 { "" } else { "s" })
 }
 
 impl fmt::Display for TaskState {
@@ -77,11 +97,7 @@ impl fmt::Display for TaskState {
                 since,
                 attempts,
                 ..
-            } => write!(
-                f,
-                "failing since {since} ({}): {reason}",
-                counted(attempts, "time")
-            ),
+            } => write!(f, "failing since {since} ({}): {reason}", times(*attempts)),
             state => f.write_str(state.name()),
         }
     }
@@ -170,7 +186,7 @@ pub struct TaskOnStore {
     pub store_id: u64,
     /// Its address.
     pub store_address: String,
-    /// Admin address of its sidecar; null if none runs or it cannot reach PD.
+    /// Admin address of its sidecar, or `embedded`; null if none runs or it cannot reach PD.
     pub sidecar: Option<String>,
     /// Where the task stands there.
     #[serde(flatten)]

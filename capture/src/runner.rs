@@ -7,20 +7,19 @@ use std::time::Duration;
 
 use pitr_cluster::backoff::Backoff;
 use pitr_cluster::tasks::Task;
-use pitr_operations::cluster::task_state::TaskState;
-use pitr_operations::failure::Failure;
-use pitr_operations::log::status::GAP_CODE;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-use super::session::{self, End};
-use super::{Capture, br_restores, broken_task};
+use crate::broken_task::{self, GAP_CODE};
 use crate::log_backup::FlushOrder;
 use crate::log_backup::orders::answer_all;
+use crate::reporter::Event;
+use crate::session::{self, End};
+use crate::{CaptureError, Context, gc_safepoint};
 
 /// What a runner is asked to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::serve) enum Stop {
+pub(crate) enum Stop {
     /// Continue.
     No,
     /// Flush and publish once more, then end.
@@ -32,7 +31,7 @@ pub(in crate::serve) enum Stop {
 }
 
 /// What a runner hears from outside.
-pub(in crate::serve) struct Inbox {
+pub(crate) struct Inbox {
     /// How it is to end.
     pub stop: watch::Receiver<Stop>,
     /// Flushes that somebody asked for.
@@ -55,82 +54,80 @@ impl Inbox {
 }
 
 /// Runs the task until it is told to stop; whether its last flush became durable.
-pub(in crate::serve) async fn run(
-    capture: Arc<Capture>,
+pub(crate) async fn run(
+    context: Arc<Context>,
     task: Task,
     mut inbox: Inbox,
-    fatal: mpsc::Sender<Failure>,
+    fatal: mpsc::Sender<CaptureError>,
 ) -> bool {
     let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30), 7);
+    let (cluster, reporter, store_id) = (&context.cluster, &*context.reporter, context.store_id());
     let mut clean = true;
     loop {
-        match session::run(&capture, &task, &mut inbox).await {
+        match session::run(&context, &task, &mut inbox).await {
             End::Stopped { clean } => return clean,
             End::Broken { code, reason } => {
-                broken_task::declare(
-                    &capture.cluster,
-                    &capture.reports,
-                    &task.name,
-                    capture.store.id,
-                    (code, &reason),
-                )
-                .await;
+                broken_task::declare(cluster, reporter, &task, store_id, (code, &reason)).await;
                 tokio::select! {
                     _ = inbox.stopped_while(&reason) => return true,
-                    () = broken_task::wait_until_skipped(&capture.cluster, &task), if code == GAP_CODE => {
+                    () = broken_task::wait_until_skipped(cluster, &task), if code == GAP_CODE => {
                         tracing::warn!(task = task.name, "the log continues after a gap");
-                        broken_task::forget(&capture.cluster, &task.name, capture.store.id).await;
+                        broken_task::forget(cluster, &task.name, store_id).await;
                     }
                 }
             }
             End::Finished => {
-                let reports = &capture.reports;
-                reports
-                    .board
-                    .set_state(&task.name, task.info.start_ts, TaskState::Finished);
-                let end = task.end_ts();
-                reports.metrics.observer.set_lag(&task.name, end, end);
+                reporter.report(&task, Event::Finished);
                 // Nothing is left to read, for which GC would have to wait.
-                capture.gc.release(&task.name).await;
+                gc_safepoint::release(&context, &task.name).await;
                 tracing::info!(task = task.name, "the archive reaches the end of the task");
                 inbox.stopped_while("the task is finished").await;
                 return true;
             }
-            End::Suspended { restore } => {
+            End::Suspended { reason } => {
                 tokio::select! {
-                    _ = inbox.stopped_while("BR restores into its keys") => return true,
-                    () = br_restores::wait(&capture, &task, &restore) => {}
+                    _ = inbox.stopped_while(&reason) => return true,
+                    () = gc_safepoint::hold_while_suspended(&context, &task) => {}
+                    () = context.host.wait_while_suspended(&task, &reason) => {}
                 }
             }
-            End::Fatal(failure) => {
-                capture
-                    .reports
-                    .show_failing(&task.name, &failure.one_line(), None);
-                let reason = failure.one_line();
+            End::Fatal(error) => {
+                let reason = error.to_string();
+                reporter.report(
+                    &task,
+                    Event::Failing {
+                        reason: &reason,
+                        retry_in: None,
+                    },
+                );
                 // Only the first fatal failure ends the process; a full channel has one.
-                let _ = fatal.try_send(failure);
+                let _ = fatal.try_send(error);
                 inbox.stopped_while(&reason).await;
                 return true;
             }
             End::Failed {
-                failure,
+                reason,
                 ran,
                 clean: ended_clean,
             } => {
-                let reason = failure.one_line();
                 if ran {
                     backoff.reset();
                 }
                 let delay = backoff.next_delay();
-                let reports = &capture.reports;
-                reports.show_failing(&task.name, &reason, Some(delay));
+                reporter.report(
+                    &task,
+                    Event::Failing {
+                        reason: &reason,
+                        retry_in: Some(delay),
+                    },
+                );
                 // One that could not begin left what was before it as it was.
                 if ran || !ended_clean {
                     clean = ended_clean;
                 }
                 tokio::select! {
                     () = sleep(delay) => {}
-                    _ = inbox.stopped_while(&reason) => return clean && !capture.cluster.is_pd_away(),
+                    _ = inbox.stopped_while(&reason) => return clean && !cluster.is_pd_away(),
                 }
             }
         }
@@ -139,7 +136,7 @@ pub(in crate::serve) async fn run(
 
 /// Waits until the supervisor asks for an end; how it asked. One that is gone cannot ask for
 /// anything but an orderly end.
-pub(super) async fn asked_to_stop(stop: &mut watch::Receiver<Stop>) -> Stop {
+pub(crate) async fn asked_to_stop(stop: &mut watch::Receiver<Stop>) -> Stop {
     match stop.wait_for(|stop| *stop != Stop::No).await {
         Ok(stop) => *stop,
         Err(_) => Stop::Drain,

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use pitr_observer::log_writer::{Step, StepError};
-use pitr_operations::failure::Failure;
 use tokio::sync::{mpsc, oneshot};
 
 /// Orders that wait at one task; one flush answers all of them.
@@ -97,12 +96,12 @@ impl Orders {
 
     /// Answers them once the flush failed, or is durable and was published or tried to be. `goes_on`
     /// says that more is to be flushed for them.
-    pub fn answer(&mut self, stepped: &Result<Step, StepError<Failure>>, goes_on: bool) {
+    pub fn answer(&mut self, stepped: &Result<Step, StepError<String>>, goes_on: bool) {
         let tried = std::mem::replace(&mut self.unpublished, matches!(stepped, Ok(Step::Flushed)));
         let told = match stepped {
             _ if self.unpublished || goes_on => return,
             _ if tried => Ok(()),
-            Err(StepError::Retry(failure) | StepError::Restart(failure)) => Err(failure.one_line()),
+            Err(StepError::Retry(failure) | StepError::Restart(failure)) => Err(failure.clone()),
             Ok(_) => return,
         };
         for order in self.asked.drain(..) {

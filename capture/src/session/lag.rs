@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pitr_cluster::tasks::Task;
 use pitr_format::Ts;
-use pitr_operations::time;
 use tokio::time::{Instant, sleep};
 
-use super::Reports;
+use crate::reporter::{Event, Reporter};
 
 /// How often the lag is updated.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// PD's time and the checkpoint of the archive.
-pub(in crate::serve) struct LagClock(Mutex<Parts>);
+pub(crate) struct LagClock(Mutex<Parts>);
 
 struct Parts {
     /// PD's time at `at`.
@@ -26,7 +26,7 @@ struct Parts {
 
 impl LagClock {
     /// PD says `now`; the archive can be restored to `archive`.
-    pub(in crate::serve) fn new(now: Ts, archive: Ts) -> Arc<Self> {
+    pub(crate) fn new(now: Ts, archive: Ts) -> Arc<Self> {
         let at = Instant::now();
         Arc::new(LagClock(Mutex::new(Parts {
             pd_time: now,
@@ -36,18 +36,18 @@ impl LagClock {
     }
 
     /// PD has returned its time.
-    pub(in crate::serve) fn set_time(&self, now: Ts) {
+    pub(crate) fn set_time(&self, now: Ts) {
         let mut parts = self.0.lock();
         (parts.pd_time, parts.at) = (now, Instant::now());
     }
 
     /// The archive's checkpoint moved.
-    pub(in crate::serve) fn reached(&self, archive: Ts) {
+    pub(crate) fn reached(&self, archive: Ts) {
         self.0.lock().archive = archive;
     }
 
     /// PD's time as far as known.
-    pub(in crate::serve) fn now(&self) -> Ts {
+    pub(crate) fn now(&self) -> Ts {
         self.read(Instant::now()).0
     }
 
@@ -62,14 +62,10 @@ impl LagClock {
 }
 
 /// Shows the lag of a task until it is aborted.
-pub(in crate::serve) async fn show(reports: Reports, task: String, clock: Arc<LagClock>) {
+pub(crate) async fn show(reporter: &dyn Reporter, task: &Task, clock: &LagClock) {
     loop {
-        let (now, archive) = clock.read(Instant::now());
-        reports.metrics.observer.set_lag(&task, now, archive);
-        let seconds = time::lag(now, archive).as_secs_f64();
-        reports
-            .board
-            .task(&task, |status| status.lag_seconds = Some(seconds));
+        let (now, checkpoint) = clock.read(Instant::now());
+        reporter.report(task, Event::Lag { now, checkpoint });
         sleep(UPDATE_INTERVAL).await;
     }
 }
@@ -77,6 +73,7 @@ pub(in crate::serve) async fn show(reports: Reports, task: String, clock: Arc<La
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::time;
 
     #[test]
     fn the_lag_grows_with_the_clock_and_falls_when_the_archive_reaches_further() {

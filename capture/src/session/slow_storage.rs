@@ -11,15 +11,15 @@ use pitr_storage::{ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, St
 use tokio::time::{Instant, sleep_until};
 
 /// Calls that take longer are reported.
-pub(in crate::serve) const SLOW_CALL: Duration = Duration::from_secs(10);
+pub(crate) const SLOW_CALL: Duration = Duration::from_secs(10);
 /// Uploads may take longer, at this many bytes per second.
 const SLOW_UPLOAD_RATE: u64 = 1 << 20;
 
 /// Receives a description of each slow call.
-pub(in crate::serve) type OnSlowCall = Arc<dyn Fn(String) + Send + Sync>;
+pub(crate) type OnSlowCall = Arc<dyn Fn(String) + Send + Sync>;
 
 /// A storage that reports each slow call once.
-pub(in crate::serve) struct SlowCallReporter {
+pub(crate) struct SlowCallReporter {
     inner: SharedStorage,
     on_slow_call: OnSlowCall,
     limit: Duration,
