@@ -161,6 +161,15 @@ groups:
             The data of the standby is or may be wrong.
             Run `tikv-pitr standby status -u PD:2379` for the cause.
           runbook_url: docs/alerts.md#tikvpitrstandbydiverged
+      - alert: TikvPitrStandbyNotReady
+        expr: min by (job) (tikv_pitr_standby_obstacles) > 0 and on (job) tikv_pitr_standby_position_ts
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The standby could not take clients.
+            Run `tikv-pitr standby status -u PD:2379` for the cause.
+          runbook_url: docs/alerts.md#tikvpitrstandbynotready
       - alert: TikvPitrCopyLag
         expr: max by (job, copy) (tikv_pitr_copy_lag_seconds) > 900
         for: 5m

@@ -9,6 +9,7 @@ from chaos.deployment import Deployment
 from chaos.faults import FAULTS, Target
 from chaos.oracle import Oracle
 from chaos.restores import Restored, restore
+from chaos.standby import Standby
 from chaos.tally import Tally
 from harness.workplace import Failure, say
 
@@ -26,7 +27,7 @@ class Run:
         self.client, self.product, self.offers = deployment.client, deployment.product, deployment.offers
         self.oracle = Oracle(self.client.journal, self.client.commit_times)
         self.chance = random.Random(f"restores {self.settings.seed}")
-        self.tally = Tally()
+        self.tally, self.standby = Tally(), Standby(deployment)
 
     def execute(self) -> None:
         self.start()
@@ -40,13 +41,16 @@ class Run:
                 if number >= LAST_EXTRA_ROUND:
                     raise Failure(f"the run proves too little; it lacks {', '.join(omissions)}")
         self.finish()
+        self.compare(self.standby.promote())
 
     def start(self) -> None:
+        self.standby.start_cluster()
         self.deployment.start_cluster()
         for change in [regions.split, regions.move_leader] * INITIAL_SPLITS:
             regions.apply(self.deployment, change, self.chance)
         say(f"the cluster runs: PD {self.deployment.source.pd}, stores {sorted(self.deployment.source.stores)}")
         self.deployment.start_log()
+        self.standby.follow()
         # A fault makes the log read regions again, which can hide that it misses changes while all is well.
         last = self.deployment.write_briefly("-quiet")
         self.deployment.wait_logged(last)
@@ -59,6 +63,8 @@ class Run:
         healed = time.monotonic()
         self.deployment.wait_progress()
         say(f"  the log has advanced, {time.monotonic() - healed:.0f} s after the fault")
+        if number % 2 == 0:
+            self.standby.disturb()
         if during:
             self.compare(during)
         into_tikv = self.settings.real_tikv and number % ROUNDS_PER_TIKV_TARGET == 0

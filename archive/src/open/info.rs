@@ -1,6 +1,7 @@
 //! What an archive says about itself, apart from its metas.
 
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use pitr_env::Clock;
 use pitr_format::Ts;
 use pitr_format::backup_meta::{self, BackupMetaError, LogBackupMeta, SCHEMA_VERSION};
@@ -8,7 +9,7 @@ use pitr_format::catalog::Catalog;
 use pitr_format::claim::Claim;
 use pitr_format::start_probe::StartProbe;
 use pitr_format::{checkpoint_ts, migration, object_name, start_probe, truncate_safepoint};
-use pitr_storage::{Storage, StorageError};
+use pitr_storage::{ObjectInfo, Storage, StorageError};
 
 use super::claim::StandingClaim;
 use crate::catalog;
@@ -16,6 +17,9 @@ use crate::damage::Damage;
 use crate::error::ArchiveError;
 use crate::fetch::{ATTEMPTS, get};
 use crate::migrations::Migrations;
+
+/// Each store has one, and a standby reads all of them for each step.
+const CONCURRENT_CHECKPOINTS: usize = 16;
 
 /// Suffix of the second object of a copy's checkpoint. Without it, the loss of the newest checkpoint would go unnoticed.
 pub const CHECKPOINT_TWIN_SUFFIX: &str = ".twin";
@@ -242,14 +246,27 @@ impl Root<'_> {
         let mut listed = self.storage.list(object_name::CHECKPOINT_DIR).await?;
         listed.retain(|object| original(&object.path).ends_with(object_name::CHECKPOINT_SUFFIX));
         let mut has_copy_checkpoint = false;
-        for object in listed.into_iter().rev() {
-            // A copy in a bucket that forbids deletions has thousands.
-            let is_of_copy = object.path.starts_with(object_name::COPY_CHECKPOINT_PREFIX);
+        // A copy in a bucket that forbids deletions has thousands, so those are read only until one is valid.
+        let read_ahead = |object: ObjectInfo| async move {
+            if object.path.starts_with(object_name::COPY_CHECKPOINT_PREFIX) {
+                return (None, object);
+            }
+            (Some(self.optional(&object.path).await), object)
+        };
+        let mut objects = stream::iter(listed.into_iter().rev())
+            .map(read_ahead)
+            .buffered(CONCURRENT_CHECKPOINTS);
+        while let Some((of_store, object)) = objects.next().await {
+            let is_of_copy = of_store.is_none();
             if is_of_copy && has_copy_checkpoint {
                 continue;
             }
+            let read = match of_store {
+                Some(read) => read,
+                None => self.optional(&object.path).await,
+            };
             // Its writer may replace or remove it meanwhile.
-            let bytes = match self.optional(&object.path).await {
+            let bytes = match read {
                 Ok(Some(bytes)) => bytes,
                 Ok(None) => continue,
                 // That of a store that left long ago. Those that were written since reach as far.

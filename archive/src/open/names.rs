@@ -140,8 +140,11 @@ impl<'a> Names<'a> {
                 let Some(since) = sealed_since else {
                     return Ok(None);
                 };
-                // Names of TiKV 8.5.2 and older sort behind all others.
+                // Names of TiKV 8.5.2 and older sort behind all others, by their decimal time. The next page skips the old ones.
                 if MetaName::parse(&name.object.path).is_ok_and(|name| name.flush_ts < since) {
+                    if name.object.path >= format!("{META_DIR}1") {
+                        self.after = self.after.max(format!("{META_DIR}{since}"));
+                    }
                     continue;
                 }
             }

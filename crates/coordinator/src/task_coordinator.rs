@@ -713,7 +713,9 @@ impl TaskCoordinator {
         self.jobs.spawn(async move {
             let requests = iter(endpoints.iter());
             requests
-                .for_each_concurrent(AT_A_TIME, |endpoint| flush_now(pd.security(), endpoint))
+                .for_each_concurrent(AT_A_TIME, |endpoint| {
+                    futures::FutureExt::map(flush_now(pd.security(), endpoint), drop)
+                })
                 .await;
             Done::FlushesRequested
         });
@@ -753,11 +755,15 @@ impl TaskCoordinator {
 }
 
 /// Asks a store to flush its logs. A failure is only logged.
-pub async fn flush_now(security: &Security, endpoint: &Endpoint) {
+/// Returns false if the store has no such call, as in TiKV before 8.5.6.
+pub async fn flush_now(security: &Security, endpoint: &Endpoint) -> bool {
     let store = endpoint.store_id;
     let mut client = match client(security, &endpoint.address) {
         Ok(client) => client,
-        Err(error) => return tracing::warn!(store, %error, "the store cannot be asked to flush"),
+        Err(error) => {
+            tracing::warn!(store, %error, "the store cannot be asked to flush");
+            return true;
+        }
     };
     match timeout(URGE, client.flush_now(FlushNowRequest {})).await {
         Ok(Ok(answer)) => {
@@ -768,7 +774,9 @@ pub async fn flush_now(security: &Security, endpoint: &Endpoint) {
                 }
             }
         }
+        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => return false,
         Ok(Err(status)) => tracing::warn!(store, %status, "the store does not flush when asked"),
         Err(_) => tracing::warn!(store, "the store did not flush in time"),
     }
+    true
 }

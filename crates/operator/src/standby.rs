@@ -68,7 +68,7 @@ pub async fn reconcile(standby: Arc<Standby>, context: Arc<Context>) -> Result<A
             .connections
             .get(&owner.uid, &objects.pd, certificates?.as_ref())
             .await?;
-        status::StandbyStatus::read(&cluster)
+        status::StandbyStatus::poll(&cluster)
             .await
             .map_err(|failure| match failure.code {
                 Code::NotAStandby => Problem::new(

@@ -1,50 +1,85 @@
-//! Notices clients that write to a standby, by the request counters of its stores. A follower uses none of these requests.
+//! Finds clients that write to a standby: transactions by their versions, and range deletes by the counters of the stores.
 
-use futures::stream::{self, StreamExt};
-use pitr_cluster::net::status_address;
-use pitr_coordinator::own_log::{PROCESS_START, sum_of};
-use pitr_operations::cluster::{Cluster, pages};
+use std::time::Duration;
+
+use pitr_format::Ts;
+use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
+use pitr_operations::ranges::RawRange;
 use pitr_operations::time;
+use tokio::time::sleep;
 
+use crate::cluster::{Change, StandbyCluster};
+use crate::compare::show_key;
 use crate::seat::Seat;
+use crate::state::{Cause, State};
 
-const REQUESTS: &str = "tikv_grpc_msg_duration_seconds_count";
-const WRITES: [&str; 3] = [
-    "\"kv_prewrite\"",
-    "\"kv_delete_range\"",
-    "\"unsafe_destroy_range\"",
-];
-/// Stores that are asked at the same time.
-const CONCURRENCY: usize = 8;
+/// A clock that is at most this far behind is waited for.
+const MAX_CLOCK_WAIT: Duration = Duration::from_secs(1);
+/// PD advances the physical part of its timestamps at this interval.
+const TSO_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Reads the counters, and records a client if one has risen. The first reading of a standby without data is its baseline.
-pub(crate) async fn check(cluster: &Cluster, seat: &Seat) -> Result<(), Failure> {
-    let read = |store| async move {
-        let page = pages::store_metrics(cluster.pd.security(), &status_address(&store).await).await;
-        let counts = page.map(|page| {
-            let page = String::from_utf8_lossy(&page);
-            (
-                sum_of(&page, PROCESS_START, ""),
-                WRITES
-                    .iter()
-                    .map(|kind| sum_of(&page, REQUESTS, kind))
-                    .sum::<u64>(),
-            )
-        });
-        (store.id, counts)
-    };
-    let readings: Vec<_> = stream::iter(cluster.tikv_stores().await?)
-        .map(read)
-        .buffered(CONCURRENCY)
-        .collect()
-        .await;
-    let now = time::show(cluster.now().await?);
+/// Runs both checks.
+pub(crate) async fn check(seat: &Seat<'_>) -> Result<(), Failure> {
+    let all_keys = [RawRange::default()];
+    let (versions, counters) = tokio::join!(check_versions(seat, &all_keys), check_counters(seat));
+    versions.and(counters)
+}
+
+/// Advances `checked_until` to the present, or records a client.
+pub(crate) async fn check_versions(seat: &Seat<'_>, keys: &[RawRange]) -> Result<(), Failure> {
+    let (cluster, data) = (seat.cluster, seat.state().data);
+    if data.doubt(Cause::Client).is_some() {
+        return Ok(());
+    }
+    let mut after = data.checked_until;
+    loop {
+        let now = cluster.now().await?;
+        let Some(change) = cluster.find_change(keys, after, now).await? else {
+            return seat
+                .update(|state| state.data.checked_until = state.data.checked_until.max(now))
+                .await;
+        };
+        // A concurrent step may have checked a part of the window, and then written into it.
+        let stored = State::require(cluster).await?.data.checked_until;
+        if stored <= after {
+            let reason = format!(
+                "a client has written to the standby: {}",
+                describe(&change, after, now)
+            );
+            return seat.update(|state| record_client(state, reason)).await;
+        }
+        after = stored;
+    }
+}
+
+pub(crate) fn describe(change: &Change, after: Ts, until: Ts) -> String {
+    let (after, until) = (time::show(after).local, time::show(until).local);
+    match change {
+        Change::Lock(key) => format!("the key {} was locked at {until}", show_key(key)),
+        Change::Commit(start) if start.is_empty() => {
+            format!("a transaction committed between {after} and {until}")
+        }
+        Change::Commit(start) => format!(
+            "a transaction committed between {after} and {until}, in the region that begins at {}",
+            show_key(start)
+        ),
+    }
+}
+
+fn record_client(state: &mut State, reason: String) {
+    state.data.add_doubt(Cause::Client, reason, Ts::ZERO);
+}
+
+/// The first reading of a standby without data is the baseline.
+async fn check_counters(seat: &Seat<'_>) -> Result<(), Failure> {
+    let readings = seat.cluster.counters().await?;
+    let now = time::show(seat.cluster.now().await?);
     seat.update(|state| {
         state.unmonitored = None;
-        for (store, counts) in readings {
-            let (started, writes) = match counts {
-                Ok(counts) => counts,
+        for (store, reading) in readings {
+            let counters = match reading {
+                Ok(counters) => counters,
                 Err(why) => {
                     state.unmonitored = Some(format!(
                         "the metrics of store {store} cannot be read: {why}"
@@ -52,22 +87,81 @@ pub(crate) async fn check(cluster: &Cluster, seat: &Seat) -> Result<(), Failure>
                     continue;
                 }
             };
-            let before = state.client_writes.insert(store, (started, writes));
-            let is_baseline = before.is_none() && state.written_until().is_zero();
-            if before.is_some_and(|(process, _)| process != started) {
-                state.restarted = Some(now.tso);
-            }
-            let known = before
-                .filter(|(process, _)| *process == started)
-                .map_or(0, |(_, writes)| writes);
-            if writes > known && !is_baseline && state.client.is_none() {
-                tracing::error!(store, "a client has written to the standby");
-                state.client = Some(format!(
-                    "a client has written to store {store} before {}",
-                    now.local
-                ));
+            let (deletes, all) = (
+                counters.range_deletes,
+                counters.range_deletes + counters.prewrites,
+            );
+            let has_risen = match (
+                state.client_writes.insert(store, (counters.started, all)),
+                state.range_deletes.insert(store, deletes),
+            ) {
+                (None, _) => deletes > 0 && !state.data.written_until.is_zero(),
+                (Some((started, _)), _) if started != counters.started => {
+                    state.unwatched_until = Some(now.tso);
+                    deletes > 0
+                }
+                // A store publishes prewrites late, so they would report a client again after its writes were discarded.
+                (Some(_), Some(before)) => deletes > before,
+                // Version `f2dccb1b` stored only the sum.
+                (Some((_, before)), None) => all > before,
+            };
+            if has_risen {
+                record_client(
+                    state,
+                    format!("a client has written to store {store} before {}", now.local),
+                );
             }
         }
     })
     .await
+}
+
+/// Allows versions up to `commit_ts`, or fails because of a client. Returns by how much the clock of PD was raised.
+pub(crate) async fn allow_writes(seat: &Seat<'_>, commit_ts: Ts) -> Result<Duration, Failure> {
+    let mut raised = Duration::ZERO;
+    if seat.state().data.checked_until < commit_ts {
+        raised = pass(seat.cluster, commit_ts).await?;
+        check_versions(seat, &[RawRange::default()]).await?;
+    }
+    match seat.state().data.doubt(Cause::Client) {
+        Some(client) => Err(Failure::new(Code::StandbyDiffers, client)),
+        None => Ok(raised),
+    }
+}
+
+/// Makes PD return later timestamps than `ts`. Otherwise clients would not see the data, and reading it could abort a TiKV.
+async fn pass(cluster: &dyn StandbyCluster, ts: Ts) -> Result<Duration, Failure> {
+    let mut now = cluster.now().await?;
+    if now <= ts && time::lag(ts, now) <= MAX_CLOCK_WAIT {
+        sleep(time::lag(ts, now) + 2 * TSO_INTERVAL).await;
+        now = cluster.now().await?;
+    }
+    if now > ts {
+        return Ok(Duration::ZERO);
+    }
+    let raised = cluster
+        .raise_clock(Ts::compose(ts.physical_ms() + 1, 0))
+        .await;
+    let behind = time::lag(ts, now);
+    if cluster.now().await? > ts {
+        return Ok(behind);
+    }
+    let what = format!(
+        "the clock of the standby's PD is {} s behind the archive, and cannot be raised: {}",
+        behind.as_secs(),
+        raised.err().unwrap_or_default()
+    );
+    Err(Failure::new(Code::TargetClockBehind, what))
+}
+
+/// Gives up the writes of a client that was found, so that a reload may overwrite them.
+pub(crate) async fn discard(seat: &Seat<'_>) -> Result<(), Failure> {
+    if seat.state().data.doubt(Cause::Client).is_none() {
+        return Ok(());
+    }
+    if let Some(lease) = seat.lease() {
+        lease.resolve_locks().await?;
+    }
+    let now = seat.cluster.now().await?;
+    seat.update(|state| state.data.discard_client(now)).await
 }

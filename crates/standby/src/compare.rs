@@ -1,30 +1,26 @@
-//! Compares the standby with what it should contain, in the order of the keys, and corrects the keys that differ.
+//! Compares the standby with what it should contain, in the order of the keys.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use pitr_cluster::kv::{self, KvClient};
+use futures::TryStreamExt;
 use pitr_format::Ts;
-use pitr_format::key_version::KeyVersion;
-use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::past::{self, PastData, scan};
 use pitr_operations::ranges::{self, RawRange};
+use pitr_operations::time;
 use pitr_operations::timeline::{Begin, CheckedState, LogSource, Timeline, When};
 use pitr_restore_worker::restore::Versions;
 use pitr_volume::ranges::mark_of;
 
 use crate::Standby;
-use crate::changes::{Chunks, describe};
-use crate::seat::Seat;
+use crate::cluster::{self, StandbyCluster};
 
 /// What a pass keeps of the archive in the temporary directory. It reads each partition once.
 const CACHE_BYTES: u64 = 256 << 20;
 /// Limits of a page.
 const PAGE_KEYS: u64 = 4096;
 const PAGE_BYTES: usize = 4 << 20;
-/// The largest logical part of a TSO, which PD never hands out.
-const UNUSED_LOGICAL: u64 = (1 << 18) - 1;
 
 /// Opens a planned state for reading.
 pub(crate) async fn open(
@@ -47,7 +43,7 @@ pub(crate) async fn open(
 
 enum Pages<'a> {
     Archive(scan::Scan<'a, 1>),
-    Cluster(VecDeque<kv::Scan>),
+    Cluster(cluster::Pages),
 }
 
 /// Keys and values in ascending order.
@@ -58,7 +54,8 @@ pub(crate) struct Pairs<'a> {
 
 impl<'a> Pairs<'a> {
     /// Those of an archive. They can only be read inside of [`PastData::while_read`].
-    pub fn of_archive(data: &'a PastData, keys: &[RawRange]) -> Self {
+    pub fn of_archive(data: &'a PastData, keys: &[RawRange], first: &[u8]) -> Self {
+        let keys = &ranges::within(keys, &from_key(first));
         let pages = Pages::Archive(data.scan(keys, data.plan().restored));
         Pairs {
             pages,
@@ -66,12 +63,10 @@ impl<'a> Pairs<'a> {
         }
     }
 
-    pub fn of_cluster(client: &KvClient, keys: &[RawRange], at: Ts) -> Self {
-        let scans = keys
-            .iter()
-            .map(|(start, end)| client.scan(start.clone(), end.clone(), at));
+    /// Includes the keys that the log does not cover, because only a client can have written those.
+    pub fn of_cluster(cluster: &dyn StandbyCluster, first: &[u8], at: Ts) -> Self {
         Pairs {
-            pages: Pages::Cluster(scans.collect()),
+            pages: Pages::Cluster(cluster.scan(from_key(first), at)),
             buffer: VecDeque::new(),
         }
     }
@@ -90,15 +85,10 @@ impl<'a> Pairs<'a> {
                          }| Some((key.into(), found?.value?.into()));
                     self.buffer.extend(entries.into_iter().filter_map(pair));
                 }
-                Pages::Cluster(scans) => {
-                    let Some(scan) = scans.front_mut() else {
-                        break;
-                    };
-                    match scan.next_page().await? {
-                        Some(pairs) => self.buffer.extend(pairs),
-                        None => drop(scans.pop_front()),
-                    }
-                }
+                Pages::Cluster(pages) => match pages.try_next().await? {
+                    Some(pairs) => self.buffer.extend(pairs),
+                    None => break,
+                },
             }
         }
         Ok(self.buffer.front().map(|(key, _)| key.clone()))
@@ -123,9 +113,8 @@ pub(crate) struct Page {
     pub next_key: Option<Bytes>,
 }
 
-/// The parts of the ranges from a key on.
-pub(crate) fn from_key(keys: &[RawRange], first: &[u8]) -> Vec<RawRange> {
-    ranges::within(keys, &(Bytes::copy_from_slice(first), Bytes::new()))
+fn from_key(first: &[u8]) -> RawRange {
+    (Bytes::copy_from_slice(first), Bytes::new())
 }
 
 /// Compares the next keys.
@@ -162,42 +151,15 @@ pub(crate) async fn next_page(
     }
 }
 
-/// Gives the keys of a page their expected values, as versions that are committed at `at`, and reads them back.
-pub(crate) async fn correct(
-    client: &KvClient,
-    seat: &Seat,
-    page: &Page,
-    at: Ts,
-) -> Result<(), Failure> {
-    // No transaction of the source has begun then, so no value of the log is replaced.
-    let start_ts = Ts::compose(at.physical_ms() - 1, UNUSED_LOGICAL);
-    let mut chunks = Chunks::default();
-    let version = |(key, value): &(Bytes, Option<Bytes>)| KeyVersion {
-        key: key.clone(),
-        value: value.clone(),
-        start_ts,
-        commit_ts: at,
-    };
-    let mut full: Vec<_> = page
-        .differences
-        .iter()
-        .filter_map(|difference| chunks.push(version(difference)))
-        .collect();
-    full.push(chunks.take());
-    for chunk in full.iter().filter(|chunk| !chunk.is_empty()) {
-        seat.confirm().await?;
-        client.put_versions(chunk, || seat.may_write()).await?;
-        let keys: Vec<_> = chunk.iter().map(|version| version.key.clone()).collect();
-        let found = client.committed_values(&keys, at).await?;
-        if let Some(version) = chunk
-            .iter()
-            .find(|version| found.get(&version.key) != version.value.as_ref())
-        {
-            return Err(Failure::new(
-                Code::StandbyDiffers,
-                describe(&version.key, at),
-            ));
-        }
-    }
-    Ok(())
+/// The text for a key that differs.
+pub(crate) fn describe(key: &[u8], at: Ts) -> String {
+    format!(
+        "the key {} differs from the archive at {}",
+        show_key(key),
+        time::line(at)
+    )
+}
+
+pub(crate) fn show_key(key: &[u8]) -> String {
+    key[..key.len().min(200)].escape_ascii().to_string()
 }

@@ -5,22 +5,25 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pitr_format::Ts;
-use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::time;
+use pitr_operations::timeline::Timeline;
 use tokio::time::sleep;
 
-use crate::advance::{Advanced, advance};
-use crate::load::{self, LoadOptions};
-use crate::plan::Goal;
+use crate::cluster::StandbyCluster;
+use crate::executor::Executor;
+use crate::plan::{self, Action, Goal, Next};
 use crate::seat::Seat;
-use crate::state::State;
+use crate::state::{Cause, Content, LogIdentity, Role, State, StepKind};
 use crate::upkeep::{Upkeep, release_pins};
-use crate::{Source, Standby, clients};
+use crate::{LoadOptions, Source, Standby, clients};
 
 /// How often a follower without the seat asks for it.
 const SEAT_POLL: Duration = Duration::from_secs(1);
+
+pub(crate) const RESUME_OR_CANCEL: &str = "run `tikv-pitr standby promote -u PD:2379` again, or cancel it with `tikv-pitr standby reload -u PD:2379`";
+const WAITING_FOR_SNAPSHOT: &str = "waiting for a later point in time that the archive can restore completely, usually its next snapshot";
 
 /// How a standby follows.
 #[derive(Clone)]
@@ -66,15 +69,17 @@ pub async fn follow(
             return Ok(true);
         };
         tracing::info!("this process follows the archive");
-        let ended = tokio::select! {
-            Err(failure) = seat.hold(Box::pin(lead(standby, &seat, source, options))) => Some(failure),
-            () = &mut stop => None,
+        let leading = async {
+            tokio::select! {
+                biased;
+                () = &mut stop => Ok(()),
+                Err(failure) = Box::pin(lead(standby, &seat, source, options)) => Err(failure),
+            }
         };
-        seat.leave().await;
-        match ended {
-            None => return Ok(false),
-            Some(failure) if is_setup_mistake(&failure) => return Err(failure),
-            Some(failure) => tracing::warn!(
+        match seat.hold(leading).await {
+            Ok(()) => return Ok(false),
+            Err(failure) if is_setup_mistake(&failure) => return Err(failure),
+            Err(failure) => tracing::warn!(
                 reason = failure.what,
                 "this process no longer follows the archive"
             ),
@@ -98,16 +103,19 @@ fn is_setup_mistake(failure: &Failure) -> bool {
 }
 
 /// `None` if the standby is promoted meanwhile.
-async fn wait_for_seat(
-    standby: &Standby,
+async fn wait_for_seat<'a>(
+    standby: &'a Standby,
     source: &Source,
     mut is_first: bool,
-) -> Result<Option<Seat>, Failure> {
-    let (cluster, mut last) = (&standby.cluster, String::new());
+) -> Result<Option<Seat<'a>>, Failure> {
+    let (cluster, mut last) = (&*standby.cluster, String::new());
     loop {
         let attempt = async {
             let known = State::read(cluster).await?;
-            if let Some(state) = known.as_ref().filter(|state| state.promotion.is_some()) {
+            if let Some(state) = known
+                .as_ref()
+                .filter(|state| state.role.promotion().is_some())
+            {
                 return if is_first {
                     Err(promoted(state))
                 } else {
@@ -119,19 +127,16 @@ async fn wait_for_seat(
                 let timeline = standby.open(source).await?;
                 match &known {
                     Some(state) => state.lineage(&timeline).await.map(drop)?,
-                    None => {
-                        load::check_cluster(standby, first.insert(State::new(&timeline)?)).await?
-                    }
+                    None => first = Some(first_state(cluster, &timeline).await?),
                 }
             }
             let seat = Seat::try_take(cluster, false, first).await?;
             is_first &= known.is_none();
             if let Some(seat) = seat
                 .as_ref()
-                .filter(|seat| seat.state().promotion.is_some())
+                .filter(|seat| seat.state().role.promotion().is_some())
             {
-                seat.leave().await;
-                return Ok(Some(None));
+                return seat.hold(async { Ok(Some(None)) }).await;
             }
             Ok::<_, Failure>(seat.map(Some))
         };
@@ -156,21 +161,43 @@ async fn wait_for_seat(
     }
 }
 
-async fn has_become_standby(cluster: &Cluster, failure: &Failure) -> bool {
+/// Refuses a cluster that cannot become a standby: the follower drives the GC of all keys, and takes every client for a fault.
+async fn first_state(cluster: &dyn StandbyCluster, timeline: &Timeline) -> Result<State, Failure> {
+    const ACTION: &str = "specify the PD of a new, empty cluster with `-u`";
+    let mut state = State {
+        archive: timeline.info().uri.clone(),
+        log: LogIdentity::of(timeline)?,
+        ..State::default()
+    };
+    if cluster.id() == state.log.cluster_id {
+        return Err(Failure::new(
+            Code::TargetIsSource,
+            "the cluster is the one that the archive was taken from",
+        )
+        .action(ACTION));
+    }
+    state.data.checked_until = cluster.now().await?;
+    match cluster.require_unused().await {
+        Err(failure) if failure.code == Code::TargetNotEmpty => Err(failure.action(ACTION)),
+        checked => checked.map(|()| state),
+    }
+}
+
+async fn has_become_standby(cluster: &dyn StandbyCluster, failure: &Failure) -> bool {
     matches!(failure.code, Code::TargetNotEmpty | Code::ImportRunning)
         && matches!(State::read(cluster).await, Ok(Some(_)))
 }
 
 pub(crate) fn promoted(state: &State) -> Failure {
-    let promotion = state.promotion.clone().unwrap_or_default();
+    let at = state
+        .role
+        .promotion()
+        .map_or(Ts::ZERO, |promotion| promotion.at);
     let failure = Failure::new(
         Code::StandbyPromoted,
-        format!(
-            "the standby was promoted at {}",
-            time::line(Ts::new(promotion.at))
-        ),
+        format!("the standby was promoted at {}", time::line(at)),
     );
-    if promotion.is_finished {
+    if matches!(state.role, Role::Promoted(_)) {
         return failure;
     }
     failure
@@ -180,7 +207,7 @@ pub(crate) fn promoted(state: &State) -> Failure {
 /// The work of the process that has the seat.
 async fn lead(
     standby: &Standby,
-    seat: &Seat,
+    seat: &Seat<'_>,
     source: &Source,
     options: &FollowOptions,
 ) -> Result<Infallible, Failure> {
@@ -202,7 +229,7 @@ async fn lead(
         seat.update(|state| state.pinned = None).await?;
     }
     // A client may have come while nobody followed.
-    clients::check(&standby.cluster, seat).await?;
+    clients::check(seat).await?;
     let upkeep = Upkeep {
         standby,
         seat,
@@ -210,89 +237,183 @@ async fn lead(
         options,
         comparing_at: Mutex::default(),
     };
+    let follower = Follower {
+        executor: Executor::new(standby, seat, options.load.clone()),
+        source,
+        damage: None,
+    };
     tokio::select! {
+        biased;
         never = upkeep.run() => Ok(never),
-        failed = keep_up(standby, seat, source, options) => failed,
+        failed = follower.run(options.interval) => failed,
     }
 }
 
-async fn keep_up(
-    standby: &Standby,
-    seat: &Seat,
-    source: &Source,
-    options: &FollowOptions,
-) -> Result<Infallible, Failure> {
-    let mut damage: Option<String> = None;
-    loop {
-        let attempt = async {
-            let state = seat.state();
-            if let Some(client) = state.client {
-                return Ok((
-                    Advanced::Blocked(format!(
-                        "{client}; stop it, and run `tikv-pitr standby reload -u PD:2379`"
-                    )),
-                    true,
-                ));
+struct Follower<'a> {
+    executor: Executor<'a>,
+    source: &'a Source,
+    /// Why the last step could not be read. A newer snapshot leads past that.
+    damage: Option<String>,
+}
+
+enum Progress {
+    /// Another step is possible at once.
+    Behind,
+    UpToDate,
+    Blocked(String),
+}
+
+impl Follower<'_> {
+    async fn run(mut self, interval: Duration) -> Result<Infallible, Failure> {
+        let seat = self.executor.seat;
+        loop {
+            let problem = match Box::pin(self.advance_with_any_clock()).await {
+                Ok(Progress::Behind) => continue,
+                Ok(Progress::UpToDate) => None,
+                Ok(Progress::Blocked(reason)) => Some(reason),
+                Err(failure) if failure.code == Code::StandbyBusy || is_setup_mistake(&failure) => {
+                    return Err(failure);
+                }
+                Err(failure) => {
+                    self.damage =
+                        matches!(failure.code, Code::ArchiveDamaged | Code::VolumeReplaced)
+                            .then(|| failure.one_line());
+                    Some(failure.one_line())
+                }
+            };
+            if problem.is_some() && problem != seat.state().problem {
+                tracing::warn!(reason = problem, "the standby does not advance");
             }
-            let timeline = standby.open(source).await?;
-            let end = timeline.info().log_max;
-            seat.update(|state| state.archive_end = end.map(Ts::get).or(state.archive_end))
-                .await?;
-            let limit = standby.cluster.now().await?.earlier(state.delay_ms);
-            let goal = Goal {
+            seat.update(|state| state.problem = problem).await?;
+            sleep(interval).await;
+        }
+    }
+
+    /// If the clock of PD cannot be raised, the standby follows as far as that clock allows.
+    async fn advance_with_any_clock(&mut self) -> Result<Progress, Failure> {
+        match self.advance(Ts::MAX).await {
+            Err(failure) if failure.code == Code::TargetClockBehind => {
+                let now = self.executor.seat.cluster.now().await?;
+                self.advance(now).await.and(Err(failure))
+            }
+            progress => progress,
+        }
+    }
+
+    async fn advance(&mut self, until: Ts) -> Result<Progress, Failure> {
+        let (seat, damage) = (self.executor.seat, self.damage.take());
+        let state = seat.state();
+        if let Some(client) = state.data.doubt(Cause::Client) {
+            return Ok(Progress::Blocked(format!(
+                "{client}; stop it, and run `tikv-pitr standby reload -u PD:2379`"
+            )));
+        }
+        if let Role::Requested(request) = state.role {
+            return Ok(Progress::Blocked(format!(
+                "the promotion to {} was interrupted; {RESUME_OR_CANCEL}",
+                time::line(request.at)
+            )));
+        }
+        let timeline = self.executor.standby.open(self.source).await?;
+        let bypass = plan::revalidate(seat, &timeline).await?;
+        let (end, limit) = (
+            timeline.info().log_max,
+            self.limit(&timeline).await?.min(until),
+        );
+        let data = seat.state().data;
+        // The step of a failed rewind leads away from the log.
+        if let Content::Moving(from, step) = &data.content
+            && (step.to.at < from.at
+                || matches!(step.kind, StepKind::Undo(_) | StepKind::Abandoned))
+            && data.stale().is_none()
+        {
+            return self.executor.undo().await.map(|()| Progress::Behind);
+        }
+        let mut next = Box::pin(plan::next(
+            &timeline,
+            &data,
+            bypass,
+            Goal {
                 limit,
                 waits_for_seals: true,
-                damage: damage.as_deref(),
-            };
-            let advanced = advance(standby, seat, &timeline, goal, &options.load).await?;
-            Ok::<_, Failure>((advanced, seat.state().at() >= end.map(|end| end.min(limit))))
-        };
-        let problem = match attempt.await {
-            Ok((Advanced::Changed(_), is_at_end)) => {
-                damage = None;
-                if !is_at_end {
-                    continue;
+            },
+        ))
+        .await?;
+        let used_snapshot = data.step().map(|step| step.to.since).max(state.at());
+        next = match (next, damage) {
+            (Next::Blocked(reason), _)
+                if data.content != Content::Empty || data.stale().is_some() =>
+            {
+                match plan::reload_target(&timeline, &data, limit).await? {
+                    Some(newer) => Next::Do(Action::Reload(newer, reason)),
+                    None => Next::Blocked(format!("{reason}; {WAITING_FOR_SNAPSHOT}")),
                 }
-                None
             }
-            Ok((Advanced::Idle, _)) => None,
-            Ok((Advanced::Blocked(reason), _)) => Some(reason),
-            Err(failure) if failure.code == Code::StandbyBusy || is_setup_mistake(&failure) => {
-                return Err(failure);
+            (next, Some(damage)) if data.content != Content::Empty => {
+                match plan::reload_target(&timeline, &data, limit).await? {
+                    Some(newer) if Some(plan::snapshot_of(&newer)) > used_snapshot => {
+                        Next::Do(Action::Reload(newer, damage))
+                    }
+                    _ => next,
+                }
             }
-            Err(failure) => {
-                damage = (failure.code == Code::ArchiveDamaged).then(|| failure.one_line());
-                Some(failure.one_line())
-            }
+            (next, _) => next,
         };
-        if problem.is_some() && problem != seat.state().problem {
-            tracing::warn!(reason = problem, "the standby does not advance");
+        match next {
+            Next::Idle => return Ok(Progress::UpToDate),
+            Next::Blocked(reason) => return Ok(Progress::Blocked(reason)),
+            Next::Do(action) => self.executor.run(&timeline, action).await?,
         }
-        seat.update(|state| state.problem = problem).await?;
-        sleep(options.interval).await;
+        Ok(if seat.state().at() < end.min(Some(limit)) {
+            Progress::Behind
+        } else {
+            Progress::UpToDate
+        })
+    }
+
+    /// Records the end of the archive, and returns the time that the delay allows.
+    async fn limit(&self, timeline: &Timeline) -> Result<Ts, Failure> {
+        let seat = self.executor.seat;
+        let (now, wall_clock) = (seat.cluster.now().await?, seat.cluster.wall_clock());
+        seat.update(|state| {
+            if let Some(end) = timeline.info().log_max
+                && state.archive_end.replace(end.get()) != Some(end.get())
+            {
+                state.source_clock_offset_ms =
+                    (end > now).then(|| end.physical_ms() as i64 - wall_clock.physical_ms() as i64);
+            }
+        })
+        .await?;
+        Ok(match seat.state().delay_ms {
+            0 => Ts::MAX,
+            // One clock that is ahead must not shorten the delay.
+            delay => now.min(wall_clock).earlier(delay),
+        })
     }
 }
 
-/// Lets the follower correct every key that differs from the archive, including what clients have written until now.
-pub async fn request_reload(cluster: &Cluster) -> Result<(), Failure> {
+/// Lets the follower correct every key that differs from the archive, including what clients have written until now. It also cancels an
+/// interrupted promotion.
+pub async fn request_reload(cluster: &dyn StandbyCluster) -> Result<(), Failure> {
     let seat = Seat::preempt(cluster).await?;
-    let requesting = async {
-        if seat.state().promotion.is_some() {
+    seat.hold(async {
+        if seat.state().role.promotion().is_some() {
             return Err(promoted(&seat.state()));
         }
-        clients::check(cluster, &seat).await?;
-        let now = cluster.now().await?;
+        clients::check(&seat).await?;
+        clients::discard(&seat).await?;
         seat.update(|state| {
-            let reason = state.client.take().or(state.difference.clone());
-            state.mark_stale(
-                reason.unwrap_or_else(|| "a reload was requested".to_owned()),
-                now,
-            );
+            let was_promoting = matches!(std::mem::take(&mut state.role), Role::Requested(_));
             state.problem = None;
+            match state.data.doubt(Cause::Difference) {
+                None if was_promoting => {}
+                difference => {
+                    let reason = difference.unwrap_or("a reload was requested").to_owned();
+                    state.data.request_reload(reason);
+                }
+            }
         })
         .await
-    };
-    let requested = seat.hold(requesting).await;
-    seat.leave().await;
-    requested
+    })
+    .await
 }

@@ -1,42 +1,48 @@
 //! A warm standby: a stock TiKV cluster that follows an archive, and can replace the source in one step.
 //!
 //! ```text
-//! follow, promote, reload, status     the commands
-//! ├─ seat        the lease of the one process that may write, and the [`state`] in the standby's PD
-//! ├─ plan        decides the next step from the archive and the state
-//! ├─ advance     performs it
-//! │  ├─ load     the first restore
-//! │  ├─ changes  a step of the log: through Raft, or ingested if it is large
-//! │  └─ compare  finds the keys that differ from the archive, and corrects them for a reload
-//! └─ upkeep      in the background: GC, the pin, comparisons, and the check for clients
+//! follow, promote, status    the commands
+//! ├─ seat        the right to write, and the [`state`] in the standby's PD
+//! ├─ plan        chooses the next step from the archive and the state
+//! ├─ executor    performs it: the first load, changes of the log, or a correction of all keys
+//! ├─ readiness   checks for clients, stores that are down or full, and clocks
+//! ├─ upkeep      GC, the pin and comparisons
+//! └─ cluster     the traits for both clusters, which `tikv` implements
 //! ```
 //!
-//! A step is recorded before its first write, and adds only versions that are newer than the position. So the standby can always be read
-//! at its position, and repeating a step is harmless.
+//! Three invariants make every step safe to interrupt:
+//!
+//! 1. A step is recorded before its first write.
+//! 2. It commits after all earlier versions, with a later timestamp than the source's if necessary. So the position stays readable, any
+//!    step can be undone, and a standby can follow again after a rewind.
+//! 3. It commits no later than the time up to which the stores were checked for clients. So any later version is foreign.
 
-mod advance;
-mod changes;
 mod clients;
+pub mod cluster;
 mod compare;
+mod executor;
 mod follow;
-mod load;
-pub mod plan;
+mod plan;
 mod promote;
+mod readiness;
 mod seat;
 pub mod state;
 pub mod status;
+mod tikv;
 mod upkeep;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use pitr_operations::cluster::Cluster;
 use pitr_operations::failure::Failure;
 use pitr_operations::timeline::Timeline;
 use pitr_restore_worker::Env;
+use pitr_restore_worker::sst::Tables;
 use pitr_storage::SharedStorage;
 
+pub use cluster::LoadOptions;
+use cluster::StandbyCluster;
 pub use follow::{FollowOptions, follow, request_reload};
-pub use load::LoadOptions;
 pub use promote::{PromoteOptions, Promoted, archive_unreadable, promote};
 
 /// The default of [`Standby::ingest_bytes`].
@@ -46,7 +52,9 @@ pub const INGEST_BYTES: u64 = 256 << 20;
 #[derive(Clone)]
 pub struct Standby {
     /// The cluster.
-    pub cluster: Cluster,
+    pub cluster: Arc<dyn StandbyCluster>,
+    /// Reads and writes SST files.
+    pub tables: Tables,
     /// Clock, threads and memory.
     pub env: Env,
     /// Where sort runs and SST files are written.
@@ -72,6 +80,7 @@ impl Standby {
             .completeness_cache
             .clone_from(&source.completeness_cache);
         timeline.temp_dir = Some(self.temp_dir.clone());
+        timeline.tables = self.tables.clone();
         Ok(timeline)
     }
 }

@@ -1,4 +1,4 @@
-//! Decides the next step of a standby. It reads the archive, and no cluster.
+//! Chooses the next step of a standby. It reads the archive, and no cluster.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use pitr_operations::timeline::{
     Begin, CheckedState, KeySelection, Policy, Timeline, Warning, When, doubts,
 };
 
-use crate::state::{Position, State, Step, StepKind, take_overs};
+use crate::seat::Seat;
+use crate::state::{Cause, Content, Data, Position, StepKind};
 
 /// A longer backlog is divided, because an interrupted step begins again, and a promotion has to finish it.
 const MAX_STEP_BYTES: u64 = 1 << 30;
@@ -22,125 +23,159 @@ const SEAL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How far a standby may go.
 #[derive(Clone, Copy, Debug)]
-pub struct Goal<'a> {
+pub(crate) struct Goal {
     /// No step ends later, unless it has begun already.
     pub limit: Ts,
     /// Whether the end of the log is left until it is sealed.
     pub waits_for_seals: bool,
-    /// Why the last step could not be read. A newer snapshot leads past that.
-    pub damage: Option<&'a str>,
 }
 
-/// What to do.
-pub enum Next {
-    /// Nothing: the standby has reached its goal, or the end of the archive.
-    Idle,
-    /// Nothing is possible until the archive changes, for this reason.
-    Blocked(String),
-    /// Record that the position may be wrong, for this reason, and plan again.
-    Invalidate(String),
+/// The input of the executor.
+pub(crate) enum Action {
     /// Restore this state into the empty cluster.
     Load(Box<CheckedState>),
     /// Write these changes.
     Changes(Box<CheckedState>),
-    /// Correct every key that differs from this state.
+    /// Correct every key that differs from this state, for this reason.
     Reload(Box<CheckedState>, String),
 }
 
-/// Plans the next step.
-pub async fn next(timeline: &Timeline, state: &State, goal: Goal<'_>) -> Result<Next, Failure> {
-    if let Some(reason) = divergence(timeline, state).await? {
-        return Ok(Next::Invalidate(reason));
-    }
-    let mut bypass = None;
-    if let Some(position) = &state.position {
-        let facts = gaps::of_records(timeline.archive(), timeline.ranges()).await?;
-        let later = facts.from_origin(Origin::state(Ts::new(position.since)), Ts::MAX);
-        bypass = later
-            .gaps()
-            .min_by_key(|gap| gap.after)
-            .map(|gap| (gap.after, doubts::describe(gap)));
-    }
-    if state.stale.is_none()
-        && let Some(reason) = invalidation(state, bypass.as_ref())
-    {
-        return Ok(Next::Invalidate(reason));
-    }
-    if let Some(resumed) = resume(timeline, state).await? {
-        return Ok(resumed);
-    }
-    let reason = match (
-        &state.stale,
-        &state.position,
-        state.step.as_ref().map(|step| &step.kind),
-    ) {
-        (Some(stale), ..) => stale.reason.clone(),
-        (None, _, Some(StepKind::Reload { reason, .. })) => reason.clone(),
-        (None, None, Some(_)) => "the first load cannot be resumed".to_owned(),
-        (None, None, None) => {
-            return Ok(match load_target(timeline, state, goal.limit).await? {
-                Ok(first) => Next::Load(first),
-                Err(why) => Next::Blocked(format!("nothing can be loaded yet: {why}")),
-            });
-        }
-        (None, Some(position), _) => {
-            if let Some(damage) = goal.damage
-                && let Ok(newer) = load_target(timeline, state, goal.limit).await?
-                && snapshot_of(&newer) > position.at
-            {
-                return Ok(Next::Reload(newer, damage.to_owned()));
-            }
-            match changes(timeline, state, bypass, goal).await? {
-                Next::Blocked(reason) => reason,
-                next => return Ok(next),
-            }
-        }
-    };
-    Ok(match load_target(timeline, state, goal.limit).await? {
-        Ok(newer) => Next::Reload(newer, reason),
-        Err(_) => Next::Blocked(format!(
-            "{reason}; waiting for a later point in time that the archive can restore completely, usually its next snapshot"
-        )),
-    })
+pub(crate) enum Next {
+    /// The standby has reached its goal, or the end of the log.
+    Idle,
+    /// The reason why it cannot advance.
+    Blocked(String),
+    Do(Action),
 }
 
-/// Returns why the archive does not continue what the standby has written, unless all of that is marked as stale already.
-async fn divergence(timeline: &Timeline, state: &State) -> Result<Option<String>, Failure> {
-    let lineage = state.lineage(timeline).await?;
-    let stale_until = state.stale.as_ref().map_or(0, |stale| stale.after);
-    if lineage.is_one_history() || state.written_until().get() <= stale_until {
-        return Ok(None);
+/// The first change after the snapshot of a position that the log lacks.
+#[derive(Clone)]
+pub(crate) struct Bypass {
+    pub after: Ts,
+    pub what: String,
+}
+
+/// Records what the archive now shows about the position and the open step. Returns where the log stops being enough.
+pub(crate) async fn revalidate(
+    seat: &Seat<'_>,
+    timeline: &Timeline,
+) -> Result<Option<Bypass>, Failure> {
+    let state = seat.state();
+    if let Some(step) = state.data.step()
+        && !state
+            .lineage_of(Some(&step.to), timeline)
+            .await?
+            .is_one_history()
+    {
+        seat.update(|state| state.data.abandon_step()).await?;
     }
-    Ok(Some(match lineage {
-        Lineage::ForkedAt(at) => format!(
-            "a rollback or a take-over has changed the history in the archive after {}",
-            time::line(at)
+    let lineage = state.lineage(timeline).await?;
+    let Some(position) = state.data.position() else {
+        return Ok(None);
+    };
+    let bypass = first_bypass(timeline, position).await?;
+    let (cause, reason) = match (lineage, &bypass) {
+        (Lineage::ForkedAt(at), _) => (
+            Cause::History,
+            format!(
+                "a rollback or a take-over has changed the history in the archive after {}",
+                time::line(at)
+            ),
         ),
-        _ => "a rollback or a take-over may have changed the history in the archive".to_owned(),
+        (other, _) if !other.is_one_history() => (
+            Cause::History,
+            "a rollback or a take-over may have changed the history in the archive".to_owned(),
+        ),
+        (_, Some(bypass)) if bypass.after < position.at => (Cause::Bypass, bypass.what.clone()),
+        _ => return Ok(bypass),
+    };
+    if state.data.doubt(cause).is_none() {
+        tracing::warn!(reason, "the standby has to be reloaded");
+    }
+    seat.update(|state| state.data.add_doubt(cause, reason, position.at))
+        .await?;
+    Ok(bypass)
+}
+
+pub(crate) async fn first_bypass(
+    timeline: &Timeline,
+    position: &Position,
+) -> Result<Option<Bypass>, Failure> {
+    let facts = gaps::of_records(timeline.archive(), timeline.ranges()).await?;
+    let later = facts.from_origin(Origin::state(position.since), Ts::MAX);
+    Ok(later.gaps().min_by_key(|gap| gap.after).map(|gap| Bypass {
+        after: gap.after,
+        what: doubts::describe(gap),
     }))
 }
 
-/// The position after a state was loaded completely.
-pub fn position_of(timeline: &Timeline, loaded: &CheckedState) -> Position {
-    Position {
-        at: loaded.restored.get(),
-        since: snapshot_of(loaded),
-        take_overs: take_overs(timeline),
-        unproven: why_unproven(loaded).map(|why| (loaded.restored.get(), why)),
+/// Continues the open step, or else the log. It begins no pass over all keys.
+pub(crate) async fn next(
+    timeline: &Timeline,
+    data: &Data,
+    bypass: Option<Bypass>,
+    goal: Goal,
+) -> Result<Next, Failure> {
+    let blocked = |reason: &str| Ok(Next::Blocked(reason.to_owned()));
+    let open = data.step().map(|step| (&step.kind, &step.to));
+    match (open, data.stale(), &data.content) {
+        (Some((StepKind::Reload { reason, .. }, to)), ..) => {
+            match whole_state(timeline, to.at, Begin::Preferred(to.since)).await? {
+                // From another snapshot, the keys before the cursor might have other values.
+                Ok(same) if snapshot_of(&same) == to.since && !same.is_snapshot_in_doubt() => {
+                    Ok(Next::Do(Action::Reload(same, reason.clone())))
+                }
+                _ => blocked(reason),
+            }
+        }
+        (_, Some(doubt), _) => blocked(&doubt.reason),
+        (Some((StepKind::Load, to)), ..) => {
+            match whole_state(timeline, to.at, Begin::Newest).await? {
+                Ok(same) if to.history.is_none() || snapshot_of(&same) == to.since => {
+                    Ok(Next::Do(Action::Load(same)))
+                }
+                _ => blocked("the first load cannot be resumed"),
+            }
+        }
+        (Some((StepKind::Changes, to)), _, Content::Moving(from, _)) => {
+            changes(timeline, from.at, Some(to.at), bypass, goal).await
+        }
+        (Some(_), ..) => blocked("an interrupted step cannot be completed"),
+        (None, _, Content::At(from)) => changes(timeline, from.at, None, bypass, goal).await,
+        (None, ..) => match newest_state(timeline, Ts::ZERO, goal.limit).await? {
+            Ok(first) => Ok(Next::Do(Action::Load(first))),
+            Err(why) => blocked(&format!("nothing can be loaded yet: {why}")),
+        },
     }
 }
 
-/// The time of the snapshot with which a state begins; 0 for the log alone.
-pub fn snapshot_of(state: &CheckedState) -> u64 {
-    state.base.as_ref().map_or(0, |base| base.ts.get())
+/// Returns the state to which a blocked follower may reload. It never goes back, because that would give up data without consent.
+pub(crate) async fn reload_target(
+    timeline: &Timeline,
+    data: &Data,
+    limit: Ts,
+) -> Result<Option<Box<CheckedState>>, Failure> {
+    let at = data.position().map_or(Ts::ZERO, |position| position.at);
+    let after = data.stale().map_or(at, |doubt| doubt.after.max(at.prev()));
+    Ok(newest_state(timeline, after, limit.max(at)).await?.ok())
+}
+
+/// The time of the snapshot with which a state begins; zero for the log alone.
+pub(crate) fn snapshot_of(state: &CheckedState) -> Ts {
+    state.base.as_ref().map_or(Ts::ZERO, |base| base.ts)
 }
 
 /// Why nothing proves that a state is complete.
-pub fn why_unproven(state: &CheckedState) -> Option<String> {
+pub(crate) fn why_unproven(state: &CheckedState) -> Option<String> {
     let mut warnings = state.warnings().iter();
     warnings
         .find(|warning| matches!(warning, Warning::UnknownCompleteness(_)))
         .map(ToString::to_string)
+}
+
+/// Returns the time up to which a state depends on no unproven log.
+pub(crate) fn proven_until(state: &CheckedState) -> Ts {
+    why_unproven(state).map_or(state.restored, |_| snapshot_of(state))
 }
 
 /// The bytes of the changes in a state.
@@ -148,32 +183,47 @@ pub(crate) fn bytes_of(state: &CheckedState) -> u64 {
     state.slices.write.plain_bytes + state.slices.default.plain_bytes
 }
 
-/// All data at a time, unless a change may have bypassed the log. The inner error says why the archive cannot provide it.
-pub(crate) async fn whole_state(
+/// Describes a change that a state may lack because it bypassed the log.
+pub(crate) fn bypass_in(state: &CheckedState) -> Option<String> {
+    state
+        .verdict()?
+        .gaps()
+        .find(|gap| !gap.cause.is_lack_of_proof())
+        .map(doubts::describe)
+}
+
+/// A state, or why the archive cannot provide it.
+pub(crate) type Planned = Result<Box<CheckedState>, String>;
+
+/// Plans what `restore point` would write.
+pub(crate) async fn restored_state(
     timeline: &Timeline,
-    at: Ts,
+    when: &When,
     begin: Begin,
-) -> Result<Result<Box<CheckedState>, String>, Failure> {
+) -> Result<Planned, Failure> {
     let policy = Policy {
         begin,
         ..Policy::default()
     };
-    let state = match timeline
-        .at(&When::at(at), &KeySelection::Logged, &policy)
-        .await
-    {
-        Err(failure) if is_lacking(&failure) => return Ok(Err(failure.one_line())),
-        state => state?,
-    };
-    let bypass = state
-        .verdict()
-        .and_then(|verdict| verdict.gaps().find(|gap| !gap.cause.is_lack_of_proof()))
-        .map(doubts::describe);
-    Ok(bypass.map_or(Ok(Box::new(state)), Err))
+    match timeline.at(when, &KeySelection::Logged, &policy).await {
+        Err(failure) if is_lacking(&failure) => Ok(Err(failure.one_line())),
+        state => Ok(Ok(Box::new(state?))),
+    }
+}
+
+/// Plans all data at a time, unless a change may have bypassed the log.
+pub(crate) async fn whole_state(
+    timeline: &Timeline,
+    at: Ts,
+    begin: Begin,
+) -> Result<Planned, Failure> {
+    Ok(restored_state(timeline, &When::at(at), begin)
+        .await?
+        .and_then(|state| bypass_in(&state).map_or(Ok(state), Err)))
 }
 
 /// Whether the archive lacks something, as opposed to a storage that fails.
-fn is_lacking(failure: &Failure) -> bool {
+pub(crate) fn is_lacking(failure: &Failure) -> bool {
     use Code::*;
     matches!(
         failure.code,
@@ -186,76 +236,34 @@ fn is_lacking(failure: &Failure) -> bool {
     )
 }
 
-/// Why what the standby has, or has begun to write, may not be what the source had.
-fn invalidation(state: &State, bypass: Option<&(Ts, String)>) -> Option<String> {
-    let (from, what) = bypass?;
-    (Some(*from) < state.at()).then(|| what.clone())
-}
-
-/// The load or reload that has begun, if it can still be completed.
-async fn resume(timeline: &Timeline, state: &State) -> Result<Option<Next>, Failure> {
-    let is_valid = |step: &&Step| {
-        state
-            .stale
-            .as_ref()
-            .is_none_or(|stale| stale.after < step.to)
-    };
-    let Some(step) = state.step.as_ref().filter(is_valid) else {
-        return Ok(None);
-    };
-    let to = Ts::new(step.to);
-    Ok(match &step.kind {
-        StepKind::Changes => None,
-        StepKind::Load => whole_state(timeline, to, Begin::Newest)
-            .await?
-            .ok()
-            .map(Next::Load),
-        StepKind::Reload { reason, since, .. } => {
-            let same = whole_state(timeline, to, Begin::Preferred(Ts::new(*since))).await?;
-            // From another snapshot, the keys before the cursor might have other values.
-            let same = same
-                .ok()
-                .filter(|same| snapshot_of(same) == *since && !same.is_snapshot_in_doubt());
-            same.map(|same| Next::Reload(same, reason.clone()))
-        }
-    })
-}
-
-/// The newest state up to `limit`, if it is later than all that was written: corrections have to hide the versions of the standby.
-async fn load_target(
-    timeline: &Timeline,
-    state: &State,
-    limit: Ts,
-) -> Result<Result<Box<CheckedState>, String>, Failure> {
-    let facts = timeline.inventory(Some(limit)).await?.facts;
-    let after = state
-        .stale
-        .as_ref()
-        .map_or(Ts::ZERO, |stale| Ts::new(stale.after));
-    match facts.latest_until(limit) {
-        Some(at) if at > state.written_until().max(after) => {
-            whole_state(timeline, at, Begin::Newest).await
-        }
+/// Plans the newest state in `(after, limit]`.
+async fn newest_state(timeline: &Timeline, after: Ts, limit: Ts) -> Result<Planned, Failure> {
+    match timeline
+        .inventory(Some(limit))
+        .await?
+        .facts
+        .latest_until(limit)
+    {
+        Some(at) if at > after => whole_state(timeline, at, Begin::Newest).await,
         _ => Ok(Err(
             "the archive has no checkpoint and no snapshot".to_owned()
         )),
     }
 }
 
-/// The changes after the position, as far as the log has all of them.
-async fn changes(
+/// Plans the changes after `at`, as far as the log has all of them. A step that has `begun` keeps its end.
+pub(crate) async fn changes(
     timeline: &Timeline,
-    state: &State,
-    bypass: Option<(Ts, String)>,
-    goal: Goal<'_>,
+    at: Ts,
+    begun: Option<Ts>,
+    bypass: Option<Bypass>,
+    goal: Goal,
 ) -> Result<Next, Failure> {
-    let at = state.at().unwrap_or_default();
     let log_end = timeline.info().log_max.unwrap_or_default();
-    let begun = state.step.as_ref().map(|step| Ts::new(step.to));
     let mut to = begun.unwrap_or(log_end.min(goal.limit));
     let mut obstacle = None;
-    if let Some((from, what)) = bypass.filter(|(from, _)| *from < to && begun.is_none()) {
-        (to, obstacle) = (from, Some(what));
+    if let Some(Bypass { after, what }) = bypass.filter(|bypass| bypass.after < to) {
+        (to, obstacle) = (begun.map_or(after, |_| at), Some(what));
     }
     let policy = Policy {
         begin: Begin::After(at),
@@ -301,7 +309,7 @@ async fn changes(
                 false,
             );
         } else {
-            return Ok(Next::Changes(Box::new(step)));
+            return Ok(Next::Do(Action::Changes(Box::new(step))));
         }
     }
     Ok(obstacle.map_or(Next::Idle, Next::Blocked))

@@ -1,22 +1,29 @@
-//! `standby status`: what the standby's PD knows. The metrics and the operator show the same.
+//! `standby status`: the state and the readiness of a standby. The metrics and the operator show the same.
 
 use std::time::Duration;
 
 use pitr_format::Ts;
-use pitr_operations::cluster::Cluster;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::seat::Holder;
-use crate::state::{State, StepKind};
+use crate::cluster::StandbyCluster;
+use crate::follow::RESUME_OR_CANCEL;
+use crate::readiness::{self, Freshness, Readiness};
+use crate::seat::Seat;
+use crate::state::{Role, State, StepKind};
 
 /// By how much the lag may exceed the delay, unless another limit is specified.
 pub const MAX_LAG: Duration = Duration::from_secs(600);
 /// What a promotion takes besides its steps.
 const PROMOTION_OVERHEAD: Duration = Duration::from_secs(2);
+/// A follower checks for clients more often than this, so monitoring normally adds no such check.
+const MONITORING: Freshness = Freshness {
+    max_age: Duration::from_secs(90),
+    timeout: Duration::from_secs(4),
+};
 
 /// What a standby is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -86,7 +93,7 @@ pub struct StandbyStatus {
     pub follower: Option<String>,
     /// The point in time at which it equals the source; null until the first load is complete.
     pub position: Option<Shown>,
-    /// The clock of the standby's PD minus the position, including the delay; null without a position and after a promotion.
+    /// The current time minus the position, including the delay; null without a position and after a promotion.
     pub lag_seconds: Option<u64>,
     /// How far it stays behind on purpose.
     pub delay_seconds: u64,
@@ -106,41 +113,68 @@ pub struct StandbyStatus {
     pub problem: Option<String>,
     /// Why its data is wrong or may be: a client has written to it, a key differs from the archive, or a change has bypassed the log.
     pub divergence: Option<String>,
+    /// The standby has no unreported transaction of a client up to this time; null after a promotion.
+    pub clients_checked_until: Option<Shown>,
+    /// What prevents a promotion at any point in time, such as stores that are down or full.
+    pub obstacles: Vec<String>,
+    #[serde(skip)]
+    remedy: Option<String>,
     /// What else has to be known.
     pub warnings: Vec<String>,
 }
 
 impl StandbyStatus {
-    /// Reads the status.
-    pub async fn read(cluster: &Cluster) -> Result<Self, Failure> {
-        let state = State::require(cluster).await?;
-        let holder = Holder::read(cluster)
-            .await?
-            .filter(|(holder, _)| !holder.is_dead());
+    /// Reads the status, and checks for clients up to the present.
+    pub async fn read(cluster: &dyn StandbyCluster) -> Result<Self, Failure> {
+        Self::read_with(cluster, Freshness::NOW).await
+    }
+
+    /// Reads the status for a caller that polls it. It accepts a recent check for clients.
+    pub async fn poll(cluster: &dyn StandbyCluster) -> Result<Self, Failure> {
+        Self::read_with(cluster, MONITORING).await
+    }
+
+    async fn read_with(
+        cluster: &dyn StandbyCluster,
+        freshness: Freshness,
+    ) -> Result<Self, Failure> {
+        let seat = Seat::preview(cluster).await?;
+        let readiness = match seat.state().role.promotion() {
+            Some(promotion) => Readiness {
+                warnings: promotion.doubts.clone(),
+                ..Readiness::default()
+            },
+            None => readiness::check(&seat, freshness).await?,
+        };
+        let now = seat
+            .state()
+            .source_time(cluster.now().await?, cluster.wall_clock());
         Ok(StandbyStatus::of(
-            state,
-            holder.map(|(holder, _)| holder.host),
-            cluster.now().await?,
+            seat.state(),
+            readiness,
+            cluster.lease_holder().await?,
+            now,
         ))
     }
 
-    fn of(state: State, follower: Option<String>, now: Ts) -> Self {
+    fn of(state: State, readiness: Readiness, follower: Option<String>, now: Ts) -> Self {
         let show = |tso| time::show(Ts::new(tso));
-        let reloading = match state.step.as_ref().map(|step| &step.kind) {
+        let reloading = match state.data.step().map(|step| &step.kind) {
             Some(StepKind::Reload { reason, .. }) => Some(reason.clone()),
             _ => None,
         };
-        let phase = match &state.promotion {
-            Some(promotion) if promotion.is_finished => Phase::Promoted,
-            Some(_) => Phase::Promoting,
-            None if follower.is_none() => Phase::Stopped,
-            None if state.problem.is_some() => Phase::Blocked,
-            None if reloading.is_some() => Phase::Reloading,
-            None if state.position.is_none() => Phase::Loading,
-            None => Phase::Following,
+        let phase = match &state.role {
+            Role::Promoted(_) => Phase::Promoted,
+            Role::Requested(_) | Role::Committed(_) => Phase::Promoting,
+            _ if follower.is_none() => Phase::Stopped,
+            _ if state.problem.is_some() => Phase::Blocked,
+            _ if reloading.is_some() => Phase::Reloading,
+            _ if state.at().is_none() => Phase::Loading,
+            _ => Phase::Following,
         };
-        let following = state.at().filter(|_| state.promotion.is_none());
-        let needs_reload = reloading.is_some() || state.stale.is_some();
+        let promotion = state.role.promotion();
+        let following = state.at().filter(|_| promotion.is_none());
+        let needs_reload = reloading.is_some() || !state.data.doubts.is_empty();
         let promotion_seconds = following.map(|at| {
             let (covered, spent) = state.speed;
             // Without a follower, the archive has probably grown since it was read.
@@ -156,19 +190,16 @@ impl StandbyStatus {
                 .map(|last| Duration::from_millis(last.busy_ms));
             (PROMOTION_OVERHEAD + reload.unwrap_or(steps)).as_secs()
         });
-        let unproven = state.unproven();
-        let divergence = state.doubts().into_iter().next();
-        let warnings = unproven.into_iter().chain(state.warnings()).collect();
-        let is_promoted = state.promotion.is_some();
-        let promotion = state.promotion.as_ref();
+        let divergence = state.data.doubts.first().map(|doubt| doubt.reason.clone());
+        let is_promoted = promotion.is_some();
         StandbyStatus {
             phase,
             archive: state.archive,
             follower,
             position: promotion
                 .map(|promotion| promotion.at)
-                .or(following.map(Ts::get))
-                .map(show),
+                .or(following)
+                .map(time::show),
             lag_seconds: following.map(|at| time::lag(now, at).as_secs()),
             delay_seconds: state.delay_ms / 1000,
             archive_end: state.archive_end.map(show),
@@ -183,10 +214,17 @@ impl StandbyStatus {
             pinned: state.pinned.map(show),
             problem: state.problem.filter(|_| !is_promoted),
             divergence: divergence.filter(|_| !is_promoted),
-            warnings: match promotion {
-                Some(promotion) => promotion.doubts.clone(),
-                None => warnings,
-            },
+            clients_checked_until: (!is_promoted).then(|| time::show(state.data.checked_until)),
+            remedy: readiness
+                .obstacles
+                .first()
+                .map(|failure| failure.action.clone()),
+            obstacles: readiness
+                .obstacles
+                .into_iter()
+                .map(|failure| failure.what)
+                .collect(),
+            warnings: readiness.warnings,
         }
     }
 
@@ -199,9 +237,17 @@ impl StandbyStatus {
             (Phase::Promoted, _) => return Ok(()),
             (Phase::Promoting, _) => {
                 let failure = Failure::new(Code::StandbyBehind, "the promotion is not complete");
-                return Err(failure.action(
-                    "unless it is still running, run `tikv-pitr standby promote -u PD:2379` again",
-                ));
+                return Err(failure.action(if self.lag_seconds.is_some() {
+                    format!("unless it is still running, {RESUME_OR_CANCEL}")
+                } else {
+                    "unless it is still running, run `tikv-pitr standby promote -u PD:2379` again"
+                        .to_owned()
+                }));
+            }
+            (_, Some(_)) if !self.obstacles.is_empty() => {
+                return Err(Failure::new(Code::StandbyBehind, &self.obstacles[0])
+                    .effect("a promotion would be refused")
+                    .action(self.remedy.clone().unwrap_or_default()));
             }
             (Phase::Stopped, _) => "no follower is running".to_owned(),
             (_, None) => "the first load is not complete".to_owned(),

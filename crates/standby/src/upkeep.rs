@@ -12,11 +12,11 @@ use pitr_operations::time;
 use pitr_operations::timeline::{Begin, holds};
 use tokio::time::{Instant, sleep};
 
-use crate::advance::CURSOR_INTERVAL;
 use crate::compare::{self, Pairs};
+use crate::executor::CURSOR_INTERVAL;
 use crate::seat::Seat;
-use crate::state::{Compared, Cursor, State};
-use crate::{FollowOptions, Source, Standby, changes, clients, plan};
+use crate::state::{Cause, Compared, Cursor, Position, State};
+use crate::{FollowOptions, Source, Standby, clients, plan};
 
 /// The pause of the jobs that change the archive or the GC safepoint, and that of those which only read.
 const LONG_PAUSE: Duration = Duration::from_secs(600);
@@ -26,7 +26,7 @@ const COMPARISON_SLICE: Duration = Duration::from_secs(3600);
 
 pub(crate) struct Upkeep<'a> {
     pub standby: &'a Standby,
-    pub seat: &'a Seat,
+    pub seat: &'a Seat<'a>,
     pub source: &'a Source,
     pub options: &'a FollowOptions,
     /// The time at which the comparison reads the standby.
@@ -58,7 +58,7 @@ impl Upkeep<'_> {
             if !options.pins {
                 return std::future::pending().await;
             }
-            while self.seat.state().written_until().is_zero() {
+            while self.seat.state().data.written_until.is_zero() {
                 sleep(options.interval).await;
             }
             repeat(
@@ -69,7 +69,8 @@ impl Upkeep<'_> {
             .await
         };
         tokio::select! {
-            never = repeat("cannot check for clients", short, || clients::check(&self.standby.cluster, self.seat)) => never,
+            biased;
+            never = repeat("cannot check for clients", short, || clients::check(self.seat)) => never,
             never = repeat("cannot raise the GC safepoint", LONG_PAUSE.min(options.gc_life_time / 2), || self.collect_garbage(&previous)) => never,
             never = repeat("cannot compare the standby with the archive", short, || Box::pin(self.compare_if_due())) => never,
             never = pinning => never,
@@ -80,22 +81,25 @@ impl Upkeep<'_> {
     /// whose deletion GC has removed.
     async fn collect_garbage(&self, previous: &Mutex<Option<Ts>>) -> Result<(), Failure> {
         let state = self.seat.state();
-        let position = std::mem::replace(&mut *previous.lock(), state.at());
-        let Some(position) = position.filter(|_| state.client.is_none()) else {
+        let position = std::mem::replace(
+            &mut *previous.lock(),
+            state.data.position().map(|position| position.read_at),
+        );
+        let (Some(position), Some(lease), None) =
+            (position, self.seat.lease(), state.data.doubt(Cause::Client))
+        else {
             return Ok(());
         };
         let target = position.earlier(self.options.gc_life_time.as_millis() as u64);
         let target = self.comparing_at.lock().map_or(target, |at| at.min(target));
-        self.seat.confirm().await?;
-        let pd = &self.standby.cluster.pd;
-        pd.raise_gc_safe_point(pd.raise_txn_safe_point(target).await?)
-            .await?;
-        Ok(())
+        lease.collect_garbage(target).await
     }
 
     async fn pin(&self) -> Result<(), Failure> {
         let state = self.seat.state();
-        let at = state.at().unwrap_or(state.written_until());
+        let Some(at) = state.at().or(state.data.step().map(|step| step.to.at)) else {
+            return Ok(());
+        };
         let archive = Archive::open(self.source.storage.clone(), self.standby.env.clone()).await?;
         let pins = own_pins(self.standby, &archive).await?;
         // Where pins cannot be deleted, no more are added.
@@ -119,26 +123,41 @@ impl Upkeep<'_> {
             .compared
             .as_ref()
             .map_or(Ts::ZERO, |compared| Ts::new(compared.ended));
-        let follows_restart = state
-            .restarted
-            .is_some_and(|restart| Some(Ts::new(restart)) <= state.at());
-        let is_due = state.comparing.is_some()
-            || follows_restart
-            || time::lag(now, last) >= self.options.compare_interval;
-        let Some(at) = state
-            .at()
-            .filter(|_| is_due && state.stale.is_none() && state.client.is_none())
-        else {
+        let (Some(position), None, None) = (
+            state.data.position(),
+            state.data.stale(),
+            state.data.doubt(Cause::Client),
+        ) else {
             return Ok(());
         };
-        *self.comparing_at.lock() = Some(at);
-        let compared = self.compare(&state, at).await;
+        let is_due = state.comparing.is_some()
+            || state
+                .unwatched_until
+                .is_some_and(|until| until <= position.read_at.get())
+            || time::lag(now, last) >= self.options.compare_interval
+            || state.data.doubts.is_empty() && self.can_prove(position).await?;
+        if !is_due {
+            return Ok(());
+        }
+        *self.comparing_at.lock() = Some(position.read_at);
+        let compared = self.compare(&state, position).await;
         *self.comparing_at.lock() = None;
         compared
     }
 
+    /// Returns whether a restore no longer depends on log that was applied without a proof. A promotion would then have to compare all keys.
+    async fn can_prove(&self, position: &Position) -> Result<bool, Failure> {
+        let Some(unproven) = &position.unproven else {
+            return Ok(false);
+        };
+        let timeline = self.standby.open(self.source).await?;
+        let restored = plan::whole_state(&timeline, position.at, Begin::Newest).await?;
+        Ok(restored.is_ok_and(|restored| plan::proven_until(&restored) > unproven.after))
+    }
+
     /// Continues the comparison. It rests for as long as it works.
-    async fn compare(&self, state: &State, at: Ts) -> Result<(), Failure> {
+    async fn compare(&self, state: &State, position: &Position) -> Result<(), Failure> {
+        let Position { at, read_at, .. } = *position;
         let timeline = self.standby.open(self.source).await?;
         if !state.lineage(&timeline).await?.is_one_history() {
             // The follower reloads the standby, which compares all keys.
@@ -149,16 +168,15 @@ impl Upkeep<'_> {
             .map_err(|why| Failure::new(Code::ArchiveIncomplete, why))?;
         let data = compare::open(self.standby, &timeline, &wanted).await?;
         let mut cursor = state.comparing.clone().unwrap_or(Cursor {
-            began_at: at.get(),
+            began_at: read_at.get(),
             ..Cursor::default()
         });
         // An unproven interval is cleared only by a comparison that does not depend on it.
-        let since = plan::snapshot_of(&wanted);
+        let since = plan::proven_until(&wanted).get();
         cursor.since = Some(cursor.since.map_or(since, |oldest| oldest.min(since)));
-        let keys = compare::from_key(&state.log.keys(), &cursor.next_key);
         let (mut expected, mut actual) = (
-            Pairs::of_archive(&data, &keys),
-            Pairs::of_cluster(&self.standby.cluster.kv(), &keys, at),
+            Pairs::of_archive(&data, &state.log.keys(), &cursor.next_key),
+            Pairs::of_cluster(self.seat.cluster, &cursor.next_key, read_at),
         );
         let (began, mut stored) = (Instant::now(), Instant::now());
         let comparing = async {
@@ -168,7 +186,7 @@ impl Upkeep<'_> {
                 let difference = page
                     .differences
                     .first()
-                    .map(|(key, _)| changes::describe(key, at));
+                    .map(|(key, _)| compare::describe(key, at));
                 cursor.keys += page.keys;
                 cursor.differences += page.differences.len() as u64;
                 cursor.busy_ms += page_began.elapsed().as_millis() as u64;
@@ -184,7 +202,7 @@ impl Upkeep<'_> {
                     };
                     // What was read before a reload says nothing about the standby after it.
                     let is_current =
-                        |now: &State| now.reloads == state.reloads && now.stale.is_none();
+                        |now: &State| now.reloads == state.reloads && now.data.stale().is_none();
                     self.seat
                         .update(|now| {
                             if is_current(now) {
@@ -206,9 +224,11 @@ impl Upkeep<'_> {
 }
 
 fn record(state: &mut State, cursor: &Cursor, difference: Option<String>, ended: Option<Ts>) {
-    if let Some(difference) = difference.filter(|_| state.difference.is_none()) {
+    if let Some(difference) = difference.filter(|_| state.data.doubt(Cause::Difference).is_none()) {
         tracing::error!(difference, "the standby differs from the archive");
-        state.difference = Some(difference);
+        state
+            .data
+            .add_doubt(Cause::Difference, difference, Ts::ZERO);
     }
     state.comparing = ended.is_none().then(|| cursor.clone());
     let Some(ended) = ended else {
@@ -226,22 +246,20 @@ fn record(state: &mut State, cursor: &Cursor, difference: Option<String>, ended:
         differences,
         "the standby was compared with the archive"
     );
-    state.restarted.take_if(|at| *at <= cursor.began_at);
+    state.unwatched_until.take_if(|at| *at <= cursor.began_at);
     state.compared = Some(Compared {
         ended: ended.get(),
         keys,
         differences,
         busy_ms,
     });
-    if let Some(position) = state.position.as_mut().filter(|_| differences == 0) {
-        position
-            .unproven
-            .take_if(|(until, _)| Some(*until) <= since);
+    if let (Some(since), 0) = (since, differences) {
+        state.data.prove_until(Ts::new(since));
     }
 }
 
 fn pin_prefix(standby: &Standby) -> String {
-    format!("standby-{}-", standby.cluster.pd.cluster_id())
+    format!("standby-{}-", standby.cluster.id())
 }
 
 /// The pins of a standby, earliest first.

@@ -1,9 +1,10 @@
 //! The metrics of a standby. They are read from its PD for each scrape, so the lag rises even if the follower hangs, and a spare follower
 //! reports the same as the active one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_operations::cluster::Cluster;
+use pitr_standby::cluster::StandbyCluster;
 use pitr_standby::status::{Phase, StandbyStatus};
 use prometheus::{IntCounter, IntGauge, IntGaugeVec, Opts, Registry};
 use tokio::time::timeout;
@@ -12,8 +13,8 @@ use tokio::time::timeout;
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The current metrics.
-pub async fn collect(cluster: Cluster) -> prometheus::Result<Registry> {
-    let status = timeout(READ_TIMEOUT, StandbyStatus::read(&cluster))
+pub async fn collect(cluster: Arc<dyn StandbyCluster>) -> prometheus::Result<Registry> {
+    let status = timeout(READ_TIMEOUT, StandbyStatus::poll(&*cluster))
         .await
         .ok()
         .and_then(Result::ok);
@@ -45,13 +46,18 @@ pub async fn collect(cluster: Cluster) -> prometheus::Result<Registry> {
         ),
         (
             "lag_seconds",
-            "The clock of the standby's PD minus its position.",
+            "The current time minus the position of the standby.",
             status.lag_seconds,
         ),
         (
             "delay_seconds",
             "How far the standby stays behind on purpose.",
             Some(status.delay_seconds),
+        ),
+        (
+            "obstacles",
+            "The number of reasons why the standby could not take clients, such as stores that are down or full.",
+            Some(status.obstacles.len() as u64),
         ),
         (
             "diverged",

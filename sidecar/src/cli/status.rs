@@ -340,6 +340,10 @@ fn lines_of_sidecar(place: &str, here: &TaskStatus) -> Vec<String> {
         lines.push(format!("  last flush:  {flushed}"));
         return lines;
     }
+    // A process that only coordinates has no buffers.
+    if here.memory_budget_bytes == 0 {
+        return lines;
+    }
     lines.push(format!(
         "  rate:        {:.0} events/s, {} events, {} in {} flushes",
         here.events_per_second,

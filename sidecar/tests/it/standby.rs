@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
-use pitr_cluster::kv::KvClient;
+use pitr_cluster::kv::{Change, KvClient};
 use pitr_format::key_version::KeyVersion;
 use pitr_format::{Ts, tidb_keys};
 use serde_json::{Value, json};
 
-use crate::command::{Ran, cache_home, fits, kill, tikv_pitr};
+use crate::command::{Ran, cache_home, fits, in_background, kill, tikv_pitr};
 use crate::encryption::{KeyFile, files_below, noise};
 use crate::lineage::{image_of, roll_back, set_terms};
 use crate::pauses::Keys;
@@ -58,12 +58,20 @@ impl Sites {
     }
 
     fn with_keys(keys: &[&str]) -> Self {
+        Sites::with_flags(keys, &[])
+    }
+
+    /// `log_flags` are those of `log start`.
+    fn with_flags(keys: &[&str], log_flags: &[&str]) -> Self {
         let (source, archive) = (Cluster::start(), Storage::new());
         let client = Client::of(&source);
         client.put(b"a-old", &noise(0, 1000));
         client.put(b"b-old", b"old");
         source
-            .log_start_with(&archive.url(), &[keys, &["--with-snapshot"]].concat())
+            .log_start_with(
+                &archive.url(),
+                &[keys, log_flags, &["--with-snapshot"]].concat(),
+            )
             .json();
         let sidecar = Sidecar::start_with(&source, "unlogged-check-interval = \"1s\"\n");
         let keys = keys.iter().map(|flag| (*flag).to_owned()).collect();
@@ -226,7 +234,19 @@ fn a_standby_follows_although_its_followers_are_killed_and_is_promoted_once() {
     sites
         .standby
         .log_start(&other.url())
-        .fails_with(11, &["standby"]);
+        .fails_with(11, &["is a standby", "standby promote"]);
+    sites
+        .standby
+        .run(&[
+            "serve",
+            "--status-addr",
+            "127.0.0.1:0",
+            "--store-id",
+            "1",
+            "-s",
+            &other.url(),
+        ])
+        .fails_with(11, &["is a standby", "standby promote"]);
 
     let last = sites.write(6);
     sites
@@ -304,6 +324,8 @@ fn an_accident_that_has_arrived_is_undone_by_an_earlier_time() {
     let sites = Sites::start();
     let (follower, before) = (sites.follow(&[]), sites.write(2));
     sites.client.delete(b"a-old");
+    // With its timestamp, this key is too long for a raw request.
+    sites.client.put(&[b'l'; 7275], &noise(0, 1000));
     sites.wait_for(sites.write(3));
     drop(follower);
     sites
@@ -429,9 +451,13 @@ fn without_the_archive_an_open_step_is_undone_and_a_paused_follower_writes_nothi
     sites.wait_for(sites.write(2));
     follower.signal("-STOP");
     let (position, later) = (sites.position(), sites.write(3));
-    // What a follower leaves that is killed in the middle of a step.
+    // What a follower of `f2dccb1b` leaves that is killed in the middle of a step.
     let (keys, key) = (Keys::of(&sites.standby), pitr_standby::state::KEY);
     let mut state: Value = serde_json::from_slice(&keys.get(key).unwrap()).unwrap();
+    state
+        .as_object_mut()
+        .unwrap()
+        .retain(|field, _| field != "role" && field != "data");
     state["step"] = json!({"kind": "changes", "to": later.get(), "take_overs": 0});
     Client::of(&sites.standby)
         .ask(async |pd| {
@@ -550,7 +576,8 @@ fn a_rewind_that_cannot_read_the_archive_can_return_to_the_position() {
     }
     sites
         .promote(&["--at", &earlier.to_string()])
-        .fails_with(20, &["--without-archive"]);
+        .fails_with(11, &["damaged", "--without-archive"]);
+    assert_eq!(sites.status()["phase"], "stopped");
     assert_eq!(sites.assert_promoted(&["--without-archive"]).0, position);
 }
 
@@ -705,4 +732,154 @@ fn a_planned_switch_refuses_a_cluster_that_does_not_write_the_archive() {
     let _sidecar = Sidecar::start(&clone);
     Client::of(&source).put(b"not logged", b"1");
     assert_refused(&source);
+}
+
+#[test]
+fn a_dry_run_changes_nothing_and_full_disks_refuse_it_like_the_promotion() {
+    let mut sites = Sites::start();
+    let follower = sites.follow(&[]);
+    sites.wait_for(sites.write(2));
+    follower.signal("-TERM");
+    follower.exit_code();
+    let last = sites.write(3);
+    let contents = || {
+        (
+            Keys::of(&sites.standby).get(pitr_standby::state::KEY),
+            sites.standby.scan_digest(Client::of(&sites.standby).now()),
+        )
+    };
+    let (before, report) = (contents(), sites.promote(&["--dry-run"]).json());
+    assert!(
+        report["promoted_at"]["tso"].as_u64() >= Some(last.get()) && report["dry_run"] == true,
+        "{report}"
+    );
+    assert_eq!(contents(), before);
+
+    sites.standby = sites
+        .standby
+        .again_with(|config| config.free_space = Some(1 << 20));
+    let advice = ["almost full", "add disk space"];
+    sites
+        .standby
+        .run(&["standby", "status"])
+        .fails_with(21, &advice);
+    sites.promote(&["--dry-run"]).fails_with(11, &advice);
+    sites.promote(&[]).fails_with(11, &advice);
+    sites.standby = sites.standby.again_with(|config| config.free_space = None);
+    sites.assert_promoted(&[]);
+}
+
+#[test]
+fn keys_outside_of_the_log_leave_the_standby_with_a_reload_and_count_as_lost_in_the_source() {
+    let sites = Sites::with_flags(&[], &["--prefix", "b"]);
+    let _follower = sites.follow(&[]);
+    sites.wait_for(sites.archived());
+    let client = Client::of(&sites.standby);
+    client.put(b"other", b"of a client");
+    client.lock("locked");
+    sites
+        .standby
+        .run(&["standby", "status"])
+        .fails_with(20, &["a client has written"]);
+    sites.standby.run(&["standby", "reload", "--json"]).json();
+    wait_until("the standby reloads", || sites.status()["reloads"] == 1);
+    sites.wait_for_counters();
+    let report = sites.promote(&["--source-pd", &sites.source.pd()]).json();
+    assert!(
+        report["nothing_lost"] == false && report["warnings"].to_string().contains("such as a-old"),
+        "{report}"
+    );
+    assert_eq!(sites.standby.scan_digest(client.now()).1, 1);
+}
+
+#[test]
+fn a_clock_that_is_behind_and_cannot_be_raised_is_reported() {
+    let mut sites = Sites::start();
+    sites.standby = Cluster::start_with(|config| config.clock_delay_ms.store(20 * 60_000, Relaxed));
+    let _follower = sites.follow(&[]);
+    wait_until("the follower reports it", || {
+        sites.status()["phase"] == "blocked"
+    });
+    sites
+        .standby
+        .run(&["standby", "status"])
+        .fails_with(21, &["cannot be raised", "the clocks differ"]);
+}
+
+#[test]
+fn a_write_to_either_cluster_while_a_planned_switch_waits_for_a_copy_refuses_it() {
+    let (sites, copy) = (Sites::start(), Storage::new());
+    let follower = sites.follow(&[]);
+    sites.wait_for(sites.archived());
+    drop(follower);
+    let update_copy = || {
+        tikv_pitr(&[
+            "archive",
+            "copy",
+            "-s",
+            &sites.archive.url(),
+            "--to",
+            &copy.url(),
+            "--json",
+        ])
+        .json()
+    };
+    update_copy();
+    for (cluster, text) in [
+        (&sites.source, "clients still write to the source"),
+        (&sites.standby, "a client has written to the standby"),
+    ] {
+        let switch = in_background(
+            &sites.standby,
+            &[
+                "standby",
+                "promote",
+                "-s",
+                &copy.url(),
+                "--source-pd",
+                &sites.source.pd(),
+            ],
+        );
+        // The switch needs a copy of a time after its start, and each such copy is completed only after a later write.
+        wait_until("the switch ends", || {
+            sites.archived();
+            sites.sidecar.signal("-STOP");
+            Client::of(cluster).put(b"late", b"1");
+            update_copy();
+            sites.sidecar.signal("-CONT");
+            switch.is_finished()
+        });
+        switch.join().unwrap().fails_with(11, &[text]);
+    }
+}
+
+#[test]
+fn the_stores_report_commits_deletions_and_locks_in_a_window_also_next_to_a_raw_bound() {
+    let cluster = Cluster::start();
+    let client = Client::of(&cluster);
+    crate::troubles::split(&cluster, &["g"]);
+    client.split_at_raw(b"p");
+    let change_after = |after| {
+        let until = client.now();
+        client
+            .ask(async |pd| {
+                KvClient::new(pd)
+                    .find_change(&[Default::default()], after, until)
+                    .await
+            })
+            .unwrap()
+    };
+    for key in [b"a", b"h", b"x"] {
+        let before = client.now();
+        client.put(key, b"1");
+        let written = client.now();
+        assert!(matches!(
+            (change_after(before), change_after(written)),
+            (Some(Change::Commit(_)), None)
+        ));
+        client.delete(key);
+        assert!(matches!(change_after(written), Some(Change::Commit(_))));
+    }
+    client.lock("b");
+    assert_eq!(change_after(client.now()), Some(Change::Lock("b".into())));
 }

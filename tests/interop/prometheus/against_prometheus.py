@@ -89,6 +89,10 @@ CASES = {
         {'tikv_pitr_standby_phase{phase="following"}': "1", 'tikv_pitr_standby_phase{phase="blocked"}': "0"},
     ),
     ("TikvPitrStandbyDiverged", "critical"): ({"tikv_pitr_standby_diverged": "1"}, {"tikv_pitr_standby_diverged": "0"}),
+    ("TikvPitrStandbyNotReady", "critical"): (
+        {"tikv_pitr_standby_obstacles": "1", "tikv_pitr_standby_position_ts": "1"},
+        {"tikv_pitr_standby_obstacles": "1"},
+    ),
     ("TikvPitrCopyLag", "warning"): ({'tikv_pitr_copy_lag_seconds{copy="c"}': "1000"}, {'tikv_pitr_copy_lag_seconds{copy="c"}': "400"}),
     ("TikvPitrCopyFails", "warning"): ({'tikv_pitr_copy_failures{copy="c"}': "1"}, {'tikv_pitr_copy_failures{copy="c"}': "0"}),
     ("TikvPitrProofOld", "warning"): (

@@ -160,6 +160,12 @@ class Precautions(WithStandby):
         self.place.tikv_pitr("standby", "reload", "-u", self.target.pd)
         wait_until("the reload", 180, lambda: self.standby.status()["reloads"] == 1)
 
+        self.standby.kill_follower()
+        # A store publishes its counters late, so only the data shows this client.
+        TxnClient(self.target.pd).begin().put_together([b"single"], [b"0"])
+        self.place.tikv_pitr("standby", "promote", "-u", self.target.pd, ends=(11,))
+        self.place.tikv_pitr("standby", "reload", "-u", self.target.pd)
+
         ahead = json.dumps({"tso": str(self.client.now() + (300_000 << 18))}).encode()
         urllib.request.urlopen(f"http://{self.fleet.pd}/pd/api/v1/admin/reset-ts", ahead, timeout=ANSWER_SECONDS).close()
         self.bank.transfer()
@@ -168,6 +174,26 @@ class Precautions(WithStandby):
         self.assertIn("was raised", report["warnings"][0])
         self.assertEqual(balances_in(TxnClient(self.target.pd)), self.bank.balances)
         self.assert_equal_at(report)
+
+    def test_a_rewind_removes_the_longest_key_and_waits_for_disk_space(self) -> None:
+        self.protect(is_written_by_tikv=False)
+        self.standby.follow("--interval", "1s")
+        self.standby.wait_for(before := self.client.now())
+        self.client.begin().put_together([ACCOUNTS[0], b"l" * 7275], [b"0", b"0" * 1000])
+        self.standby.wait_for(self.client.now())
+        server, config = self.target.tikv, self.target.tikv.config.read_text()
+
+        def restart(text: str) -> None:
+            end(server.process, signal.SIGTERM)
+            server.config.write_text(text)
+            server.start()
+
+        restart(config.replace('reserve-space = "0MB"', 'reserve-space = "500MB"').replace("[raftstore]", '[raftstore]\ncapacity = "600MB"'))
+        wait_until("the lack of space", 120, lambda: "almost full" in str(self.standby.status()["obstacles"]))
+        self.place.tikv_pitr("standby", "promote", "-u", self.target.pd, "--at", before, ends=(11,))
+        restart(config)
+        wait_until("free space", 120, lambda: not self.standby.status()["obstacles"])
+        self.assert_equal_at(self.standby.promote("--at", before))
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ use crate::{Violation, World, model::Model};
 
 /// The cluster whose archive a copy has. Meanwhile, the model describes the copy, as the archive does.
 pub(crate) struct Original {
-    model: Model,
+    pub model: Model,
     unflushed: Unflushed,
     checkpoint: Ts,
     snapshots_elsewhere: usize,

@@ -77,6 +77,8 @@ impl Step {
             self,
             Step::Run(_)
                 | Step::Read(..)
+                | Step::Disturb(_)
+                | Step::Promote(..)
                 | Step::Damage(..)
                 | Step::CopyArchive(_)
                 | Step::FlushSealed(_)
@@ -93,7 +95,9 @@ impl World {
     /// A digest of the state that a step is meant to change.
     pub(crate) fn observe(&self, step: Step) -> u64 {
         match step {
-            Step::Write(_) | Step::BeginLongTransaction(_) | Step::Days(_) => self.now_ms,
+            Step::Write(_) | Step::BeginLongTransaction(_) | Step::Days(_) | Step::Minutes(_) => {
+                self.now_ms
+            }
             Step::Flush | Step::FlushSealed(_) | Step::RollBack => self.checkpoint.get(),
             Step::Restart => self.writer.is_some().into(),
             Step::SaveDisks => self.saved_disks.is_some().into(),
@@ -132,9 +136,10 @@ impl World {
                 self.second_copy.contents().fingerprint()
             }
             Step::Repair | Step::RepairFromCopy => digest(self.storage.contents().harmed.len()),
-            Step::Follow(..) | Step::Promote(_) => {
-                digest(self.standby.state.as_ref().and_then(|state| state.at()))
+            Step::Follow(..) | Step::Disturb(_) => {
+                digest(format!("{:?}", self.standby.cluster.lock()))
             }
+            Step::Promote(..) => self.standby.promotions,
             Step::SwitchKey | Step::RotateKey => {
                 digest(self.keys.masters.first().and_then(|key| key.file()))
             }

@@ -4,12 +4,14 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::steps::{
-    Change, Command, CopyPass, Harm, Reader, Request, RequestedTime, Sealing, Sequence, Setup,
-    Step, Time, UndatedName,
+    Attempt, Change, Command, CopyPass, Disturbance, Harm, PromoteTo, Reader, Request,
+    RequestedTime, Sealing, Sequence, Setup, Step, Time, UndatedName,
 };
 
 /// One of so many seeds restores into a cluster, which costs as much as many other sequences.
 const SEEDS_PER_CLUSTER: u64 = 51;
+/// All seeds from this one on have a standby, and neither a second copy nor a target cluster.
+const FIRST_STANDBY_SEED: u64 = 1_000_000;
 
 impl Sequence {
     /// The same seed gives the same sequence.
@@ -19,11 +21,11 @@ impl Sequence {
             has_older_data: rng.random_bool(0.6),
             is_begun_by_released: rng.random_bool(0.25),
             is_written_by_tikv: seed % 8 >= 6,
-            has_target_cluster: seed % SEEDS_PER_CLUSTER == 1,
+            has_target_cluster: seed % SEEDS_PER_CLUSTER == 1 && seed < FIRST_STANDBY_SEED,
             is_encrypted: seed.is_multiple_of(5),
         };
         setup.is_begun_by_released &= !setup.is_encrypted;
-        let has_second_copy = seed.is_multiple_of(3);
+        let has_second_copy = seed.is_multiple_of(3) && seed < FIRST_STANDBY_SEED;
         let mut steps = Vec::new();
         if setup.has_older_data && rng.random_bool(0.8) {
             steps.push(Step::Snapshot);
@@ -61,7 +63,7 @@ impl Sequence {
         if has_second_copy {
             add_second_copy(rng, &mut steps);
         }
-        if seed % 4 == 2 || seed % 8 == 7 {
+        if seed % 4 == 2 || seed % 8 == 7 || seed >= FIRST_STANDBY_SEED {
             add_standby(rng, &mut steps);
         }
         Sequence { setup, steps }
@@ -76,10 +78,52 @@ fn add_standby(rng: &mut StdRng, steps: &mut Vec<Step>) {
         } else {
             time(rng)
         };
-        let step = Step::Follow(limit, rng.random_bool(0.25).then(|| rng.random_range(0..3)));
+        let step = Step::Follow(
+            limit,
+            rng.random_bool(0.25).then(|| rng.random_range(0..16)),
+        );
         steps.insert(rng.random_range(0..=steps.len()), step);
     }
-    steps.push(Step::Promote(time(rng)));
+    for _ in 0..rng.random_range(0..4) {
+        let step = match rng.random_range(0..12) {
+            0..2 => Step::Disturb(Disturbance::ClientWrites(rng.random())),
+            2 => Step::Disturb(pick(
+                rng,
+                [Disturbance::ClientLocks, Disturbance::ClientDeletesRange],
+            )),
+            3..5 => Step::Disturb(Disturbance::Skew(pick(rng, [-20, -1, 1, 20]))),
+            5..8 => Step::Disturb(pick(
+                rng,
+                [
+                    Disturbance::StoreDown,
+                    Disturbance::DisksFull,
+                    Disturbance::LargeSteps,
+                ],
+            )),
+            8..10 => Step::Disturb(Disturbance::Reload),
+            _ => Step::Promote(
+                PromoteTo::At(time(rng)),
+                Attempt::Cancelled(rng.random_range(2..20)),
+            ),
+        };
+        steps.insert(rng.random_range(0..=steps.len()), step);
+    }
+    let target = match rng.random_range(0..12) {
+        0..3 => PromoteTo::Latest,
+        3..6 => PromoteTo::At(time(rng)),
+        6 => PromoteTo::SecondsAgo(rng.random_range(1..12)),
+        7 => PromoteTo::LatestWithDoubts,
+        8 => PromoteTo::Position,
+        _ => PromoteTo::Source,
+    };
+    let attempt = match rng.random_range(0..60) {
+        0 => Attempt::KilledEverywhere,
+        1..22 => Attempt::Killed(rng.random_range(0..28)),
+        22..30 => Attempt::WithStandbyClient,
+        30..40 => Attempt::WithSourceClient,
+        _ => Attempt::Undisturbed,
+    };
+    steps.push(Step::Promote(target, attempt));
 }
 
 /// Passes of a second copy at any places, and a last one at the end.

@@ -36,6 +36,14 @@ impl Model {
         })
     }
 
+    /// Whether any key has a version in `(after, until]`.
+    pub fn has_change(&self, after: Ts, until: Ts) -> bool {
+        self.versions
+            .values()
+            .flat_map(BTreeMap::keys)
+            .any(|at| after < *at && *at <= until)
+    }
+
     /// What a reader sees at a time.
     pub fn at(&self, at: Ts) -> State {
         self.versions_at(at)

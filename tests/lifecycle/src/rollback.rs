@@ -1,4 +1,4 @@
-//! The disks of the cluster and of its archive are rolled back together. The second copy and the caches of readers are not.
+//! The disks of the cluster and of its archive are rolled back together. The second copy, the standby and the caches of readers are not.
 
 use pitr_encryption::Keys;
 use pitr_format::Ts;
@@ -6,7 +6,6 @@ use pitr_format::Ts;
 use crate::World;
 use crate::model::Model;
 use crate::source::Unflushed;
-use crate::standby::ModelStandby;
 use crate::storage::Contents;
 use crate::tikv_log::TikvLog;
 
@@ -54,6 +53,5 @@ impl World {
         (self.is_ahead_of_catalog, self.target.may_refuse) = (true, true);
         self.writer = None;
         self.tikv.restart(self.now_ms);
-        self.standby = ModelStandby::default();
     }
 }

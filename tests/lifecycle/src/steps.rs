@@ -153,6 +153,61 @@ pub enum CopyPass {
     WithLag,
 }
 
+/// See [`Step::Disturb`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disturbance {
+    /// A client commits a key, which may be outside of the log.
+    ClientWrites(u8),
+    /// A client leaves a lock.
+    ClientLocks,
+    /// A client deletes a range.
+    ClientDeletesRange,
+    /// The clock of PD is wrong by so many minutes.
+    Skew(i8),
+    /// One of three stores stops, or starts again.
+    StoreDown,
+    /// The disks are almost full, until a promotion reports that.
+    DisksFull,
+    /// All later steps are large enough for an ingest.
+    LargeSteps,
+    /// `standby reload`.
+    Reload,
+}
+
+/// The flags of a promotion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PromoteTo {
+    /// None.
+    Latest,
+    /// `--at TSO`.
+    At(Time),
+    /// `--at -8s`.
+    SecondsAgo(u8),
+    /// `--at latest --accept-doubts`.
+    LatestWithDoubts,
+    /// `--without-archive`.
+    Position,
+    /// `--source-pd`.
+    Source,
+}
+
+/// How a promotion goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attempt {
+    /// After a dry run.
+    Undisturbed,
+    /// It is killed before or after one of its writes, and repeated later.
+    Killed(u8),
+    /// The same for each of its writes.
+    KilledEverywhere,
+    /// It is killed, and the user cancels it.
+    Cancelled(u8),
+    /// A client writes to the standby meanwhile.
+    WithStandbyClient,
+    /// A client writes to the source meanwhile.
+    WithSourceClient,
+}
+
 /// See the module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -196,6 +251,8 @@ pub enum Step {
     Bypass,
     /// So many days pass.
     Days(u8),
+    /// So many minutes pass.
+    Minutes(u8),
     /// A command runs to its end.
     Run(Command),
     /// The process of a command is killed at one of its changes of the archive.
@@ -244,10 +301,12 @@ pub enum Step {
     UseUnsharedKey,
     /// Later steps use the other one of these two keys.
     SwitchKey,
-    /// A standby follows up to a time, which stands for its delay. If set, the follower is killed after so many keys of a step.
+    /// A standby follows up to a time, which stands for its delay. If set, the follower is killed before or after one of its writes.
     Follow(Time, Option<u8>),
-    /// It is promoted at a time, and an empty cluster becomes the next standby.
-    Promote(Time),
+    /// Something happens to the standby.
+    Disturb(Disturbance),
+    /// `standby promote`, and its advice after a refusal. An empty cluster then becomes the next standby.
+    Promote(PromoteTo, Attempt),
 }
 
 /// A setup and its steps.

@@ -133,6 +133,7 @@ impl World {
             .start_paused(true)
             .build();
         let start = Ts::compose(start_ms, 0);
+        let tables = crate::tables::cached();
         let mut world = World {
             model: Model::default(),
             storage: ModelStorage::new(),
@@ -141,7 +142,7 @@ impl World {
             elsewhere: Vec::new(),
             second_copy: ModelStorage::new(),
             copy_history: CopyHistory::default(),
-            standby: ModelStandby::default(),
+            standby: ModelStandby::new(tables.clone()),
             keys: Keys::default(),
             second_keys: None,
             counts: RefCell::default(),
@@ -169,7 +170,7 @@ impl World {
             other: None,
             last_asked: Cell::new(start),
             has_target_cluster: setup.has_target_cluster,
-            tables: crate::tables::cached(),
+            tables,
             is_written_by_tikv: setup.is_written_by_tikv,
             // In memory if possible: RocksDB synchronizes its files, which would take most of the time.
             dir: tempfile::tempdir_in("/dev/shm")
@@ -376,6 +377,7 @@ impl World {
             Step::SnapshotDuringBypass => self.snapshot(true).await,
             Step::SnapshotElsewhere => self.snapshot_elsewhere().await,
             Step::Bypass => self.bypass().await,
+            Step::Minutes(minutes) => self.now_ms += u64::from(minutes) * 60_000,
             Step::Days(days) => self.now_ms += u64::from(days) * DAY_MS,
             Step::Run(command) => return self.run_command(command).await,
             Step::Interrupt(command, changes) => {
@@ -401,8 +403,9 @@ impl World {
             Step::CopyArchive(pass) => return self.copy_archive(pass).await,
             Step::RetainCopy(time) => return Box::pin(self.retain_copy(time)).await,
             Step::RepairFromCopy => return Box::pin(self.repair_from_copy()).await,
-            Step::Follow(time, keys) => return Box::pin(self.follow(time, keys)).await,
-            Step::Promote(time) => return Box::pin(self.promote(time)).await,
+            Step::Follow(time, kill) => return Box::pin(self.follow(time, kill)).await,
+            Step::Disturb(event) => return Box::pin(self.disturb_standby(event)).await,
+            Step::Promote(target, attempt) => return Box::pin(self.promote(target, attempt)).await,
             Step::UseSecondKey => return Box::pin(self.use_second_key(true)).await,
             Step::UseUnsharedKey => return Box::pin(self.use_second_key(false)).await,
             Step::SwitchKey => self.switch_key(),

@@ -3,6 +3,7 @@
 //! locks that hold back a checkpoint; and looks at what no read shows: raw keys beside it, and what
 //! transactions left. The few writes of our own are here too.
 
+mod changes;
 mod error;
 mod leftovers;
 pub(crate) mod lock_page;
@@ -19,6 +20,8 @@ mod versions;
 mod write;
 mod written_since;
 
+pub(crate) use changes::incremental_backup;
+pub use changes::{Change, complement};
 pub use error::{ApiSetting, KvError, region_error_text};
 pub use leftovers::{Leftover, LeftoverKind};
 pub use raw::{RawKey, RawScope, RawSearch, SHORT_KEY, find_raw_keys};

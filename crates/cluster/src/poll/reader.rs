@@ -8,9 +8,6 @@ use bytes::Bytes;
 use pitr_format::key::split_versioned;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_proto::backup::backup_client::BackupClient;
-use pitr_proto::backup::storage_backend::Backend;
-use pitr_proto::backup::{BackupRequest, CipherInfo, Noop, StorageBackend};
-use pitr_proto::encryptionpb::EncryptionMethod;
 use pitr_proto::kvrpcpb::{Context, KeyRange, KvPair, LockInfo, RawGetRequest, RawScanRequest};
 use pitr_proto::rawkv::tikv_client::TikvClient as RawClient;
 use pitr_proto::tikvpb::tikv_client::TikvClient;
@@ -21,7 +18,9 @@ use tonic::{Response, Status};
 
 use crate::backoff::Backoff;
 use crate::cdc::{EndKind, EndReason};
-use crate::kv::{RegionAnswer, holds_resolved_ts, lock_page, region_error_text};
+use crate::kv::{
+    RegionAnswer, holds_resolved_ts, incremental_backup, lock_page, region_error_text,
+};
 use crate::net::describe;
 use crate::pd::Region;
 use crate::stores::{CALL_TIMEOUT, MAX_MESSAGE, StoreChannels};
@@ -250,22 +249,7 @@ impl RegionReader {
         if after.is_zero() || sub_ranges.is_empty() || key_range(&hull).is_none() {
             return Some(HashSet::new());
         }
-        let request = BackupRequest {
-            cluster_id: self.stores.pd().cluster_id(),
-            start_key: sub_ranges.first()?.start_key.clone(),
-            end_key: sub_ranges.last()?.end_key.clone(),
-            sub_ranges,
-            start_version: after.get(),
-            end_version: until.get(),
-            storage_backend: Some(StorageBackend {
-                backend: Some(Backend::Noop(Noop {})),
-            }),
-            cipher_info: Some(CipherInfo {
-                cipher_type: EncryptionMethod::Plaintext.into(),
-                ..Default::default()
-            }),
-            ..Default::default()
-        };
+        let request = incremental_backup(self.stores.pd().cluster_id(), sub_ranges, after, until)?;
         let mut client = BackupClient::new(self.channel().await.ok()?);
         let collecting = async {
             let mut responses = client.backup(request).await?.into_inner();

@@ -19,6 +19,8 @@ use crate::etcd::{EtcdClient, EtcdError, Lease, compare, op};
 pub const RUNNING: &str = "/tidb/brie/import";
 /// How the names of our own restores begin.
 pub const OWN_NAME: &str = "tikv-pitr-";
+/// Begins the names under which a standby is registered, so that no log and no restore starts in it.
+pub const STANDBY_NAME: &str = "tikv-pitr-standby-";
 /// What the last restore of ours did; it stays, so that one that came and went is seen as well.
 pub const LAST_RESTORE: &str = "/tikv-pitr/v1/restore";
 

@@ -375,6 +375,11 @@ async fn refuse_logs_but(
 }
 
 fn import_running(key: &str) -> Failure {
+    if key.starts_with(&imports::key_of(imports::STANDBY_NAME)) {
+        return Failure::new(Code::ImportRunning, "the cluster is a standby")
+            .effect("nothing was written")
+            .action("to use it instead of its source, run `tikv-pitr standby promote -u PD:2379` first. Otherwise specify the PD of another cluster");
+    }
     Failure::new(Code::ImportRunning, "an import or a restore is running")
         .at(key)
         .effect("nothing was written")

@@ -18,6 +18,7 @@ use crate::cluster::Cluster;
 use crate::cluster::pages;
 use crate::failure::Failure;
 use crate::foundation::plural::counted;
+use crate::foundation::size::parse_size;
 
 /// Regions in one request to PD.
 const SCATTERED_AT_ONCE: usize = 128;
@@ -133,7 +134,7 @@ pub(super) async fn region_bytes(cluster: &Cluster) -> Option<u64> {
             Ok(page) => {
                 let config: Value = serde_json::from_slice(&page).ok()?;
                 let size = config.pointer("/coprocessor/region-split-size")?;
-                return parse_size(size.as_str()?);
+                return parse_size(size.as_str()?).filter(|bytes| *bytes > 0);
             }
             Err(error) => {
                 tracing::debug!(store = store.id, error, "its configuration is not known")
@@ -141,15 +142,6 @@ pub(super) async fn region_bytes(cluster: &Cluster) -> Option<u64> {
         }
     }
     None
-}
-
-/// As TiKV prints sizes: `96MiB`.
-fn parse_size(text: &str) -> Option<u64> {
-    let units = [("GiB", 30), ("MiB", 20), ("KiB", 10), ("B", 0)];
-    let (unit, bits) = units.into_iter().find(|(unit, _)| text.ends_with(unit))?;
-    let number: f64 = text.strip_suffix(unit)?.trim().parse().ok()?;
-    let bytes = number * f64::from(1 << bits);
-    (bytes >= 1.0).then_some(bytes as u64)
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ pub mod last_proof;
 pub mod last_runs;
 pub mod lineage;
 pub mod meanwhile;
-pub(crate) mod no_target;
+pub mod no_target;
 pub mod past_log;
 pub mod plan;
 pub mod recovery_window;
@@ -78,6 +78,8 @@ pub struct Timeline {
     pub temp_dir: Option<PathBuf>,
     /// What reads the files of its snapshots.
     pub tables: Tables,
+    /// Damage that is found is not recorded in the catalog.
+    pub is_read_only: bool,
 }
 
 /// See [`Timeline::choice_for`].
@@ -105,6 +107,7 @@ impl Timeline {
             completeness_cache: None,
             temp_dir: None,
             tables: Tables::rocks(),
+            is_read_only: false,
             archive,
         })
     }
@@ -182,7 +185,7 @@ impl Timeline {
             .partition(|known| was_read(&known.object));
         intact.retain(|known| !found.contains(known));
         *self.damage.lock() = [&others[..], &found].concat();
-        if !intact.is_empty() || !found.is_empty() {
+        if !self.is_read_only && (!intact.is_empty() || !found.is_empty()) {
             catalog::record_if_writable(&self.archive, |catalog| {
                 catalog.damage.retain(|known| !intact.contains(known));
                 found.iter().for_each(|damage| catalog.put_damage(damage));

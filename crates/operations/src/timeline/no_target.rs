@@ -8,7 +8,7 @@ use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 
 /// Takes everything, and keeps nothing.
-pub(crate) struct NoTarget;
+pub struct NoTarget;
 
 #[async_trait]
 impl Target for NoTarget {

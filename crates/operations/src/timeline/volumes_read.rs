@@ -60,7 +60,8 @@ impl VolumesRead {
         }
     }
 
-    pub(crate) fn note_r_key(&self) {
+    /// Records that the restored data has a key that begins with `r`.
+    pub fn note_r_key(&self) {
         self.has_r_keys.store(true, Relaxed);
     }
 

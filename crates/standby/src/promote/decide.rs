@@ -1,236 +1,345 @@
-//! Decides at which point in time a standby is promoted, and whether its data is in doubt there.
+//! Everything before the commit of a promotion. Its rule: the cluster gets what `restore point` would give, or the user is told first.
 
+use std::time::Duration;
+
+use futures::TryStreamExt;
 use pitr_format::Ts;
-use pitr_operations::cluster::Cluster;
-use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::time::{self, Point};
-use pitr_operations::timeline::{Begin, Timeline};
+use pitr_operations::timeline::{
+    Begin, KeySelection, Policy, RequestedTime, Timeline, Warning, When, base,
+};
+use pitr_operations::{ranges, time};
 use tokio::time::timeout;
 
-use super::catch_up::Obstacle;
-use super::{OPTIONAL_TIMEOUT, Promoter, switchover};
-use crate::state::{Promotion, State};
+use super::reach::Obstacle;
+use super::{Promoter, archive_unreadable, refusal, switchover};
+use crate::cluster::SourceCluster;
+use crate::readiness::{self, Freshness, refuse_client};
+use crate::state::{Cause, Promotion, Request, SourceProof};
 use crate::{Source, clients, plan};
 
-/// The promotion of a standby as it is.
-fn at_position(state: &State) -> Promotion {
-    Promotion {
-        at: state.at().unwrap_or_default().get(),
-        doubts: state.doubts(),
-        unproven: state.unproven(),
-        ..Promotion::default()
-    }
-}
-
-fn refusal(what: impl Into<String>, action: impl Into<String>) -> Failure {
-    Failure::new(Code::NotPromoted, what).action(action)
-}
+pub(super) const STOP_CLIENT: &str = "stop all clients of the standby, and run the command again";
+/// The time for a proof of the log that the standby has proven and applied before. It can only add a warning.
+const OLD_LOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Promoter<'_> {
-    /// Brings the standby as far as it goes, and records the promotion.
-    pub(super) async fn decide(&mut self, state: &State) -> Result<(), Failure> {
-        let options = self.options;
-        let Some(position) = state.at() else {
-            return Err(refusal(
-                "the first load of the standby is not complete",
-                "let `tikv-pitr standby follow -u PD:2379 -s URL` run until `tikv-pitr standby status -u PD:2379` shows a position",
-            ));
-        };
-        if timeout(
-            OPTIONAL_TIMEOUT,
-            clients::check(&self.standby.cluster, self.seat),
-        )
-        .await
-        .is_err()
-        {
-            self.warnings
-                .push("not all stores have responded to the check for clients".to_owned());
+    /// Brings the standby to the point in time, and returns the promotion to commit.
+    pub(super) async fn decide(&mut self) -> Result<Promotion, Failure> {
+        let (options, request) = (self.options, self.store_request().await?);
+        readiness::check(self.seat, Freshness::NOW)
+            .await?
+            .require()?;
+        let mut idle_since = None;
+        match (&options.source, &options.origin) {
+            (None, _) => self.stay().await?,
+            (Some(source), None) => Box::pin(self.fail_over(source, request)).await?,
+            (Some(source), Some(origin)) => {
+                idle_since = Some(Box::pin(self.switch_over(source, origin.as_ref())).await?)
+            }
         }
-        let mut promotion = match (&options.source, &options.origin) {
-            (None, _) => at_position(&self.seat.state()),
-            (Some(source), Some(origin)) => self.switch_over(source, origin).await?,
-            (Some(_), None) if state.delay_ms > 0 && options.at.is_none() => {
+        let promotion = Box::pin(self.check_again(idle_since)).await?;
+        if !options.dry_run {
+            for reason in promotion.doubts.iter().chain(&promotion.warnings) {
+                tracing::warn!(reason, "promoting despite a warning");
+            }
+        }
+        Ok(promotion)
+    }
+
+    /// Repeats every check, because the steps may have taken hours.
+    async fn check_again(&mut self, idle_since: Option<Ts>) -> Result<Promotion, Failure> {
+        let (seat, options) = (self.seat, self.options);
+        let accepted = seat.state().data.doubts;
+        // In a dry run, the locks of a discarded client are still there.
+        let max_age = if options.dry_run {
+            Duration::MAX
+        } else {
+            Duration::ZERO
+        };
+        let mut limits = Vec::new();
+        if let Some(origin) = &options.origin {
+            // Before the archive is read, because the coordinator may record a range delete at any time.
+            limits = switchover::check_coverage(origin.as_ref(), &seat.state()).await?;
+        }
+        if let Some(source) = &options.source {
+            let timeline = self
+                .standby
+                .open(source)
+                .await
+                .map_err(archive_unreadable)?;
+            let bypass = plan::revalidate(seat, &timeline).await?;
+            if let Some(origin) = &options.origin {
+                switchover::require_writer(origin.as_ref(), &seat.state(), &timeline).await?;
+                bypass.map_or(Ok(()), |bypass| Err(switchover::lossy(&bypass.what)))?;
+            }
+        }
+        let of_source = async {
+            let (Some(origin), Some(since)) = (&options.origin, idle_since) else {
+                return Ok(None);
+            };
+            switchover::prove_idle(origin.as_ref(), &seat.state(), since)
+                .await
+                .map(Some)
+        };
+        let (readiness, checked_until) = tokio::try_join!(
+            readiness::check(
+                seat,
+                Freshness {
+                    max_age,
+                    ..Freshness::NOW
+                }
+            ),
+            of_source
+        )?;
+        let data = seat.state().data;
+        if let Some(new) = data
+            .doubts
+            .iter()
+            .find(|doubt| accepted.iter().all(|known| known.cause != doubt.cause))
+        {
+            let action = if new.cause == Cause::Client {
+                STOP_CLIENT
+            } else {
+                "run the command again, because this is new"
+            };
+            return Err(refusal(&new.reason, action));
+        }
+        let position = data.position().cloned().unwrap_or_default();
+        let is_complete = !options.dry_run && limits.is_empty() && position.unproven.is_none();
+        let raised = self.executor.clock_raised.as_secs();
+        let raised = (raised > 0)
+            .then(|| format!("the clock of PD was {raised} s behind the source, and was raised"));
+        let mut warnings = Vec::new();
+        for warning in raised
+            .into_iter()
+            .chain(self.warnings.drain(..))
+            .chain(limits)
+            .chain(readiness.require()?)
+        {
+            if !warnings.contains(&warning) {
+                warnings.push(warning);
+            }
+        }
+        Ok(Promotion {
+            at: position.at,
+            doubts: data.doubts.into_iter().map(|doubt| doubt.reason).collect(),
+            warnings,
+            source: idle_since
+                .zip(checked_until)
+                .map(|(idle_since, checked_until)| SourceProof {
+                    idle_since,
+                    checked_until,
+                    is_complete,
+                }),
+        })
+    }
+
+    /// Keeps the position. Undoing an open step also discards the writes of clients.
+    async fn stay(&mut self) -> Result<(), Failure> {
+        if self.seat.state().data.step().is_some() {
+            self.discard_client().await?;
+        }
+        self.executor.undo().await
+    }
+
+    pub(super) async fn discard_client(&mut self) -> Result<(), Failure> {
+        let data = self.seat.state().data;
+        self.warnings.extend(
+            data.doubt(Cause::Client)
+                .map(|client| format!("{client}; its writes are discarded")),
+        );
+        clients::discard(self.seat).await
+    }
+
+    /// Reaches exactly the requested time, or fails: nothing is left out without the user's consent.
+    async fn fail_over(
+        &mut self,
+        source: &Source,
+        request: Option<Request>,
+    ) -> Result<(), Failure> {
+        let state = self.seat.state();
+        if request.is_none() && self.options.at.is_none() {
+            if state.delay_ms > 0 {
+                let position = time::line(state.at().unwrap_or_default());
                 return Err(refusal(
                     "the standby is delayed, and no point in time was specified",
                     format!(
-                        "specify `--at` with a time before the accident; the standby is at {}. `--at latest` applies everything",
-                        time::line(position)
+                        "specify `--at` with a time before the accident; the standby is at {position}. `--at latest` applies everything"
                     ),
                 ));
             }
-            (Some(source), None) => self.fail_over(source).await?,
-        };
-        let state = self.seat.state();
-        // A step that cannot be completed is undone.
-        promotion.is_rewound |= state.step.is_some();
-        self.raise_clock(state.written_until()).await?;
-        self.seat
-            .update(|state| state.promotion = Some(promotion))
-            .await
-    }
-
-    /// Lets a rewind that has failed go to another time. Its corrections hide those of the first attempt.
-    pub(super) async fn retarget(&mut self, state: &State) -> Result<(), Failure> {
-        let promotion = match &self.options.source {
-            None => at_position(state),
-            Some(_) if self.options.at.is_none() => return Ok(()),
-            Some(source) => {
-                let timeline = self.open(source).await?;
-                let at = self.resolve(&timeline).await?;
-                self.by_rewind(&timeline, at, None).await?
-            }
-        };
-        self.seat
-            .update(|state| {
-                state.promotion = Some(Promotion {
-                    is_rewound: true,
-                    ..promotion
-                })
-            })
-            .await
-    }
-
-    /// The point in time that was asked for. A copy may end before the position.
-    async fn resolve(&self, timeline: &Timeline) -> Result<Ts, Failure> {
-        let (state, asked) = (
-            self.seat.state(),
-            self.options.at.as_ref().unwrap_or(&Point::Latest),
-        );
-        // What a closed archive lacks was the history of a clone.
-        let is_closed = timeline.archive().closed_at().is_some();
-        let latest = self.archive_end.max(state.at().filter(|_| !is_closed));
-        let is_same_history = !is_closed && state.lineage(timeline).await?.is_one_history();
-        if let (Point::Latest, Some(end), Some(seen)) = (
-            asked,
-            latest,
-            state.archive_end.map(Ts::new).max(self.lost_end),
-        ) && end < seen
-            && is_same_history
-        {
-            return Err(refusal(
-                format!(
-                    "the archive leads only to {}, but is known to have reached {}",
-                    time::show(end).local,
-                    time::show(seen).local
-                ),
-                format!(
-                    "specify a complete copy of the archive with `-s`, or accept the loss with `--at {end}`"
-                ),
-            ));
-        }
-        Ok(asked.resolve(self.standby.cluster.now().await?, latest)?)
-    }
-
-    /// Reaches exactly the time that was asked for, or fails: a promotion cannot be undone, so nothing is left out without the user's consent.
-    async fn fail_over(&mut self, source: &Source) -> Result<Promotion, Failure> {
-        let timeline = self.open(source).await?;
-        let (at, state) = (self.resolve(&timeline).await?, self.seat.state());
-        if let Some(client) = state.client.as_ref().filter(|_| self.options.at.is_none()) {
-            return Err(refusal(
-                client,
+            refuse_client(
+                &state,
                 "`--at latest` discards its writes, and applies the whole archive. `--without-archive` keeps them, and applies nothing more",
-            ));
+            )?;
         }
-        let mut obstacle = None;
-        // A mistyped time after the end must not make a delayed standby apply everything.
-        if at >= state.written_until() && Some(at) <= self.archive_end && state.client.is_none() {
-            obstacle = self.catch_up(&timeline, at).await?;
-        }
-        let state = self.seat.state();
-        if state.at() == Some(at) && state.doubts().is_empty() {
-            return Ok(at_position(&state));
-        }
-        self.by_rewind(&timeline, at, obstacle).await
-    }
-
-    /// A promotion that corrects all keys to what the archive has at a time. `obstacle`: why steps have not led there.
-    async fn by_rewind(
-        &mut self,
-        timeline: &Timeline,
-        at: Ts,
-        obstacle: Option<Obstacle>,
-    ) -> Result<Promotion, Failure> {
-        let state = self.seat.state();
-        let wanted = match obstacle {
-            Some(Obstacle::Damage(what)) => Err(what),
-            Some(Obstacle::Other(what)) => plan::whole_state(timeline, at, Begin::Newest)
-                .await?
-                .map_err(|_| what),
-            None => plan::whole_state(timeline, at, Begin::Newest).await?,
+        let timeline = self.open(source).await?;
+        let at = match request {
+            Some(request) => request.at,
+            None => self.latest(&timeline).await?,
         };
-        match wanted {
-            Ok(wanted) => {
-                self.warnings.extend(
-                    state
-                        .client
-                        .iter()
-                        .map(|client| format!("{client}; its writes are discarded")),
-                );
-                self.raise_clock(at).await?;
-                Ok(Promotion {
-                    at: at.get(),
-                    is_rewound: true,
-                    unproven: plan::why_unproven(&wanted),
-                    ..Promotion::default()
-                })
-            }
-            Err(_) if state.at() == Some(at) => Ok(at_position(&state)),
-            Err(why) => {
-                let position = state.at().unwrap_or_default();
-                Err(refusal(
-                    format!("the standby cannot be brought to {}: {why}", time::line(at)),
-                    format!(
-                        "specify an intact copy of the archive with `-s`, or a time that `tikv-pitr gaps -s URL` shows as restorable. The standby has \
-                         reached {}: `--at {position}` promotes it there",
-                        time::show(position).local
-                    ),
-                ))
-            }
+        let when = if request.is_none() && Some(at) == self.archive_end {
+            When::default()
+        } else {
+            When::at(at)
+        };
+        let Some(obstacle) = self.match_restore(&timeline, at, &when).await? else {
+            return Ok(());
+        };
+        // Naming the exact position accepts it as it is, like `--without-archive`.
+        let names_position = state.at() == Some(at)
+            && request.is_some_and(|request| request.form == RequestedTime::Absolute);
+        if self.seat.state().at() == Some(at) && (names_position || self.options.accept_doubts) {
+            self.warnings.push(format!(
+                "the archive cannot confirm the standby: {}",
+                obstacle.what()
+            ));
+            return self.stay().await;
         }
+        Err(Box::pin(self.advise(&timeline, at, obstacle)).await?)
     }
 
+    /// Returns the time since which the source has to stay idle.
     async fn switch_over(
         &mut self,
         source: &Source,
-        origin: &Cluster,
-    ) -> Result<Promotion, Failure> {
-        let not_ready = |reason: &str| {
-            refusal(
-                format!("the standby cannot take over without a loss: {reason}"),
-                "wait until `tikv-pitr standby status -u PD:2379` reports no problem, and run the command again",
-            )
-        };
-        self.open(source).await?;
-        let state = self.seat.state();
-        if let Some(doubt) = state.client.as_ref().or(state.difference.as_ref()) {
-            return Err(not_ready(doubt)
+        origin: &dyn SourceCluster,
+    ) -> Result<Ts, Failure> {
+        let (timeline, state) = (self.open(source).await?, self.seat.state());
+        if let Some(doubt) = state
+            .data
+            .doubt(Cause::Client)
+            .or(state.data.doubt(Cause::Difference))
+        {
+            return Err(switchover::lossy(doubt)
                 .action("run `tikv-pitr standby reload -u PD:2379`, and then this command again"));
         }
-        let idle = switchover::wait_for_last_write(
-            self.standby,
-            &state,
-            source,
-            origin,
-            self.options.timeout,
-        )
-        .await?;
+        switchover::require_writer(origin, &state, &timeline).await?;
+        let since =
+            switchover::wait_for_last_write(self.standby, &state, source, origin, self.options)
+                .await?;
         let timeline = self.open(source).await?;
-        let obstacle = self
-            .catch_up(&timeline, idle.until)
-            .await?
-            .map(|(Obstacle::Damage(what) | Obstacle::Other(what))| what);
-        let state = self.seat.state();
-        let behind =
-            (state.at() < Some(idle.until)).then(|| "it has not reached the source".to_owned());
-        if let Some(reason) = obstacle.or(state.doubts().pop()).or(behind) {
-            return Err(not_ready(&reason));
+        let at = if self.options.dry_run {
+            self.latest(&timeline).await?
+        } else {
+            since
+        };
+        match self.match_restore(&timeline, at, &When::at(at)).await? {
+            Some(obstacle) => Err(switchover::lossy(obstacle.what())),
+            None => Ok(since),
         }
-        let promotion = at_position(&state);
-        Ok(Promotion {
-            source_idle_since: Some(idle.since.get()),
-            unproven: promotion.unproven.clone().or(idle.unchecked),
-            ..promotion
-        })
+    }
+
+    /// Brings the standby to `at`, and takes over what `restore point` would report there.
+    async fn match_restore(
+        &mut self,
+        timeline: &Timeline,
+        at: Ts,
+        when: &When,
+    ) -> Result<Option<Obstacle>, Failure> {
+        if let Some(obstacle) = Box::pin(self.reach(timeline, at)).await? {
+            return Ok(Some(obstacle));
+        }
+        let state = self.seat.state();
+        let unproven = state
+            .data
+            .position()
+            .and_then(|position| position.unproven.as_ref());
+        let limit = if unproven.is_some() {
+            Duration::MAX
+        } else {
+            OLD_LOG_TIMEOUT
+        };
+        let warnings = match timeout(limit, plan::restored_state(timeline, when, Begin::Newest))
+            .await
+        {
+            Ok(Ok(Ok(restored))) => {
+                if let Some(unproven) = unproven {
+                    if plan::proven_until(&restored) > unproven.after {
+                        if self.options.accept_doubts {
+                            self.seat
+                                .update(|state| {
+                                    state
+                                        .data
+                                        .add_doubt(Cause::Bypass, unproven.reason.clone(), at)
+                                })
+                                .await?;
+                        } else if let Some(obstacle) = self
+                            .reload(
+                                timeline,
+                                at,
+                                "the archive can now replace log that had no proof",
+                            )
+                            .await?
+                        {
+                            return Ok(Some(obstacle));
+                        }
+                    }
+                    if self.has_r_keys().await? {
+                        restored.volumes().note_r_key();
+                    }
+                    match restored.missing_changes() {
+                        Some(missing) if !self.options.accept_doubts => {
+                            return Ok(Some(Obstacle::Inexact(missing.what)));
+                        }
+                        Some(missing) => {
+                            self.seat
+                                .update(|state| {
+                                    state.data.add_doubt(Cause::Bypass, missing.what, at)
+                                })
+                                .await?
+                        }
+                        None => {}
+                    }
+                }
+                Ok(restored.warnings().to_vec())
+            }
+            Ok(Ok(Err(why))) => Err(why),
+            Ok(Err(failure)) => Err(failure.one_line()),
+            Err(_) => timeline
+                .choice_for(when, &KeySelection::Logged, &Policy::default())
+                .await
+                .map(|choice| choice.warnings)
+                .map_err(|failure| failure.one_line()),
+        };
+        match warnings {
+            Ok(warnings) => self
+                .warnings
+                .extend(warnings.iter().map(Warning::to_string)),
+            Err(why) => self.warnings.push(format!(
+                "the standby has this time, but a restore from the archive would fail: {why}"
+            )),
+        }
+        Ok(None)
+    }
+
+    /// Older sidecars did not log these keys, which a restore reports only if there are any.
+    async fn has_r_keys(&self) -> Result<bool, Failure> {
+        let cluster = self.seat.cluster;
+        Ok(cluster
+            .scan(ranges::prefix_range(b"r"), cluster.now().await?)
+            .try_next()
+            .await?
+            .is_some())
+    }
+
+    async fn open(&mut self, source: &Source) -> Result<Timeline, Failure> {
+        let mut timeline = self
+            .standby
+            .open(source)
+            .await
+            .map_err(archive_unreadable)?;
+        self.seat
+            .state()
+            .lineage(&timeline)
+            .await
+            .map_err(archive_unreadable)?;
+        timeline.is_read_only = self.options.dry_run;
+        // A missing key is not a gap in the archive.
+        base::data_key(timeline.archive()).await?;
+        let facts = timeline.inventory(Some(Ts::MAX)).await?.facts;
+        self.archive_end = facts.latest_until(Ts::MAX);
+        self.lost_end = facts.latest().err().map(|lost| lost.up_to);
+        Ok(timeline)
     }
 }

@@ -1,47 +1,62 @@
 //! `standby promote`.
 //!
-//! First it brings the standby to the point in time, as a follower would. A failure up to there leaves an ordinary standby. Then it records
-//! the promotion, which ends all followers, and prepares the cluster for clients. Running it again completes an interrupted one.
+//! ```text
+//! request     stores the point in time
+//! decide      brings the standby there (reach, switchover), and compares the result with a restore
+//! commit      checks everything again, and records the promotion: the only irreversible write
+//! finish      prepares the cluster for clients
+//! ```
+//!
+//! A failure before the commit leaves an ordinary standby. Running the command again completes an interrupted one.
 
-mod catch_up;
 mod decide;
-mod rewind;
+mod reach;
+mod request;
 mod switchover;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::TryStreamExt;
+use pitr_cluster::kv::complement;
 use pitr_format::Ts;
-use pitr_operations::cluster::{Cluster, tidb};
+use pitr_operations::cluster::tidb;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::juicefs;
-use pitr_operations::restore::juicefs_counters::set_next_chunk;
-use pitr_operations::restore::last::LastRestore;
+use pitr_operations::ranges;
 use pitr_operations::time::{self, Point, Shown};
-use pitr_operations::timeline::{Timeline, base};
+use pitr_volume::ranges::{next_chunk_key, setting_key};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
+use crate::cluster::SourceCluster;
+use crate::executor::Executor;
 use crate::seat::Seat;
-use crate::state::Promotion;
-use crate::{Source, Standby, follow, upkeep};
+use crate::state::{Cause, Promotion, Role};
+use crate::{LoadOptions, Source, Standby, clients, upkeep};
 
 /// How long the promotion waits for what it can do without.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(12);
+
 /// What a promotion is asked for.
+#[derive(Clone)]
 pub struct PromoteOptions {
     /// The archive; `None` if it is lost, so that the standby stays at its position.
     pub source: Option<Source>,
     /// The point in time. Default: the end of the archive, which a delayed standby refuses.
     pub at: Option<Point>,
     /// The source cluster, for a planned switch.
-    pub origin: Option<Cluster>,
+    pub origin: Option<Arc<dyn SourceCluster>>,
     /// How long a planned switch waits for the archive.
     pub timeout: Duration,
     /// Leave the counters of JuiceFS volumes as they are.
     pub keep_counters: bool,
+    /// Promote although a change may have bypassed the log.
+    pub accept_doubts: bool,
+    /// Check and read everything, and change nothing.
+    pub dry_run: bool,
 }
 
 /// The result of a promotion.
@@ -52,9 +67,15 @@ pub struct Promoted {
     /// The end of the archive; absent if it was not read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive_end: Option<Shown>,
-    /// Whether a planned switch has found that the source stopped writing before `promoted_at`, so that no acknowledged write to the keys of the
-    /// log is lost.
+    /// Whether a planned switch has proven that the cluster has every write of the source, to any key, up to `source_checked_until`.
     pub nothing_lost: bool,
+    /// For a planned switch: the stores of the source have no commit to the keys of the log from `promoted_at` to this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_checked_until: Option<Shown>,
+    /// Whether nothing was changed, and this is what a promotion would report.
+    pub dry_run: bool,
+    /// Whether all keys had to be compared, which takes time in proportion to the data.
+    pub scanned_all_keys: bool,
     /// For a planned switch: the source has committed nothing from this time to `promoted_at`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source_idle_since: Option<Shown>,
@@ -75,40 +96,50 @@ pub struct Promoted {
 impl Promoted {
     /// Fails if the data may be wrong.
     pub fn judge(&self) -> Result<(), Failure> {
-        self.doubts.first().map_or(Ok(()), |doubt| {
-            Err(Failure::new(
-                Code::PromotedWithDoubts,
-                format!("promoted, but {doubt}"),
-            ))
-        })
+        let failure = |what| Failure::new(Code::PromotedWithDoubts, what);
+        match self.doubts.first() {
+            None => Ok(()),
+            Some(doubt) if self.dry_run => {
+                Err(failure(format!("it would be promoted, but {doubt}"))
+                    .effect("nothing was changed"))
+            }
+            Some(doubt) => Err(failure(format!("promoted, but {doubt}"))),
+        }
     }
 }
 
 /// Promotes a standby.
 pub async fn promote(standby: &Standby, options: &PromoteOptions) -> Result<Promoted, Failure> {
-    let began = Instant::now();
-    let seat = Seat::preempt(&standby.cluster).await?;
-    let mut promoter = Promoter {
+    let (cluster, began) = (&*standby.cluster, Instant::now());
+    // A relative time counts from here, however long the wait for the seat is.
+    let clocks = (cluster.now().await?, cluster.wall_clock());
+    let seat = if options.dry_run {
+        Seat::preview(cluster).await?
+    } else {
+        Seat::preempt(cluster).await?
+    };
+    let promoter = Promoter {
+        executor: Executor::new(standby, &seat, LoadOptions::default()),
         standby,
         seat: &seat,
         options,
         began,
-        keys: 0,
+        source_time: seat.state().source_time(clocks.0, clocks.1),
         archive_end: None,
         lost_end: None,
         warnings: Vec::new(),
     };
-    let promoted = seat.hold(Box::pin(promoter.run())).await;
-    seat.leave().await;
-    promoted
+    seat.hold(Box::pin(promoter.run())).await
 }
 
 struct Promoter<'a> {
     standby: &'a Standby,
-    seat: &'a Seat,
+    seat: &'a Seat<'a>,
     options: &'a PromoteOptions,
+    executor: Executor<'a>,
     began: Instant,
-    keys: u64,
+    /// When the command began.
+    source_time: Ts,
     archive_end: Option<Ts>,
     /// A later time that the log has reached, if its checkpoint is missing.
     lost_end: Option<Ts>,
@@ -126,110 +157,129 @@ pub fn archive_unreadable(failure: Failure) -> Failure {
         .action(action)
 }
 
+fn refusal(what: impl Into<String>, action: impl Into<String>) -> Failure {
+    Failure::new(Code::NotPromoted, what).action(action)
+}
+
 impl Promoter<'_> {
-    async fn run(&mut self) -> Result<Promoted, Failure> {
-        let (cluster, state) = (&self.standby.cluster, self.seat.state());
-        match &state.promotion {
-            None => Box::pin(self.decide(&state)).await?,
-            Some(begun) if begun.is_rewound && !begun.is_finished => self.retarget(&state).await?,
-            Some(begun) => {
-                // A relative time means another one in each run.
-                let asked = self
-                    .options
-                    .at
-                    .as_ref()
-                    .filter(|point| matches!(point, Point::Tso(_) | Point::Instant(_)));
-                if asked
-                    .map(|point| point.resolve(Ts::ZERO, None))
-                    .transpose()?
-                    .is_some_and(|asked| asked.get() != begun.at)
-                {
-                    return Err(follow::promoted(&state));
-                }
-                self.warnings.extend(
-                    begun
-                        .is_finished
-                        .then(|| "the standby was promoted before; nothing was changed".to_owned()),
-                );
+    async fn run(mut self) -> Result<Promoted, Failure> {
+        let promotion = match self.seat.state().role {
+            Role::Promoted(promotion) => {
+                self.refuse_other_time(promotion.at)?;
+                self.warnings
+                    .push("the standby was promoted before; nothing was changed".to_owned());
+                return self.report(promotion).await;
             }
-        }
-        let promotion = self.seat.state().promotion.unwrap_or_default();
-        let at = Ts::new(promotion.at);
-        if !promotion.is_finished && promotion.is_rewound {
-            Box::pin(self.rewind(at)).await.map_err(|failure| {
-                let action = format!("{} To promote at another time, specify `--at`; `--without-archive` returns to the position.", failure.action);
-                failure.effect("the promotion is not complete, and the cluster must not be used yet").action(action)
+            Role::Committed(promotion) => {
+                self.refuse_other_time(promotion.at)?;
+                self.check_since_interruption(promotion).await?
+            }
+            Role::Following | Role::Requested(_) | Role::Refused { .. } => {
+                match Box::pin(self.decide()).await {
+                    Ok(promotion) => promotion,
+                    Err(failure) => return Err(self.end_request(failure).await),
+                }
+            }
+        };
+        self.seat
+            .update(|state| state.role = Role::Committed(promotion.clone()))
+            .await?;
+        if let Some(lease) = self.seat.lease() {
+            let finishing = async {
+                if !self.options.keep_counters {
+                    lease.raise_counters(&self.volumes().await?).await?;
+                }
+                lease.end_restore().await?;
+                self.seat
+                    .update(|state| state.role = Role::Promoted(promotion.clone()))
+                    .await
+            };
+            finishing.await.map_err(|failure| {
+                failure.effect(
+                    "the promotion is not complete; run it again before clients use the cluster",
+                )
             })?;
         }
-        let (mut volumes, now) = (BTreeSet::new(), cluster.now().await?);
+        self.report(promotion).await
+    }
+
+    /// It is too late to refuse, so writes to either cluster become doubts.
+    async fn check_since_interruption(
+        &self,
+        mut promotion: Promotion,
+    ) -> Result<Promotion, Failure> {
+        let state = self.seat.state();
+        let own_writes = state
+            .volumes
+            .keys()
+            .map(|path| ranges::of_key(&next_chunk_key(path)));
+        clients::check_versions(self.seat, &complement(own_writes.collect())).await?;
+        let mut found: Vec<_> = self
+            .seat
+            .state()
+            .data
+            .doubt(Cause::Client)
+            .map(str::to_owned)
+            .into_iter()
+            .collect();
+        if let (Some(origin), Some(proof)) = (&self.options.origin, &mut promotion.source) {
+            switchover::require_cluster(origin.as_ref(), &state)?;
+            let extending = async {
+                proof.is_complete &= switchover::check_coverage(origin.as_ref(), &state)
+                    .await?
+                    .is_empty();
+                switchover::prove_idle(origin.as_ref(), &state, proof.idle_since).await
+            };
+            match extending.await {
+                Err(failure) if failure.code == Code::NotPromoted => found.push(failure.what),
+                extended => proof.checked_until = extended?,
+            }
+        }
+        found.retain(|doubt| !promotion.doubts.contains(doubt));
+        promotion.doubts.extend(found);
+        Ok(promotion)
+    }
+
+    async fn volumes(&self) -> Result<BTreeSet<String>, Failure> {
+        let (cluster, mut volumes) = (self.seat.cluster, BTreeSet::new());
         for path in self.seat.state().volumes.into_keys() {
             // A volume may be gone, and keys of other applications may resemble those of a volume.
-            if juicefs::setting_value(cluster, &path, now).await?.is_some() {
+            let setting = ranges::of_key(&setting_key(&path));
+            if cluster
+                .scan(setting, cluster.now().await?)
+                .try_next()
+                .await?
+                .is_some()
+            {
                 volumes.insert(path);
             }
         }
-        if !promotion.is_finished {
-            if !self.options.keep_counters {
-                set_next_chunk(cluster, &volumes, now).await?;
-            }
-            LastRestore::mark_ended(cluster).await?;
-            self.seat
-                .update(|state| {
-                    state.promotion = Some(Promotion {
-                        is_finished: true,
-                        ..promotion.clone()
-                    })
-                })
-                .await?;
-        }
-        self.release_pins().await;
-        self.warnings.extend(
-            promotion
-                .unproven
-                .iter()
-                .cloned()
-                .chain(self.seat.state().warnings()),
-        );
-        self.warnings.extend(
-            tidb::schema(cluster)
-                .await
-                .map(|_| tidb::BEFORE_START.to_owned()),
-        );
-        Ok(Promoted {
-            promoted_at: time::show(at),
-            archive_end: self.archive_end.map(time::show),
-            nothing_lost: promotion.source_idle_since.is_some()
-                && promotion.doubts.is_empty()
-                && promotion.unproven.is_none(),
-            source_idle_since: promotion
-                .source_idle_since
-                .map(|since| time::show(Ts::new(since))),
-            verified: promotion.doubts.is_empty(),
-            doubts: promotion.doubts,
-            keys_written: self.keys,
-            volumes: volumes.into_iter().collect(),
-            warnings: std::mem::take(&mut self.warnings),
-            seconds: self.began.elapsed().as_secs_f64(),
-        })
+        Ok(volumes)
     }
 
-    async fn open(&mut self, source: &Source) -> Result<Timeline, Failure> {
-        let timeline = self
-            .standby
-            .open(source)
-            .await
-            .map_err(archive_unreadable)?;
-        self.seat
-            .state()
-            .lineage(&timeline)
-            .await
-            .map_err(archive_unreadable)?;
-        // A missing key is not a gap in the archive.
-        base::data_key(timeline.archive()).await?;
-        let facts = timeline.inventory(Some(Ts::MAX)).await?.facts;
-        self.archive_end = facts.latest_until(Ts::MAX);
-        self.lost_end = facts.latest().err().map(|lost| lost.up_to);
-        Ok(timeline)
+    async fn report(mut self, promotion: Promotion) -> Result<Promoted, Failure> {
+        if !self.options.dry_run {
+            self.release_pins().await;
+        }
+        if self.seat.cluster.has_tidb().await {
+            self.warnings.push(tidb::BEFORE_START.to_owned());
+        }
+        let (verified, proof) = (promotion.doubts.is_empty(), promotion.source);
+        Ok(Promoted {
+            promoted_at: time::show(promotion.at),
+            archive_end: self.archive_end.map(time::show),
+            nothing_lost: verified && proof.is_some_and(|proof| proof.is_complete),
+            source_checked_until: proof.map(|proof| time::show(proof.checked_until)),
+            source_idle_since: proof.map(|proof| time::show(proof.idle_since)),
+            dry_run: self.options.dry_run,
+            scanned_all_keys: self.executor.has_scanned,
+            verified,
+            doubts: promotion.doubts,
+            keys_written: self.executor.keys_written,
+            volumes: self.volumes().await?.into_iter().collect(),
+            warnings: [promotion.warnings, self.warnings].concat(),
+            seconds: self.began.elapsed().as_secs_f64(),
+        })
     }
 
     async fn release_pins(&mut self) {

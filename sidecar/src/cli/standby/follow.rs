@@ -102,7 +102,7 @@ pub(super) async fn run(args: Args) -> Outcome {
         output::say("the standby is promoted, so this follower has stopped");
     }
     if args.output.json {
-        output::json(&StandbyStatus::read(&standby.cluster).await?)?;
+        output::json(&StandbyStatus::poll(&*standby.cluster).await?)?;
     }
     Ok(Exit::Ok)
 }

@@ -4,7 +4,10 @@ mod follow;
 mod promote;
 mod status;
 
+use std::sync::Arc;
+
 use pitr_operations::failure::Failure;
+use pitr_restore_worker::sst::Tables;
 use pitr_standby::{INGEST_BYTES, Source, Standby};
 
 use super::args::PdArgs;
@@ -60,7 +63,8 @@ struct WriterArgs {
 impl WriterArgs {
     async fn connect(&self) -> Result<Standby, Failure> {
         Ok(Standby {
-            cluster: self.pd.connect().await?,
+            cluster: Arc::new(self.pd.connect().await?),
+            tables: Tables::rocks(),
             env: self.room.env(),
             temp_dir: self.room.temp_dir(),
             ingest_bytes: self.ingest_threshold.map_or(INGEST_BYTES, ByteSize::get),

@@ -1,6 +1,7 @@
 //! `standby promote`.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_cluster::net::pd_address;
@@ -9,6 +10,7 @@ use pitr_operations::cluster::Cluster;
 use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::storage::quoted;
 use pitr_operations::time;
+use pitr_standby::cluster::SourceCluster;
 use pitr_standby::state::State;
 use pitr_standby::{PromoteOptions, Promoted};
 
@@ -18,6 +20,7 @@ use crate::cli::{Outcome, output};
 
 const EXAMPLES: &str = "\
 Examples:
+  tikv-pitr standby promote -u STANDBY_PD:2379 --dry-run
   tikv-pitr standby promote -u STANDBY_PD:2379
   tikv-pitr standby promote -u STANDBY_PD:2379 --at '2026-11-22 09:10:28+08:00'
   tikv-pitr standby promote -u STANDBY_PD:2379 --source-pd PD:2379
@@ -67,6 +70,12 @@ pub struct Args {
     /// Promote the standby at its position, because the archive is lost too.
     #[arg(long, conflicts_with_all = ["at", "source_pd", "storage"])]
     without_archive: bool,
+    /// Run all checks and read what the promotion would apply, but change nothing. The exit code is that of the promotion.
+    #[arg(long)]
+    dry_run: bool,
+    /// Promote although a range delete or another change may have bypassed the log, and exit with 23.
+    #[arg(long, conflicts_with = "source_pd", hide_short_help = true)]
+    accept_doubts: bool,
     /// Keep the ID counters of JuiceFS volumes. New files may then overwrite objects that the source wrote after the point in time.
     #[arg(long, hide_short_help = true)]
     keep_counters: bool,
@@ -80,7 +89,7 @@ pub(super) async fn run(args: Args) -> Outcome {
     let url = args
         .storage
         .clone()
-        .unwrap_or(State::require(&standby.cluster).await?.archive);
+        .unwrap_or(State::require(&*standby.cluster).await?.archive);
     let source = (!args.without_archive)
         .then(|| args.writer.open(&url))
         .transpose();
@@ -90,10 +99,15 @@ pub(super) async fn run(args: Args) -> Outcome {
         origin: args.origin().await?,
         timeout: args.timeout,
         keep_counters: args.keep_counters,
+        accept_doubts: args.accept_doubts,
+        dry_run: args.dry_run,
     };
     let promoted = pitr_standby::promote(&standby, &options).await?;
     args.output.show(&promoted, || args.text(&promoted))?;
     output::warn_of(&promoted.warnings);
+    if args.dry_run {
+        return promoted.judge().map(|()| Exit::Ok);
+    }
     let pd = args.writer.pd.endpoints().join(",");
     output::say(
         "\nthis command cannot stop clients of the old cluster: make sure that none is left before you use this one",
@@ -111,7 +125,7 @@ pub(super) async fn run(args: Args) -> Outcome {
 }
 
 impl Args {
-    async fn origin(&self) -> Result<Option<Cluster>, Failure> {
+    async fn origin(&self) -> Result<Option<Arc<dyn SourceCluster>>, Failure> {
         if self.source_pd.is_empty() {
             return Ok(None);
         }
@@ -140,26 +154,42 @@ impl Args {
                     .effect("the standby was not promoted")
                     .action("check `--source-pd`. If the source is lost, omit it")
             })?;
-        Ok(Some(origin))
+        Ok(Some(Arc::new(origin)))
     }
 
     fn text(&self, promoted: &Promoted) -> String {
-        let lost = match &promoted.source_idle_since {
-            Some(since) if promoted.nothing_lost => format!(
-                "nothing: the source has committed no write to the keys of the log from {} to that time",
-                since.local
+        let lost = match &promoted.source_checked_until {
+            Some(_) if self.dry_run => "not known before the switch; the source is idle".to_owned(),
+            Some(until) if promoted.nothing_lost => format!(
+                "nothing, up to {}: the stores of the source had no later write then",
+                until.local
             ),
-            Some(_) => "unknown: the source was idle, but see the warnings".to_owned(),
+            Some(_) => "unknown: see the warnings".to_owned(),
             None => "whatever the source committed after that time".to_owned(),
         };
-        let mut lines = vec![
-            format!("promoted at: {}", time::line(promoted.promoted_at.ts())),
+        let (at, lost) = (
+            time::line(promoted.promoted_at.ts()),
             format!("lost:        {lost}"),
-            format!(
+        );
+        let mut lines = if self.dry_run {
+            let work = if promoted.scanned_all_keys {
+                "a scan of all keys"
+            } else {
+                "only the rest of the log"
+            };
+            vec![
+                "dry run:     nothing was changed".to_owned(),
+                format!("would reach: {at}"),
+                lost,
+                format!("needs:       {work}"),
+            ]
+        } else {
+            let checked = format!(
                 "checked:     {} keys written and read back, in {:.1} s",
                 promoted.keys_written, promoted.seconds
-            ),
-        ];
+            );
+            vec![format!("promoted at: {at}"), lost, checked]
+        };
         let urls = self.writer.pd.metadata_urls();
         lines.extend(
             promoted

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pitr_operations::failure::Exit;
 use pitr_operations::time;
+use pitr_standby::state::{Role, State};
 use pitr_standby::status::{MAX_LAG, StandbyStatus};
 
 use crate::cli::args::{OutputArgs, PdArgs};
@@ -14,14 +15,15 @@ Examples:
   tikv-pitr standby status -u STANDBY_PD:2379
   tikv-pitr standby status -u STANDBY_PD:2379 --max-lag 1m --json
 
-The exit code is 21 if the standby is behind or has no follower, and 20 if its data may be wrong.";
+The exit code is 21 if the standby is behind, has no follower or could not take clients, and 20 if
+its data may be wrong.";
 
 const RELOAD_EXAMPLES: &str = "\
 Examples:
   tikv-pitr standby reload -u STANDBY_PD:2379
 
 This discards whatever clients have written to the standby; stop them first. The follower does the
-work once the archive, less the delay, has passed the current time.";
+work. After an interrupted promotion, the command cancels that instead.";
 
 /// Arguments of `standby status`.
 #[derive(Debug, clap::Args)]
@@ -57,15 +59,19 @@ pub(super) async fn run(args: Args) -> Outcome {
 
 pub(super) async fn reload(args: ReloadArgs) -> Outcome {
     let cluster = args.pd.connect().await?;
+    let was_promoting = matches!(State::require(&cluster).await?.role, Role::Requested(_));
     pitr_standby::request_reload(&cluster).await?;
     let pd = args.pd.endpoints().join(",");
+    let status = StandbyStatus::poll(&cluster).await?;
     let text = || {
+        if was_promoting {
+            return "the promotion is cancelled, and followers continue".to_owned();
+        }
         format!(
             "the reload is requested; `tikv-pitr standby status -u {pd}` shows when the follower has completed it"
         )
     };
-    args.output
-        .show(&StandbyStatus::read(&cluster).await?, text)?;
+    args.output.show(&status, text)?;
     Ok(Exit::Ok)
 }
 
@@ -124,6 +130,7 @@ fn text(status: &StandbyStatus) -> String {
                 .as_ref()
                 .map(|reason| format!("{} completed; the latest reason: {reason}", status.reloads)),
         ),
+        ("not ready", status.obstacles.first().cloned()),
         ("problem", status.problem.clone()),
         ("diverged", status.divergence.clone()),
     ];

@@ -1,9 +1,11 @@
 //! A standby around each kind of break in the log. The model checks its data after every step.
 
-use pitr_lifecycle::steps::{Command, Time};
+use pitr_lifecycle::steps::{Attempt, Command, Disturbance, PromoteTo, Time};
 use pitr_lifecycle::{Setup, Step, World};
 use pitr_standby::state::State;
 
+/// After the first half of its keys.
+const KILLED_IN_STEP: u8 = 9;
 const FOLLOW: Step = Step::Follow(Time::End, None);
 
 /// A standby that is up to date, in each mode.
@@ -23,8 +25,8 @@ fn worlds() -> impl Iterator<Item = World> {
     })
 }
 
-fn state(world: &World) -> &State {
-    world.standby.state.as_ref().unwrap()
+fn state(world: &World) -> State {
+    world.block_on(world.standby.state())
 }
 
 #[test]
@@ -37,11 +39,11 @@ fn an_interrupted_step_is_completed_and_a_long_transaction_arrives_with_its_valu
                 Step::Write(66),
                 Step::BeginLongTransaction(5),
                 Step::Flush,
-                Step::Follow(Time::End, Some(1)),
+                Step::Follow(Time::End, Some(KILLED_IN_STEP)),
             ])
             .unwrap();
         assert_eq!(
-            (state(&world).at(), state(&world).written_until()),
+            (state(&world).at(), state(&world).data.written_until),
             (Some(before), world.checkpoint)
         );
         world
@@ -68,7 +70,7 @@ fn the_standby_stops_before_a_change_that_bypassed_the_log_and_reloads_from_the_
                 ])
                 .unwrap();
             assert!(
-                state(&world).at() < Some(world.checkpoint) && state(&world).doubts().is_empty(),
+                state(&world).at() < Some(world.checkpoint) && state(&world).data.doubts.is_empty(),
                 "{bypass:?}"
             );
             world
@@ -76,7 +78,7 @@ fn the_standby_stops_before_a_change_that_bypassed_the_log_and_reloads_from_the_
                     Step::Snapshot,
                     Step::Write(39),
                     Step::Flush,
-                    Step::Follow(Time::End, Some(1)),
+                    Step::Follow(Time::End, Some(KILLED_IN_STEP)),
                     FOLLOW,
                 ])
                 .unwrap();
@@ -124,7 +126,7 @@ fn the_history_of_a_clone_leaves_the_standby_after_a_take_over() {
                 FOLLOW,
             ])
             .unwrap();
-        assert!(!state(&world).doubts().is_empty());
+        assert!(!state(&world).data.doubts.is_empty());
         world
             .run(&[
                 Step::Days(1),
@@ -137,8 +139,156 @@ fn the_history_of_a_clone_leaves_the_standby_after_a_take_over() {
         // Where TiKV wrote the log, the take-over has closed the archive before the position.
         let is_reloaded = state(&world).at() == Some(world.checkpoint);
         assert_eq!(
-            (is_reloaded, state(&world).doubts().is_empty()),
+            (is_reloaded, state(&world).data.doubts.is_empty()),
             (!is_written_by_tikv, !is_written_by_tikv)
         );
+    }
+}
+
+#[test]
+fn every_kind_of_promotion_survives_an_interruption_at_each_write() {
+    let open_step = Step::Follow(Time::End, Some(KILLED_IN_STEP));
+    let cases = [
+        (open_step, PromoteTo::Latest),
+        (open_step, PromoteTo::Position),
+        (open_step, PromoteTo::Source),
+        (FOLLOW, PromoteTo::At(Time::Back(3))),
+        (FOLLOW, PromoteTo::SecondsAgo(2)),
+        (
+            Step::Disturb(Disturbance::ClientWrites(11)),
+            PromoteTo::At(Time::End),
+        ),
+    ];
+    for (before, target) in cases {
+        let mut world = worlds().next().unwrap();
+        world
+            .run(&[
+                Step::Write(33),
+                Step::Write(38),
+                Step::Write(2),
+                Step::Flush,
+                before,
+                Step::Promote(target, Attempt::KilledEverywhere),
+            ])
+            .unwrap();
+        assert!(world.standby.promotions > 10, "{target:?}");
+    }
+}
+
+#[test]
+fn a_standby_follows_again_after_a_cancelled_rewind() {
+    for kill in 1..20 {
+        let mut world = worlds().next().unwrap();
+        let rewind = Step::Promote(PromoteTo::At(Time::Back(3)), Attempt::Cancelled(kill));
+        world
+            .run(&[
+                Step::Write(33),
+                Step::Write(66),
+                Step::Flush,
+                FOLLOW,
+                rewind,
+                Step::Write(34),
+                Step::Flush,
+                FOLLOW,
+            ])
+            .unwrap();
+        assert_eq!(
+            state(&world).data.sound_position().unwrap().read_at,
+            world.checkpoint
+        );
+    }
+}
+
+#[test]
+fn a_snapshot_after_the_end_of_the_log_is_the_latest_time() {
+    for mut world in worlds() {
+        world
+            .run(&[
+                Step::Write(33),
+                Step::Snapshot,
+                Step::Promote(PromoteTo::Latest, Attempt::Undisturbed),
+            ])
+            .unwrap();
+        assert!(world.standby.promoted_at > world.checkpoint);
+    }
+}
+
+#[test]
+fn the_advice_after_damage_behind_a_snapshot_loses_only_the_damaged_commit() {
+    for mut world in worlds() {
+        world
+            .run(&[
+                Step::Write(33),
+                Step::Flush,
+                Step::Snapshot,
+                Step::Write(66),
+                Step::Flush,
+            ])
+            .unwrap();
+        let known = world.storage.contents().objects.clone();
+        let damaged = world.commit(b"m1", Some(b"damaged"));
+        world.run(&[Step::Flush]).unwrap();
+        let mut contents = world.storage.contents();
+        let (path, log) = contents
+            .objects
+            .clone()
+            .into_iter()
+            .find(|(path, _)| path.ends_with(".log") && !known.contains_key(path))
+            .unwrap();
+        contents.harm(&path, Some(vec![0; log.bytes.len()].into()));
+        drop(contents);
+        world
+            .run(&[Step::Promote(PromoteTo::Latest, Attempt::Undisturbed)])
+            .unwrap();
+        assert_eq!(world.standby.promoted_at, damaged.prev());
+    }
+}
+
+#[test]
+fn a_standby_whose_clock_is_behind_follows() {
+    let mut world = World::new(Setup::default());
+    world
+        .run(&[
+            Step::Disturb(Disturbance::Skew(-20)),
+            Step::Write(64),
+            Step::Flush,
+            FOLLOW,
+            Step::Write(65),
+            Step::Flush,
+            FOLLOW,
+        ])
+        .unwrap();
+    assert_eq!(state(&world).at(), Some(world.checkpoint));
+}
+
+/// `PITR_STANDBY_FLUSHES=10000` measures a longer log; the times are only printed.
+#[test]
+fn a_step_costs_the_same_after_a_long_log() {
+    let long = std::env::var("PITR_STANDBY_FLUSHES").map_or(400, |count| count.parse().unwrap());
+    for mut world in worlds() {
+        let [early, late] = [100, long - 100].map(|flushes| {
+            for _ in 0..flushes {
+                world
+                    .run(&[Step::Write(65), Step::Minutes(1), Step::Flush])
+                    .unwrap();
+            }
+            world.run(&[Step::Run(Command::Upkeep), FOLLOW]).unwrap();
+            let mut steps = [(); 9].map(|()| {
+                world
+                    .run(&[Step::Write(66), Step::Minutes(1), Step::Flush])
+                    .unwrap();
+                world.storage.contents().requests = 0;
+                world.run(&[FOLLOW]).unwrap();
+                assert_eq!(state(&world).at(), Some(world.checkpoint));
+                (
+                    world.storage.contents().requests,
+                    world.standby.follower_time,
+                )
+            });
+            steps.sort();
+            steps[4]
+        });
+        println!("requests and time of a step: {early:?} after 100 flushes, {late:?} after {long}");
+        assert!(late.0 <= early.0);
     }
 }

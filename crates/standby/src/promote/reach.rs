@@ -1,0 +1,314 @@
+//! Brings a standby to an exact point in time, or finds the latest one that it can reach instead.
+
+use pitr_format::Ts;
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
+use pitr_operations::time;
+use pitr_operations::timeline::no_target::NoTarget;
+use pitr_operations::timeline::{Begin, Timeline, When};
+
+use super::{Promoter, refusal};
+use crate::executor;
+use crate::plan::{self, Action, Goal, Next};
+use crate::state::{Cause, Content, Position, StepKind};
+
+/// Why a standby is not at the requested time.
+pub(super) enum Obstacle {
+    /// The metadata shows that the archive does not have it.
+    Missing(String),
+    /// The records cannot be read, although the metadata is in order.
+    Unreadable(String),
+    /// A restore would succeed, and report that it may lack changes.
+    Inexact(String),
+}
+
+impl Obstacle {
+    pub fn what(&self) -> &str {
+        let (Obstacle::Missing(what) | Obstacle::Unreadable(what) | Obstacle::Inexact(what)) = self;
+        what
+    }
+
+    /// Separates the faults of the archive from those of the storage and the cluster.
+    fn of(result: Result<(), Failure>) -> Result<Option<Obstacle>, Failure> {
+        match result {
+            Err(failure) if plan::is_lacking(&failure) || failure.code == Code::VolumeReplaced => {
+                Ok(Some(Obstacle::Unreadable(failure.what)))
+            }
+            result => result.map(|()| None),
+        }
+    }
+}
+
+fn goal(limit: Ts) -> Goal {
+    Goal {
+        limit,
+        waits_for_seals: false,
+    }
+}
+
+impl Promoter<'_> {
+    /// Tries the log, then a reload, and then the log after undoing an open step.
+    pub(super) async fn reach(
+        &mut self,
+        timeline: &Timeline,
+        at: Ts,
+    ) -> Result<Option<Obstacle>, Failure> {
+        // A mistyped time must not make a delayed standby apply everything.
+        if Some(at) > self.archive_end.max(self.seat.state().at()) {
+            return Ok(Some(Obstacle::Missing(
+                "the archive ends earlier".to_owned(),
+            )));
+        }
+        let Some(in_log) = self.follow_log(timeline, at).await? else {
+            return Ok(None);
+        };
+        let is_there = self
+            .seat
+            .state()
+            .data
+            .sound_position()
+            .is_some_and(|position| position.at == at);
+        if is_there {
+            return self.executor.undo().await.map(|()| None);
+        }
+        let is_log_tried = self
+            .seat
+            .state()
+            .data
+            .step()
+            .is_none_or(|step| step.kind == StepKind::Changes && step.to.at <= at);
+        // Without a later snapshot, a reload would read everything, and then the same object.
+        let later_snapshot = timeline
+            .inventory(Some(at))
+            .await?
+            .facts
+            .origins()
+            .any(|origin| Some(origin.at) > self.seat.state().at() && origin.at <= at);
+        if is_log_tried && !later_snapshot && matches!(in_log, Obstacle::Unreadable(_)) {
+            return Ok(Some(in_log));
+        }
+        let Some(in_reload) = self.reload(timeline, at, in_log.what()).await? else {
+            return Ok(None);
+        };
+        if !is_log_tried
+            && let Some(position) = self.seat.state().data.sound_position()
+            && self.end_of_log(timeline, position, at, true).await? == at
+        {
+            self.executor.undo().await?;
+            return self.follow_log(timeline, at).await;
+        }
+        Ok(Some(match (in_log, in_reload) {
+            (unreadable @ Obstacle::Unreadable(_), Obstacle::Missing(_)) => unreadable,
+            (_, other) => other,
+        }))
+    }
+
+    /// Takes the steps of a follower, without a new pass over all keys.
+    async fn follow_log(
+        &mut self,
+        timeline: &Timeline,
+        at: Ts,
+    ) -> Result<Option<Obstacle>, Failure> {
+        let missing = |what: &str| Ok(Some(Obstacle::Missing(what.to_owned())));
+        loop {
+            let bypass = plan::revalidate(self.seat, timeline).await?;
+            let data = self.seat.state().data;
+            if let Some(doubt) = data.doubt(Cause::Client).or(data.doubt(Cause::Difference)) {
+                return missing(doubt);
+            }
+            match &data.content {
+                Content::At(position) if position.at == at && data.doubts.is_empty() => {
+                    return Ok(None);
+                }
+                Content::At(position) if position.at <= at => {}
+                // Completing an earlier rewind would give up data that the archive may have lost.
+                Content::Moving(from, step) if (from.at.min(at)..=at).contains(&step.to.at) => {}
+                _ => return missing("the standby has data of another time"),
+            }
+            match Box::pin(plan::next(timeline, &data, bypass, goal(at))).await? {
+                Next::Idle => return missing("the log ends earlier"),
+                Next::Blocked(reason) => return missing(&reason),
+                Next::Do(action) => {
+                    if let Some(obstacle) = Obstacle::of(self.executor.run(timeline, action).await)?
+                    {
+                        return Ok(Some(obstacle));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Corrects all keys to what a restore would write. Like a restore, it tries another snapshot after a damaged one.
+    pub(super) async fn reload(
+        &mut self,
+        timeline: &Timeline,
+        at: Ts,
+        reason: &str,
+    ) -> Result<Option<Obstacle>, Failure> {
+        loop {
+            let wanted = match plan::restored_state(timeline, &When::at(at), Begin::Newest).await? {
+                Ok(wanted) => wanted,
+                Err(why) => return Ok(Some(Obstacle::Missing(why))),
+            };
+            if let Some(bypass) = plan::bypass_in(&wanted).filter(|_| !self.options.accept_doubts) {
+                return Ok(Some(Obstacle::Inexact(bypass)));
+            }
+            self.discard_client().await?;
+            let known = timeline.known_damage();
+            let obstacle = Obstacle::of(
+                self.executor
+                    .run(timeline, Action::Reload(wanted, reason.to_owned()))
+                    .await,
+            )?;
+            if obstacle.is_none()
+                || timeline
+                    .known_damage()
+                    .iter()
+                    .all(|damage| known.contains(damage))
+            {
+                return Ok(obstacle);
+            }
+        }
+    }
+
+    /// Returns the refusal, with every way to continue.
+    pub(super) async fn advise(
+        &mut self,
+        timeline: &Timeline,
+        at: Ts,
+        obstacle: Obstacle,
+    ) -> Result<Failure, Failure> {
+        let mut ways = Vec::new();
+        let reads_records = matches!(obstacle, Obstacle::Unreadable(_));
+        let latest = self
+            .latest_reachable(timeline, at, reads_records)
+            .await?
+            .filter(|latest| *latest < at);
+        if let Some(latest) = latest {
+            if reads_records {
+                // The next command then has less to do.
+                self.follow_log(timeline, latest).await?;
+            }
+            ways.push(format!(
+                "`--at {latest}` promotes it at {}, the latest earlier time that is intact",
+                time::show(latest).local
+            ));
+        }
+        if matches!(obstacle, Obstacle::Inexact(_)) {
+            ways.push(format!("`--at {at} --accept-doubts` promotes it without the unlogged changes, as a restore would"));
+        } else {
+            ways.push("`-s COPY` reads a copy of the archive".to_owned());
+        }
+        if let Some(position) = self
+            .seat
+            .state()
+            .at()
+            .filter(|position| Some(*position) > latest)
+        {
+            ways.push(format!(
+                "`--without-archive` promotes it as it is, at {}",
+                time::show(position).local
+            ));
+        }
+        Ok(refusal(
+            format!(
+                "the standby cannot be brought to {}: {}",
+                time::line(at),
+                obstacle.what()
+            ),
+            ways.join(". "),
+        ))
+    }
+
+    /// Starts from the newest snapshot that is not known to be damaged, or from the position if that is newer.
+    async fn latest_reachable(
+        &self,
+        timeline: &Timeline,
+        limit: Ts,
+        reads_records: bool,
+    ) -> Result<Option<Ts>, Failure> {
+        let mut start = self
+            .seat
+            .state()
+            .data
+            .sound_position()
+            .filter(|position| position.at <= limit)
+            .cloned();
+        let facts = timeline.inventory(None).await?.facts;
+        let own = start.as_ref().map(|position| position.at);
+        for origin in facts
+            .origins()
+            .rev()
+            .filter(|origin| own < Some(origin.at) && origin.at <= limit)
+        {
+            let since = if origin.is_snapshot {
+                origin.at
+            } else {
+                Ts::ZERO
+            };
+            if plan::whole_state(timeline, origin.at, Begin::Newest)
+                .await?
+                .is_ok_and(|state| {
+                    plan::snapshot_of(&state) == since && !state.is_snapshot_in_doubt()
+                })
+            {
+                start = Some(Position {
+                    at: origin.at,
+                    since,
+                    ..Position::default()
+                });
+                break;
+            }
+        }
+        match start {
+            Some(start) => self
+                .end_of_log(timeline, &start, limit, reads_records)
+                .await
+                .map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns how far the log leads from a position. It finds damaged records by bisection, and writes nothing.
+    async fn end_of_log(
+        &self,
+        timeline: &Timeline,
+        start: &Position,
+        limit: Ts,
+        reads_records: bool,
+    ) -> Result<Ts, Failure> {
+        let bypass = plan::first_bypass(timeline, start).await?;
+        let (mut intact, mut possible, mut tried) = (start.at, limit, limit);
+        while intact < possible {
+            match Box::pin(plan::changes(
+                timeline,
+                intact,
+                None,
+                bypass.clone(),
+                goal(tried),
+            ))
+            .await?
+            {
+                Next::Do(Action::Changes(step)) => {
+                    if reads_records
+                        && Obstacle::of(executor::read(self.standby, &step, &NoTarget).await)?
+                            .is_some()
+                    {
+                        possible = step.restored.prev();
+                    } else {
+                        intact = step.restored;
+                    }
+                }
+                Next::Blocked(_) => possible = tried.prev(),
+                Next::Idle | Next::Do(_) => break,
+            }
+            // A gap has an exact start, which one more attempt confirms.
+            tried = if tried == limit && intact > start.at {
+                intact.next()
+            } else {
+                Ts::new(intact.next().get().midpoint(possible.get()))
+            };
+        }
+        Ok(intact)
+    }
+}

@@ -1,0 +1,120 @@
+//! The two ways in which files reach a standby: the first restore, and the ingest of a step.
+
+use std::path::Path;
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use pitr_cluster::import::ImportClient;
+use pitr_cluster::stores::StoreChannels;
+use pitr_cluster::tasks::imports;
+use pitr_format::{EncodedRange, Ts};
+use pitr_operations::cluster::Cluster;
+use pitr_operations::codes::Code;
+use pitr_operations::failure::Failure;
+use pitr_operations::juicefs::MetadataUrls;
+use pitr_operations::restore::registration::{RegisteredRestore, Registration};
+use pitr_operations::restore::target::{ClusterTarget, FileSources};
+use pitr_operations::restore::{self, Job, Options, TargetCluster, checks};
+use pitr_operations::timeline::{LogSource, Timeline, When};
+use pitr_restore_worker::sst::SstFile;
+use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
+
+use crate::cluster::{Import, LoadOptions, Loaded};
+
+pub(super) async fn restore(
+    cluster: &Cluster,
+    timeline: &Timeline,
+    to: Ts,
+    temp_dir: &Path,
+    options: &LoadOptions,
+) -> Result<Option<Loaded>, Failure> {
+    let endpoints = cluster.pd.urls();
+    let job = Job {
+        source: restore::Source::Log(Box::new(LogSource::at(timeline.clone(), When::at(to)))),
+        target: TargetCluster {
+            metadata_urls: MetadataUrls::new(&endpoints, Vec::new()),
+            endpoints,
+            security: cluster.pd.security().clone(),
+            clouds: Default::default(),
+        },
+        options: Options {
+            temp_dir: temp_dir.to_owned(),
+            snapshot_access: options.snapshot_access.clone(),
+            // They follow the source until the promotion.
+            keep_counters: true,
+            ..Options::default()
+        },
+        stop: std::future::pending().boxed().shared(),
+    };
+    let restored = match Box::pin(restore::run(job, &|_| ())).await {
+        Err(failure) if failure.code == Code::NothingToRestore => return Ok(None),
+        restored => restored?,
+    };
+    Ok(Some(Loaded {
+        keys: restored.log_report().map_or(0, |report| report.keys),
+        volumes: restored.written.volumes.into_iter().collect(),
+        problem: restored
+            .problem
+            .filter(|problem| problem.code != Code::TidbNotVerified),
+        state: restored.plan,
+    }))
+}
+
+pub(super) struct RegisteredImport {
+    cluster: Cluster,
+    registration: Registration,
+    client: ImportClient,
+}
+
+impl RegisteredImport {
+    pub async fn enter(cluster: &Cluster, archive: String, restored: Ts) -> Result<Self, Failure> {
+        let restore = RegisteredRestore {
+            archive,
+            restored,
+            ranges: vec![EncodedRange::ALL],
+            volume: None,
+            shared_name: Some(imports::STANDBY_NAME.to_owned()),
+        };
+        checks::reachable(cluster, &restore.ranges).await?;
+        Ok(RegisteredImport {
+            cluster: cluster.clone(),
+            registration: Registration::enter(cluster, restore).await?,
+            client: ImportClient::new(StoreChannels::new(cluster.pd.clone())),
+        })
+    }
+
+    fn target(&self) -> ClusterTarget<'_> {
+        let sources = FileSources {
+            staged: None,
+            snapshot: None,
+        };
+        ClusterTarget::new(
+            &self.cluster,
+            &self.registration,
+            self.client.clone(),
+            sources,
+        )
+    }
+}
+
+/// [`Target::prepare`] is not passed on: it would scatter the regions of the whole cluster for each step.
+#[async_trait]
+impl Target for RegisteredImport {
+    async fn regions(&self, range: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
+        self.target().regions(range).await
+    }
+
+    async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
+        self.target().ingest(region, ssts).await
+    }
+}
+
+#[async_trait]
+impl Import for RegisteredImport {
+    async fn finish(self: Box<Self>, is_complete: bool) {
+        if is_complete {
+            self.registration.complete(None).await;
+        }
+        self.registration.leave().await;
+    }
+}

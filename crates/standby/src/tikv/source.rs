@@ -1,0 +1,90 @@
+//! The source cluster of a planned switch.
+
+use async_trait::async_trait;
+use futures::future::{LocalBoxFuture, join_all};
+use pitr_archive::Archive;
+use pitr_archive::lineage::Lineage;
+use pitr_cluster::kv::{LockMode, resolve_locks};
+use pitr_cluster::net::status_address;
+use pitr_cluster::stores::StoreChannels;
+use pitr_coordinator::directory;
+use pitr_coordinator::store_counts::{COUNTERS, Counts, Readings, changes};
+use pitr_coordinator::task_coordinator::flush_now;
+use pitr_format::{EncodedRange, Ts};
+use pitr_operations::cluster::{Cluster, pages, tidb};
+use pitr_operations::failure::Failure;
+use pitr_operations::ranges::RawRange;
+use pitr_operations::timeline::lineage;
+
+use crate::cluster::{Bypass, SourceCluster};
+
+#[async_trait]
+impl SourceCluster for Cluster {
+    fn lineage<'a>(&'a self, archive: &'a Archive) -> LocalBoxFuture<'a, Result<Lineage, Failure>> {
+        Box::pin(lineage::of_cluster(self, archive))
+    }
+
+    async fn flush(&self) -> bool {
+        let stores = directory::endpoints(&self.pd, &self.etcd)
+            .await
+            .unwrap_or_default();
+        let flushes = stores
+            .iter()
+            .map(|store| flush_now(self.pd.security(), store));
+        !join_all(flushes).await.contains(&false)
+    }
+
+    async fn resolve_dead_locks(&self, keys: &[RawRange]) -> Result<(), Failure> {
+        let (stores, now) = (StoreChannels::new(self.pd.clone()), self.now().await?);
+        for range in EncodedRange::of_user_keys(keys) {
+            resolve_locks(&stores, range, now, LockMode::LeaveAlive).await?;
+        }
+        Ok(())
+    }
+
+    async fn find_bypass(&self, archive: &str) -> Result<Bypass, Failure> {
+        let unknown = |why| Ok(Bypass::Unknown(why));
+        let (found, _) = self.etcd.get_prefix(COUNTERS.as_bytes()).await?;
+        let stored = found.iter().filter_map(|found| {
+            Some((
+                found.key.ends_with(archive.as_bytes()),
+                serde_json::from_slice::<Readings>(&found.value).ok()?,
+            ))
+        });
+        // The standby may follow a copy, whose URL the source does not know.
+        let own = stored
+            .max_by_key(|(is_own, readings)| (*is_own, readings.values().map(|(at, _)| *at).max()));
+        let (recorded, mut current) = (
+            own.map(|(_, readings)| readings).unwrap_or_default(),
+            Readings::new(),
+        );
+        for store in self.tikv_stores().await? {
+            if !recorded.contains_key(&store.id) {
+                return unknown(format!(
+                    "no coordinator has read the counters of its store {}",
+                    store.id
+                ));
+            }
+            match pages::store_metrics(self.pd.security(), &status_address(&store).await).await {
+                Ok(page) => current.insert(store.id, (0, Counts::read(&page))),
+                Err(why) => {
+                    return unknown(format!(
+                        "the metrics of its store {} cannot be read: {why}",
+                        store.id
+                    ));
+                }
+            };
+        }
+        let found = changes(
+            &recorded,
+            &current,
+            Ts::ZERO,
+            tidb::schema(self).await.is_some(),
+        );
+        Ok(if found.is_empty() {
+            Bypass::None
+        } else {
+            Bypass::Pending
+        })
+    }
+}
