@@ -33,6 +33,7 @@ class ReleasedStandby(unittest.TestCase):
         self.place.tikv_pitr("log", "start", "-u", source.pd, "--task-name", "demo", "-s", self.standby.archive)
         self.sidecar = Sidecar(self.place, source, self.standby.archive)
         self.sidecar.start()
+        self.sidecar.wait_running()
         self.source.begin().put_together([b"old"], [b"1"])
         self.start_released("follow")
         self.standby.wait_for(self.source.now())
@@ -47,24 +48,27 @@ class ReleasedStandby(unittest.TestCase):
     def start_released(self, *command: object) -> None:
         self.standby.follower = self.place.spawn("released", self.released, "standby", *command, "-u", self.standby.cluster.pd, "-s", self.standby.archive)
 
+    def digest(self) -> str:
+        return str(self.standby.cluster.scan_digest(self.target.now()))
+
     def kill_in_step(self, *command: object) -> None:
         """Lets the released program run in short slices, until it has changed the standby."""
-        before = self.target.checksum(self.target.now())
+        before = self.digest()
         self.start_released(*command)
 
         def has_written() -> bool:
             self.standby.follower.send_signal(signal.SIGCONT)
             time.sleep(0.02)
             self.standby.follower.send_signal(signal.SIGSTOP)
-            return bool(self.target.checksum(self.target.now()) != before)
+            return self.digest() != before
 
         wait_until("the first write", 600, has_written)
         end(self.standby.follower, signal.SIGKILL)
-        print(f"  killed at {self.target.checksum(self.target.now())}: {self.standby.status()['phase']}", flush=True)
+        print(f"  killed at {self.digest()}: {self.standby.status()['phase']}", flush=True)
 
     def promote(self, *flags: object) -> int:
         at: int = self.standby.promote(*flags)["promoted_at"]["tso"]
-        self.assertEqual(self.target.checksum(self.target.now()), self.source.checksum(at))
+        self.assertEqual(self.digest(), self.sidecar.cluster.scan_digest(at))
         return at
 
     def test_both_versions_take_turns_after_an_open_step(self) -> None:

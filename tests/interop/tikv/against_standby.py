@@ -188,7 +188,7 @@ class Precautions(WithStandby):
             server.config.write_text(text)
             server.start()
 
-        restart(config.replace('reserve-space = "0MB"', 'reserve-space = "500MB"').replace("[raftstore]", '[raftstore]\ncapacity = "600MB"'))
+        restart(config.replace('reserve-space = "0MB"', 'reserve-space = "500MB"').replace('capacity = "20GB"', 'capacity = "600MB"'))
         wait_until("the lack of space", 120, lambda: "almost full" in str(self.standby.status()["obstacles"]))
         self.place.tikv_pitr("standby", "promote", "-u", self.target.pd, "--at", before, ends=(11,))
         restart(config)
