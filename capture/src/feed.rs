@@ -25,6 +25,8 @@ struct Inner {
     observer: ObserverHandle,
     frontier: SharedFrontier,
     next_id: AtomicU64,
+    /// The largest timestamp that PD has returned.
+    known_time: AtomicU64,
     lost: mpsc::Sender<Interruption>,
 }
 
@@ -44,6 +46,7 @@ impl Feed {
             observer,
             frontier,
             next_id: AtomicU64::new(1),
+            known_time: AtomicU64::new(0),
             lost,
         };
         (Feed(Arc::new(inner)), losses)
@@ -61,7 +64,14 @@ impl Feed {
 
     /// Gets a new timestamp from PD, from which the source can derive a resolved timestamp.
     pub async fn now(&self) -> Result<Ts, PdError> {
-        self.0.pd.tso().await
+        let now = self.0.pd.tso().await?;
+        self.0.known_time.fetch_max(now.get(), Ordering::Relaxed);
+        Ok(now)
+    }
+
+    /// Returns whether PD has yet to reach a time.
+    pub(crate) async fn is_future(&self, time: Ts) -> Result<bool, PdError> {
+        Ok(time.get() > self.0.known_time.load(Ordering::Relaxed) && time > self.now().await?)
     }
 
     /// Starts to log a region that this store leads.

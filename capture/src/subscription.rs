@@ -1,15 +1,17 @@
 //! Enforces the order of a region's events, so that the checkpoint cannot pass a change that the observer did not take.
 
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use pitr_cluster::pd::PdError;
-use pitr_format::{EncodedRange, RecordBatch, Ts};
+use pitr_format::key::split_versioned;
+use pitr_format::write_cf::{WriteType, WriteView};
+use pitr_format::{Cf, EncodedRange, RecordBatch, RecordRef, Ts};
 use pitr_observer::{RegionMeta, SendError, SourceEvent, SubId};
 use tokio::runtime::Handle;
 
 use crate::Feed;
 
-/// Why a call of a [`Subscription`] failed. Nothing is lost if you drop the subscription and start another one.
+/// Why a call of a [`Subscription`] failed. Except after `LateCommit`, nothing is lost if you drop the subscription and start another one.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SubscriptionError {
@@ -27,6 +29,14 @@ pub enum SubscriptionError {
     /// The calls are in the wrong order.
     #[error("a timestamp was resolved before `Subscription::finish_scan`")]
     ScanUnfinished,
+    /// Later transactions could commit before that time.
+    #[error("{0} cannot be resolved, because PD has not reached that time")]
+    FutureTime(Ts),
+    /// Unless it is a duplicate, the log lacks this commit, and the cluster needs a new snapshot.
+    #[error(
+        "commit {0} was sent after its time was resolved, so restores may lack it; fix the source, and take a snapshot"
+    )]
+    LateCommit(Ts),
     /// The session ends. The coordinator records the gap, and the log continues after it.
     #[error("the scan needs the versions after {checkpoint}, but the GC safepoint is {safe_point}")]
     HistoryLost {
@@ -58,12 +68,13 @@ impl From<SendError> for SubscriptionError {
 /// 4. Drop it after an error, a leader change, a split, a merge or a Raft snapshot.
 ///
 /// Records belong to the column families `default` and `write`, and their keys lack the `z` prefix. They may arrive in any order, and
-/// more than once.
+/// more than once, until their time is resolved.
 pub struct Subscription {
     feed: Feed,
     id: SubId,
     range: EncodedRange,
     checkpoint: Ts,
+    resolved: AtomicU64,
     is_scanned: AtomicBool,
     has_lost_records: AtomicBool,
     /// An apply thread may drop the last reference.
@@ -110,6 +121,7 @@ impl Subscription {
             id,
             range,
             checkpoint,
+            resolved: AtomicU64::new(0),
             is_scanned: AtomicBool::new(false),
             has_lost_records: AtomicBool::new(false),
             runtime: Handle::current(),
@@ -154,12 +166,16 @@ impl Subscription {
     }
 
     /// Declares that a call of `send` or `try_send` has returned for every commit up to and including `time`, and that no other such
-    /// commit can occur.
+    /// commit can occur. It must not pass the start of a pending lock, whose long value a truncation could then delete.
     pub async fn resolve(&self, time: Ts) -> Result<(), SubscriptionError> {
         self.check_open()?;
         if !self.is_scanned.load(SeqCst) {
             return Err(SubscriptionError::ScanUnfinished);
         }
+        if self.feed.is_future(time).await? {
+            return Err(SubscriptionError::FutureTime(time));
+        }
+        self.resolved.fetch_max(time.get(), SeqCst);
         Ok(self
             .feed
             .observer()
@@ -179,6 +195,16 @@ impl Subscription {
 
     fn batch(&self, mut records: RecordBatch) -> Result<SourceEvent, SubscriptionError> {
         self.check_open()?;
+        let resolved = Ts::new(self.resolved.load(SeqCst));
+        if let Some(time) = (&records)
+            .into_iter()
+            .find_map(|record| late_commit(record, resolved))
+        {
+            let error = SubscriptionError::LateCommit(time);
+            // An apply hook may ignore the result.
+            tracing::error!(task = self.feed.task(), "{error}");
+            return Err(error);
+        }
         let limit = self.feed.observer().memory_budget() / 4;
         if records.held_bytes() as u64 > limit {
             records.shrink_to_fit();
@@ -191,6 +217,16 @@ impl Subscription {
             }),
         }
     }
+}
+
+/// A rollback can arrive at any time, and can rewrite an earlier commit to mark it.
+fn late_commit(record: RecordRef<'_>, resolved: Ts) -> Option<Ts> {
+    let (_, time) = split_versioned(record.key)
+        .ok()
+        .filter(|(_, time)| record.cf == Cf::Write && *time <= resolved)?;
+    let write = WriteView::parse(record.value).ok()?;
+    (matches!(write.kind, WriteType::Put | WriteType::Delete) && !write.overlapped_rollback)
+        .then_some(time)
 }
 
 impl Drop for Subscription {

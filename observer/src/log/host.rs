@@ -1,8 +1,8 @@
 //! Replaces PD and the coordinator for a log that has one writer.
 
 use async_trait::async_trait;
-use pitr_format::Ts;
-use pitr_format::object_name::BACKUP_META;
+use pitr_format::object_name::{BACKUP_META, checkpoint_path};
+use pitr_format::{Ts, checkpoint_ts};
 use pitr_storage::SharedStorage;
 
 use crate::log_writer::StepError;
@@ -12,6 +12,8 @@ pub(super) struct SingleWriter {
     pub storage: SharedStorage,
     /// The largest timestamp that the caller has used.
     pub now: Ts,
+    /// This writer has published no later checkpoint.
+    pub resolved: Ts,
 }
 
 impl SingleWriter {
@@ -47,7 +49,18 @@ impl LogHost for SingleWriter {
     }
 
     async fn authorize_publish(&mut self) -> Result<(), StepError<String>> {
-        self.require(BACKUP_META, StepError::Retry).await
+        self.require(BACKUP_META, StepError::Retry).await?;
+        match self.storage.get(&checkpoint_path(super::STORE_ID)).await {
+            Ok(stored)
+                if checkpoint_ts::decode(&stored).is_ok_and(|stored| stored > self.resolved) =>
+            {
+                Err(StepError::Restart(
+                    "another writer has advanced the checkpoint".to_owned(),
+                ))
+            }
+            Err(error) if !error.is_not_found() => Err(StepError::Retry(error.to_string())),
+            _ => Ok(()),
+        }
     }
 }
 

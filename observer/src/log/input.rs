@@ -1,6 +1,6 @@
 //! Converts and checks what a caller sends to a [`Log`](super::Log).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use bytes::Bytes;
 use pitr_format::key::split_versioned;
@@ -63,6 +63,31 @@ pub(super) fn records_of<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         }
     }
     Ok((records, last))
+}
+
+/// Fails if a commit lacks its long value although the log has passed its start, because a truncation may have deleted that value.
+pub(super) fn check_long_values(records: &RecordBatch, resolved: Ts) -> Result<(), LogError> {
+    let values = records
+        .into_iter()
+        .filter(|record| record.cf == Cf::Default)
+        .filter_map(|record| split_versioned(record.key).ok());
+    let old_values: HashSet<_> = values.filter(|(_, start)| *start < resolved).collect();
+    for record in records.into_iter().filter(|record| record.cf == Cf::Write) {
+        let (key, commit_ts) = split_versioned(record.key).map_err(LogError::rejected)?;
+        let write = WriteView::parse(record.value).map_err(LogError::rejected)?;
+        let is_long = write.kind == WriteType::Put && write.short_value.is_none();
+        if is_long
+            && write.start_ts < resolved
+            && resolved < commit_ts
+            && !old_values.contains(&(key, write.start_ts))
+        {
+            return Err(LogError::Rejected(format!(
+                "transaction {} began before the flush to {resolved}; send its long values in the same call as its write records",
+                write.start_ts
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the timestamp of a record that may follow the time `resolved`.

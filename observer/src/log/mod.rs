@@ -103,7 +103,10 @@ impl Log {
 
     /// Adds puts of the column families `default` and `write`, with keys that lack the `z` prefix. After an error, none was added.
     ///
-    /// Records may arrive in any order. Restores fail if a long value is missing, or if one key has two values with the same timestamp.
+    /// Records may arrive in any order. But once [`Log::flush_until`] has passed the start of a transaction, each of its long values must be
+    /// in the same call as its write record, even if it was sent before.
+    ///
+    /// Restores fail if a long value is missing, or if one key has two values with the same timestamp.
     ///
     /// One call takes up to a quarter of the memory budget. When the budget is exhausted, the call first uploads the buffered records.
     pub async fn append(&mut self, mut records: RecordBatch) -> Result<(), LogError> {
@@ -118,6 +121,7 @@ impl Log {
         for record in &records {
             newest = newest.max(input::check(record, self.resolved)?);
         }
+        input::check_long_values(&records, self.resolved)?;
         self.send(
             SourceEvent::Batch {
                 sub: SUBSCRIPTION,
@@ -158,6 +162,7 @@ impl Log {
             let writer = self.writer.as_mut().ok_or_else(stopped_earlier)?;
             let host = writer.host_mut();
             host.now = host.now.max(time);
+            host.resolved = self.resolved;
             event = match writer.observer().try_send(event) {
                 Err(SendError::Full(event)) => event,
                 sent => return sent.map_err(LogError::stopped),
@@ -262,6 +267,7 @@ async fn start_writer(
     let host = SingleWriter {
         storage,
         now: checkpoint,
+        resolved: checkpoint,
     };
     let schedule = FlushSchedule::new(FLUSH_INTERVAL, u64::MAX, env.clock.now());
     Ok(LogWriter::new(

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use pitr_format::key_version::KeyVersion;
+use pitr_format::{Cf, OpKind, RecordBatch};
 use pitr_observer::metrics::Registry;
 use pitr_observer::{Env, Log, LogError, Ts, open_url};
 use pitr_restore_worker::verdict::Grade;
@@ -59,4 +61,43 @@ async fn it_is_restored_after_snapshots_truncations_and_copies() {
     }
     let into_copy = Log::resume(open_url(&copy).unwrap(), time(0), env).await;
     assert!(matches!(into_copy, Err(LogError::WrongArchive { .. })));
+}
+
+#[tokio::test]
+async fn a_commit_without_its_old_value_and_a_replaced_writer_are_refused() {
+    let (storage, env) = (
+        open_url("memory://").unwrap(),
+        Env::with_registry(&Registry::new(), 64 << 20).unwrap(),
+    );
+    let mut replaced = Log::create(storage.clone(), Ts::new(1), env.clone())
+        .await
+        .unwrap();
+    let mut log = Log::resume(storage, Ts::new(1), env).await.unwrap();
+    let version = KeyVersion {
+        key: "key".into(),
+        value: Some(vec![1; 999].into()),
+        start_ts: Ts::new(10),
+        commit_ts: Ts::new(31),
+    };
+    let records = |families: &[Cf]| {
+        let mut records = RecordBatch::default();
+        for cf in families {
+            let (key, value) = version.record(*cf).unwrap();
+            records.push(*cf, OpKind::Put, &key, &value).unwrap();
+        }
+        records
+    };
+    log.append(records(&[Cf::Default])).await.unwrap();
+    log.flush_until(Ts::new(30)).await.unwrap();
+    assert!(matches!(
+        log.append(records(&[Cf::Write])).await,
+        Err(LogError::Rejected(_))
+    ));
+    log.append(records(&[Cf::Write, Cf::Default]))
+        .await
+        .unwrap();
+    assert!(matches!(
+        replaced.flush_until(Ts::new(20)).await,
+        Err(LogError::Stopped(_))
+    ));
 }

@@ -288,3 +288,22 @@ fn a_task_without_ranges_is_refused_because_its_checkpoint_would_mean_nothing() 
     });
     assert!(store.sessions.try_recv().is_err());
 }
+
+#[test]
+fn a_future_time_and_a_late_commit_are_refused() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    cluster.log_start(&archive.url()).json();
+    let store = Store::join(&cluster);
+    let session = store.next_session();
+    let (at, subscription) = store.commit(&session, "first");
+    let tomorrow = Ts::compose(at.physical_ms() + 86_400_000, 0);
+    assert!(matches!(
+        store.runtime.block_on(subscription.resolve(tomorrow)),
+        Err(SubscriptionError::FutureTime(_))
+    ));
+    assert!(matches!(
+        subscription.try_send(put("late", at)),
+        Err(SubscriptionError::LateCommit(_))
+    ));
+    store.stop();
+}
