@@ -2,7 +2,7 @@
 include scripts/env.mk
 SHELL := bash
 
-.PHONY: setup build package test embedded libraries lint demo playground soak bench bench-history bench-volume bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
+.PHONY: setup build package test embedded libraries lint demo playground soak bench bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
 
 setup:
 	@scripts/setup
@@ -102,6 +102,11 @@ bench-standby: build
 bench-polling: build
 	scripts/interop build pd
 	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.polled_volume $(FLAGS)
+
+# `br restore point` and ours on the same log of a TiDB, on the tikv-server in TIKV_SERVER.
+bench-br: build
+	scripts/interop build pd br tidb pdfront
+	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.br_restore $(FLAGS)
 
 bench-empty-range: build
 	scripts/interop build pd

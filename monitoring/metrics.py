@@ -30,7 +30,8 @@ SECTIONS = {
             "tikv_pitr_upkeep_failures", "gauge", "attempts", ("task", "work"),
             "consecutive failures of a background job: `index` (indexing metadata files), `snapshots` (creating snapshots from the archive, "
             "`base-make-after`), `sorting` (`log-sorting.enable`), `retention` (deleting data outside the retention period), `verification` (test "
-            "restores), `plaintext` (checking that new flushes are encrypted), `key_ring` (letting every master key open the log)",
+            "restores), `plaintext` (checking that new flushes are encrypted), `key_ring` (letting every master key open the log), "
+            "`br_backups` (listing the full backups of BR)",
         ),
         Metric(
             "tikv_pitr_copy_lag_seconds", "gauge", "seconds", ("copy",),

@@ -17,6 +17,7 @@ from typing import Any
 
 import grpc  # type: ignore[import-untyped]
 
+from harness import br_calls
 from harness.import_client import WIRE, local, sst_meta
 from harness.import_service import FILES, KEY, WorkerTest, cluster_answers, data_answers, recorded, row, stored_records, summary
 from harness.parts import Cluster, Sidecar
@@ -42,6 +43,11 @@ class OwnRocksDb(WorkerTest):
         records = stored_records(reader.start().pd)
         self.assertIn(b"one".hex(), records["write"].pop(last.range.start.hex()))
         self.assertEqual(records, recorded()["records"])
+
+    def test_the_calls_of_br_restore_point_store_what_they_stored_in_tikv(self) -> None:
+        recording = br_calls.load()
+        self.assertEqual({method for method, _ in recording["calls"]}, {"Download", "MultiIngest", "Apply"})
+        self.assertEqual(br_calls.replay(self.place, recording), recording["records"])
 
     def test_a_directory_with_other_files_is_refused(self) -> None:
         self.place.path("db").mkdir()

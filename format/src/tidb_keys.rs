@@ -39,6 +39,29 @@ pub fn ddl_jobs() -> (Bytes, Bytes) {
     table((1 << 48) - 2)
 }
 
+/// The rows of `mysql.tidb_ddl_reorg`, which has the progress of each DDL job that changes data.
+pub fn reorg_rows() -> (Bytes, Bytes) {
+    with_prefix([&table((1 << 48) - 3).0[..], b"_r"].concat())
+}
+
+/// Returns the table or partition whose column is rewritten according to one of the [`reorg_rows`].
+///
+/// Both row formats store the element type `_col_`, and then the keys of the remaining rows, verbatim.
+pub fn rewritten_table(row: &[u8]) -> Option<i64> {
+    const COLUMN: &[u8] = b"_col_";
+    let keys = &row[row
+        .windows(COLUMN.len())
+        .position(|bytes| bytes == COLUMN)?..];
+    keys.windows(11)
+        .find(|key| key.starts_with(b"t\x80") && key.ends_with(b"_r"))
+        .and_then(table_of)
+}
+
+/// Returns whether a transaction source marks rows that a column change rewrites. The change stream omits them.
+pub fn is_rewrite(txn_source: u64) -> bool {
+    txn_source & 0xFF00 != 0
+}
+
 /// The key of the version of the schema, which each step of a DDL job raises.
 pub fn schema_version() -> Bytes {
     let mut key = b"m".to_vec();

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import random
+import re
 import signal
 import subprocess
 from typing import Any
@@ -105,7 +106,9 @@ class Standby:
         kind = f"standby after a {'planned switch' if is_planned else 'failover'}{' with a store down' if is_degraded else ''}"
         say(f"{kind}: {report['keys_written']} keys in {report['seconds']:.1f} s; warnings: {report['warnings']}")
         ts = report["promoted_at"]["tso"]
-        if ts < last or report["nothing_lost"] != is_planned or ("is down" in str(report["warnings"])) < is_degraded:
+        # The counters of a store that is down or has restarted cannot rule out a range delete.
+        is_proven = is_planned and not re.search("cannot be read|restarted", str(report["warnings"]))
+        if ts < last or report["nothing_lost"] != is_proven or ("is down" in str(report["warnings"])) < is_degraded:
             raise Failure(f"the last commit is {last}, but the promotion reports {report}")
         # The oracle asks the source for the outcome of unknown commits.
         for store in lost_stores:

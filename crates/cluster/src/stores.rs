@@ -4,16 +4,35 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use parking_lot::Mutex;
+use pitr_proto::kvrpcpb::GetRequest;
+use pitr_proto::tikvpb::tikv_client::TikvClient;
 use tonic::transport::Channel;
 
 use crate::net::{AddressError, store_channel};
 use crate::pd::{PdClient, PdError};
+use crate::tls::Security;
 
 /// Longest answer of a store that is accepted.
 pub(crate) const MAX_MESSAGE: usize = 256 << 20;
 /// One attempt of one call.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Makes an idle store publish its request counters. Each of its gRPC threads does that only when it handles a request, and new
+/// connections are distributed over the threads.
+pub async fn publish_counters(security: &Security, address: &str) {
+    const CONNECTIONS: usize = 32;
+    let channels = (0..CONNECTIONS).filter_map(|_| store_channel(security, address).ok());
+    // Without a region, the store rejects the request at once.
+    let requests = channels.map(|channel| async {
+        TikvClient::new(channel)
+            .kv_get(GetRequest::default())
+            .await
+            .is_ok()
+    });
+    let _ = tokio::time::timeout(Duration::from_secs(1), join_all(requests)).await;
+}
 
 /// Channels by store id, each with the store's address; cheap to share.
 pub struct StoreChannels {

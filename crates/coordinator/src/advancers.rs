@@ -3,22 +3,24 @@
 //! An advancer asks TiKV itself what is durable. Where sidecars write the log it finds no such service, so
 //! nothing would move while it leads. Our coordinator therefore does not wait for this election: the
 //! checkpoint only ever rises, and two may raise it. Every candidate of ours stands here all the same, so
-//! that an advancer that starts later stays idle; one that came first is named in the status.
+//! that an advancer that starts later stays idle; one that came first is named in the status, or [displaced](displace).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_authority::election::{ADVANCERS, COORDINATORS, Candidate, Leader};
+use pitr_authority::election::{ADVANCERS, BEAT, COORDINATORS, Candidate, Leader};
 use pitr_authority::seat;
 use pitr_cluster::backoff::Backoff;
-use pitr_cluster::etcd::{EtcdClient, EtcdError};
+use pitr_cluster::etcd::{EtcdClient, EtcdError, op};
+use pitr_proto::mvccpb::KeyValue;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::coordinator::stopped;
+use crate::leadership::Leadership;
 use crate::status::CoordinatorStatus;
 
 /// What is read of a sidecar's leased key.
@@ -30,14 +32,50 @@ struct Sidecar {
 
 /// Who leads the election of TiDB's advancer, if that is none of ours.
 pub async fn foreign_advancer(etcd: &EtcdClient) -> Result<Option<String>, EtcdError> {
-    let (candidates, _) = etcd.get_prefix(ADVANCERS.as_bytes()).await?;
-    let first = candidates.into_iter().min_by_key(|kv| kv.create_revision);
-    let Some(first) = first else { return Ok(None) };
-    let leader = String::from_utf8_lossy(&first.value).into_owned();
+    let (ahead, _) = queue_of(etcd).await?;
+    Ok(ahead
+        .first()
+        .map(|first| String::from_utf8_lossy(&first.value).into_owned()))
+}
+
+/// Returns the foreign candidates at the head of the queue, and whether one of ours follows them.
+async fn queue_of(etcd: &EtcdClient) -> Result<(Vec<KeyValue>, bool), EtcdError> {
+    let (mut candidates, _) = etcd.get_prefix(ADVANCERS.as_bytes()).await?;
+    candidates.sort_by_key(|kv| kv.create_revision);
     let (coordinators, _) = etcd.get_prefix(COORDINATORS.as_bytes()).await?;
     let coordinators: Vec<Bytes> = coordinators.into_iter().map(|kv| kv.value).collect();
     let ours = own_names(&coordinators, &seat::holders(etcd).await?);
-    Ok((!ours.contains(&leader)).then_some(leader))
+    let own = candidates
+        .iter()
+        .position(|kv| ours.contains(&*String::from_utf8_lossy(&kv.value)));
+    candidates.truncate(own.unwrap_or(usize::MAX));
+    Ok((candidates, own.is_some()))
+}
+
+/// Takes the lead from a foreign advancer, which sees no progress of sidecars and would hold GC at the start of the task.
+///
+/// TiDB hands over its elections in the same way: a leader whose key is deleted retires, and queues again.
+pub(crate) async fn displace(shared: Arc<Leadership>) {
+    loop {
+        sleep(BEAT).await;
+        if shared.status.borrow().advancer.is_none() || shared.needs.lock().is_empty() {
+            continue;
+        }
+        // One at a time, because a candidate watches its key only while it leads.
+        if let Ok((ahead, true)) = queue_of(&shared.etcd).await {
+            let retire = ahead
+                .into_iter()
+                .take(1)
+                .map(|leader| op::delete(leader.key));
+            if let Err(error) = shared
+                .etcd
+                .txn(vec![shared.condition.clone()], retire.collect())
+                .await
+            {
+                tracing::debug!(%error, "cannot take the lead from the advancer of TiDB");
+            }
+        }
+    }
 }
 
 /// The names of our processes. Sidecars of before this election are known by the keys of their stores.

@@ -55,6 +55,11 @@ impl Counts {
         }
     }
 
+    /// Returns whether the counts belong to a later process of the store.
+    pub fn has_restarted_since(&self, before: &Counts) -> bool {
+        self.started != before.started
+    }
+
     /// What has happened since `before`. TiDB's garbage collection destroys the ranges of dropped tables, which nobody reads any more.
     fn since(self, before: Counts, has_tidb: bool) -> impl Iterator<Item = UnloggedKind> {
         let before = if before.started == self.started {

@@ -3,6 +3,7 @@
 //! A [`Job`] reaches the cluster and the process only through a [`Host`], so that the life-cycle test runs the same code as the daemon.
 //! The job of the second copy is `pitr_copy::Copier::follow`.
 
+mod br_backups;
 mod completeness;
 mod derived_snapshots;
 mod host;
@@ -16,6 +17,7 @@ mod verifications;
 
 use std::time::Duration;
 
+pub use br_backups::BrBackups;
 pub use completeness::Completeness;
 pub use derived_snapshots::DerivedSnapshots;
 pub use host::{Host, Load, SourceCluster, Workspace};

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pitr_authority::{AuthorityError, archive_identity};
 use pitr_format::Ts;
+use pitr_operations::br;
 use pitr_operations::failure::Failure;
 use pitr_operations::retention::period::delete_expired;
 
@@ -17,6 +18,7 @@ const RUNS_PER_PERIOD: u32 = 14;
 pub struct RetentionJob {
     period: Duration,
     pause: Duration,
+    needs_br_pin: bool,
     /// Everything before this snapshot is deleted, so there is nothing to plan until the next one is old enough.
     deleted_before: Option<Ts>,
 }
@@ -28,7 +30,17 @@ impl RetentionJob {
             period,
             // Soon, so that a process which is restarted often deletes at all; not at once, so that a mistyped period can be corrected.
             pause: flush_interval,
+            needs_br_pin: false,
             deleted_before: None,
+        }
+    }
+
+    /// If set, nothing is deleted unless [`BrBackups`](crate::BrBackups) has run recently.
+    #[must_use]
+    pub fn with_br_backups(self, needs_br_pin: bool) -> Self {
+        RetentionJob {
+            needs_br_pin,
+            ..self
         }
     }
 }
@@ -51,17 +63,20 @@ impl<H: Host> Job<H> for RetentionJob {
             let uri = storage.uri();
             return Err(AuthorityError::OtherCluster { uri, found, own }.into());
         }
-        let (period, deleted_before) = (self.period, self.deleted_before);
+        let RetentionJob {
+            period,
+            deleted_before,
+            needs_br_pin,
+            ..
+        } = *self;
         let checkpoint = host.checkpoint().await?;
         self.deleted_before = host
             .execute(Load::Data, async move |workspace| {
-                delete_expired(
-                    workspace.timeline(storage).await?,
-                    period,
-                    checkpoint,
-                    deleted_before,
-                )
-                .await
+                let timeline = workspace.timeline(storage).await?;
+                if needs_br_pin {
+                    br::require_pin(timeline.archive()).await?;
+                }
+                delete_expired(timeline, period, checkpoint, deleted_before).await
             })
             .await?;
         self.pause = MAX_INTERVAL.min(period / RUNS_PER_PERIOD);

@@ -161,6 +161,8 @@ pub(crate) async fn discard(seat: &Seat<'_>) -> Result<(), Failure> {
     }
     if let Some(lease) = seat.lease() {
         lease.resolve_locks().await?;
+        // After a range delete, a late request of a completed step would no longer just repeat a version.
+        lease.fence().await?;
     }
     let now = seat.cluster.now().await?;
     seat.update(|state| state.data.discard_client(now)).await

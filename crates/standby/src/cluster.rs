@@ -10,6 +10,7 @@ use futures::stream::BoxStream;
 use pitr_archive::Archive;
 use pitr_archive::lineage::Lineage;
 pub use pitr_cluster::kv::Change;
+pub use pitr_coordinator::store_counts::Readings;
 use pitr_format::Ts;
 use pitr_format::key_version::KeyVersion;
 use pitr_operations::failure::Failure;
@@ -147,8 +148,9 @@ pub trait SourceCluster: Reader {
     /// Resolves the locks of clients that have ended.
     async fn resolve_dead_locks(&self, keys: &[RawRange]) -> Result<(), Failure>;
 
-    /// Looks for range deletes and imports that the log in `archive` does not know.
-    async fn find_bypass(&self, archive: &str) -> Result<Bypass, Failure>;
+    /// Looks for range deletes and imports that the log in `archive` does not know. `earlier` carries the first reading
+    /// between calls, because a copy of the archive gets the record of a new one late.
+    async fn find_bypass(&self, archive: &str, earlier: &mut Readings) -> Result<Bypass, Failure>;
 }
 
 /// The result of [`SourceCluster::find_bypass`].

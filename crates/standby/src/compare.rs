@@ -1,6 +1,6 @@
 //! Compares the standby with what it should contain, in the order of the keys.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -11,7 +11,8 @@ use pitr_operations::ranges::{self, RawRange};
 use pitr_operations::time;
 use pitr_operations::timeline::{Begin, CheckedState, LogSource, Timeline, When};
 use pitr_restore_worker::restore::Versions;
-use pitr_volume::ranges::mark_of;
+use pitr_volume::ranges::{Mark, mark_of};
+use pitr_volume::setting::Setting;
 
 use crate::Standby;
 use crate::cluster::{self, StandbyCluster};
@@ -107,8 +108,8 @@ pub(crate) struct Page {
     pub keys: u64,
     /// The keys that differ, with the values that they should have.
     pub differences: Vec<(Bytes, Option<Bytes>)>,
-    /// The JuiceFS volumes among the expected keys.
-    pub volumes: BTreeSet<String>,
+    /// The JuiceFS volumes among the expected keys, with their IDs if the page has their settings.
+    pub volumes: BTreeMap<String, Option<String>>,
     /// The first key after the page; `None` at the end.
     pub next_key: Option<Bytes>,
 }
@@ -139,11 +140,15 @@ pub(crate) async fn next_page(
         };
         let (wanted, found) = (expected.take(&key), actual.take(&key));
         page.keys += 1;
-        page.volumes.extend(
-            mark_of(&key)
-                .filter(|_| wanted.is_some())
-                .map(|(volume, _)| volume.to_owned()),
-        );
+        if let (Some((path, mark)), Some(value)) = (mark_of(&key), &wanted) {
+            let id = page.volumes.entry(path.to_owned()).or_default();
+            if mark == Mark::Setting {
+                *id = serde_json::from_slice::<Setting>(value)
+                    .ok()
+                    .map(|setting| setting.uuid)
+                    .filter(|id| !id.is_empty());
+            }
+        }
         if wanted != found {
             bytes += key.len() + wanted.as_ref().map_or(0, Bytes::len);
             page.differences.push((key, wanted));

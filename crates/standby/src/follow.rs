@@ -53,7 +53,7 @@ pub async fn follow(
     let mut is_first = true;
     loop {
         let taken = tokio::select! {
-            taken = wait_for_seat(standby, source, std::mem::take(&mut is_first)) => taken?,
+            taken = wait_for_seat(standby, source, options.delay, std::mem::take(&mut is_first)) => taken?,
             () = &mut stop => return Ok(false),
         };
         let Some(seat) = taken else {
@@ -106,6 +106,7 @@ fn is_setup_mistake(failure: &Failure) -> bool {
 async fn wait_for_seat<'a>(
     standby: &'a Standby,
     source: &Source,
+    delay: Option<Duration>,
     mut is_first: bool,
 ) -> Result<Option<Seat<'a>>, Failure> {
     let (cluster, mut last) = (&*standby.cluster, String::new());
@@ -131,6 +132,17 @@ async fn wait_for_seat<'a>(
                 }
             }
             let seat = Seat::try_take(cluster, false, first).await?;
+            if is_first
+                && seat.is_none()
+                && known
+                    .as_ref()
+                    .zip(delay)
+                    .is_some_and(|(state, delay)| u128::from(state.delay_ms) != delay.as_millis())
+            {
+                tracing::warn!(
+                    "`--delay` has no effect until this process takes over; stop the running follower to change the delay now"
+                );
+            }
             is_first &= known.is_none();
             if let Some(seat) = seat
                 .as_ref()

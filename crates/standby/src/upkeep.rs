@@ -101,17 +101,7 @@ impl Upkeep<'_> {
             return Ok(());
         };
         let archive = Archive::open(self.source.storage.clone(), self.standby.env.clone()).await?;
-        let pins = own_pins(self.standby, &archive).await?;
-        // Where pins cannot be deleted, no more are added.
-        for old in pins.iter().rev().skip(1) {
-            holds::release(&archive, &old.name).await?;
-        }
-        if pins.last().is_none_or(|newest| newest.at.ts() != at) {
-            holds::keep_log(&archive, &format!("{}{at}", pin_prefix(self.standby)), at).await?;
-            if let Some(old) = pins.last() {
-                holds::release(&archive, &old.name).await?;
-            }
-        }
+        holds::move_pin(&archive, &pin_prefix(self.standby), at).await?;
         self.seat
             .update(|state| state.pinned = Some(at.get()))
             .await
@@ -262,17 +252,10 @@ fn pin_prefix(standby: &Standby) -> String {
     format!("standby-{}-", standby.cluster.id())
 }
 
-/// The pins of a standby, earliest first.
-async fn own_pins(standby: &Standby, archive: &Archive) -> Result<Vec<holds::Hold>, Failure> {
-    let mut pins = holds::list(archive).await?;
-    pins.retain(|pin| pin.name.starts_with(&pin_prefix(standby)));
-    Ok(pins)
-}
-
 /// Removes all pins of a standby.
 pub(crate) async fn release_pins(standby: &Standby, source: &Source) -> Result<(), Failure> {
     let archive = Archive::open(source.storage.clone(), standby.env.clone()).await?;
-    for pin in own_pins(standby, &archive).await? {
+    for pin in holds::with_prefix(&archive, &pin_prefix(standby)).await? {
         holds::release(&archive, &pin.name).await?;
     }
     Ok(())

@@ -609,6 +609,8 @@ pub enum Upkeep {
     KeyRing,
     /// The search for plaintext in an encrypted archive.
     Plaintext,
+    /// The listing of the full backups of BR.
+    BrBackups,
 }
 
 impl Upkeep {
@@ -621,6 +623,7 @@ impl Upkeep {
             Upkeep::Verification => "verification",
             Upkeep::KeyRing => "key_ring",
             Upkeep::Plaintext => "plaintext",
+            Upkeep::BrBackups => "br_backups",
         }
     }
 }

@@ -43,6 +43,9 @@ pub struct Args {
     /// How far back the archive must be restorable, for example `7d`. Older data is deleted.
     #[arg(long, value_name = "DURATION")]
     retention: Option<String>,
+    /// For TiDB: retain the log that the full backups of BR below this location need.
+    #[arg(long, value_name = "URL", hide_short_help = true)]
+    br_backups: Option<String>,
     /// Maintain a second copy of the archive in this storage.
     #[arg(long, value_name = "URL")]
     copy_to: Option<String>,
@@ -142,6 +145,7 @@ impl Args {
             ("restore.to", self.restore_to),
             ("storage.url", self.storage),
             ("retention", self.retention),
+            ("br-backups", self.br_backups),
             ("copy.url", self.copy_to),
             ("copy.retention", self.copy_retention),
             ("task-name", self.task_name),

@@ -261,6 +261,13 @@ fn task_lines(task: &TaskReport, because: &str, lines: &mut Vec<String>) {
     lines.push(format!("  {}", task.window_sentence()));
     let proof = task.archive.last_proof.as_ref();
     lines.extend(task.window().doubt_lines().map(|line| format!("  {line}")));
+    lines.extend(
+        task.archive
+            .br
+            .iter()
+            .flat_map(|br| br.lines(&task.storage))
+            .map(|line| format!("  {line}")),
+    );
     let facts = TaskFacts::of_report(task);
     for cause in health::assess(&facts, LAG_LIMIT) {
         if cause.archive_part().is_some() {

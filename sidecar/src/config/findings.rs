@@ -24,6 +24,7 @@ const SIDECAR_KEYS: &[&str] = &[
 /// Keys that only a process uses which may be elected as coordinator.
 const COORDINATOR_KEYS: &[&str] = &[
     "retention",
+    "br-backups",
     "copy.url",
     "snapshot-interval",
     "snapshot-schedule",

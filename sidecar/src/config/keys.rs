@@ -37,6 +37,12 @@ pub const KEYS: &[KeyDoc] = &[
         doc: "How far back the archive in `storage.url` must be restorable, for example `7d`; at least 1h. Older snapshots and log files are deleted once a newer snapshot can replace them. Times protected by `keep` remain. Without it, nothing is deleted. Use the same value on every sidecar.",
     },
     KeyDoc {
+        key: "br-backups",
+        unit: "URL",
+        default: None,
+        doc: "For TiDB: the location below which `br backup full` writes its folders (`--br-backups`). The log that `br restore point` needs for a retained time is never deleted, and `status` shows what BR can restore.",
+    },
+    KeyDoc {
         key: "task-name",
         unit: "name",
         default: None,

@@ -65,6 +65,10 @@ pub struct Config {
     /// How far back the archive in `storage.url` can be restored; `None`: nothing is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Span>,
+    /// The location of the full backups of BR, whose log is retained.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub br_backups: Option<StorageUrl>,
     /// Whether a task starts although it is unsafe on the version of a store.
     #[serde(default)]
     pub allow_unsafe_version: bool,
@@ -498,6 +502,16 @@ impl Config {
             url.check("storage.url")?;
         }
         self.copy.check(self.storage.url.as_ref())?;
+        if let Some(url) = &self.br_backups {
+            url.check("br-backups")?;
+            if self.storage.url.is_none() {
+                return Err(ConfigError::Value {
+                    key: "br-backups",
+                    value: url.clone().into(),
+                    rule: "needs `storage.url` (`-s`), which names the log of these backups",
+                });
+            }
+        }
         let Some(period) = self.retention else {
             return Ok(());
         };
@@ -799,6 +813,7 @@ mod tests {
         config.store_status_addr = Some("a:1".to_owned());
         config.log_backup_addr = Some(SocketAddr::from(([127, 0, 0, 1], 1)));
         config.snapshot_schedule = Some("0 3 * * *".parse().unwrap());
+        config.br_backups = Some("local:///full".to_owned().into());
         config.base_make_after = Some("50%".parse().unwrap());
         config.advertise_log_backup_addr = Some("a:2".to_owned());
         config.security = SecurityConfig {

@@ -102,9 +102,8 @@ fn one_checkpoint_is_made_of_two_stores_and_survives_the_death_of_the_one_that_l
 }
 
 #[test]
-fn a_stranger_that_leads_the_election_of_tidbs_advancer_is_named_and_holds_nothing_up() {
+fn sidecars_take_the_lead_from_the_advancer_of_tidb_once_there_is_a_task() {
     let (cluster, archive) = (Cluster::start(), Storage::new());
-    cluster.log_start(&archive.url()).json();
     let keys = Keys::of(&cluster);
     let theirs = "/tidb/br-stream/owner/6c07a200b62bdb8e";
     keys.put(theirs.to_owned(), b"64b8fa35-br-log-advancer".to_vec());
@@ -113,16 +112,7 @@ fn a_stranger_that_leads_the_election_of_tidbs_advancer_is_named_and_holds_nothi
     wait_until("the stranger is known", || {
         advancer() == "64b8fa35-br-log-advancer"
     });
-    cluster.wait_checkpoint(Client::of(&cluster).now());
-    assert!(leads(&sidecar));
-    let notes = cluster.log_status()["notes"].to_string();
-    assert!(
-        notes.contains("64b8fa35-br-log-advancer")
-            && notes.contains("also advances the checkpoint"),
-        "{notes}"
-    );
-
-    keys.delete(theirs);
+    cluster.log_start(&archive.url()).json();
     wait_until("nobody else leads", || advancer().is_null());
     cluster.wait_checkpoint(Client::of(&cluster).now());
     sidecar.stop();

@@ -241,8 +241,8 @@ fn a_standby_follows_although_its_followers_are_killed_and_is_promoted_once() {
             "serve",
             "--status-addr",
             "127.0.0.1:0",
-            "--store-id",
-            "1",
+            "--set",
+            "store-id=1",
             "-s",
             &other.url(),
         ])
@@ -882,4 +882,55 @@ fn the_stores_report_commits_deletions_and_locks_in_a_window_also_next_to_a_raw_
     }
     client.lock("b");
     assert_eq!(change_after(client.now()), Some(Change::Lock("b".into())));
+}
+
+#[test]
+fn a_refused_time_is_not_replaced_by_the_end_of_the_archive() {
+    let sites = Sites::start();
+    let _follower = sites.follow(&[]);
+    sites.wait_for(sites.write(2));
+    sites
+        .promote(&["--at", "-1h"])
+        .fails_with(11, &["PITR1808"]);
+    sites
+        .promote(&[])
+        .fails_with(11, &["an earlier attempt", "--at latest"]);
+    sites.assert_promoted(&["--at", "latest"]);
+    sites
+        .promote(&["--at", "-1h"])
+        .fails_with(11, &["was promoted at"]);
+}
+
+#[test]
+fn a_volume_that_is_formatted_again_after_a_reload_is_refused_with_a_time_that_works() {
+    let sites = Sites::start();
+    let format = |id: &str| {
+        sites.client.put(
+            b"vol\xFDsetting",
+            format!(r#"{{"Name":"vol","UUID":"{id}"}}"#).as_bytes(),
+        )
+    };
+    format("old");
+    let follower = sites.follow(&[]);
+    sites.wait_for(sites.archived());
+    sites.standby.run(&["standby", "reload", "--json"]).json();
+    wait_until("the standby reloads", || sites.status()["reloads"] == 1);
+    drop(follower);
+    let before = sites.client.now();
+    format("new");
+    sites.archived();
+    let refused = sites.promote(&[]);
+    refused.fails_with(11, &["was destroyed", "`--at "]);
+    let advised = refused
+        .stderr
+        .split("`--at ")
+        .nth(1)
+        .unwrap()
+        .split('`')
+        .next()
+        .unwrap();
+    assert!(
+        sites.promote(&["--at", advised, "--keep-counters"]).json()["promoted_at"]["tso"].as_u64()
+            >= Some(before.get())
+    );
 }

@@ -229,6 +229,8 @@ pub struct Client {
     pd: Arc<PdClient>,
     runtime: tokio::runtime::Runtime,
     stores: Arc<StoreChannels>,
+    /// Marks its transactions.
+    pub txn_source: u64,
 }
 
 impl Client {
@@ -249,6 +251,7 @@ impl Client {
             .unwrap();
         Client {
             stores: StoreChannels::new(pd.clone()),
+            txn_source: 0,
             pd,
             runtime,
         }
@@ -431,7 +434,10 @@ impl Client {
         let retries = Retries::default();
         loop {
             let region = self.region(encoded.as_bytes()).await;
-            prewrite.context = Some(context(&region));
+            prewrite.context = Some(Context {
+                txn_source: self.txn_source,
+                ..context(&region)
+            });
             let mut stub = self.stub(&region).await;
             let answer = stub.kv_prewrite(prewrite.clone()).await.unwrap();
             let answer = answer.into_inner();

@@ -1,8 +1,13 @@
 //! Clusters with TiDB, whose keys are written by hand.
 
+use pitr_cluster::kv::KvClient;
 use pitr_format::Ts;
+use pitr_proto::backup::BackupMeta;
+use prost::Message;
+use serde_json::Value;
 
 use crate::command::{Ran, tikv_pitr};
+use crate::pauses::Keys;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
 /// Spelled out, so that they do not depend on the product's idea of them.
@@ -82,4 +87,124 @@ fn a_snapshot_follows_a_change_of_the_schema() {
         "{}",
         restored.stderr
     );
+}
+
+#[test]
+fn rows_of_a_column_change_are_logged_whether_or_not_the_sidecar_runs_meanwhile() {
+    const PROGRESS: &[u8] = b"t\x80\0\xFF\xFF\xFF\xFF\xFF\xFD_r\x80\0\0\0\0\0\0\x01";
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    Keys::of(&cluster).put("/tidb/ddl/global_schema_version".to_owned(), b"1".to_vec());
+    let (client, mut backfill) = (Client::of(&cluster), Client::of(&cluster));
+    backfill.txn_source = 1 << 8;
+    cluster.log_start(&archive.url()).json();
+    let rewrite = |table: u8, length| {
+        let row = [b"t\x80\0\0\0\0\0\0", &[table][..], b"_r1"].concat();
+        client.put(&row, b"old");
+        client.put(
+            PROGRESS,
+            &[b"_col_", &row[..], &vec![b' '; length]].concat(),
+        );
+        backfill.put(&row, &vec![b'n'; length]);
+    };
+    rewrite(7, 1);
+    rewrite(8, 300);
+    client.delete(PROGRESS);
+    let sidecar = Sidecar::start(&cluster);
+    cluster.wait_checkpoint(client.now());
+    rewrite(9, 300);
+    let at = client.now();
+    cluster.wait_checkpoint(at);
+    sidecar.stop();
+    let target = Cluster::start();
+    target
+        .run(&["restore", "point", "-s", &archive.url(), "--json"])
+        .json();
+    assert_eq!(target.scan_digest(at), cluster.scan_digest(at));
+}
+
+#[test]
+fn the_log_of_a_full_backup_is_retained_and_offered_up_to_a_gap() {
+    let (cluster, client, archive, sidecar) = start("");
+    let status =
+        || serde_json::from_str::<Value>(&cluster.run(&["status", "--json"]).stdout).unwrap();
+    wait_until("the warning", || {
+        status()["notes"]
+            .to_string()
+            .contains("no full backup of BR is known")
+    });
+    sidecar.stop();
+    let (backups, url) = (Storage::new(), archive.url());
+    let sidecar = Sidecar::start_with_args(
+        &cluster,
+        "unlogged-check-interval = \"1s\"\n",
+        &["-s", &url, "--br-backups", &backups.url()],
+    );
+    let window = || status()["tasks"][0]["br"].take();
+    wait_until("the empty location is reported", || {
+        window()["problem"]
+            .to_string()
+            .contains("has no full backup")
+    });
+    let back_up = |name: &str| {
+        client.put(name.as_bytes(), b"1");
+        cluster.run(&["snapshot", "create", "--json"]).json();
+        let meta = BackupMeta {
+            cluster_id: status()["cluster_id"].as_u64().unwrap(),
+            end_version: client.now().get(),
+            ..Default::default()
+        };
+        std::fs::create_dir(backups.dir().join(name)).unwrap();
+        std::fs::write(
+            backups.dir().join(name).join("backupmeta"),
+            meta.encode_to_vec(),
+        )
+        .unwrap();
+        meta.end_version
+    };
+    let (first, second) = (back_up("monday"), back_up("tuesday"));
+    wait_until("both are offered", || {
+        window()["periods"][1]["from"]["tso"] == second
+    });
+    let truncate = || {
+        tikv_pitr(&[
+            "log",
+            "truncate",
+            "-s",
+            &url,
+            "--until",
+            &second.to_string(),
+            "--yes",
+            "--json",
+        ])
+        .json()["log_begins"]["tso"]
+            .as_u64()
+    };
+    assert!(truncate() < Some(first));
+    std::fs::remove_dir_all(backups.dir().join("monday")).unwrap();
+    wait_until("the pin moves", || {
+        window()["periods"][0]["from"]["tso"] == second
+    });
+    assert!((first..second).contains(&truncate().unwrap()));
+    assert!(
+        cluster
+            .run(&["status"])
+            .stdout
+            .contains(&format!("--full-backup-storage {}/tuesday", backups.url()))
+    );
+
+    client
+        .ask(async |pd| KvClient::new(pd).delete_range("t".into(), "u".into()).await)
+        .unwrap();
+    wait_until("the gap is excluded", || {
+        window()["problem"]
+            .to_string()
+            .contains("must not restore the latest")
+    });
+    assert!(
+        cluster
+            .run(&["status"])
+            .stdout
+            .contains("BR must not restore from")
+    );
+    sidecar.stop();
 }

@@ -35,7 +35,7 @@ class RealPd:
         cluster = f"--join={self.scheme}://{self.join}" if self.join else f"--initial-cluster={founders}"
         self.process = self.place.spawn(
             self.name, program("pd"), f"--name={self.name}", f"--data-dir={self.data}",
-            f"--client-urls={client}", f"--advertise-client-urls={client}",
+            f"--client-urls={self.scheme}://127.0.0.1:{self.client}", f"--advertise-client-urls={client}",
             f"--peer-urls={self.peer_url}", f"--advertise-peer-urls={self.peer_url}", cluster,
             *(self.security.pd_flags if self.security else []),
         )

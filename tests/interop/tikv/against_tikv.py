@@ -484,8 +484,7 @@ class Advancer(WithTikv):
         self.fleet.start_sidecar(0)
         self.fleet.wait_running("t")
         self.wait_logged()
-        notes = self.fleet.log_status()["notes"]
-        self.assertIn("br log advancer", notes[0])
+        wait_until("ours leads", 60, lambda: "br log advancer" not in str(self.fleet.log_status()))
         end(advancer, signal.SIGTERM)
 
 

@@ -10,7 +10,8 @@ use pitr_format::object_name::{HOLDS_DIR, ROOT_DIR, checkpoint_path};
 use pitr_format::sorted_part::SORTED_DIR;
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_jobs::{
-    Completeness, DerivedSnapshots, Flushes, Index, LogSorting, RetentionJob, Verifications,
+    BrBackups, Completeness, DerivedSnapshots, Flushes, Index, LogSorting, RetentionJob,
+    Verifications,
 };
 use pitr_operations::failure::Failure;
 use pitr_operations::log::compact::compact;
@@ -19,7 +20,9 @@ use pitr_operations::snapshot::derived_snapshot;
 use pitr_operations::time::lag;
 use pitr_operations::timeline::{Begin, LogSource, When, base, catalog, holds, snapshot_folders};
 use pitr_operations::verification::data;
+use pitr_proto::backup::BackupMeta;
 use pitr_storage::SharedStorage;
+use prost::Message;
 use serde_json::{Value, json};
 
 use crate::answers::{Judged, require_cause};
@@ -224,13 +227,17 @@ impl World {
                     self.truncate(Keep::Since(self.resolve(time)), promised_from)
                         .await?
                 }
-                Command::Retain(time) => {
+                Command::Retain(time) | Command::RetainForBr(time) => {
                     let period = lag(self.checkpoint, self.resolve(time));
+                    let has_br = matches!(command, Command::RetainForBr(_));
+                    if has_br {
+                        self.list_br_backups(period).await?;
+                    }
                     *promised_from = Some(
                         self.give_up_before(self.checkpoint.earlier(period.as_millis() as u64)),
                     );
                     self.host()
-                        .run(RetentionJob::new(period, Duration::ZERO))
+                        .run(RetentionJob::new(period, Duration::ZERO).with_br_backups(has_br))
                         .await?;
                 }
                 Command::KeepDaily(days) => {
@@ -273,6 +280,41 @@ impl World {
             }
             Ok(())
         })
+    }
+
+    /// From then on, the backup that the start of the period needs counts as a pin.
+    async fn list_br_backups(&mut self, period: Duration) -> Result<(), Failure> {
+        let backups = ModelStorage::new();
+        for (at, _) in &self.elsewhere {
+            let meta = BackupMeta {
+                cluster_id: crate::world::CLUSTER_ID,
+                end_version: at.get(),
+                ..Default::default()
+            };
+            backups
+                .contents()
+                .set(&format!("{at}/backupmeta"), meta.encode_to_vec().into());
+        }
+        self.model.holds.remove("br");
+        let open = move || Ok(backups.clone() as SharedStorage);
+        self.host()
+            .run(BrBackups::new(
+                "local:///full".to_owned(),
+                open,
+                Some(period),
+                Duration::ZERO,
+            ))
+            .await?;
+        let start = self.checkpoint.earlier(period.as_millis() as u64);
+        let needed = self
+            .elsewhere
+            .iter()
+            .map(|(at, _)| *at)
+            .rfind(|at| (self.model.oracle.retained_from..=start).contains(at));
+        self.model
+            .holds
+            .extend(needed.map(|at| ("br".to_owned(), at)));
+        Ok(())
     }
 
     fn has_pin_object(&self, name: u8) -> bool {

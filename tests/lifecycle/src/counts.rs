@@ -112,16 +112,19 @@ impl World {
             Step::Bypass | Step::DeleteRange | Step::FindUncapturedKey | Step::FindDifference => {
                 digest(self.model.oracle.bypasses.len())
             }
-            Step::Run(Command::TruncateUntil(_) | Command::Retain(_) | Command::KeepDaily(_)) => {
-                digest(
-                    self.storage
-                        .contents()
-                        .objects
-                        .keys()
-                        .filter(|path| path.ends_with(".log"))
-                        .count(),
-                )
-            }
+            Step::Run(
+                Command::TruncateUntil(_)
+                | Command::Retain(_)
+                | Command::RetainForBr(_)
+                | Command::KeepDaily(_),
+            ) => digest(
+                self.storage
+                    .contents()
+                    .objects
+                    .keys()
+                    .filter(|path| path.ends_with(".log"))
+                    .count(),
+            ),
             Step::Gaps | Step::Read(..) | Step::ReadWithLag(_) | Step::Restore(_) => {
                 self.counts.borrow().exact
             }

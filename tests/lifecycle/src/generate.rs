@@ -66,8 +66,25 @@ impl Sequence {
         if seed % 4 == 2 || seed % 8 == 7 || seed >= FIRST_STANDBY_SEED {
             add_standby(rng, &mut steps);
         }
+        if seed % 16 == 5 && seed < FIRST_STANDBY_SEED {
+            add_br_backups(rng, &mut steps);
+        }
         Sequence { setup, steps }
     }
+}
+
+fn add_br_backups(rng: &mut StdRng, steps: &mut Vec<Step>) {
+    for _ in 0..2 {
+        steps.insert(rng.random_range(0..=steps.len()), Step::SnapshotElsewhere);
+    }
+    let killed = Step::Interrupt(Command::RetainForBr(time(rng)), rng.random_range(0..12));
+    steps.insert(rng.random_range(steps.len() / 2..=steps.len()), killed);
+    steps.extend([
+        Step::Snapshot,
+        Step::Flush,
+        Step::Run(Command::RetainForBr(time(rng))),
+        Step::Run(Command::TruncateUntil(Time::End)),
+    ]);
 }
 
 /// A standby follows at any places, and is promoted at the end.

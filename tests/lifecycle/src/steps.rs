@@ -66,6 +66,8 @@ pub enum Command {
     TruncateUntil(Time),
     /// The retention job of `serve`, for a period that begins at this time.
     Retain(Time),
+    /// The same with `br-backups`. The snapshots outside of the archive stand for the full backups.
+    RetainForBr(Time),
     /// `log truncate --keep-daily`.
     KeepDaily(u8),
     /// `keep`, with the number of the name.

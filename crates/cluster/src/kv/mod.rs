@@ -4,6 +4,7 @@
 //! transactions left. The few writes of our own are here too.
 
 mod changes;
+mod column_changes;
 mod error;
 mod leftovers;
 pub(crate) mod lock_page;
@@ -22,6 +23,7 @@ mod written_since;
 
 pub(crate) use changes::incremental_backup;
 pub use changes::{Change, complement};
+pub(crate) use column_changes::{ColumnChangeReader, ColumnChanges};
 pub use error::{ApiSetting, KvError, region_error_text};
 pub use leftovers::{Leftover, LeftoverKind};
 pub use raw::{RawKey, RawScope, RawSearch, SHORT_KEY, find_raw_keys};

@@ -4,11 +4,13 @@
 //! no read of a transaction returns: locks, deletes and rollbacks.
 
 use bytes::Bytes;
+use pitr_format::key::split_versioned;
 use pitr_format::{EncodedKey, EncodedRange};
 use pitr_proto::kvrpcpb::{self, KvPair};
 use pitr_proto::rawkv::tikv_client::TikvClient;
 
 use super::error::{KvError, refused};
+use super::region_call::start_behind;
 use super::scan::KvClient;
 use crate::pd::Region;
 use crate::stores::MAX_MESSAGE;
@@ -26,7 +28,55 @@ pub(super) struct RecordPage {
     pub key_only: bool,
 }
 
+const WRITE_PAGE: RecordPage = RecordPage {
+    cf: "write",
+    limit: 4096,
+    key_only: false,
+};
+
+/// The write records of a range, in ascending order of keys and descending order of time.
+pub(super) struct WriteRecords<'a> {
+    client: &'a KvClient,
+    /// The key whose region is asked, and where the next page begins there, as stored.
+    next: Option<(Bytes, Bytes)>,
+    end: Bytes,
+}
+
+impl WriteRecords<'_> {
+    pub async fn next(&mut self) -> Result<Option<Vec<KvPair>>, KvError> {
+        let Some((key, from)) = self.next.take() else {
+            return Ok(None);
+        };
+        let (records, region) = self
+            .client
+            .record_page(WRITE_PAGE, &key, &from, &self.end)
+            .await?;
+        self.next = match records.last() {
+            Some(last) if records.len() == WRITE_PAGE.limit as usize => {
+                // All versions of a key are in one region.
+                let key = split_versioned(&last.key).map_or(key, |(key, _)| user_key(key));
+                Some((key, [&last.key[..], &[0]].concat().into()))
+            }
+            _ => start_behind(&region, &self.end).map(with_stored),
+        };
+        Ok(Some(records))
+    }
+}
+
+fn with_stored(key: Bytes) -> (Bytes, Bytes) {
+    let stored = EncodedKey::encode(&key).into_bytes();
+    (key, stored)
+}
+
 impl KvClient {
+    pub(super) fn write_records(&self, start: Bytes, end: Bytes) -> WriteRecords<'_> {
+        WriteRecords {
+            client: self,
+            next: Some(with_stored(start)),
+            end,
+        }
+    }
+
     /// Records from `from` (as stored) up to `end` (as a client writes it, empty = no bound) in the region of `key`, and that
     /// region.
     pub(super) async fn record_page(

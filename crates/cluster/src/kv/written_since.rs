@@ -9,13 +9,9 @@ use pitr_format::write_cf::WriteView;
 use pitr_format::{EncodedKey, Ts};
 
 use super::error::KvError;
-use super::record_page::{RecordPage, user_key};
-use super::region_call::start_behind;
+use super::record_page::user_key;
 use super::scan::KvClient;
 use super::write::RESTORE_SOURCE;
-
-/// Records in one response.
-const PAGE_RECORDS: u32 = 4096;
 
 /// Something that was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,15 +39,8 @@ impl KvClient {
             }));
         }
         let ignored = EncodedKey::encode(ignored);
-        // The key whose region is asked, and where the next page begins there, as stored.
-        let mut next = Some((start.clone(), EncodedKey::encode(&start).into_bytes()));
-        while let Some((key, from)) = next {
-            let page = RecordPage {
-                cf: "write",
-                limit: PAGE_RECORDS,
-                key_only: false,
-            };
-            let (records, region) = self.record_page(page, &key, &from, &end).await?;
+        let mut pages = self.write_records(start, end);
+        while let Some(records) = pages.next().await? {
             for record in &records {
                 if let Ok((key, commit_ts)) = split_versioned(&record.key) {
                     if commit_ts > ts
@@ -66,17 +55,6 @@ impl KvClient {
                     }
                 }
             }
-            next = match records.last() {
-                Some(last) if records.len() == PAGE_RECORDS as usize => {
-                    // All versions of a key are in one region.
-                    let key = split_versioned(&last.key).map_or(key, |(key, _)| user_key(key));
-                    Some((key, [&last.key[..], &[0]].concat().into()))
-                }
-                _ => start_behind(&region, &end).map(|key| {
-                    let from = EncodedKey::encode(&key).into_bytes();
-                    (key, from)
-                }),
-            };
         }
         Ok(None)
     }

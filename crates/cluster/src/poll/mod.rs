@@ -1,4 +1,4 @@
-//! Captures the keys that the change stream omits ([`pitr_format::r_keys`]) by reading them periodically.
+//! Captures the keys that the change stream omits ([`pitr_format::r_keys`], and rows that TiDB rewrites) by reading them periodically.
 //!
 //! One poll of a region, from the timestamp `after` that the previous one reached:
 //!
@@ -10,6 +10,7 @@
 //!
 //! Used by [`crate::regions`], which combines the result with the change stream.
 
+pub(crate) mod column_changes;
 mod isolate;
 mod reader;
 mod region;
@@ -53,6 +54,8 @@ pub(crate) struct PollRequest {
     pub ranges: Vec<EncodedRange>,
     /// Changes up to this timestamp are not needed.
     pub after: Ts,
+    /// Whether the change stream delivers all versions except those of a column change.
+    pub only_rewrites: bool,
 }
 
 /// A result of polling a region. Polling continues until it is [stopped](Poller::stop).

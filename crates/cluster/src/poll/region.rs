@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use pitr_format::key::split_versioned;
 use pitr_format::write_cf::{WriteType, WriteView};
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::{EncodedRange, Ts, tidb_keys};
 use pitr_proto::kvrpcpb::KvPair;
 use tokio::time::{Instant, sleep_until};
 
@@ -33,6 +33,7 @@ pub(super) struct RegionPoll {
     reader: RegionReader,
     sub: SubId,
     ranges: Vec<EncodedRange>,
+    only_rewrites: bool,
     /// Empty before the first poll.
     segments: Vec<Segment>,
     /// Every commit up to this timestamp was delivered.
@@ -61,6 +62,7 @@ impl RegionPoll {
             reader,
             sub: request.sub,
             ranges: request.ranges,
+            only_rewrites: request.only_rewrites,
             segments: Vec::new(),
             resolved: request.after,
             is_idle: true,
@@ -245,6 +247,8 @@ impl RegionPoll {
             for record in &page {
                 versions.extend(Version::parse(record, self.resolved, until)?);
             }
+            versions
+                .retain(|version| !self.only_rewrites || tidb_keys::is_rewrite(version.txn_source));
             delivered += versions.len();
             self.deliver(versions).await?;
             segment.records += page.len();

@@ -13,6 +13,7 @@ use super::held::HeldRanges;
 use super::hints::Hint;
 use super::index::RangeIndex;
 use super::penalty::Penalties;
+use super::rewrites::Rewrites;
 use super::scans::Scans;
 use super::sources::Sources;
 use super::stalls::{Looked, Stalls};
@@ -135,6 +136,7 @@ pub(super) struct Core {
     audit_due: Instant,
     pd_answered: Instant,
     pub stalls: Stalls,
+    pub rewrites: Rewrites,
     /// What has blocked polls since they last advanced.
     pub blocked_polls: BTreeMap<SubId, Holder>,
 
@@ -162,6 +164,11 @@ impl Core {
             omitted: options.omitted.clone(),
             frontier: options.frontier.clone(),
             held: HeldRanges::new(),
+            rewrites: Rewrites::new(if options.etcd.is_some() {
+                &options.wanted
+            } else {
+                &[]
+            }),
             audit_interval: options.audit_interval,
             audit_per_region: options.audit_per_region,
             told: 0,
@@ -344,6 +351,7 @@ impl Core {
             state: State::Scanning,
         };
         self.subs.insert(id, tracked);
+        self.rewrites.start(id, &region);
         self.events.push_back(TrackerEvent::Started {
             sub: id,
             region: region.clone(),
@@ -351,6 +359,7 @@ impl Core {
         });
         if !polled.is_empty() {
             self.actions.push_back(Action::StartPolling(PollRequest {
+                only_rewrites: false,
                 sub: id,
                 region: region.clone(),
                 ranges: polled,
@@ -413,25 +422,33 @@ impl Core {
                     self.window = (self.window + 1).min(self.max_window);
                 }
             }
-            CdcEvent::Resolved { mut subs, ts } => {
-                for sub in &subs {
-                    self.stalls.resolved(*sub, ts, now);
-                }
-                subs.retain(|id| match self.subs.get_mut(id) {
-                    Some(sub) if sub.state == State::Live => {
-                        sub.sources.streamed = sub.sources.streamed.max(Some(ts));
-                        let behind = sub.sources.polled.filter(|polled| *polled < ts);
-                        self.events.extend(behind.map(|ts| TrackerEvent::Resolved {
-                            subs: vec![*id],
-                            ts,
-                        }));
-                        behind.is_none()
+            CdcEvent::Resolved { subs, ts } => {
+                let mut by_time: BTreeMap<Ts, Vec<SubId>> = BTreeMap::new();
+                for id in subs {
+                    self.stalls.resolved(id, ts, now);
+                    if let Some(Tracked {
+                        sources,
+                        state: State::Live,
+                        ..
+                    }) = self.subs.get_mut(&id)
+                    {
+                        let ts = ts.min(self.rewrites.limit(
+                            id,
+                            sources.streamed.unwrap_or_default(),
+                            &mut self.actions,
+                        ));
+                        sources.streamed = sources.streamed.max(Some(ts));
+                        by_time
+                            .entry(ts.min(sources.polled.unwrap_or(ts)))
+                            .or_default()
+                            .push(id);
                     }
-                    _ => false,
-                });
-                if !subs.is_empty() {
-                    self.events.push_back(TrackerEvent::Resolved { subs, ts });
                 }
+                self.events.extend(
+                    by_time
+                        .into_iter()
+                        .map(|(ts, subs)| TrackerEvent::Resolved { subs, ts }),
+                );
             }
             CdcEvent::Ended { sub, reason } => {
                 if let Some(tracked) = self.end(sub, reason.clone()) {
@@ -500,6 +517,7 @@ impl Core {
             self.left.insert(tracked.region_id);
         }
         self.stalls.end(sub);
+        self.rewrites.end(sub, &mut self.actions);
         self.scans.end(sub);
         if tracked.sources.polled.is_some() {
             self.actions.push_back(Action::StopPolling(sub));

@@ -13,6 +13,7 @@ mod held;
 mod hints;
 mod index;
 mod penalty;
+mod rewrites;
 mod scans;
 mod sources;
 mod stalls;
@@ -30,6 +31,7 @@ pub(crate) use stalls::STALL;
 pub use tracker::RegionTracker;
 
 use crate::cdc::{CdcOptions, EndKind, EndReason, SubId};
+use crate::etcd::EtcdClient;
 use crate::kv::HeldLock;
 
 /// Tells up to which ts everything in a range is durable: the checkpoint_ts of the next
@@ -59,6 +61,8 @@ pub struct TrackerOptions {
     pub cdc: CdcOptions,
     /// Keys that the store's change stream omits. They are polled.
     pub omitted: Option<EncodedRange>,
+    /// Shows whether the cluster has a TiDB. Without it, rows that a column change rewrites are not polled.
+    pub etcd: Option<Arc<EtcdClient>>,
     /// Longest time between two polls of a region.
     pub poll_interval: Duration,
     /// Name of the first subscription; the names count up from there. Trackers that share a user
@@ -85,6 +89,7 @@ impl TrackerOptions {
             scan_window: 32,
             cdc: CdcOptions::default(),
             omitted: Some(r_keys::range()),
+            etcd: None,
             poll_interval: Duration::from_secs(1),
             first_sub: 1,
         }
@@ -189,7 +194,7 @@ impl fmt::Display for Holder {
             Holder::Store => f.write_str(
                 "the store does not advance its resolved ts, although no lock blocks it",
             ),
-            Holder::Poll(why) => write!(f, "its keys that begin with `r` cannot be read: {why}"),
+            Holder::Poll(why) => write!(f, "the changes that its stream omits cannot be read: {why}"),
             Holder::Unknown(why) => write!(f, "its locks could not be inspected: {why}"),
         }
     }

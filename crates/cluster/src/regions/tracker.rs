@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use pitr_format::{Class, EncodedRange, Ts};
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Duration, Instant, sleep_until, timeout};
 
@@ -15,9 +15,9 @@ use super::hints::{Hint, Hints};
 use super::stalls::{Looked, STALL};
 use super::{Holder, TrackerEvent, TrackerOptions, TrackerStats};
 use crate::cdc::{Address, CdcClient, CdcError, CdcEvents, CdcStats, EndReason, SubId};
-use crate::kv::{KvError, LockMode, resolve_locks};
+use crate::kv::{KvClient, KvError, LockMode, resolve_locks};
 use crate::pd::{PdClient, PdError};
-use crate::poll::Poller;
+use crate::poll::{Poller, column_changes};
 use crate::stores::StoreChannels;
 
 /// How long PD may take to tell where the store is.
@@ -31,6 +31,7 @@ pub struct RegionTracker {
     cdc: CdcClient,
     stream: CdcEvents,
     poller: Poller,
+    column_changes: mpsc::Receiver<column_changes::Reading>,
     core: Core,
     answers: JoinSet<Answer>,
     /// Held so that the inbox stays open.
@@ -46,13 +47,23 @@ enum Answer {
 }
 
 impl RegionTracker {
-    /// Prepares tracking; nothing is asked before the first `next_event`. Needs a tokio runtime.
+    /// Prepares tracking; no region is subscribed before the first `next_event`. Needs a tokio runtime.
     pub fn new(pd: Arc<PdClient>, options: TrackerOptions) -> Self {
         let address = address(pd.clone(), &options);
         let (cdc, stream) = CdcClient::start(pd.cluster_id(), address, options.cdc.clone());
         let stores = StoreChannels::new(pd.clone());
+        let core = Core::new(&options, Instant::now());
+        let (readings, column_changes) = mpsc::channel(1);
+        if let Some(etcd) = options.etcd.filter(|_| core.rewrites.is_needed()) {
+            tokio::spawn(column_changes::watch(
+                etcd,
+                KvClient::with_stores(stores.clone()),
+                readings,
+            ));
+        }
         RegionTracker {
-            core: Core::new(&options, Instant::now()),
+            core,
+            column_changes,
             poller: Poller::new(
                 stores.clone(),
                 options.store_id,
@@ -85,8 +96,11 @@ impl RegionTracker {
                     self.core.on_cdc(event?, Instant::now());
                 }
                 Some((sub, event)) = self.poller.next() => {
-                    self.core.on_poll(sub, event, Instant::now());
+                    if let Some((sub, event)) = self.core.rewrites.on_poll(sub, event) {
+                        self.core.on_poll(sub, event, Instant::now());
+                    }
                 }
+                Some(reading) = self.column_changes.recv() => self.core.rewrites.on_reading(reading),
                 Some(answer) = self.answers.join_next() => match answer {
                     Ok(Answer::Loaded(range, answer)) => {
                         self.core.on_loaded(range, answer, Instant::now());
@@ -125,7 +139,9 @@ impl RegionTracker {
             .blocked_polls
             .iter()
             .map(|(sub, holder)| (*sub, holder));
-        let holds = polls.chain(self.core.stalls.holds());
+        let holds = polls
+            .chain(self.core.rewrites.holds())
+            .chain(self.core.stalls.holds());
         holds.map(|(sub, holder)| (sub, holder.clone())).collect()
     }
 

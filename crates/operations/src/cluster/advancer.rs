@@ -13,14 +13,13 @@ pub async fn note(cluster: &Cluster) -> Result<Option<String>, Failure> {
         return Ok(None);
     };
     let follows = if is_coordinated(&cluster.etcd).await? {
-        "the tikv-pitr coordinator also advances the checkpoint"
+        "the tikv-pitr coordinator also advances the checkpoint, and takes the lead if sidecars write the log"
     } else {
         "it queries TiKV directly, so the checkpoint stalls where TiKV's own log backup is off, until \
          `tikv-pitr serve` runs with `coordinator = true` (the default)"
     };
     Ok(Some(format!(
-        "a TiDB or `br log advancer` ({advancer}) leads the election of TiDB's checkpoint advancer: {follows}. Where \
-         TiKV's own log backup is off it sees no progress, and may pause the task after 48 hours: stop it before then"
+        "a TiDB or `br log advancer` ({advancer}) leads the election of TiDB's checkpoint advancer: {follows}"
     )))
 }
 

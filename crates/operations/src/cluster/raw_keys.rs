@@ -65,6 +65,11 @@ impl RawKeys {
         }
     }
 
+    /// Returns whether the search found a raw key.
+    pub fn were_found(&self) -> bool {
+        self.key.is_some()
+    }
+
     /// Fails if a write to the key that was found ends a TiKV.
     pub fn refuse_short(&self) -> Result<(), Failure> {
         if !self.ends_tikv {

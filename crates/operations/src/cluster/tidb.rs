@@ -16,7 +16,11 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// What a log covers of a cluster with TiDB.
 pub const COVERAGE: &str = "the cluster contains TiDB data. The log has its rows and its schema, but not indexes that were built by ingesting \
  files, or data that TiDB stores in PD or TiFlash. A restore is verified only if the schema has not changed since a \
- snapshot. SQL data is best restored by `br` from TiKV's own log; see docs/tidb.md";
+ snapshot. SQL data is best restored by `br`, which needs `br backup full` and `serve --br-backups`; see docs/tidb.md";
+
+/// The warning of `status`.
+pub const NO_FULL_BACKUP: &str = "the cluster contains TiDB data, but no full backup of BR is known. `br restore point` needs one, and retention may \
+                                  delete its log: run `br backup full` regularly, and pass their location to `serve` with `--br-backups`. See docs/tidb.md";
 
 /// The steps after a restore.
 pub const BEFORE_START: &str = "the target contains TiDB data. Start the same version of TiDB as the source had, and block applications until these \

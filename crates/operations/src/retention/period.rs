@@ -61,7 +61,7 @@ pub async fn delete_expired(
 }
 
 /// Counts back from the earlier of two clocks, so that neither a log that stands still nor one wrong clock deletes recent history.
-fn start_of_period(checkpoint: Ts, local_now: Ts, period: Duration) -> Ts {
+pub(crate) fn start_of_period(checkpoint: Ts, local_now: Ts, period: Duration) -> Ts {
     let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
     checkpoint.min(local_now).earlier(period_ms)
 }

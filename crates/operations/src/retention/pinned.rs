@@ -47,7 +47,13 @@ pub struct PinnedData {
 impl PinnedData {
     /// Returns `None` if no pin limited the last truncation, or if those pins have been released since.
     pub async fn read(archive: &Archive) -> Result<Option<Self>, StorageError> {
-        let pins = &archive.catalog().holds;
+        // The pin for BR is expected to precede the period, and has its own warnings.
+        let pins: Vec<_> = archive
+            .catalog()
+            .holds
+            .iter()
+            .filter(|pin| !pin.name.starts_with(crate::br::PIN_PREFIX))
+            .collect();
         let Some(first) = pins.iter().min_by_key(|pin| pin.at) else {
             return Ok(None);
         };

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use crate::cluster::Cluster;
 use crate::cluster::gc_holds;
 use crate::cluster::members::{self, Member, StoreStatus};
-use crate::cluster::pages;
+use crate::cluster::{pages, tidb};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::juicefs::volumes;
@@ -144,12 +144,17 @@ pub async fn look(
     let (now, safe_point) = (cluster.now().await?, cluster.pd.gc_safe_point().await?);
     let (registered, _) = cluster.tasks.list().await?;
     let contents = volumes::contents_of_logged(cluster, &registered, now, &request.clouds);
-    let (tasks, asked, contents) = tokio::join!(
+    let (schema, tasks, asked, contents) = tokio::join!(
+        tidb::schema(cluster),
         tasks,
         ask(request, cluster, &stores, &coordinators),
         timeout(CONTENTS_LIMIT, contents),
     );
     let tasks = tasks?;
+    let lacks_backups = schema.is_some()
+        && tasks
+            .iter()
+            .all(|task| task.archive.br.is_none() && task.archive_problem.is_none());
     let hazards: Vec<_> = tasks.iter().flat_map(TaskReport::hazard_notes).collect();
     let unlogged = volumes::without_log(cluster, &registered, now).await?;
     // Where no store answers, no volume is known. The tasks say what is wrong then.
@@ -177,6 +182,7 @@ pub async fn look(
         notes: gc_holds::note_of_future(now, safe_point)
             .into_iter()
             .chain(hazards)
+            .chain(lacks_backups.then(|| tidb::NO_FULL_BACKUP.to_owned()))
             .chain(temp_disks)
             .chain(contents)
             .chain(lost_history::notes(cluster, &registered).await?)

@@ -88,8 +88,8 @@ pub async fn keep(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure
     keep_log(archive, name, at).await
 }
 
-/// Like [`keep`], for a standby: it has the state at that time, and needs only the log since then.
-pub async fn keep_log(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure> {
+/// Like [`keep`], for a reader that has the state at that time, and needs only the log since then.
+pub(crate) async fn keep_log(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure> {
     let (info, storage) = (&archive.info, archive.storage());
     if info.backup_meta.is_none() || at < info.log_min() {
         let what = format!(
@@ -142,6 +142,31 @@ pub async fn keep_log(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Fai
             .effect("no pin was created"));
     }
     Ok(Hold::of(&entry))
+}
+
+/// Returns the pins whose names begin with `prefix`, earliest first.
+pub async fn with_prefix(archive: &Archive, prefix: &str) -> Result<Vec<Hold>, Failure> {
+    let mut pins = list(archive).await?;
+    pins.retain(|pin| pin.name.starts_with(prefix));
+    Ok(pins)
+}
+
+/// Replaces the pins whose names begin with `prefix` by one at `at`. The log is pinned throughout.
+pub async fn move_pin(archive: &Archive, prefix: &str, at: Ts) -> Result<(), Failure> {
+    let name = format!("{prefix}{at}");
+    let mut old = with_prefix(archive, prefix).await?;
+    old.retain(|pin| pin.name != name);
+    // Where pins cannot be deleted, no more are added.
+    for pin in old.iter().skip(1) {
+        release(archive, &pin.name).await?;
+    }
+    if archive.catalog().holds.iter().all(|pin| pin.name != name) {
+        keep_log(archive, &name, at).await?;
+    }
+    match old.first() {
+        Some(pin) => release(archive, &pin.name).await,
+        None => Ok(()),
+    }
 }
 
 impl Hold {

@@ -97,6 +97,11 @@ pub struct ProtectedClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[1-9][0-9]{0,2}%$"))]
     pub base_make_after: Option<String>,
+    /// For TiDB: the URL below which `br backup full` writes its folders. The log that BR needs for a retained time is never deleted. It is
+    /// read with the credentials of the storage location.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 1024))]
+    pub br_backups: Option<String>,
     /// Sorts the log in the background, so that restores read a long history faster. The log then needs up to twice the storage space.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sort_log: bool,

@@ -40,6 +40,8 @@ pub struct Serve<'a> {
     pub snapshot_schedule: Option<&'a Schedule>,
     /// Share of a snapshot that the log may have before the next one is made out of the archive.
     pub base_make_after: Option<&'a str>,
+    /// The location of the full backups of BR.
+    pub br_backups: Option<&'a str>,
     /// Whether the log is sorted in the background.
     pub sort_log: bool,
     /// Time between two verifications.
@@ -77,6 +79,9 @@ impl Serve<'_> {
                 "snapshot-schedule = {}",
                 text(&schedule.to_string())
             ));
+        }
+        if let Some(url) = self.br_backups {
+            lines.push(format!("br-backups = {}", text(url)));
         }
         if let Some(share) = self.base_make_after {
             lines.push(format!("base-make-after = {}", text(share)));
@@ -223,6 +228,7 @@ mod tests {
             snapshot_interval: Some("1d"),
             snapshot_schedule: None,
             base_make_after: None,
+            br_backups: None,
             sort_log: false,
             verification_interval: None,
             flush_interval: Some("1m"),
@@ -252,12 +258,14 @@ mod tests {
             snapshot_interval: None,
             snapshot_schedule: Some(&schedule),
             base_make_after: Some("50%"),
+            br_backups: Some("s3://b/full"),
             sort_log: true,
             ..serve(&[])
         };
         let config = serve.config(&owner(), Work::Coordinate);
         assert!(config.contains("\nsnapshot-schedule = \"0 3 * * * Europe/Berlin\"\n"));
         assert!(!config.contains("snapshot-interval"), "{config}");
+        assert!(config.contains("\nbr-backups = \"s3://b/full\"\n"));
         assert!(config.contains("\nbase-make-after = \"50%\"\n"), "{config}");
         assert!(
             config.contains("\n[log-sorting]\nenable = true\n"),

@@ -191,6 +191,7 @@ impl Objects<'_> {
             snapshot_interval: spec.snapshot_interval(),
             snapshot_schedule: self.schedule,
             base_make_after: spec.base_make_after.as_deref(),
+            br_backups: spec.br_backups.as_deref(),
             sort_log: spec.sort_log,
             verification_interval: spec.verification_interval.as_deref(),
             flush_interval: spec.flush_interval.as_deref(),

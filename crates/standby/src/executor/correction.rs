@@ -42,9 +42,10 @@ pub(super) async fn run(
         correct(writer, &chunks.take()).await?;
         if matches!(writer.step.kind, StepKind::Reload { .. }) {
             seat.update(|state| {
-                state
-                    .volumes
-                    .extend(page.volumes.into_iter().map(|path| (path, None)))
+                for (path, id) in page.volumes {
+                    let known = state.volumes.entry(path).or_default();
+                    *known = id.or(known.take());
+                }
             })
             .await?;
         }

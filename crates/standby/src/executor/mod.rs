@@ -24,7 +24,7 @@ use self::writer::{Writer, commit_after};
 use crate::compare::{self, Pairs};
 use crate::plan::{self, Action};
 use crate::seat::Seat;
-use crate::state::{Cause, Compared, Cursor, Position, State, Step, StepKind, Unproven};
+use crate::state::{Cause, Compared, Cursor, Position, State, Step, StepKind, Unproven, Volumes};
 use crate::{LoadOptions, Standby, clients};
 
 /// Requests repeat by themselves, and so does the whole step.
@@ -216,7 +216,13 @@ impl<'a> Executor<'a> {
                 );
                 state.problem = None;
                 state.data.finish(step);
-                track_volumes(state, changes);
+                if let Some(path) = track_volumes(&mut state.volumes, changes) {
+                    state.data.add_doubt(
+                        Cause::Bypass,
+                        format!("the JuiceFS volume {path:?} was destroyed and formatted again"),
+                        at,
+                    );
+                }
             })
             .await
     }
@@ -304,19 +310,17 @@ fn finish_pass(state: &mut State, step: Step, compared: Compared) {
     state.data.finish(step);
 }
 
-/// A volume with a new ID was destroyed by a range delete, even if no counter has shown that.
-fn track_volumes(state: &mut State, step: &CheckedState) {
+/// Updates the IDs, and returns a volume with a new one. That was destroyed by a range delete, even if no counter has shown it.
+pub(crate) fn track_volumes(known: &mut Volumes, step: &CheckedState) -> Option<String> {
+    let mut replaced = None;
     for path in step.volumes().restored() {
         let (id, known) = (
             step.volumes().id_of(&path),
-            state.volumes.entry(path.clone()).or_default(),
+            known.entry(path.clone()).or_default(),
         );
         if id.is_some() && std::mem::replace(known, id.clone()).is_some_and(|old| Some(old) != id) {
-            state.data.add_doubt(
-                Cause::Bypass,
-                format!("the JuiceFS volume {path:?} was destroyed and formatted again"),
-                step.restored,
-            );
+            replaced = Some(path);
         }
     }
+    replaced
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use pitr_format::Ts;
+use pitr_operations::cluster::raw_keys::{self, RawKeys};
 use pitr_operations::failure::Failure;
 use pitr_operations::timeline::{
     Begin, KeySelection, Policy, RequestedTime, Timeline, Warning, When, base,
@@ -15,7 +16,7 @@ use super::reach::Obstacle;
 use super::{Promoter, archive_unreadable, refusal, switchover};
 use crate::cluster::SourceCluster;
 use crate::readiness::{self, Freshness, refuse_client};
-use crate::state::{Cause, Promotion, Request, SourceProof};
+use crate::state::{Cause, Promotion, Request, Role, SourceProof};
 use crate::{Source, clients, plan};
 
 pub(super) const STOP_CLIENT: &str = "stop all clients of the standby, and run the command again";
@@ -59,7 +60,9 @@ impl Promoter<'_> {
         let mut limits = Vec::new();
         if let Some(origin) = &options.origin {
             // Before the archive is read, because the coordinator may record a range delete at any time.
-            limits = switchover::check_coverage(origin.as_ref(), &seat.state()).await?;
+            limits =
+                switchover::check_coverage(origin.as_ref(), &seat.state(), &mut self.source_counts)
+                    .await?;
         }
         if let Some(source) = &options.source {
             let timeline = self
@@ -67,6 +70,10 @@ impl Promoter<'_> {
                 .open(source)
                 .await
                 .map_err(archive_unreadable)?;
+            let raw_keys = raw_keys::kept(timeline.storage()).await;
+            limits.extend(raw_keys.filter(RawKeys::were_found).map(|found| {
+                format!("the source has RawKV data ({found}), which the standby lacks")
+            }));
             let bypass = plan::revalidate(seat, &timeline).await?;
             if let Some(origin) = &options.origin {
                 switchover::require_writer(origin.as_ref(), &seat.state(), &timeline).await?;
@@ -105,7 +112,10 @@ impl Promoter<'_> {
             return Err(refusal(&new.reason, action));
         }
         let position = data.position().cloned().unwrap_or_default();
-        let is_complete = !options.dry_run && limits.is_empty() && position.unproven.is_none();
+        let was_watched =
+            seat.state().unwatched_until.is_none() && seat.state().unmonitored.is_none();
+        let is_complete =
+            !options.dry_run && was_watched && limits.is_empty() && position.unproven.is_none();
         let raised = self.executor.clock_raised.as_secs();
         let raised = (raised > 0)
             .then(|| format!("the clock of PD was {raised} s behind the source, and was raised"));
@@ -122,6 +132,10 @@ impl Promoter<'_> {
         }
         Ok(Promotion {
             at: position.at,
+            form: Some(match seat.state().role {
+                Role::Requested(request) => request.form,
+                _ => RequestedTime::of(None),
+            }),
             doubts: data.doubts.into_iter().map(|doubt| doubt.reason).collect(),
             warnings,
             source: idle_since
@@ -135,7 +149,7 @@ impl Promoter<'_> {
     }
 
     /// Keeps the position. Undoing an open step also discards the writes of clients.
-    async fn stay(&mut self) -> Result<(), Failure> {
+    pub(super) async fn stay(&mut self) -> Result<(), Failure> {
         if self.seat.state().data.step().is_some() {
             self.discard_client().await?;
         }
@@ -215,9 +229,15 @@ impl Promoter<'_> {
                 .action("run `tikv-pitr standby reload -u PD:2379`, and then this command again"));
         }
         switchover::require_writer(origin, &state, &timeline).await?;
-        let since =
-            switchover::wait_for_last_write(self.standby, &state, source, origin, self.options)
-                .await?;
+        let since = switchover::wait_for_last_write(
+            self.standby,
+            &state,
+            source,
+            origin,
+            self.options,
+            &mut self.source_counts,
+        )
+        .await?;
         let timeline = self.open(source).await?;
         let at = if self.options.dry_run {
             self.latest(&timeline).await?

@@ -31,7 +31,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
-use crate::cluster::SourceCluster;
+use crate::cluster::{Readings, SourceCluster};
 use crate::executor::Executor;
 use crate::seat::Seat;
 use crate::state::{Cause, Promotion, Role};
@@ -127,6 +127,8 @@ pub async fn promote(standby: &Standby, options: &PromoteOptions) -> Result<Prom
         source_time: seat.state().source_time(clocks.0, clocks.1),
         archive_end: None,
         lost_end: None,
+        source_counts: Readings::new(),
+        is_resumed: false,
         warnings: Vec::new(),
     };
     seat.hold(Box::pin(promoter.run())).await
@@ -143,6 +145,9 @@ struct Promoter<'a> {
     archive_end: Option<Ts>,
     /// A later time that the log has reached, if its checkpoint is missing.
     lost_end: Option<Ts>,
+    source_counts: Readings,
+    /// Whether this run continues an interrupted request.
+    is_resumed: bool,
     warnings: Vec<String>,
 }
 
@@ -165,13 +170,13 @@ impl Promoter<'_> {
     async fn run(mut self) -> Result<Promoted, Failure> {
         let promotion = match self.seat.state().role {
             Role::Promoted(promotion) => {
-                self.refuse_other_time(promotion.at)?;
+                self.refuse_other_time(&promotion)?;
                 self.warnings
                     .push("the standby was promoted before; nothing was changed".to_owned());
                 return self.report(promotion).await;
             }
             Role::Committed(promotion) => {
-                self.refuse_other_time(promotion.at)?;
+                self.refuse_other_time(&promotion)?;
                 self.check_since_interruption(promotion).await?
             }
             Role::Following | Role::Requested(_) | Role::Refused { .. } => {
@@ -225,9 +230,10 @@ impl Promoter<'_> {
         if let (Some(origin), Some(proof)) = (&self.options.origin, &mut promotion.source) {
             switchover::require_cluster(origin.as_ref(), &state)?;
             let extending = async {
-                proof.is_complete &= switchover::check_coverage(origin.as_ref(), &state)
-                    .await?
-                    .is_empty();
+                proof.is_complete &=
+                    switchover::check_coverage(origin.as_ref(), &state, &mut Readings::new())
+                        .await?
+                        .is_empty();
                 switchover::prove_idle(origin.as_ref(), &state, proof.idle_since).await
             };
             match extending.await {

@@ -8,9 +8,9 @@ use pitr_operations::timeline::no_target::NoTarget;
 use pitr_operations::timeline::{Begin, Timeline, When};
 
 use super::{Promoter, refusal};
-use crate::executor;
 use crate::plan::{self, Action, Goal, Next};
-use crate::state::{Cause, Content, Position, StepKind};
+use crate::state::{Cause, Content, Position, StepKind, Volumes};
+use crate::{clients, executor};
 
 /// Why a standby is not at the requested time.
 pub(super) enum Obstacle {
@@ -59,7 +59,7 @@ impl Promoter<'_> {
                 "the archive ends earlier".to_owned(),
             )));
         }
-        let Some(in_log) = self.follow_log(timeline, at).await? else {
+        let Some(in_log) = self.follow_log(timeline, at, false).await? else {
             return Ok(None);
         };
         let is_there = self
@@ -90,12 +90,20 @@ impl Promoter<'_> {
         let Some(in_reload) = self.reload(timeline, at, in_log.what()).await? else {
             return Ok(None);
         };
-        if !is_log_tried
-            && let Some(position) = self.seat.state().data.sound_position()
-            && self.end_of_log(timeline, position, at, true).await? == at
+        let state = self.seat.state();
+        let tainted = state
+            .data
+            .tainted_position()
+            .filter(|_| self.options.accept_doubts);
+        if let Some(position) = tainted.or(state.data.sound_position().filter(|_| !is_log_tried))
+            && self
+                .end_of_log(timeline, position, at, Some(state.volumes.clone()))
+                .await?
+                == at
         {
-            self.executor.undo().await?;
-            return self.follow_log(timeline, at).await;
+            self.stay().await?;
+            clients::discard(self.seat).await?;
+            return self.follow_log(timeline, at, tainted.is_some()).await;
         }
         Ok(Some(match (in_log, in_reload) {
             (unreadable @ Obstacle::Unreadable(_), Obstacle::Missing(_)) => unreadable,
@@ -108,11 +116,15 @@ impl Promoter<'_> {
         &mut self,
         timeline: &Timeline,
         at: Ts,
+        accepts_taint: bool,
     ) -> Result<Option<Obstacle>, Failure> {
         let missing = |what: &str| Ok(Some(Obstacle::Missing(what.to_owned())));
         loop {
             let bypass = plan::revalidate(self.seat, timeline).await?;
-            let data = self.seat.state().data;
+            let mut data = self.seat.state().data;
+            if accepts_taint && data.tainted_position().is_some() {
+                data.doubts.clear();
+            }
             if let Some(doubt) = data.doubt(Cause::Client).or(data.doubt(Cause::Difference)) {
                 return missing(doubt);
             }
@@ -179,18 +191,39 @@ impl Promoter<'_> {
         obstacle: Obstacle,
     ) -> Result<Failure, Failure> {
         let mut ways = Vec::new();
+        let state = self.seat.state();
         let reads_records = matches!(obstacle, Obstacle::Unreadable(_));
         let latest = self
             .latest_reachable(timeline, at, reads_records)
             .await?
             .filter(|latest| *latest < at);
+        if let Some(position) = state
+            .data
+            .tainted_position()
+            .filter(|position| position.at <= at)
+        {
+            let end = self
+                .end_of_log(timeline, position, at, Some(state.volumes.clone()))
+                .await?;
+            if Some(end) > latest {
+                ways.push(format!("`--at {end} --accept-doubts` applies the log up to {} without correcting the standby", time::show(end).local));
+            }
+        }
+        let later = state.at().filter(|position| Some(*position) > latest);
+        ways.extend(later.map(|position| {
+            format!(
+                "`--without-archive` promotes it as it is, at {}",
+                time::show(position).local
+            )
+        }));
         if let Some(latest) = latest {
+            let loss = later.map_or("", |_| ", and discards the later data of the standby");
             if reads_records {
                 // The next command then has less to do.
-                self.follow_log(timeline, latest).await?;
+                self.follow_log(timeline, latest, false).await?;
             }
             ways.push(format!(
-                "`--at {latest}` promotes it at {}, the latest earlier time that is intact",
+                "`--at {latest}` promotes it at {}, the latest earlier time that is intact{loss}",
                 time::show(latest).local
             ));
         }
@@ -198,17 +231,6 @@ impl Promoter<'_> {
             ways.push(format!("`--at {at} --accept-doubts` promotes it without the unlogged changes, as a restore would"));
         } else {
             ways.push("`-s COPY` reads a copy of the archive".to_owned());
-        }
-        if let Some(position) = self
-            .seat
-            .state()
-            .at()
-            .filter(|position| Some(*position) > latest)
-        {
-            ways.push(format!(
-                "`--without-archive` promotes it as it is, at {}",
-                time::show(position).local
-            ));
         }
         Ok(refusal(
             format!(
@@ -235,6 +257,7 @@ impl Promoter<'_> {
             .filter(|position| position.at <= limit)
             .cloned();
         let facts = timeline.inventory(None).await?.facts;
+        let mut volumes = self.seat.state().volumes;
         let own = start.as_ref().map(|position| position.at);
         for origin in facts
             .origins()
@@ -246,12 +269,19 @@ impl Promoter<'_> {
             } else {
                 Ts::ZERO
             };
-            if plan::whole_state(timeline, origin.at, Begin::Newest)
-                .await?
-                .is_ok_and(|state| {
-                    plan::snapshot_of(&state) == since && !state.is_snapshot_in_doubt()
-                })
+            if let Ok(state) = plan::whole_state(timeline, origin.at, Begin::Newest).await?
+                && plan::snapshot_of(&state) == since
+                && !state.is_snapshot_in_doubt()
             {
+                if reads_records && !volumes.is_empty() {
+                    if Obstacle::of(executor::read(self.standby, &state, &NoTarget).await)?
+                        .is_some()
+                    {
+                        continue;
+                    }
+                    volumes.clear();
+                    executor::track_volumes(&mut volumes, &state);
+                }
                 start = Some(Position {
                     at: origin.at,
                     since,
@@ -262,20 +292,21 @@ impl Promoter<'_> {
         }
         match start {
             Some(start) => self
-                .end_of_log(timeline, &start, limit, reads_records)
+                .end_of_log(timeline, &start, limit, reads_records.then_some(volumes))
                 .await
                 .map(Some),
             None => Ok(None),
         }
     }
 
-    /// Returns how far the log leads from a position. It finds damaged records by bisection, and writes nothing.
+    /// Returns how far the log leads from a position. Given its `volumes`, it also reads the records, and finds damage or a replaced
+    /// volume by bisection. It writes nothing.
     async fn end_of_log(
         &self,
         timeline: &Timeline,
         start: &Position,
         limit: Ts,
-        reads_records: bool,
+        mut volumes: Option<Volumes>,
     ) -> Result<Ts, Failure> {
         let bypass = plan::first_bypass(timeline, start).await?;
         let (mut intact, mut possible, mut tried) = (start.at, limit, limit);
@@ -290,13 +321,15 @@ impl Promoter<'_> {
             .await?
             {
                 Next::Do(Action::Changes(step)) => {
-                    if reads_records
-                        && Obstacle::of(executor::read(self.standby, &step, &NoTarget).await)?
+                    let mut after = volumes.clone();
+                    if let Some(after) = &mut after
+                        && (Obstacle::of(executor::read(self.standby, &step, &NoTarget).await)?
                             .is_some()
+                            || executor::track_volumes(after, &step).is_some())
                     {
                         possible = step.restored.prev();
                     } else {
-                        intact = step.restored;
+                        (intact, volumes) = (step.restored, after);
                     }
                 }
                 Next::Blocked(_) => possible = tried.prev(),

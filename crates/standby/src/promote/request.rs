@@ -8,7 +8,7 @@ use pitr_operations::timeline::{RequestedTime, Timeline};
 
 use super::{Promoter, refusal};
 use crate::follow::{self, RESUME_OR_CANCEL};
-use crate::state::{Request, Role};
+use crate::state::{Promotion, Request, Role};
 
 /// For how long the same relative time is reused after a refusal, whose cause the user may be removing.
 const REFUSED_REQUEST_MS: u64 = 60 * 60 * 1000;
@@ -22,7 +22,20 @@ impl Promoter<'_> {
             options.at.is_none() && options.source.is_some() && options.origin.is_none();
         let repeats = |earlier: &Request| form == earlier.form && form != RequestedTime::Absolute;
         let earlier = match self.seat.state().role {
-            Role::Requested(request) if has_no_target || repeats(&request) => Some(request),
+            Role::Requested(request) if has_no_target || repeats(&request) => {
+                self.is_resumed = true;
+                Some(request)
+            }
+            Role::Refused { request, expires } if has_no_target && now < expires => {
+                let what = format!(
+                    "an earlier attempt was to stop at {}, and this one names no time",
+                    time::line(request.at)
+                );
+                return Err(refusal(
+                    what,
+                    "specify `--at` again; `--at latest` applies the whole archive",
+                ));
+            }
             Role::Refused { request, expires } if now < expires && repeats(&request) => {
                 Some(request)
             }
@@ -48,7 +61,7 @@ impl Promoter<'_> {
         Ok(request)
     }
 
-    /// Lets followers continue after a failure, unless that is temporary.
+    /// Lets followers continue after a failure, unless that is temporary, or the user may not have repeated the time.
     pub(super) async fn end_request(&self, mut failure: Failure) -> Failure {
         if failure.code == Code::StandbyDiffers {
             failure = refusal(failure.what, super::decide::STOP_CLIENT);
@@ -66,7 +79,7 @@ impl Promoter<'_> {
                 .update(|state| state.role = Role::Refused { request, expires })
                 .await
         };
-        if failure.exit() != Exit::TryAgain && ending.await.is_ok() {
+        if failure.exit() != Exit::TryAgain && !self.is_resumed && ending.await.is_ok() {
             return failure;
         }
         failure.effect(format!(
@@ -74,11 +87,18 @@ impl Promoter<'_> {
         ))
     }
 
-    /// Fails if a repeated command names another time than the committed one. A relative time would do so in each run.
-    pub(super) fn refuse_other_time(&self, committed: Ts) -> Result<(), Failure> {
+    /// Fails if a repeated command names another time than the committed one.
+    pub(super) fn refuse_other_time(&self, committed: &Promotion) -> Result<(), Failure> {
         match &self.options.at {
             Some(point @ (Point::Tso(_) | Point::Instant(_)))
-                if point.resolve(Ts::ZERO, None)? != committed =>
+                if point.resolve(Ts::ZERO, None)? != committed.at =>
+            {
+                Err(follow::promoted(&self.seat.state()))
+            }
+            at @ Some(Point::Ago(_))
+                if committed
+                    .form
+                    .is_some_and(|form| form != RequestedTime::of(at.as_ref())) =>
             {
                 Err(follow::promoted(&self.seat.state()))
             }

@@ -12,7 +12,7 @@ use pitr_operations::timeline::Timeline;
 use tokio::time::{sleep, timeout};
 
 use super::{PromoteOptions, refusal};
-use crate::cluster::{Bypass, Change, SourceCluster};
+use crate::cluster::{Bypass, Change, Readings, SourceCluster};
 use crate::compare::show_key;
 use crate::state::State;
 use crate::{Source, Standby, clients};
@@ -37,6 +37,7 @@ pub(super) async fn wait_for_last_write(
     source: &Source,
     origin: &dyn SourceCluster,
     options: &PromoteOptions,
+    counts: &mut Readings,
 ) -> Result<Ts, Failure> {
     let since = origin.now().await?;
     if options.dry_run {
@@ -53,7 +54,7 @@ pub(super) async fn wait_for_last_write(
         prove_idle(origin, state, since).await
     };
     tokio::try_join!(
-        check_coverage(origin, state),
+        check_coverage(origin, state, counts),
         idle,
         wait_until_archived(standby, source, origin, since, options.timeout)
     )?;
@@ -83,9 +84,10 @@ pub(super) async fn prove_idle(
 pub(super) async fn check_coverage(
     origin: &dyn SourceCluster,
     state: &State,
+    counts: &mut Readings,
 ) -> Result<Vec<String>, Failure> {
     let mut limits = Vec::new();
-    match origin.find_bypass(&state.archive).await? {
+    match origin.find_bypass(&state.archive, counts).await? {
         Bypass::None => {}
         Bypass::Unknown(why) => limits.push(format!(
             "a recent range delete or import in the source may be missing, because {why}"

@@ -168,6 +168,18 @@ impl Data {
         self.position().filter(|_| self.doubts.is_empty())
     }
 
+    /// Returns the position if only single keys of it are in doubt, so that the log can still be applied to it.
+    pub(crate) fn tainted_position(&self) -> Option<&Position> {
+        let is_local = |doubt: &Doubt| {
+            matches!(
+                doubt.cause,
+                Cause::Client | Cause::Difference | Cause::Requested
+            )
+        };
+        self.position()
+            .filter(|_| !self.doubts.is_empty() && self.doubts.iter().all(is_local))
+    }
+
     /// Returns the reason of the doubt with a cause.
     pub fn doubt(&self, cause: Cause) -> Option<&str> {
         Some(

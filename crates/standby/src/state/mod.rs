@@ -23,6 +23,9 @@ use crate::cluster::StandbyCluster;
 /// The key of the document.
 pub const KEY: &str = "/tikv-pitr/v1/standby/state";
 
+/// See [`State::volumes`].
+pub type Volumes = BTreeMap<String, Option<String>>;
+
 /// `role` and `data` decide what may happen next. The other fields are settings and observations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
@@ -43,7 +46,7 @@ pub struct State {
     /// By how much that was ahead of the follower's machine, if it was ahead of the standby's PD.
     pub source_clock_offset_ms: Option<i64>,
     /// The paths of the JuiceFS volumes, with their IDs if known.
-    pub volumes: BTreeMap<String, Option<String>>,
+    pub volumes: Volumes,
     /// By store: the start of its process, and the write requests of clients that it has counted since.
     pub client_writes: BTreeMap<u64, (u64, u64)>,
     /// The range deletes among those requests.

@@ -251,6 +251,7 @@ impl OldPromotion {
             is_complete: self.unproven.is_none(),
         });
         let promotion = Promotion {
+            form: None,
             at,
             doubts: self.doubts,
             warnings: self.unproven.into_iter().collect(),

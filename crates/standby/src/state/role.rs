@@ -45,6 +45,8 @@ pub struct Promotion {
     /// The point in time.
     #[serde(with = "tso")]
     pub at: Ts,
+    /// How it was requested. Version `f2dccb1b` did not store that.
+    pub form: Option<RequestedTime>,
     /// Why the data may be wrong.
     pub doubts: Vec<String>,
     /// What else a repeated command has to report.

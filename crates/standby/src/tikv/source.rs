@@ -5,13 +5,12 @@ use futures::future::{LocalBoxFuture, join_all};
 use pitr_archive::Archive;
 use pitr_archive::lineage::Lineage;
 use pitr_cluster::kv::{LockMode, resolve_locks};
-use pitr_cluster::net::status_address;
 use pitr_cluster::stores::StoreChannels;
 use pitr_coordinator::directory;
 use pitr_coordinator::store_counts::{COUNTERS, Counts, Readings, changes};
 use pitr_coordinator::task_coordinator::flush_now;
 use pitr_format::{EncodedRange, Ts};
-use pitr_operations::cluster::{Cluster, pages, tidb};
+use pitr_operations::cluster::{Cluster, tidb};
 use pitr_operations::failure::Failure;
 use pitr_operations::ranges::RawRange;
 use pitr_operations::timeline::lineage;
@@ -42,8 +41,7 @@ impl SourceCluster for Cluster {
         Ok(())
     }
 
-    async fn find_bypass(&self, archive: &str) -> Result<Bypass, Failure> {
-        let unknown = |why| Ok(Bypass::Unknown(why));
+    async fn find_bypass(&self, archive: &str, earlier: &mut Readings) -> Result<Bypass, Failure> {
         let (found, _) = self.etcd.get_prefix(COUNTERS.as_bytes()).await?;
         let stored = found.iter().filter_map(|found| {
             Some((
@@ -58,33 +56,38 @@ impl SourceCluster for Cluster {
             own.map(|(_, readings)| readings).unwrap_or_default(),
             Readings::new(),
         );
-        for store in self.tikv_stores().await? {
-            if !recorded.contains_key(&store.id) {
-                return unknown(format!(
-                    "no coordinator has read the counters of its store {}",
-                    store.id
-                ));
-            }
-            match pages::store_metrics(self.pd.security(), &status_address(&store).await).await {
-                Ok(page) => current.insert(store.id, (0, Counts::read(&page))),
-                Err(why) => {
-                    return unknown(format!(
-                        "the metrics of its store {} cannot be read: {why}",
-                        store.id
-                    ));
+        let (stores, mut problem) = (self.tikv_stores().await?, None);
+        let read = async |store| {
+            super::stores::metrics_of(self, store)
+                .await
+                .map(|page| Counts::read(&page))
+        };
+        for (store, counts) in stores.iter().zip(join_all(stores.iter().map(read)).await) {
+            let id = store.id;
+            problem = match (&counts, earlier.get(&id).or(recorded.get(&id))) {
+                (Err(why), _) => Some(format!(
+                    "the metrics of its store {id} cannot be read: {why}"
+                )),
+                _ if !recorded.contains_key(&id) => Some(format!(
+                    "no coordinator has read the counters of its store {id}"
+                )),
+                (Ok(counts), Some((_, before))) if counts.has_restarted_since(before) => {
+                    Some(format!("its store {id} has just restarted"))
                 }
+                _ => problem,
             };
+            current.extend(counts.map(|counts| (id, (0, counts))));
         }
-        let found = changes(
-            &recorded,
-            &current,
-            Ts::ZERO,
-            tidb::schema(self).await.is_some(),
-        );
-        Ok(if found.is_empty() {
-            Bypass::None
-        } else {
-            Bypass::Pending
-        })
+        let has_tidb = tidb::schema(self).await.is_some();
+        if [&recorded, &*earlier]
+            .into_iter()
+            .any(|before| !changes(before, &current, Ts::ZERO, has_tidb).is_empty())
+        {
+            return Ok(Bypass::Pending);
+        }
+        if earlier.is_empty() {
+            *earlier = recorded;
+        }
+        Ok(problem.map_or(Bypass::None, Bypass::Unknown))
     }
 }

@@ -1,11 +1,13 @@
 //! What the stores of a standby report about themselves.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use pitr_cluster::net::status_address;
 use pitr_cluster::pd::Region;
+use pitr_cluster::stores::publish_counters;
 use pitr_coordinator::own_log::{PROCESS_START, sum_of};
 use pitr_format::EncodedRange;
 use pitr_operations::cluster::{Cluster, pages, reachability};
@@ -35,14 +37,23 @@ pub(super) async fn counters(
         .await)
 }
 
-async fn counters_of(cluster: &Cluster, store: &Store) -> Result<Counters, String> {
+/// Returns the metrics of a store, including its latest requests.
+pub(super) async fn metrics_of(
+    cluster: &Cluster,
+    store: &Store,
+) -> Result<impl Deref<Target = [u8]>, String> {
+    publish_counters(cluster.pd.security(), &store.address).await;
     let address = status_address(store).await;
-    let page = timeout(
+    timeout(
         PAGE_TIMEOUT,
         pages::store_metrics(cluster.pd.security(), &address),
     )
     .await
-    .map_err(|_| format!("no response within {PAGE_TIMEOUT:?}"))??;
+    .map_err(|_| format!("no response within {PAGE_TIMEOUT:?}"))?
+}
+
+async fn counters_of(cluster: &Cluster, store: &Store) -> Result<Counters, String> {
+    let page = metrics_of(cluster, store).await?;
     let text = String::from_utf8_lossy(&page);
     let requests = |kind| sum_of(&text, REQUESTS, &format!("\"{kind}\""));
     Ok(Counters {

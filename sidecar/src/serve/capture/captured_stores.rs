@@ -121,6 +121,7 @@ impl CapturedStores {
             },
             poll_interval: self.capture.settings.log_backup.max_flush_interval.get()
                 / POLLS_PER_FLUSH,
+            etcd: Some(self.capture.cluster.etcd.clone()),
             first_sub: self.begun * SUBSCRIPTION_IDS + 1,
             hints: self.capture.hints.clone(),
             ..TrackerOptions::new(

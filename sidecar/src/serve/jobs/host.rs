@@ -9,6 +9,7 @@ use pitr_cluster::tasks::Task;
 use pitr_encryption::Keys;
 use pitr_format::Ts;
 use pitr_jobs::{Host, Load, SourceCluster, Workspace};
+use pitr_operations::cluster::members::{self, StoreStatus};
 use pitr_operations::failure::Failure;
 use pitr_operations::ranges::RawRange;
 use pitr_operations::snapshot::backup::{Progress, Request, SnapshotReport};
@@ -45,6 +46,13 @@ impl SourceCluster for TaskHost {
             .tasks
             .global_checkpoint(&self.task.name)
             .await?)
+    }
+
+    async fn has_older_sidecars(&self) -> Result<bool, Failure> {
+        Ok(members::stores(&self.runner.cluster)
+            .await?
+            .iter()
+            .any(StoreStatus::omits_r_keys))
     }
 
     async fn last_uncovered_import(&self, archive: &SharedStorage) -> Result<Option<Ts>, Failure> {

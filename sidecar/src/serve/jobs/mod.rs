@@ -18,12 +18,13 @@ use pitr_archive::sorted::pace::Limits;
 use pitr_budget::MemoryBudget;
 use pitr_cluster::tasks::Task;
 use pitr_jobs::{
-    Completeness, DerivedSnapshots, Flushes, Index, KeyRingJob, LogSorting, RetentionJob,
-    Snapshots, Verifications,
+    BrBackups, Completeness, DerivedSnapshots, Flushes, Index, KeyRingJob, LogSorting,
+    RetentionJob, Snapshots, Verifications,
 };
 use pitr_operations::cluster::Cluster;
 use pitr_operations::log::compact;
 use pitr_operations::snapshot::derived_snapshot::growth::MIN_CHANGES;
+use pitr_storage::Location;
 
 use super::OpenStorage;
 use super::reporting::Reports;
@@ -81,9 +82,13 @@ impl JobRunner {
             .base_make_after
             .map(|growth| DerivedSnapshots::new(growth.get(), MIN_CHANGES, flush_interval));
         let retention = match config.retention {
-            Some(period) if is_protected => Some(RetentionJob::new(period.get(), flush_interval)),
+            Some(period) if is_protected => Some(
+                RetentionJob::new(period.get(), flush_interval)
+                    .with_br_backups(config.br_backups.is_some()),
+            ),
             _ => None,
         };
+        let br_backups = runner.br_backups().filter(|_| is_protected);
         let verifications =
             (!verify_interval.is_zero()).then(|| Verifications::new(verify_interval));
         let checks_gaps = is_protected && !config.verify_restore_interval.get().is_zero();
@@ -93,6 +98,7 @@ impl JobRunner {
         tokio::join!(
             host.repeat(None, Some(snapshots)),
             host.repeat(Some(Upkeep::Snapshots), derived),
+            host.repeat(Some(Upkeep::BrBackups), br_backups),
             host.repeat(Some(Upkeep::Retention), retention),
             host.repeat(Some(Upkeep::Verification), verifications),
             host.repeat(None, checks_gaps.then(Completeness::default)),
@@ -114,6 +120,21 @@ impl JobRunner {
         let sorting = self.sorting(Flushes::of_store(store_id));
         let host = TaskHost { runner: self, task };
         host.repeat(Some(Upkeep::Sorting), sorting).await;
+    }
+
+    fn br_backups(&self) -> Option<BrBackups> {
+        let (config, url) = (&self.config, self.config.br_backups.clone()?);
+        let (shown, settings) = (url.clone().into(), config.storage.clone());
+        let open = move || {
+            Ok(storage::environment_of(&settings)
+                .open(&Location::parse(url.with_credentials())?)?)
+        };
+        Some(BrBackups::new(
+            shown,
+            open,
+            config.retention.map(|period| period.get()),
+            config.log_backup.max_flush_interval.get(),
+        ))
     }
 
     fn sorting(&self, flushes: Flushes) -> Option<LogSorting> {

@@ -9,7 +9,9 @@ use pitr_archive::lineage::Lineage;
 use pitr_format::Ts;
 use pitr_operations::failure::Failure;
 use pitr_operations::ranges::RawRange;
-use pitr_standby::cluster::{Bypass, Change, Pages, Reader, SourceCluster, StandbyCluster};
+use pitr_standby::cluster::{
+    Bypass, Change, Pages, Reader, Readings, SourceCluster, StandbyCluster,
+};
 use tokio::sync::Notify;
 
 use super::cluster::{ModelCluster, pages_of};
@@ -71,7 +73,7 @@ impl SourceCluster for ModelSource {
         Ok(())
     }
 
-    async fn find_bypass(&self, _: &str) -> Result<Bypass, Failure> {
+    async fn find_bypass(&self, _: &str, _: &mut Readings) -> Result<Bypass, Failure> {
         Ok(Bypass::None)
     }
 }

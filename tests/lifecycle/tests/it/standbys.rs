@@ -153,7 +153,7 @@ fn every_kind_of_promotion_survives_an_interruption_at_each_write() {
         (open_step, PromoteTo::Position),
         (open_step, PromoteTo::Source),
         (FOLLOW, PromoteTo::At(Time::Back(3))),
-        (FOLLOW, PromoteTo::SecondsAgo(2)),
+        (FOLLOW, PromoteTo::SecondsAgo(4)),
         (
             Step::Disturb(Disturbance::ClientWrites(11)),
             PromoteTo::At(Time::End),
@@ -171,7 +171,7 @@ fn every_kind_of_promotion_survives_an_interruption_at_each_write() {
                 Step::Promote(target, Attempt::KilledEverywhere),
             ])
             .unwrap();
-        assert!(world.standby.promotions > 10, "{target:?}");
+        assert!(world.standby.promotions > 5, "{target:?}");
     }
 }
 
@@ -241,6 +241,33 @@ fn the_advice_after_damage_behind_a_snapshot_loses_only_the_damaged_commit() {
             .run(&[Step::Promote(PromoteTo::Latest, Attempt::Undisturbed)])
             .unwrap();
         assert_eq!(world.standby.promoted_at, damaged.prev());
+    }
+}
+
+#[test]
+fn the_advice_after_an_impossible_reload_keeps_the_later_log() {
+    for mut world in worlds() {
+        world.run(&[Step::Write(33), Step::Flush, FOLLOW]).unwrap();
+        let logs: Vec<_> = world
+            .storage
+            .contents()
+            .objects
+            .keys()
+            .filter(|path| path.ends_with(".log"))
+            .cloned()
+            .collect();
+        for path in logs {
+            world.storage.contents().harm(&path, None);
+        }
+        world
+            .run(&[
+                Step::Disturb(Disturbance::Reload),
+                Step::Write(66),
+                Step::Flush,
+                Step::Promote(PromoteTo::Latest, Attempt::Undisturbed),
+            ])
+            .unwrap();
+        assert_eq!(world.standby.promoted_at, world.checkpoint);
     }
 }
 

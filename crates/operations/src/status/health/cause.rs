@@ -6,6 +6,7 @@ use std::time::Duration;
 use humantime::format_duration;
 
 use super::facts::TaskFacts;
+use crate::br::BrWindow;
 use crate::cluster::pause_key::Pause;
 use crate::cluster::task_state::{HeldBy, TaskOnStore};
 use crate::log::status::StoreError;
@@ -94,6 +95,10 @@ pub enum Cause<'a> {
     Inexact(&'a Defect),
     /// A restore of the latest state has no proof.
     Unproven(&'a Defect),
+    /// Only BR restores the latest state exactly, because a DDL statement has run since the last snapshot.
+    OnlyBr,
+    /// The full backups of BR need attention.
+    BrBackups(&'a BrWindow),
     /// The last verification failed.
     VerificationFailed(&'a LastRun),
     /// A snapshot cannot be used.
@@ -150,6 +155,8 @@ impl Cause<'_> {
             Cause::Unproven(_) => ("unproven", Warning),
             Cause::VerificationFailed(_) => ("verification_failed", Warning),
             Cause::DamagedSnapshot(_) | Cause::EarlierLoss => ("earlier_loss", Warning),
+            Cause::OnlyBr => ("only_br", Warning),
+            Cause::BrBackups(_) => ("br_backups", Warning),
             Cause::Pinned(_) => ("pinned", Warning),
             Cause::Unsafe(_) => ("unsafe", Warning),
         }
@@ -167,6 +174,7 @@ impl Cause<'_> {
             | Cause::Unproven(_)
             | Cause::EarlierLoss => "proof",
             Cause::VerificationFailed(_) => "verification",
+            Cause::OnlyBr | Cause::BrBackups(_) => "br",
             Cause::Pinned(_) => "pins",
             _ => return None,
         })
@@ -220,6 +228,8 @@ impl Cause<'_> {
                  when that follows again",
                 pinned.pin
             ),
+            Cause::OnlyBr => "restore SQL data with `br`, or wait for the next snapshot".to_owned(),
+            Cause::BrBackups(br) => br.action.clone().unwrap_or_default().replace("-s URL", &format!("-s {url}")),
             Cause::Unsafe(hazard) => hazard.action.clone(),
         }
     }
@@ -313,6 +323,10 @@ impl fmt::Display for Cause<'_> {
             Cause::EarlierLoss => {
                 f.write_str("objects that earlier points in time need are missing or damaged")
             }
+            Cause::OnlyBr => {
+                f.write_str("after a DDL statement, only BR restores the latest state exactly")
+            }
+            Cause::BrBackups(br) => f.write_str(br.problem.as_deref().unwrap_or_default()),
             Cause::Pinned(pinned) => pinned.fmt(f),
             Cause::Unsafe(hazard) => f.write_str(&hazard.what),
         }

@@ -112,6 +112,12 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
         (None, _) => Some(Cause::Loading),
         (Some(false), _) => Some(Cause::FirstFlush),
         (_, Some(defect)) if defect.grade == Grade::Unproven => Some(Cause::Unproven(defect)),
+        (_, Some(defect))
+            if defect.grade == Grade::Inexact
+                && archive.br.as_ref().is_some_and(|br| br.replaces_snapshot) =>
+        {
+            Some(Cause::OnlyBr)
+        }
         (_, Some(defect)) if defect.grade == Grade::Inexact => Some(Cause::Inexact(defect)),
         (_, Some(defect)) if task.needs_first_snapshot && !window.has_lost_the_end() => {
             Some(Cause::NoSnapshot(defect))
@@ -122,5 +128,12 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
     causes.extend(archive.failed_verification().map(Cause::VerificationFailed));
     causes.extend(archive.damaged_snapshots.last().map(Cause::DamagedSnapshot));
     causes.extend((window.ended_losses() > 0).then_some(Cause::EarlierLoss));
+    causes.extend(
+        archive
+            .br
+            .iter()
+            .filter(|br| br.problem.is_some())
+            .map(Cause::BrBackups),
+    );
     causes.extend(task.pinned.map(Cause::Pinned));
 }

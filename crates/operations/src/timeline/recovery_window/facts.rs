@@ -9,6 +9,7 @@ use pitr_archive::verdict::{Cause, Facts};
 use pitr_format::Ts;
 
 use super::{ArchiveState, DamagedSnapshot, RecoverableReport, VerdictReport};
+use crate::br::BrWindow;
 use crate::failure::Failure;
 use crate::time;
 use crate::timeline::base::Snapshot;
@@ -39,6 +40,7 @@ impl ArchiveFacts {
         let mut facts = ArchiveFacts::of(timeline, inventory?);
         (facts.state.verifications, facts.state.cost) = (verifications?, cost?);
         facts.state.restore_seconds = restore_seconds(&facts.state, facts.newest_snapshot_bytes);
+        facts.state.br = BrWindow::read(timeline, &facts.inventory.facts).await?;
         Ok(facts)
     }
 

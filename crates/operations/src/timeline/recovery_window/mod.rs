@@ -14,6 +14,7 @@ use pitr_format::Ts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::br::BrWindow;
 use crate::time::{self, Shown};
 use crate::timeline::archive_cost::LastCost;
 use crate::timeline::last_proof::{Hole, LastProof};
@@ -68,6 +69,9 @@ pub struct ArchiveState {
     /// Which points in time are exact, and why others are not. Absent if the archive does not answer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verdict: Option<VerdictReport>,
+    /// What `br restore point` can restore. Absent without `br-backups`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub br: Option<BrWindow>,
     /// The input of `verdict`, in the process that has read the archive.
     #[serde(skip)]
     pub facts: Option<Arc<Facts>>,
@@ -301,7 +305,7 @@ impl RecoveryWindow {
 }
 
 /// `to any second from A to B, and from C to D, and to E`.
-fn in_words(stretches: &[(Ts, Ts)]) -> String {
+pub(crate) fn in_words(stretches: &[(Ts, Ts)]) -> String {
     let mut says_any_second = false;
     let words = stretches.iter().map(|(from, to)| {
         let is_point = from == to && stretches.len() > 1;

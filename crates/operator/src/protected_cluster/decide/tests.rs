@@ -18,6 +18,7 @@ fn object(change: impl FnOnce(&mut ProtectedCluster)) -> ProtectedCluster {
         retention: None,
         snapshot_interval: None,
         base_make_after: None,
+        br_backups: None,
         sort_log: false,
         allow_unsafe_version: false,
         snapshot_schedule: None,

@@ -1,0 +1,65 @@
+//! Watches for column changes of TiDB. The stores of a cluster without TiDB get no request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pitr_format::Ts;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use crate::etcd::{EtcdClient, EtcdError};
+use crate::kv::{ColumnChangeReader, ColumnChanges, KvClient};
+
+/// A TiDB creates this key before it runs a DDL job, and never deletes it.
+const SCHEMA_VERSION: &[u8] = b"/tidb/ddl/global_schema_version";
+const INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(15);
+
+pub(crate) type Reading = Result<ColumnChanges, String>;
+
+/// Sends readings until their receiver is dropped.
+pub(crate) async fn watch(
+    etcd: Arc<EtcdClient>,
+    client: KvClient,
+    readings: mpsc::Sender<Reading>,
+) {
+    let watching = async {
+        // A sidecar that cannot reach PD publishes no checkpoint either, so the last reading can stay in effect.
+        while let Err(error) = wait_for_tidb(&etcd, &readings).await {
+            tracing::debug!(%error, "cannot check whether the cluster has a TiDB");
+            sleep(INTERVAL).await;
+        }
+        let (mut reader, mut reading) = (
+            ColumnChangeReader::new(client),
+            Ok(ColumnChanges::default()),
+        );
+        let mut pause = Duration::ZERO;
+        while readings.send(reading).await.is_ok() {
+            sleep(pause).await;
+            let began = Instant::now();
+            reading = reader.read().await.map_err(|error| error.to_string());
+            // All sidecars read the same region.
+            pause = (began.elapsed() * 10).clamp(INTERVAL, MAX_INTERVAL);
+        }
+    };
+    tokio::select! {
+        () = watching => {}
+        () = readings.closed() => {}
+    }
+}
+
+async fn wait_for_tidb(
+    etcd: &EtcdClient,
+    readings: &mpsc::Sender<Reading>,
+) -> Result<(), EtcdError> {
+    while etcd.get(SCHEMA_VERSION).await?.is_none() {
+        let _ = readings
+            .send(Ok(ColumnChanges {
+                until: Ts::MAX,
+                ..ColumnChanges::default()
+            }))
+            .await;
+        sleep(INTERVAL).await;
+    }
+    Ok(())
+}
