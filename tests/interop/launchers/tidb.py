@@ -2,6 +2,7 @@
 
 import shutil
 import signal
+import tempfile
 from typing import Any
 
 import pymysql
@@ -38,10 +39,12 @@ class TidbCluster:
     def start_tidb(self) -> "TidbCluster":
         self.port, folder = free_port(), self.place.path(f"{self.name}-tidb")
         folder.mkdir()
+        # TiDB builds no index on a disk that is more than 90% full.
+        self.indexes = tempfile.TemporaryDirectory(dir="/dev/shm")
         (folder / "tidb.toml").write_text(f'tmp-storage-path = "{folder}"\n{CONFIG}')
         self.tidb = self.place.spawn(
             folder.name, program("tidb"), "--store=tikv", f"--path={self.pd}", "--host=127.0.0.1", "--advertise-address=127.0.0.1", "-P", self.port,
-            "--status-host=127.0.0.1", f"--status={free_port()}", "--socket=", f"--temp-dir={folder}", f"--log-slow-query={folder}/slow.log",
+            "--status-host=127.0.0.1", f"--status={free_port()}", "--socket=", f"--temp-dir={self.indexes.name}", f"--log-slow-query={folder}/slow.log",
             f"--config={folder}/tidb.toml",
         )
         self.processes.append(self.tidb)
