@@ -7,7 +7,7 @@ import shutil
 from collections.abc import Callable
 from typing import Any
 
-from harness.import_client import WIRE, decode_key, local
+from harness.import_client import WIRE, decode_key, encode_key, local
 from harness.import_service import FILES, Driver, Worker
 from harness.parts import Cluster
 from harness.txn_client import TxnClient
@@ -15,6 +15,7 @@ from harness.workplace import Failure, Workplace
 
 RECORDING = FILES / "br-restore-point.json.gz"
 GRPC_HEADER = 5
+TS_DIGITS = 16
 
 
 def parse(method: str, data: bytes) -> Any:
@@ -41,7 +42,7 @@ def collect(folder: pathlib.Path, pd: str, tables: set[int], restored_ts: int) -
     for path in sorted(folder.iterdir()):
         method = path.suffix[1:]
         request = parse(method, path.read_bytes()[GRPC_HEADER:])
-        if method == "Download" and table_of(request.sst.range.start) in tables:
+        if method == "Download" and table_of(encode_key(request.rewrite_rule.new_key_prefix)) in tables:
             downloaded.add(request.sst.uuid)
             parts = [(request.name, 0, None)]
         elif method == "Apply" and table_of(request.rewrite_rules[0].new_key_prefix) in tables:
@@ -67,7 +68,9 @@ def save(recording: dict[str, Any]) -> None:
 
 
 def replay(place: Workplace, recording: dict[str, Any]) -> dict[str, str]:
-    """Returns the records that a restore worker stores for the calls."""
+    """Returns the records that a restore worker stores for the calls.
+
+    Of several versions of a key in one batch, TiKV writes only the newest, and a worker all. Those older ones are left out."""
     worker = Worker(place, "--restore-to", f"rocksdb:{place.path('db')}")
     driver = Driver(place, worker.address)
     for name, offset, data in recording["files"]:
@@ -87,4 +90,7 @@ def replay(place: Workplace, recording: dict[str, Any]) -> dict[str, str]:
     worker.kill()
     reader = Cluster(place, "reader")
     shutil.copytree(place.path("db"), reader.data / "store")
-    return table_records(reader.start().pd, bool)
+    of_tikv = recording["records"]
+    newest = {key[:-TS_DIGITS]: key for key in sorted(of_tikv, reverse=True)}
+    stored = table_records(reader.start().pd, bool)
+    return {key: value for key, value in stored.items() if key in of_tikv or key <= newest.get(key[:-TS_DIGITS], key)}

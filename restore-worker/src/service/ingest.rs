@@ -189,7 +189,10 @@ fn check_range(sst: &SstMeta, record: &Record) -> Result<(), RegionError> {
         return Ok(());
     };
     let said = sst.range.clone().unwrap_or_default();
-    if said.start <= actual.start && actual.end <= said.end {
+    // BR removes the timestamps. Regions are split between keys, so the range still decides the region.
+    let is_last_key =
+        pitr_format::key::split_versioned(&actual.end).is_ok_and(|(key, _)| key == said.end);
+    if said.start <= actual.start && (actual.end <= said.end || is_last_key) {
         return Ok(());
     }
     let what = format!(

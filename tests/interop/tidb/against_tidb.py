@@ -19,8 +19,6 @@ from interop.tikv.against_tikv import WithTikv
 
 
 class SqlData(WithTikv):
-    maxDiff = None
-
     def run_workload(self, has_sidecar: bool) -> None:
         program("tidb"), program("br")
         self.guide = guide = Guide(self.place, has_sidecar)
