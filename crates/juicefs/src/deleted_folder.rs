@@ -5,6 +5,7 @@
 //! A rename in the folder is no deletion. A rename of the folder itself counts as one, because it may have been deleted under its new name.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use pitr_format::Ts;
 use pitr_operations::codes::Code;
@@ -20,6 +21,9 @@ use crate::model::volumes;
 
 /// Candidates that are reported, the largest ones.
 pub const MAX_CANDIDATES: usize = 10;
+
+/// PD advances the physical part of its timestamps every 50 ms.
+const TSO_PRECISION: Duration = Duration::from_millis(100);
 
 /// A time in which a folder was deleted or emptied, wholly or in part.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +42,8 @@ pub struct DeletedFolder {
     pub was_renamed: bool,
     /// More of it may have been deleted before the time that was searched.
     pub may_begin_before: bool,
+    /// The first deletion follows the start of the search about as closely as the others follow each other.
+    pub was_in_progress: bool,
 }
 
 impl DeletedFolder {
@@ -61,20 +67,25 @@ impl Differences {
                 Some(volume) => vec![volume.to_owned()],
                 None => volumes::find(self.data(), self.changed_ranges(), to).await?,
             };
-            let (mut found, mut advice) = (Vec::new(), None);
+            let (mut found, mut has_existed) = (Vec::new(), false);
             for volume in &volumes {
                 let tree = Tree::new(self.data(), volume, from);
                 let events = tree.events(path, to).await?;
                 let existed = tree.find(path).await?.is_some();
                 found.extend(candidates(volume, &events, existed.then_some(from)));
                 found.extend(renames(&tree, path, &events).await?);
-                if advice.is_none() && tree.at(to).find(path).await?.is_none() {
-                    advice = Some(tree.advice_for(path).await?);
-                }
+                has_existed |= existed
+                    || events.iter().any(|event| event.level != Level::Above)
+                    || tree.at(to).find(path).await?.is_some();
             }
-            Ok::<_, Failure>((found, advice))
+            match &volumes[..] {
+                [volume, ..] if found.is_empty() && !has_existed => Err(self
+                    .never_existed(&Tree::new(self.data(), volume, from), path)
+                    .await?),
+                _ => Ok(found),
+            }
         };
-        let (mut found, advice) = self.data().while_read(search).await?;
+        let mut found = self.data().while_read(search).await?;
         keep_largest(&mut found);
         if found.is_empty() {
             let what = format!(
@@ -86,7 +97,7 @@ impl Differences {
             return Err(Failure::new(Code::KeyNotInLog, what)
                 .at(&self.data().plan().slices.uri)
                 .effect("the deletion has not reached the archive yet, or it happened earlier")
-                .action(advice.as_deref().unwrap_or(later)));
+                .action(later));
         }
         let largest = found.remove(0);
         found.sort_by_key(|candidate| candidate.first);
@@ -114,6 +125,7 @@ async fn renames(
             is_left: false,
             was_renamed: true,
             may_begin_before: false,
+            was_in_progress: false,
         });
     }
     found.retain(|rename| rename.names > 0);
@@ -155,6 +167,7 @@ fn candidates(volume: &str, events: &[Event], since: Option<Ts>) -> Vec<DeletedF
                 names: fall.peak.abs_diff(low),
                 is_left: fall.removed.is_none_or(|removed| removed > last),
                 was_renamed: false,
+                was_in_progress: false,
                 may_begin_before: since.is_some_and(|since| is_near(since, fall.first)),
             });
             if found.len() > 100 * MAX_CANDIDATES {
@@ -197,6 +210,20 @@ fn candidates(volume: &str, events: &[Event], since: Option<Ts>) -> Vec<DeletedF
     }
     end_falls(&mut falls, i64::MAX);
     keep_largest(&mut found);
+    for candidate in found
+        .iter_mut()
+        .filter(|candidate| candidate.may_begin_before)
+    {
+        let run = events
+            .windows(2)
+            .filter(|pair| candidate.first <= pair[0].at && pair[1].at <= candidate.last);
+        let longest = run
+            .map(|pair| time::lag(pair[1].at, pair[0].at))
+            .max()
+            .unwrap_or_default();
+        candidate.was_in_progress =
+            time::lag(candidate.first, since.unwrap_or_default()) <= 2 * longest + TSO_PRECISION;
+    }
     found
 }
 

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`model`] | reads a volume: its tree, the paths of an inode, the objects of a file, the events between two times |
 //! | [`diff`] | what changed between two points in time |
+//! | [`search`] | paths by a pattern, and the versions of a path |
 //! | [`deleted_folder`] | when a deleted folder was last complete |
 //! | [`folder_deletions`] | an estimate of the same from single records of the log, for `archive find` |
 //! | [`contents`] | checks the objects of files in the volume's bucket, and undeletes them |
@@ -16,3 +17,4 @@ pub mod diff;
 pub mod folder_deletions;
 pub mod model;
 pub mod recover;
+pub mod search;

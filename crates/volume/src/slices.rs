@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Buf;
 
 /// The bytes of a file that one key describes.
-const CHUNK_BYTES: u64 = 64 << 20;
+pub const CHUNK_BYTES: u64 = 64 << 20;
 /// Bytes of a slice in a list.
 const SLICE_BYTES: usize = 24;
 
@@ -122,6 +122,17 @@ pub fn visible(value: &[u8], index: u32, file_length: u64) -> Option<Vec<Extent>
         }
     }
     Some(visible)
+}
+
+/// Returns the bytes of a file from the first to the last of the extents of a chunk.
+pub fn span(extents: &[Extent], index: u32) -> Option<Range<u64>> {
+    let start = extents.iter().map(|extent| extent.position).min()?;
+    let end = extents
+        .iter()
+        .map(|extent| extent.position + extent.length)
+        .max()?;
+    let in_file = |position| u64::from(index) * CHUNK_BYTES + u64::from(position);
+    Some(in_file(start)..in_file(end))
 }
 
 impl Layout {

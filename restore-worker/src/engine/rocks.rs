@@ -115,11 +115,23 @@ impl Engine for RocksEngine {
         if files.is_empty() {
             return Ok(());
         }
-        let mut options = IngestExternalFileOptions::default();
-        options.set_move_files(true);
-        self.db
-            .ingest_external_file_cf_opts(self.cf(cf)?, &options, files.to_vec())
-            .map_err(|e| self.error("ingest", e))
+        let family = self.cf(cf)?;
+        let ingest = |moves| {
+            let mut options = IngestExternalFileOptions::default();
+            options.set_move_files(moves);
+            self.db
+                .ingest_external_file_cf_opts(family, &options, files.to_vec())
+        };
+        match ingest(true) {
+            // RocksDB copies by itself only for some of the errors with which file systems refuse a hard link.
+            Err(error) if error.as_ref().contains("while link file") => ingest(false).map(|()| {
+                files
+                    .iter()
+                    .for_each(|file| drop(std::fs::remove_file(file)))
+            }),
+            moved => moved,
+        }
+        .map_err(|e| self.error("ingest", e))
     }
 
     fn get(&self, cf: EngineCf, key: &[u8]) -> Result<Option<Vec<u8>>, EngineError> {

@@ -26,11 +26,11 @@ impl SstReader for RocksSstReader {
         std::fs::create_dir(scratch).map_err(|e| table.error("make a scratch directory", e))?;
         let link = scratch.join("table.sst");
         // Ingesting by move removes the name that it is given, so it gets one of its own.
-        std::fs::hard_link(path, &link).map_err(|e| table.error("link", e))?;
+        let is_linked = std::fs::hard_link(path, &link).is_ok();
         let db = open_empty(&scratch.join("db")).map_err(|e| table.error("open", e))?;
         let mut options = IngestExternalFileOptions::default();
-        options.set_move_files(true);
-        db.ingest_external_file_opts(&options, vec![&link])
+        options.set_move_files(is_linked);
+        db.ingest_external_file_opts(&options, vec![if is_linked { &link } else { path }])
             .map_err(|e| table.error("open", e))?;
         let files = db
             .live_files()

@@ -221,6 +221,26 @@ pub fn point(text: &str) -> Result<Point, Failure> {
     read_point(text, time::DurationScale::Any)
 }
 
+/// Reads the [`point`] at which an interval starts. `today` and `yesterday` mean the start of that day.
+pub fn start_point(text: &str) -> Result<Point, Failure> {
+    let today = jiff::Timestamp::now().to_zoned(time::shown_zone());
+    let day = match text.trim().to_lowercase().as_str() {
+        "today" => Ok(today),
+        "yesterday" => today.yesterday(),
+        _ => return point(text),
+    };
+    let start = day
+        .and_then(|day| day.start_of_day())
+        .map_err(Failure::internal)?;
+    super::output::say(&format!(
+        "note: `{text}` means {}",
+        start.strftime("%F %T%:z")
+    ));
+    Ok(Point::Instant(
+        start.timestamp().as_millisecond().unsigned_abs(),
+    ))
+}
+
 /// Reads the [`point`] before which data is deleted.
 pub fn retention_point(text: &str) -> Result<Point, Failure> {
     read_point(text, time::DurationScale::Long)

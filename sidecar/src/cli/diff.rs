@@ -13,7 +13,7 @@ use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::args::{OutputArgs, RangeArgs, optional_point, point};
+use super::args::{OutputArgs, RangeArgs, optional_point, start_point};
 use super::output::Lines;
 use super::past_args::{PastArgs, volume_path};
 use super::{Outcome, archive, output};
@@ -27,11 +27,15 @@ Examples:
 Files of JuiceFS volumes are shown by path. The last example finds the point in time just before
 the folder was deleted.";
 
+/// The lines of text for files are sorted in groups of this size.
+const SORTED_FILES: usize = 50_000;
+
 /// Arguments of `diff`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Start of the comparison: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO.
+    /// Start of the comparison: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO,
+    /// `today` or `yesterday`.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     from: String,
     /// End of the comparison, in the same formats. Default: `latest`.
@@ -40,6 +44,9 @@ pub struct Args {
     /// Find the last point in time at which this folder of a JuiceFS volume was complete.
     #[arg(long, value_name = "PATH", value_parser = volume_path(), conflicts_with_all = ["ranges", "prefixes", "by_key", "count"])]
     deleted: Option<VolumePath>,
+    /// Show only the files and folders of JuiceFS volumes at and below this path.
+    #[arg(long, value_name = "PATH", value_parser = volume_path(), conflicts_with_all = ["deleted", "by_key"])]
+    path: Option<VolumePath>,
     #[command(flatten)]
     ranges: RangeArgs,
     /// Show the keys of JuiceFS volumes instead of their files.
@@ -134,7 +141,7 @@ enum ShownChange {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-enum FileType {
+pub(super) enum FileType {
     File,
     Folder,
     Link,
@@ -219,7 +226,7 @@ impl fmt::Display for Candidate {
 }
 
 /// Quotes a text for a shell where that is needed.
-fn shell_word(text: &str) -> String {
+pub(super) fn shell_word(text: &str) -> String {
     if !text.is_empty()
         && text
             .chars()
@@ -232,7 +239,7 @@ fn shell_word(text: &str) -> String {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let from = point(&args.from)?;
+    let from = start_point(&args.from)?;
     let mut source = args
         .past
         .source(optional_point(args.to.as_deref())?)
@@ -277,11 +284,15 @@ async fn show(args: &Args, differences: &Differences, out: &mut Lines) -> Result
         (false, false) => Detail::Files,
     };
     let reading = async {
-        let mut reader = differences.read(detail);
+        let (mut reader, mut files) = (differences.read(detail), Vec::new());
         while !output::is_refused()
             && let Some(found) = reader.next().await?
         {
-            for difference in found {
+            for difference in found.into_iter().filter(|difference| {
+                args.path
+                    .as_ref()
+                    .is_none_or(|path| is_below(difference, path))
+            }) {
                 let line = Line::from(difference);
                 let (counts, change) = match &line {
                     Line::File(file) => (&mut total.files, file.change),
@@ -289,16 +300,42 @@ async fn show(args: &Args, differences: &Differences, out: &mut Lines) -> Result
                     _ => continue,
                 };
                 *counts.entry(change).or_default() += 1;
-                if !args.count {
-                    out.print(&line)?;
+                match line {
+                    _ if args.count => {}
+                    Line::File(file) if !args.output.json => files.push(*file),
+                    line => out.print(&line)?,
                 }
+            }
+            if files.len() >= SORTED_FILES {
+                print_sorted(&mut files, out)?;
             }
             out.flush();
         }
-        Ok::<_, Failure>(())
+        print_sorted(&mut files, out)
     };
     differences.data().while_read(reading).await?;
     out.print(&Line::Total(total))
+}
+
+fn is_below(difference: &Difference, folder: &VolumePath) -> bool {
+    let Difference::File(file) = difference else {
+        return false;
+    };
+    let is_inside = |path: &VolumePath| path.names().starts_with(&folder.names());
+    // What is in a moved folder has no line of its own.
+    let is_moved_along =
+        |path: &VolumePath| file.moved_to.is_some() && folder.names().starts_with(&path.names());
+    file.moved_to
+        .iter()
+        .chain([&file.path])
+        .any(|path| is_inside(path) || is_moved_along(path))
+}
+
+fn print_sorted(files: &mut Vec<File>, out: &mut Lines) -> Result<(), Failure> {
+    files.sort_by(|a, b| {
+        (&a.volume, &a.path, a.committed.tso).cmp(&(&b.volume, &b.path, b.committed.tso))
+    });
+    files.drain(..).try_for_each(|file| out.print(&file))
 }
 
 async fn find_deleted(
@@ -341,6 +378,17 @@ impl From<Change> for ShownChange {
     }
 }
 
+impl From<Kind> for FileType {
+    fn from(kind: Kind) -> Self {
+        match kind {
+            Kind::File => FileType::File,
+            Kind::Folder => FileType::Folder,
+            Kind::Link => FileType::Link,
+            Kind::Special => FileType::Special,
+        }
+    }
+}
+
 impl From<Attributes> for FileState {
     fn from(attributes: Attributes) -> Self {
         FileState {
@@ -372,12 +420,7 @@ impl From<Difference> for Line {
                     change: file.change.into(),
                     volume: file.volume,
                     path: file.path.to_string(),
-                    file_type: match file.kind {
-                        Kind::File => FileType::File,
-                        Kind::Folder => FileType::Folder,
-                        Kind::Link => FileType::Link,
-                        Kind::Special => FileType::Special,
-                    },
+                    file_type: file.kind.into(),
                     committed: time::show(file.committed),
                     moved_to: file.moved_to.map(|path| path.to_string()),
                     in_trash: file.is_in_trash,

@@ -78,6 +78,9 @@ pub async fn run(args: Args) -> Outcome {
     if shown == 0 && limit > 0 {
         let what = "the archive has no version of the key";
         let failure = Failure::new(Code::KeyHadNoValue, what).at(uri);
+        if args.key.starts_with('/') {
+            return Err(failure.action("check the key. For a file of a JuiceFS volume, run `tikv-pitr volumes history PATH -s URL`"));
+        }
         return Err(archive::key::with_spelling_hint(failure, &args.key));
     }
     Ok(Exit::Ok)

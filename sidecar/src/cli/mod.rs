@@ -67,9 +67,13 @@ mod verify_scan;
 mod version;
 mod versions;
 mod view;
+mod volume_args;
 mod volumes;
 mod volumes_check;
+mod volumes_find;
 mod volumes_hide;
+mod volumes_history;
+mod volumes_ls;
 mod volumes_recover;
 mod volumes_undelete;
 
@@ -159,7 +163,7 @@ enum Verb {
     /// Inspect, copy or repair an archive.
     #[command(subcommand)]
     Archive(archive::Verb),
-    /// List JuiceFS volumes, and recover deleted files.
+    /// List JuiceFS volumes, and find and recover deleted files.
     Volumes(Box<volumes::Args>),
     /// Collect a support bundle without secrets.
     Diagnose(diagnose::Args),

@@ -16,8 +16,8 @@ use super::args::{OutputArgs, PdArgs};
 use super::key_args::KeyArgs;
 use super::reading::reading;
 use super::{
-    Outcome, interruptible, output, progress, volumes_check, volumes_hide, volumes_recover,
-    volumes_undelete,
+    Outcome, interruptible, output, progress, volumes_check, volumes_find, volumes_hide,
+    volumes_history, volumes_ls, volumes_recover, volumes_undelete,
 };
 use crate::storage;
 
@@ -62,6 +62,12 @@ pub struct Args {
 /// What can be done with one of them.
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
+    /// List a folder at a point in time.
+    Ls(volumes_ls::Args),
+    /// Find paths by a pattern, including deleted ones.
+    Find(volumes_find::Args),
+    /// List the versions of a file.
+    History(volumes_history::Args),
     /// Copy a deleted folder or file from a point in time into a directory.
     Recover(volumes_recover::Args),
     /// Check whether the bucket still has the contents of the files at a point in time.
@@ -82,6 +88,15 @@ pub(super) struct Report {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     match args.verb {
+        Some(Verb::Ls(args)) => {
+            interruptible(|| reading(args.volume.past.url(), volumes_ls::run(args))).await
+        }
+        Some(Verb::Find(args)) => {
+            interruptible(|| reading(args.volume.past.url(), volumes_find::run(args))).await
+        }
+        Some(Verb::History(args)) => {
+            interruptible(|| reading(args.volume.past.url(), volumes_history::run(args))).await
+        }
         Some(Verb::Recover(args)) => {
             let url = args.past.url();
             interruptible(|| reading(url, volumes_recover::run(args))).await

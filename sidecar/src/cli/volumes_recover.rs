@@ -35,7 +35,8 @@ pub struct Args {
     /// Path of the folder or file, from the root of the volume.
     #[arg(value_parser = volume_path())]
     path: VolumePath,
-    /// Destination directory for the file or the contents of the folder. It is created if it does not exist.
+    /// Destination directory for the file or the contents of the folder. It is created if it does not exist. For a single file, it
+    /// may also be an existing file, or a new path with the same name.
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
     /// Point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO. Default:
@@ -97,8 +98,10 @@ pub(super) struct Total {
     path: String,
     /// The point in time.
     at: time::Shown,
-    /// The directory.
+    /// The value of `--to`.
     to: String,
+    /// Where the folder or file is now.
+    recovered_path: String,
     /// Files, links and devices that were written and read back.
     copied: u64,
     /// Their bytes.
@@ -144,12 +147,21 @@ pub async fn run(args: Args) -> Outcome {
     recovered.judge().map(|()| Exit::Ok)
 }
 
-fn total(request: &Request, Recovered { volume, at, tally }: &Recovered) -> Total {
+fn total(
+    request: &Request,
+    Recovered {
+        volume,
+        at,
+        path,
+        tally,
+    }: &Recovered,
+) -> Total {
     Total {
         volume: volume.clone(),
         path: request.path.to_string(),
         at: time::show(*at),
         to: request.destination.display().to_string(),
+        recovered_path: path.display().to_string(),
         copied: tally.copied,
         bytes: tally.bytes,
         unchanged: tally.unchanged,
@@ -240,13 +252,13 @@ impl fmt::Display for Total {
             volume,
             path,
             at,
-            to,
+            recovered_path,
             copied,
             ..
         } = self;
         write!(
             f,
-            "{volume}:{path} as of {} is in {to}: {copied} files copied and checked ({})",
+            "{volume}:{path} as of {} is in {recovered_path}: {copied} files copied and checked ({})",
             at.local,
             output::bytes(self.bytes)
         )?;

@@ -14,13 +14,16 @@ use serde_json::Value;
 use crate::system::Cluster;
 
 /// Documents of which there is one a line.
-const STREAMS: [&str; 7] = [
+const STREAMS: [&str; 10] = [
     "archive-cat",
     "archive-find",
     "diff",
     "history",
     "scan",
     "volumes-check",
+    "volumes-find",
+    "volumes-history",
+    "volumes-ls",
     "volumes-recover",
 ];
 

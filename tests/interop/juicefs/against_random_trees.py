@@ -1,7 +1,8 @@
-"""JuiceFS judges `diff`, `volumes check` and `volumes recover` after random operations.
+"""JuiceFS judges `diff`, and `volumes ls`, `find`, `history`, `check` and `recover`, after random operations.
 
 PITR_JUICEFS_SEEDS selects the seeds, as FIRST..END."""
 
+import collections
 import contextlib
 import os
 import random
@@ -51,6 +52,9 @@ class RandomTrees(unittest.TestCase):
                 self.run_operations(seed)
                 self.check_differences()
                 self.check_deletions()
+                self.check_listings()
+                self.check_lifetimes()
+                self.check_versions()
                 self.check_contents()
                 print(f"  seed {seed} holds", flush=True)
 
@@ -91,6 +95,44 @@ class RandomTrees(unittest.TestCase):
             if began == step:
                 *lines, _ = self.volume.lines("diff", "--volume", "vol", "--from", self.times[step], "--to", at)
                 self.assertEqual([line for line in lines if line["change"] != "changed"], [], f"step {step}: {found}")
+
+    def check_listings(self) -> None:
+        for time, tree in self.chance.sample(list(zip(self.times, self.trees, strict=True)), 3):
+            folder = self.chance.choice(sorted(path.rpartition(b"/")[0] for path in tree) or [b""])
+            found = []
+            for line in self.volume.lines("volumes", "ls", folder.replace(b"\\", rb"\x5C") + b"/", "-l", "--at", time):
+                kind, details = line["file_type"], line["attributes"]
+                found.append((path_of(line["path"]), kind, 0 if kind == "folder" else details["bytes"], int(details["mode"], 8), details["uid"]))
+            self.assertEqual(found, sorted((path, *entry[:4]) for path, entry in tree.items() if path.rpartition(b"/")[0] == folder))
+
+    def check_lifetimes(self) -> None:
+        lines = self.volume.lines("volumes", "find", "*")
+        for time, tree in zip(self.times, self.trees, strict=True):
+            found = [(path_of(line["path"]), line["file_type"]) for line in lines if line["from"]["tso"] <= time <= line["until"]["tso"]]
+            self.assertEqual(sorted(found), sorted((path, entry.type) for path, entry in tree.items()))
+        first = self.chance.randrange(OPERATIONS // 2)
+        deleted = {path for tree in self.trees[first:] for path in tree if path[-2:] in (b"/a", b"/b")} - self.trees[-1].keys()
+        lines = self.volume.lines("volumes", "find", "[ab]", "--deleted", "--from", self.times[first], ends=(0,) if deleted else (11,))
+        self.assertEqual({path_of(line["path"]) for line in lines}, deleted)
+
+    def check_versions(self) -> None:
+        """A version has one content throughout. Any other state is a part of a save: the same file grows into the next version."""
+        states = collections.Counter(path for path, _ in sorted({(path, entry.contents) for tree in self.trees for path, entry in tree.items()}))
+        for path, _ in states.most_common(4):
+            versions = self.volume.lines("volumes", "history", path.replace(b"\\", rb"\x5C"))[::-1]
+            contents: dict[int, Any] = {}
+            inodes: dict[int, int] = {}
+            for time, tree in zip(self.times, self.trees, strict=True):
+                version = next((version for version in versions if time <= version["until"]["tso"]), None)
+                if path not in tree:
+                    self.assertTrue(version is None or time < version["saved"]["tso"], versions)
+                    continue
+                assert version, versions
+                entry, saved = tree[path], version["saved"]["tso"]
+                self.assertEqual((version["file_type"], inodes.setdefault(saved, entry.inode)), (entry.type, entry.inode), versions)
+                self.assertLessEqual(entry.size, version["bytes"], versions)
+                if saved <= time and entry.type != "folder":
+                    self.assertEqual((version["bytes"], contents.setdefault(saved, entry.contents)), (entry.size, entry.contents), versions)
 
     def check_contents(self) -> None:
         for block in self.volume.blocks():

@@ -102,7 +102,33 @@ impl<'a> Contents<'a> {
         path: &VolumePath,
         options: &BucketOptions,
     ) -> Result<Self, Failure> {
-        let [at, latest] = log.moments();
+        Self::open_at(log, volume, path, log.moments()[0], options).await
+    }
+
+    /// Returns the state of one file at any time of `log`.
+    pub async fn state_of(
+        log: &'a Differences,
+        volume: &str,
+        path: &VolumePath,
+        at: Ts,
+        options: &BucketOptions,
+    ) -> Result<Option<State>, Failure> {
+        let files = Self::open_at(log, volume, path, at, options)
+            .await?
+            .check()
+            .next()
+            .await?;
+        Ok(files.into_iter().flatten().map(|file| file.state).max())
+    }
+
+    async fn open_at(
+        log: &'a Differences,
+        volume: &str,
+        path: &VolumePath,
+        at: Ts,
+        options: &BucketOptions,
+    ) -> Result<Self, Failure> {
+        let latest = log.moments()[1];
         let tree = Tree::new(log.data(), volume, at);
         let original = parse_setting(&tree.setting_for(at).await?)?;
         let top = tree.require(path).await?;

@@ -177,6 +177,11 @@ impl<'a> FileChanges<'a> {
                 to.push(Difference::File(replaced));
                 return Ok(());
             }
+            let committed = if new.is_some() {
+                self.first_change(&entry.key, committed).await?
+            } else {
+                committed
+            };
             let change = if moved_to.is_some() {
                 Change::Moved
             } else {
@@ -213,6 +218,20 @@ impl<'a> FileChanges<'a> {
             )));
         }
         Ok(())
+    }
+
+    /// Returns the first commit to a key in the interval, given the last one.
+    async fn first_change(&self, key: &[u8], mut committed: Ts) -> Result<Ts, Failure> {
+        while let Some(Some(earlier)) = self
+            .data
+            .get_many(vec![(key.to_vec(), committed.prev())])
+            .await?
+            .pop()
+            && earlier.committed > self.times[0]
+        {
+            committed = earlier.committed;
+        }
+        Ok(committed)
     }
 
     async fn add_part(

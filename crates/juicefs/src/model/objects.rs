@@ -1,6 +1,7 @@
 //! The slices that files consist of, and whether a volume still uses them.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
 
 use pitr_format::Ts;
 use pitr_operations::failure::Failure;
@@ -91,6 +92,35 @@ impl Tree<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns ascending ranges of a file outside of which it has only holes. Those of a small file are not looked for.
+    pub async fn data_ranges(&self, inode: u64, length: u64) -> Result<Vec<Range<u64>>, Failure> {
+        if length <= slices::CHUNK_BYTES {
+            return Ok((length > 0).then_some(0..length).into_iter().collect());
+        }
+        let (mut scan, mut ranges) = (
+            self.scan(&[keys::chunk_range(&self.volume, inode)]),
+            Vec::<Range<u64>>::new(),
+        );
+        while let Some(entries) = scan.next().await? {
+            for (key, value) in entries.into_iter().map(into_pair) {
+                let span = keys::chunk_index(&key).and_then(|index| {
+                    Some(slices::span(
+                        &slices::visible(&value, index, length)?,
+                        index,
+                    ))
+                });
+                match (
+                    ranges.last_mut(),
+                    span.ok_or_else(|| damaged("the slices", inode))?,
+                ) {
+                    (Some(last), Some(span)) if last.end == span.start => last.end = span.end,
+                    (_, span) => ranges.extend(span),
+                }
+            }
+        }
+        Ok(ranges)
     }
 
     /// Which of these slices a clone uses that is not in the trash.

@@ -185,23 +185,32 @@ impl<'a> Tree<'a> {
                 );
                 Err(Failure::new(Code::KeyNotInLog, what)
                     .effect("nothing was changed")
-                    .action(self.advice_for(path).await?))
+                    .action(self.advice_for(path, self.at).await?))
             }
         }
     }
 
-    /// What to do about a path that was not found. It may begin with the mount point.
-    pub async fn advice_for(&self, path: &VolumePath) -> Result<String, Failure> {
-        let names = path.names();
-        for first in 1..names.len() {
-            let shorter = VolumePath::of_names(&names[first..]);
-            if self.find(&shorter).await?.is_some() {
-                return Ok(format!(
-                    "paths start at the root of the volume, without the mount point: did you mean {shorter}?"
-                ));
+    /// Passes the names in a folder to `visit`, a page at a time, until that returns false. Anything else is passed itself.
+    pub async fn visit_folder(
+        &self,
+        top: Node,
+        with_attributes: bool,
+        mut visit: impl FnMut(Vec<Node>) -> bool,
+    ) -> Result<(), Failure> {
+        if top.kind != Kind::Folder {
+            visit(vec![top]);
+            return Ok(());
+        }
+        let mut listing = self.list(top.inode);
+        while let Some(mut nodes) = listing.next_nodes(&top.path).await? {
+            if with_attributes {
+                self.fill_attributes(&mut nodes).await?;
+            }
+            if !visit(nodes) {
+                break;
             }
         }
-        Ok("check the path, which starts at the root of the volume, or specify an earlier point in time".to_owned())
+        Ok(())
     }
 
     /// Visits a node and everything below it.
@@ -301,6 +310,21 @@ pub(super) struct Listing<'a> {
 }
 
 impl Listing<'_> {
+    async fn next_nodes(&mut self, path: &VolumePath) -> Result<Option<Vec<Node>>, Failure> {
+        let folder = self.folder;
+        let node = |(name, kind, inode): (Vec<u8>, _, _)| Node {
+            path: path.join(&name),
+            kind,
+            inode,
+            folder,
+            attributes: None,
+        };
+        Ok(self
+            .next()
+            .await?
+            .map(|names| names.into_iter().map(node).collect()))
+    }
+
     /// The next names with their kinds and inodes, of which there may be none yet; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Vec<(Vec<u8>, Kind, u64)>>, Failure> {
         let Some(entries) = self.scan.next().await? else {
@@ -363,18 +387,10 @@ impl Walk<'_> {
                 self.enter(path, inode)?;
                 continue;
             }
-            let Some(names) = open.listing.next().await? else {
+            let Some(nodes) = open.listing.next_nodes(&open.path).await? else {
                 self.open.pop();
                 continue;
             };
-            let node = |(name, kind, inode): (Vec<u8>, _, _)| Node {
-                path: open.path.join(&name),
-                kind,
-                inode,
-                folder: open.listing.folder,
-                attributes: None,
-            };
-            let nodes: Vec<_> = names.into_iter().map(node).collect();
             let folders = nodes.iter().filter(|node| node.kind == Kind::Folder);
             open.folders = folders
                 .map(|node| (node.path.clone(), node.inode))

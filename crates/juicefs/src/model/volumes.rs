@@ -3,7 +3,9 @@
 use pitr_format::{EncodedRange, Ts};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::past::PastData;
+use pitr_operations::past::{Options, PastData};
+use pitr_operations::timeline::LogSource;
+use pitr_restore_worker::restore::Versions;
 use pitr_volume::ranges::{range_of, volume_of};
 
 use super::tree::Tree;
@@ -44,4 +46,27 @@ pub fn advise_on_gap(failure: Failure) -> Failure {
         failure.action
     );
     failure.action(action)
+}
+
+/// Returns the volume of an archive that has exactly one.
+pub async fn only(source: LogSource, options: &Options) -> Result<String, Failure> {
+    let data = PastData::open(source, Versions::Newest, options.clone())
+        .await
+        .map_err(advise_on_gap)?;
+    let finding = find(&data, vec![EncodedRange::ALL], data.plan().restored);
+    let mut found = data.while_read(finding).await?;
+    let failure = match found.len() {
+        1 => return Ok(found.remove(0)),
+        0 => Failure::new(
+            Code::VolumeNotInArchive,
+            "the archive has no JuiceFS volume",
+        )
+        .action("specify the archive that contains the volume"),
+        _ => Failure::new(
+            Code::BadArguments,
+            format!("the archive has several volumes: {found:?}"),
+        )
+        .action("select one with `--volume`"),
+    };
+    Err(failure.at(&data.plan().slices.uri))
 }

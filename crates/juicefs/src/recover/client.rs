@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::future::poll_fn;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::{Child, Command, Stdio};
@@ -59,6 +60,7 @@ impl Client {
         program: &OsStr,
         view: SocketAddr,
         volume: &str,
+        tls: Vec<(&'static str, String)>,
         scratch: &Path,
     ) -> Result<Self, Failure> {
         let failed =
@@ -70,7 +72,8 @@ impl Client {
             scratch.join("juicefs.log"),
             Uuid::new_v4().simple().to_string(),
         );
-        let url = MetadataUrls::new(&[view.to_string()], Vec::new()).of(volume);
+        let url = MetadataUrls::new(&[view.to_string()], tls).of(volume);
+        let url = url.trim_matches('\'').to_owned();
         let child = Command::new("/bin/sh")
             .args(["-c", SUPERVISED, "tikv-pitr"])
             .arg(program)
@@ -97,7 +100,10 @@ impl Client {
         let mut client = Client { child, log, reader };
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
-            let asked = client.reader.send(Method::OPTIONS, b"/").map_err(failed)?;
+            let asked = client
+                .reader
+                .send(Method::OPTIONS, b"/", None)
+                .map_err(failed)?;
             let is_ready = matches!(timeout(RESPONSE_TIMEOUT, asked).await, Ok(Ok(response)) if response.status() == StatusCode::OK);
             let late = || (Instant::now() > deadline).then(|| "it does not respond".to_owned());
             match client.why_ended().or_else(late) {
@@ -135,19 +141,24 @@ impl Drop for Client {
 }
 
 impl Reader {
-    /// Passes the contents of a file to `write`. It blocks, so it must not be called by a task.
+    /// Passes a range of a file to `write`. It blocks, so it must not be called by a task.
     pub fn read(
         &self,
         path: &VolumePath,
+        range: &Range<u64>,
         write: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         let unreadable = |why: String| io::Error::other(format!("JuiceFS cannot read it: {why}"));
         // WebDAV answers POST like GET. For GET, JuiceFS first looks for a folder with the same name but for line breaks.
         self.runtime.block_on(async {
             let response =
-                timeout(RESPONSE_TIMEOUT, self.send(Method::POST, path.as_bytes())?).await?;
+                timeout(RESPONSE_TIMEOUT, self.send(Method::POST, path.as_bytes(), Some(range))?).await?;
             let response = response.map_err(|error| unreadable(chain(&error)))?;
-            if response.status() != StatusCode::OK {
+// WebDAV reports a denied access as a missing file.
+if matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) && !rustix::process::geteuid().is_root() {
+ return Err(unreadable("its permissions, or those of a folder above it, deny this user access; run the command as its owner or as root".to_owned()));
+}
+            if response.status() != StatusCode::PARTIAL_CONTENT {
                 return Err(unreadable(response.status().to_string()));
             }
             let mut body = response.into_body();
@@ -165,8 +176,20 @@ impl Reader {
         })
     }
 
-    fn send(&self, method: Method, path: &[u8]) -> io::Result<ResponseFuture> {
-        let request = Request::builder()
+    fn send(
+        &self,
+        method: Method,
+        path: &[u8],
+        range: Option<&Range<u64>>,
+    ) -> io::Result<ResponseFuture> {
+        let mut request = Request::builder();
+        if let Some(range) = range {
+            request = request.header(
+                http::header::RANGE,
+                format!("bytes={}-{}", range.start, range.end - 1),
+            );
+        }
+        let request = request
             .method(method)
             .uri(format!(
                 "http://{}{}",

@@ -15,6 +15,7 @@ use pitr_volume::keys::Kind;
 
 use super::client::Client;
 use super::destination::{Destination, Inode, Placed, set_attributes};
+use super::location::Location;
 use super::work_dir::{WorkDir, cannot_write};
 use super::{Event, Problem, Request, Tally};
 use crate::contents::check::State;
@@ -22,6 +23,7 @@ use crate::model::tree::{Node, Tree};
 
 /// Inodes that are collected before they are copied, so that small folders keep all threads busy.
 const BATCH_INODES: usize = 4096;
+const OWNER_SEARCH: u16 = 0o100;
 
 /// The bytes that copying a name reads.
 pub(super) fn bytes_of(node: &Node) -> u64 {
@@ -35,6 +37,7 @@ pub(super) struct Copier<'a> {
     request: &'a Request,
     tree: &'a Tree<'a>,
     top: &'a Node,
+    location: Location,
     work: WorkDir,
     client: Client,
     events: &'a dyn Fn(Event<'_>),
@@ -58,6 +61,7 @@ impl<'a> Copier<'a> {
             request,
             tree,
             top,
+            location: Location::of(request, top.kind == Kind::Folder),
             created: work.folders.earlier.clone(),
             work,
             client,
@@ -133,8 +137,9 @@ impl<'a> Copier<'a> {
                 let (destination, reader) = (self.destination(), self.client.reader.clone());
                 move || {
                     let place = |(node, path): (Node, PathBuf)| {
-                        let placed = destination
-                            .place(&inode, &path, &|write| reader.read(&node.path, write));
+                        let placed = destination.place(&inode, &path, &|range, write| {
+                            reader.read(&node.path, range, write)
+                        });
                         (node, placed)
                     };
                     let mut names: Vec<_> = names.into_iter().zip(paths).collect();
@@ -175,7 +180,7 @@ impl<'a> Copier<'a> {
 
     /// Sets the attributes of the folders and makes everything durable. The work directory stays if a repetition may get further.
     pub async fn finish(mut self) -> Result<Tally, Failure> {
-        let (mut walk, mut top) = (self.tree.walk(self.top.clone()), None);
+        let (mut walk, mut top, mut closed) = (self.tree.walk(self.top.clone()), None, Vec::new());
         while let Some(mut nodes) = walk.next().await? {
             let is_set =
                 |node: &Node| self.request.overwrites || self.created.contains(&node.inode);
@@ -185,15 +190,18 @@ impl<'a> Copier<'a> {
             for (node, inode) in nodes.iter().zip(self.describe(nodes.iter()).await?) {
                 if node == self.top {
                     top = Some(inode);
-                    continue;
-                }
-                match set_attributes(&self.path_of(node), &inode) {
-                    Ok(is_complete) => self.tally.without_attributes += u64::from(!is_complete),
-                    Err(error) => self.fail(node, &error)?,
+                } else if inode.attributes.mode & OWNER_SEARCH == 0 {
+                    closed.push((node.clone(), inode));
+                } else {
+                    self.finish_folder(node, &inode)?;
                 }
             }
         }
-        let root = &self.request.destination;
+        // Only root could reach what is below these afterwards.
+        for (node, inode) in closed.iter().rev() {
+            self.finish_folder(node, inode)?;
+        }
+        let root = &self.location.dir;
         let end = || {
             rustix::fs::syncfs(File::open(root)?)?;
             if self.tally.failed > 0 {
@@ -208,6 +216,14 @@ impl<'a> Copier<'a> {
         Ok(self.tally)
     }
 
+    fn finish_folder(&mut self, node: &Node, inode: &Inode) -> Result<(), Failure> {
+        match set_attributes(&self.path_of(node), inode) {
+            Ok(is_complete) => self.tally.without_attributes += u64::from(!is_complete),
+            Err(error) => self.fail(node, &error)?,
+        }
+        Ok(())
+    }
+
     /// Reads the rest of what the archive has of different inodes, whose attributes are known.
     async fn describe(&self, nodes: impl Iterator<Item = &Node>) -> Result<Vec<Inode>, Failure> {
         let inodes: Vec<_> = nodes
@@ -219,7 +235,13 @@ impl<'a> Copier<'a> {
                 Kind::Link => self.tree.link_target(number).await?,
                 _ => None,
             };
+            let length = if attributes.kind == Kind::File {
+                attributes.length
+            } else {
+                0
+            };
             described.push(Inode {
+                data: self.tree.data_ranges(number, length).await?,
                 number,
                 attributes,
                 extended,
@@ -237,16 +259,13 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// A folder becomes the destination, and a file is put into it.
     fn path_of(&self, node: &Node) -> PathBuf {
-        let above = self
-            .top
+        let names = node
             .path
             .names()
-            .len()
-            .saturating_sub(usize::from(self.top.kind != Kind::Folder));
-        let names = node.path.names().into_iter().skip(above);
-        names.fold(self.request.destination.clone(), |path, name| {
+            .into_iter()
+            .skip(self.top.path.names().len());
+        names.fold(self.location.top.clone(), |path, name| {
             path.join(OsStr::from_bytes(name))
         })
     }

@@ -5,14 +5,17 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, Permissions};
-use std::io::{self, ErrorKind, Read as _};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use pitr_volume::keys::{Attributes, FileTime, Kind};
-use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, Timespec, Timestamps, XattrFlags};
+use rustix::fs::{
+    AtFlags, CWD, FileType, Mode, RenameFlags, SeekFrom, Timespec, Timestamps, XattrFlags,
+};
 use rustix::io::Errno;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -25,15 +28,17 @@ const SET_ID_BITS: u32 = 0o6000;
 const ATTRIBUTE_LIST_BYTES: usize = 64 << 10;
 const READ_BYTES: u64 = 1 << 20;
 
-/// Passes the contents of a file to its argument.
+/// Passes a range of a file to its second argument.
 pub(super) type ReadContents<'a> =
-    &'a dyn Fn(&mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()>;
+    &'a dyn Fn(&Range<u64>, &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()>;
 
 /// A file, folder, link or device, without its contents.
 pub(super) struct Inode {
     pub number: u64,
     pub attributes: Attributes,
     pub extended: ExtendedAttributes,
+    /// The rest of a file consists of holes.
+    pub data: Vec<Range<u64>>,
     /// Where a symbolic link leads.
     pub target: Vec<u8>,
 }
@@ -98,7 +103,7 @@ impl Destination {
             has_attributes = set_attributes(&part, inode)?;
             self.written.add(fs::symlink_metadata(&part)?.ino())?;
             if is_linked {
-                relink(&part, &complete)?;
+                has_attributes &= relink(&part, &complete)?;
             }
         }
         match self.rename(&part, path) {
@@ -137,9 +142,9 @@ impl Destination {
             {
                 Ok(true)
             }
-            Kind::File => {
-                Ok(receive(attributes.length, contents, |_, _| Ok(()))? == digest_of(path)?)
-            }
+            Kind::File => Ok(receive(&inode.data, contents, |_, _| Ok(()))?
+                == digest_of(path, &inode.data)?
+                && has_holes_of(path, inode)?),
             Kind::Folder | Kind::Special => Ok(existing.rdev() == u64::from(attributes.device)),
         }
     }
@@ -151,7 +156,13 @@ impl Destination {
         match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
             // NFS does not know the flag.
             Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => {
-                fs::hard_link(from, to).and_then(|()| fs::remove_file(from))
+                if link(from, to)? {
+                    fs::remove_file(from)
+                } else if metadata_of(to)?.is_some() {
+                    Err(ErrorKind::AlreadyExists.into())
+                } else {
+                    fs::rename(from, to)
+                }
             }
             renamed => Ok(renamed?),
         }
@@ -168,11 +179,30 @@ fn has_size_and_time(inode: &Inode, file: &Metadata) -> bool {
 }
 
 /// Gives a file a name in the work directory, which another one may have.
-fn relink(file: &Path, name: &Path) -> io::Result<()> {
+fn relink(file: &Path, name: &Path) -> io::Result<bool> {
     if metadata_of(name)?.is_some() {
         fs::remove_file(name)?;
     }
-    fs::hard_link(file, name)
+    link(file, name)
+}
+
+/// Returns false if the file system has no hard links. Each name then gets a copy.
+fn link(file: &Path, name: &Path) -> io::Result<bool> {
+    is_permitted(fs::hard_link(file, name))
+}
+
+fn is_permitted(result: io::Result<()>) -> io::Result<bool> {
+    match result {
+        Err(error)
+            if matches!(
+                Errno::from_io_error(&error),
+                Some(Errno::PERM | Errno::NOSYS | Errno::NOTSUP)
+            ) =>
+        {
+            Ok(false)
+        }
+        result => result.map(|()| true),
+    }
 }
 
 fn metadata_of(path: &Path) -> io::Result<Option<Metadata>> {
@@ -197,12 +227,12 @@ fn create(path: &Path, inode: &Inode, contents: ReadContents<'_>) -> io::Result<
                 }
                 Ok(())
             };
-            let received = receive(attributes.length, contents, write)?;
+            let received = receive(&inode.data, contents, write)?;
             if end < attributes.length {
                 file.set_len(attributes.length)?;
             }
             drop(file);
-            if digest_of(path)? != received {
+            if digest_of(path, &inode.data)? != received {
                 return Err(io::Error::other(
                     "the data read back from the destination differs from the data written",
                 ));
@@ -224,39 +254,68 @@ fn create(path: &Path, inode: &Inode, contents: ReadContents<'_>) -> io::Result<
 
 /// Passes contents and their offsets to `write`, checks their length, and returns their digest.
 fn receive(
-    length: u64,
+    ranges: &[Range<u64>],
     contents: ReadContents<'_>,
     mut write: impl FnMut(u64, &[u8]) -> io::Result<()>,
 ) -> io::Result<u128> {
-    let (mut digest, mut offset) = (Xxh3::new(), 0);
-    if length > 0 {
-        contents(&mut |bytes| {
+    let mut digest = Xxh3::new();
+    for range in ranges {
+        let mut offset = range.start;
+        contents(range, &mut |bytes| {
             write(offset, bytes)?;
             digest.update(bytes);
             offset += bytes.len() as u64;
             Ok(())
         })?;
-    }
-    if offset != length {
-        return Err(io::Error::other(format!(
-            "JuiceFS returned {offset} bytes instead of {length}"
-        )));
+        if offset != range.end {
+            return Err(io::Error::other(format!(
+                "JuiceFS returned {offset} bytes instead of {}",
+                range.end
+            )));
+        }
     }
     Ok(digest.digest128())
 }
 
-fn digest_of(path: &Path) -> io::Result<u128> {
-    let (mut file, mut digest) = (File::open(path)?, Xxh3::new());
-    let mut buffer = vec![0; (file.metadata()?.len() + 1).min(READ_BYTES) as usize];
-    loop {
-        match file.read(&mut buffer)? {
-            0 => return Ok(digest.digest128()),
-            read => digest.update(&buffer[..read]),
+fn digest_of(path: &Path, ranges: &[Range<u64>]) -> io::Result<u128> {
+    let (file, mut digest) = (File::open(path)?, Xxh3::new());
+    for range in ranges {
+        for offset in range.clone().step_by(READ_BYTES as usize) {
+            digest.update(&read_part(&file, offset..range.end)?);
         }
     }
+    Ok(digest.digest128())
 }
 
-/// Sets owner, extended attributes, mode and times. Returns false if this user or this file system cannot set one of the first two.
+/// Returns whether an existing file has only zeros where the inode has holes.
+fn has_holes_of(path: &Path, inode: &Inode) -> io::Result<bool> {
+    let (file, length, mut offset) = (File::open(path)?, inode.attributes.length, 0);
+    for data in inode.data.iter().chain([&(length..length)]) {
+        while offset < data.start {
+            offset = match rustix::fs::seek(&file, SeekFrom::Data(offset)) {
+                Err(Errno::NXIO) => return Ok(true),
+                found => found.unwrap_or(offset).min(data.start),
+            };
+            if read_part(&file, offset..data.start)?
+                .iter()
+                .any(|byte| *byte != 0)
+            {
+                return Ok(false);
+            }
+            offset += READ_BYTES;
+        }
+        offset = data.end;
+    }
+    Ok(true)
+}
+
+fn read_part(file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
+    let mut buffer = vec![0; (range.end - range.start).min(READ_BYTES) as usize];
+    file.read_exact_at(&mut buffer, range.start)
+        .map(|()| buffer)
+}
+
+/// Sets owner, extended attributes, mode and times. Returns false if this user or this file system cannot set one of them.
 pub(super) fn set_attributes(path: &Path, inode: &Inode) -> io::Result<bool> {
     let attributes = &inode.attributes;
     let has_owner = lchown(path, Some(attributes.uid), Some(attributes.gid)).is_ok();
@@ -276,7 +335,7 @@ pub(super) fn set_attributes(path: &Path, inode: &Inode) -> io::Result<bool> {
     if attributes.kind != Kind::Link {
         // A program must not run with the rights of whoever recovered it.
         let mode = u32::from(attributes.mode) & if has_owner { !0 } else { !SET_ID_BITS };
-        fs::set_permissions(path, Permissions::from_mode(mode))?;
+        is_complete &= is_permitted(fs::set_permissions(path, Permissions::from_mode(mode)))?;
     }
     let time = |time: FileTime| Timespec {
         tv_sec: time.seconds,
@@ -286,6 +345,8 @@ pub(super) fn set_attributes(path: &Path, inode: &Inode) -> io::Result<bool> {
         last_access: time(attributes.accessed),
         last_modification: time(attributes.modified),
     };
-    rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+    is_complete &= is_permitted(
+        rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW).map_err(Into::into),
+    )?;
     Ok(is_complete)
 }

@@ -11,9 +11,11 @@
 //! | `copy` | walks the tree |
 //! | `destination` | writes one file or folder |
 
+mod certificates;
 mod client;
 mod copy;
 mod destination;
+mod location;
 mod time;
 mod work_dir;
 
@@ -22,7 +24,6 @@ use std::ffi::OsString;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 
-use pitr_cluster::tls::Security;
 use pitr_format::Ts;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
@@ -30,13 +31,15 @@ use pitr_operations::juicefs::range_of;
 use pitr_operations::past::Options;
 use pitr_operations::past::view::View;
 use pitr_operations::time::Point;
-use pitr_operations::timeline::{KeySelection, LogSource, When};
+use pitr_operations::timeline::{KeySelection, LogSource, Warning, When};
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
 use pitr_volume::ranges::setting_key;
 
+use self::certificates::Certificates;
 use self::client::Client;
 use self::copy::Copier;
+use self::location::Location;
 use self::work_dir::{Identity, WorkDir};
 use crate::contents::check::{BucketOptions, Contents, State};
 use crate::contents::hide::hide_unused;
@@ -57,7 +60,7 @@ pub struct Request {
     pub path: VolumePath,
     /// The point in time; `None` for the one before the largest recent deletion.
     pub at: Option<Point>,
-    /// The directory that becomes the folder, or that gets the file.
+    /// The directory that becomes the folder, or that gets the file; or the file itself.
     pub destination: PathBuf,
     /// Replace files that are there and differ.
     pub overwrites: bool,
@@ -125,6 +128,8 @@ pub struct Recovered {
     pub volume: String,
     /// The point in time.
     pub at: Ts,
+    /// Where the folder or file is now.
+    pub path: PathBuf,
     /// What became of the names.
     pub tally: Tally,
 }
@@ -167,9 +172,13 @@ impl Recovered {
 
 /// Runs a recovery. After an error or an interruption, the same request continues it.
 pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Recovered, Failure> {
-    let begun = WorkDir::identity_in(&request.destination)?;
+    let begun = begun_recovery(request)?;
     let (volume, log) = time::find(request, begun.as_ref(), events).await?;
-    for warning in log.warnings() {
+    for warning in log
+        .warnings()
+        .iter()
+        .filter(|warning| request.at.is_some() || !matches!(warning, Warning::Rounded(_)))
+    {
         events(Event::Warning(&warning.to_string()));
     }
     let recovery = Recovery {
@@ -178,7 +187,7 @@ pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Recove
         request,
         events,
     };
-    let tally = log.data().while_read(recovery.run()).await?;
+    let (tally, path) = log.data().while_read(recovery.run()).await?;
     let at = log.moments()[0];
     let files = tally.copied + tally.unchanged + tally.lost + tally.conflicts + tally.failed;
     if files == 0 && request.at.is_some() {
@@ -186,7 +195,23 @@ pub async fn run(request: &Request, events: &dyn Fn(Event<'_>)) -> Result<Recove
             "the folder had no files at that point in time; without `--at`, the time before their deletion is used",
         ));
     }
-    Ok(Recovered { volume, at, tally })
+    Ok(Recovered {
+        volume,
+        at,
+        path,
+        tally,
+    })
+}
+
+/// Returns the interrupted recovery. Whether the path is a folder depends on the point in time, which is not known yet.
+fn begun_recovery(request: &Request) -> Result<Option<Identity>, Failure> {
+    let dir = Location::of(request, false).dir;
+    if dir == request.destination {
+        return WorkDir::identity_in(&dir);
+    }
+    Ok(WorkDir::identity_in(&dir)
+        .unwrap_or_default()
+        .filter(|begun| begun.path == request.path.to_string()))
 }
 
 struct Recovery<'a> {
@@ -197,7 +222,7 @@ struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
-    async fn run(&self) -> Result<Tally, Failure> {
+    async fn run(&self) -> Result<(Tally, PathBuf), Failure> {
         let Recovery {
             request,
             log,
@@ -207,6 +232,12 @@ impl Recovery<'_> {
         let [at, latest] = log.moments();
         let setting = tree.setting_for(latest).await?;
         let top = tree.require(&request.path).await?;
+        let (location, scratch) = (
+            Location::of(request, top.kind == Kind::Folder),
+            log.data().scratch_dir(),
+        );
+        let certificates = Certificates::create(scratch)
+            .map_err(|error| Failure::of_path(Code::BadTempDir, scratch, error))?;
         let view = self.open_view(setting).await?;
         let cannot_listen = |error| Failure::from_error(Code::CannotListen, &error);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(cannot_listen)?;
@@ -218,13 +249,11 @@ impl Recovery<'_> {
                 &request.juicefs,
                 address,
                 tree.volume(),
-                log.data().scratch_dir(),
+                certificates.parameters(),
+                scratch,
             )
             .await?;
-            let work = WorkDir::open(
-                &request.destination,
-                &Identity::of(request, tree.volume(), at),
-            )?;
+            let work = WorkDir::open(&location.dir, &Identity::of(request, tree.volume(), at))?;
             let (contents, unusable) = self.prepare_contents(work.reader()).await?;
             let (names, bytes) = self.measure(&top).await?;
             events(Event::Copying(names, bytes));
@@ -234,12 +263,11 @@ impl Recovery<'_> {
             if let Some(contents) = &contents {
                 self.hide(contents, &reader).await;
             }
-            copier.finish().await
+            Ok((copier.finish().await?, location.top.clone()))
         };
-        let security = Security::default();
         tokio::select! {
             tally = recovering => tally,
-            served = view.serve(listener, None, &security) => {
+            served = view.serve(listener, None, &certificates.security) => {
                 served.and(Err(Failure::new(Code::Internal, "the view of the archive has stopped")))
             }
         }

@@ -1,19 +1,17 @@
 //! Finds the volume and the point in time of a recovery.
 
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::Ts;
 use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::failure::Failure;
 use pitr_operations::juicefs::range_of;
-use pitr_operations::past::PastData;
 use pitr_operations::time::{self, Point};
-use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_operations::timeline::{KeySelection, LogSource, When};
-use pitr_restore_worker::restore::Versions;
 
 use super::work_dir::Identity;
 use super::{Event, Request};
 use crate::diff::Differences;
 use crate::model::volumes;
+use crate::search::Archived;
 
 /// The end of the archive that is searched first, so that an old clean-up is not taken for the accident.
 const RECENT_MS: u64 = 24 * 3600 * 1000;
@@ -26,7 +24,19 @@ pub(super) async fn find(
 ) -> Result<(String, Differences), Failure> {
     let volume = match request.volume.as_ref().or(begun.map(|begun| &begun.volume)) {
         Some(volume) => volume.clone(),
-        None => only_volume(request).await?,
+        None => {
+            volumes::only(
+                LogSource {
+                    when: When {
+                        point: request.at.clone(),
+                        ..request.sources[0].when
+                    },
+                    ..request.sources[0].clone()
+                },
+                &request.options,
+            )
+            .await?
+        }
     };
     let source = LogSource {
         keys: KeySelection::of(vec![range_of(&volume)]),
@@ -72,30 +82,6 @@ pub(super) async fn find(
     Ok((volume, log))
 }
 
-async fn only_volume(request: &Request) -> Result<String, Failure> {
-    let mut source = request.sources[0].clone();
-    source.when.point.clone_from(&request.at);
-    let data = PastData::open(source, Versions::Newest, request.options.clone())
-        .await
-        .map_err(volumes::advise_on_gap)?;
-    let finding = volumes::find(&data, vec![EncodedRange::ALL], data.plan().restored);
-    let mut found = data.while_read(finding).await?;
-    let failure = match found.len() {
-        1 => return Ok(found.remove(0)),
-        0 => Failure::new(
-            Code::VolumeNotInArchive,
-            "the archive has no JuiceFS volume",
-        )
-        .action("specify the archive that contains the volume"),
-        _ => Failure::new(
-            Code::BadArguments,
-            format!("the archive has several volumes: {found:?}"),
-        )
-        .action("select one with `--volume`"),
-    };
-    Err(failure.at(&data.plan().slices.uri))
-}
-
 /// Searches the last day of the archive, and then as far back as the volume has no gap.
 async fn search(
     request: &Request,
@@ -103,25 +89,12 @@ async fn search(
     volume: &str,
     events: &dyn Fn(Event<'_>),
 ) -> Result<Ts, Failure> {
-    let end = source
-        .timeline
-        .choice_for(&When::default(), &source.keys, &source.policy)
-        .await?
-        .restored;
-    let stretches = ArchiveFacts::read(&source.timeline)
-        .await?
-        .window()
-        .stretches();
-    let starts: Vec<_> = stretches
-        .into_iter()
-        .map(|(start, _)| start)
-        .filter(|start| *start < end)
-        .collect();
-    let first = starts.first().copied().unwrap_or(end);
+    let archived = Archived::read(source).await?;
+    let (first, end) = (archived.first(), archived.end);
     let mut from = first.max(end.earlier(RECENT_MS));
     let warn = |text: String| events(Event::Warning(&text));
     loop {
-        let log = open_since(request, source, from, &starts, end).await?;
+        let log = archived.open_since(from, &request.options).await?;
         let searched = log.moments()[0];
         let can_widen = searched == from && from > first;
         let result = log.find_deleted(&request.path, Some(volume)).await;
@@ -139,13 +112,16 @@ async fn search(
                 }
                 let (found, others) = result.map_err(|failure| {
                     let action = format!(
-                        "specify the point in time with `--at`, or: {}",
+                        "specify the point in time with `--at`, for example from `tikv-pitr volumes history PATH -s URL`, or: {}",
                         failure.action
                     );
                     failure.action(action)
                 })?;
                 events(Event::Found(&found, &others));
-                if found.may_begin_before {
+                // In a new archive, every deletion is close to the start.
+                let has_lost_history =
+                    searched > first || !source.timeline.info().truncate_safepoint.is_zero();
+                if found.was_in_progress || found.may_begin_before && has_lost_history {
                     warn(format!(
                         "the deletion may have started before {}, the start of the search: files may be missing",
                         time::line(searched)
@@ -161,30 +137,4 @@ async fn search(
             }
         }
     }
-}
-
-/// Opens the log from `from` to `end`. If that has a gap, it begins at the first of the later `starts` from which it has none. These are
-/// the starts of the restorable times of all keys, so most gaps between them do not concern the volume.
-async fn open_since(
-    request: &Request,
-    source: &LogSource,
-    from: Ts,
-    starts: &[Ts],
-    end: Ts,
-) -> Result<Differences, Failure> {
-    let open = async |from| {
-        let source = LogSource {
-            when: When::at(end),
-            ..source.clone()
-        };
-        Differences::open(source, &Point::Tso(from), request.options.clone()).await
-    };
-    let mut opened = open(from).await;
-    for start in starts.iter().filter(|start| **start > from) {
-        match &opened {
-            Err(failure) if failure.exit() != Exit::TryAgain => opened = open(*start).await,
-            _ => break,
-        }
-    }
-    opened
 }

@@ -35,7 +35,7 @@ const FILES: &str = "files";
 pub(super) struct Identity {
     archive: String,
     pub volume: String,
-    path: String,
+    pub path: String,
     pub at: u64,
     /// The name under which the objects are recorded that it shows again.
     reader: String,

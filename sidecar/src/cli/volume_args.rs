@@ -1,0 +1,95 @@
+//! Flags and output that `volumes ls`, `find` and `history` share.
+
+use pitr_juicefs::diff::Differences;
+use pitr_juicefs::model::volumes;
+use pitr_juicefs::search::Archived;
+use pitr_operations::failure::Failure;
+use pitr_operations::juicefs::range_of;
+use pitr_operations::time;
+use pitr_operations::timeline::{KeySelection, LogSource, Warning};
+
+use super::args::{OutputArgs, optional_point, start_point};
+use super::diff::{FileType, shell_word};
+use super::output;
+use super::past_args::PastArgs;
+
+/// A volume in an archive.
+#[derive(Debug, clap::Args)]
+pub(super) struct ArchivedVolume {
+    /// The volume, named by the path in its metadata URL. Default: the only volume in the archive.
+    #[arg(long, value_name = "NAME")]
+    volume: Option<String>,
+    #[command(flatten)]
+    pub past: PastArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+impl ArchivedVolume {
+    /// Returns the name of the volume, and its keys up to a point in time.
+    pub async fn source(&self, at: Option<&str>) -> Result<(String, LogSource), Failure> {
+        let mut source = self.past.source(optional_point(at)?).await?;
+        let volume = match &self.volume {
+            Some(volume) => volume.clone(),
+            None => volumes::only(source.clone(), &self.past.options()).await?,
+        };
+        source.keys = KeySelection::of(vec![range_of(&volume)]);
+        Ok((volume, source))
+    }
+}
+
+/// The time that is searched.
+#[derive(Debug, clap::Args)]
+pub(super) struct Interval {
+    /// Start of the search: a date and time, `20:48`, `-10m`, `yesterday`, Unix time, a TSO. Default: the earliest restorable time.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    from: Option<String>,
+    /// End of the search. Default: `latest`.
+    #[arg(
+        long,
+        value_name = "TIME",
+        allow_hyphen_values = true,
+        hide_short_help = true
+    )]
+    to: Option<String>,
+}
+
+impl Interval {
+    /// Returns the name of the volume, and its log.
+    pub async fn open(&self, volume: &ArchivedVolume) -> Result<(String, Differences), Failure> {
+        let from = self.from.as_deref().map(start_point).transpose()?;
+        let (name, source) = volume.source(self.to.as_deref()).await?;
+        let archived = Archived::read(&source).await?;
+        let from = from
+            .map(|from| from.resolve(source.when.now, Some(archived.end)))
+            .transpose()?
+            .unwrap_or_default()
+            .max(archived.first());
+        let log = archived.open_since(from, &volume.past.options()).await?;
+        output::warn_of(
+            &log.warnings()
+                .iter()
+                .filter(|warning| !matches!(warning, Warning::Rounded(_)))
+                .collect::<Vec<_>>(),
+        );
+        if log.moments()[0] > from {
+            output::say(&format!(
+                "warning: only the time since {} is searched, because changes are missing before it; `--to` selects an earlier period",
+                time::line(log.moments()[0])
+            ));
+        }
+        Ok((name, log))
+    }
+}
+
+/// Returns a path as an argument for a shell, with a trailing slash for a folder.
+pub(super) fn path_argument(path: &str, file_type: FileType) -> String {
+    shell_word(&format!(
+        "{path}{}",
+        if file_type == FileType::Folder {
+            "/"
+        } else {
+            ""
+        }
+    ))
+}

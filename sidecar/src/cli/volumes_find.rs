@@ -1,0 +1,124 @@
+//! `volumes find`: the paths that match a pattern, and when each existed.
+
+use std::fmt;
+
+use pitr_juicefs::model::lifetimes::Lifetime;
+use pitr_juicefs::search::PathPattern;
+use pitr_operations::codes::Code;
+use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::time;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::diff::FileType;
+use super::output::Lines;
+use super::volume_args::{ArchivedVolume, Interval, path_argument};
+use super::{Outcome, output, progress};
+
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr volumes find '*plan*' -i -s s3://BUCKET/prod
+  tikv-pitr volumes find '/photos/**/*.jpg' --deleted --from yesterday -s s3://BUCKET/prod
+
+Each line ends with the arguments of `volumes recover`.";
+
+/// Arguments of `volumes find`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// A name, the end of a path, or a path from the root. It may contain `*`, `?`, `[abc]`, and `**` for any number of folders.
+    pattern: String,
+    /// Do not distinguish upper and lower case.
+    #[arg(short, long)]
+    ignore_case: bool,
+    /// Show only paths that no longer exist, because they were deleted or renamed.
+    #[arg(long)]
+    deleted: bool,
+    #[command(flatten)]
+    interval: Interval,
+    #[command(flatten)]
+    pub(super) volume: ArchivedVolume,
+}
+
+/// A period in which a path existed. With `--json` there is one document per line.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct Line {
+    /// Path in the volume. `\xNN` stands for one byte.
+    path: String,
+    /// Type of file.
+    file_type: FileType,
+    /// When it appeared, or the start of the search.
+    from: time::Shown,
+    /// The last point in time at which it existed, or the end of the search.
+    until: time::Shown,
+    /// Whether the period lasts to the end of the search.
+    exists: bool,
+}
+
+/// Runs the command.
+pub async fn run(args: Args) -> Outcome {
+    let pattern = PathPattern::new(&args.pattern, args.ignore_case)?;
+    let (volume, log) = args.interval.open(&args.volume).await?;
+    let [from, to] = log.moments();
+    let (bar, mut out) = (
+        progress::counter("names searched"),
+        Lines::new(args.volume.output.json),
+    );
+    let line = |found: &Lifetime| Line {
+        path: found.path.to_string(),
+        file_type: found.kind.into(),
+        from: time::show(found.from),
+        until: time::show(found.until),
+        exists: found.until == to,
+    };
+    let mut printed = None;
+    let print = |matches: Vec<Lifetime>, names| {
+        bar.inc(names as u64);
+        if !matches.is_empty() {
+            bar.suspend(|| {
+                printed = Some(matches.iter().try_for_each(|found| out.print(&line(found))));
+                out.flush();
+            });
+        }
+        !matches!(printed, Some(Err(_))) && !output::is_refused()
+    };
+    let searched = log
+        .data()
+        .while_read(log.find_paths(&volume, &pattern, args.deleted, print))
+        .await;
+    bar.finish_and_clear();
+    searched?;
+    let none = || {
+        let what = format!(
+            "no {}path matches between {} and {}",
+            if args.deleted { "deleted " } else { "" },
+            time::line(from),
+            time::line(to)
+        );
+        Failure::new(Code::KeyNotInLog, what)
+            .effect("nothing was found")
+            .action("to match a part of a name in any case, use `'*PART*' -i`")
+    };
+    printed.ok_or_else(none)?.map(|()| Exit::Ok)
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let until = if self.exists {
+            "the end".to_owned()
+        } else {
+            self.until.to_second()
+        };
+        write!(
+            f,
+            "{} to {until:<25}  {}",
+            self.from.to_second(),
+            path_argument(&self.path, self.file_type)
+        )?;
+        // A deleted folder was empty at its last point in time. Without a time, `recover` finds the one before its files were deleted.
+        if self.exists || self.file_type != FileType::Folder {
+            write!(f, " --at {}", self.until.tso)?;
+        }
+        Ok(())
+    }
+}

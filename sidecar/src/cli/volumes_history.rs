@@ -1,0 +1,140 @@
+//! `volumes history`: the versions of a path.
+
+use std::fmt;
+
+use pitr_juicefs::contents::check::Contents;
+use pitr_operations::codes::Code;
+use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::time;
+use pitr_volume::keys::Kind;
+use pitr_volume::path::VolumePath;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::diff::FileType;
+use super::output::Lines;
+use super::past_args::volume_path;
+use super::volume_args::{ArchivedVolume, Interval, path_argument};
+use super::volumes_check::{BucketArgs, ShownState};
+use super::{Outcome, output};
+
+const EXAMPLES: &str = "\
+Examples:
+  tikv-pitr volumes history /notes/plan.txt -s s3://BUCKET/prod
+
+Versions are listed newest first. Each line ends with the arguments of `volumes recover`.";
+
+/// Arguments of `volumes history`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Path of the file, from the root of the volume.
+    #[arg(value_parser = volume_path())]
+    path: VolumePath,
+    /// Print at most this many versions.
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    limit: u32,
+    #[command(flatten)]
+    interval: Interval,
+    #[command(flatten)]
+    bucket: BucketArgs,
+    #[command(flatten)]
+    pub(super) volume: ArchivedVolume,
+}
+
+/// A version. With `--json` there is one document per line.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct Line {
+    /// Path in the volume. `\xNN` stands for one byte.
+    path: String,
+    /// Type of file.
+    file_type: FileType,
+    /// When it was complete or got this path, or the start of the search.
+    saved: time::Shown,
+    /// The last point in time at which the path had it: the `--at` of `volumes recover`.
+    until: time::Shown,
+    /// Whether the path still has it at the end of the search.
+    is_current: bool,
+    /// Its length.
+    bytes: u64,
+    /// Whether the bucket has its contents; null if it is no regular file, or if the bucket cannot be read.
+    state: Option<ShownState>,
+}
+
+/// Runs the command.
+pub async fn run(args: Args) -> Outcome {
+    let (path, limit) = (&args.path, args.limit as usize);
+    if path.names().is_empty() {
+        return Err(
+            Failure::new(Code::BadArguments, "the root of a volume has no versions")
+                .action("specify the path of a file"),
+        );
+    }
+    let (volume, log) = args.interval.open(&args.volume).await?;
+    let (mut bucket, mut out) = (
+        Some(args.bucket.options()),
+        Lines::new(args.volume.output.json),
+    );
+    let end = log.moments()[1];
+    log.data()
+        .while_read(async {
+            let versions = log.versions(&volume, path, limit + 1).await?;
+            if let Some(last) = versions.first().filter(|last| last.until < end) {
+                output::say(&format!(
+                    "{path} was deleted or renamed at {}",
+                    time::show(last.until.next()).to_second()
+                ));
+            }
+            for version in versions
+                .iter()
+                .take(limit)
+                .take_while(|_| !output::is_refused())
+            {
+                let state = match bucket.as_ref().filter(|_| version.kind == Kind::File) {
+                    Some(bucket) => {
+                        Contents::state_of(&log, &volume, path, version.until, bucket).await
+                    }
+                    None => Ok(None),
+                };
+                let state = state.unwrap_or_else(|failure| {
+                    output::say(&format!(
+                        "warning: the contents are not checked: {}",
+                        failure.one_line()
+                    ));
+                    bucket = None;
+                    None
+                });
+                out.print(&Line {
+                    path: path.to_string(),
+                    file_type: version.kind.into(),
+                    saved: time::show(version.saved),
+                    until: time::show(version.until),
+                    is_current: version.until == end,
+                    bytes: version.bytes,
+                    state: state.map(Into::into),
+                })?;
+                out.flush();
+            }
+            if versions.len() > limit {
+                output::say("note: there are older versions; raise `--limit`, or specify `--to`");
+            }
+            Ok(Exit::Ok)
+        })
+        .await
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (state, path) = (
+            self.state.map_or("-", ShownState::as_str),
+            path_argument(&self.path, self.file_type),
+        );
+        write!(
+            f,
+            "{} {:>10}  {state:<10}  {path} --at {}",
+            self.saved.to_second(),
+            output::bytes(self.bytes),
+            self.until.tso
+        )
+    }
+}
