@@ -1,4 +1,4 @@
-"""Every metric that a sidecar serves: the one table from which docs/metrics.md and the dashboard are written, and with which
+"""Every metric that a sidecar serves: the one table from which docs/metrics.md is written, and with which
 tests/test_metrics.py compares what a running sidecar says."""
 
 from typing import NamedTuple

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes what comes from the table of metrics: docs/metrics.md and dashboard.json."""
+"""Writes docs/metrics.md from the table of metrics, and dashboard.json from the panels."""
 
 import json
 import pathlib

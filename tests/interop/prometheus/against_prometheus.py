@@ -3,6 +3,7 @@ a healthy cluster, in which every query finds its series and nothing fires."""
 
 import base64
 import json
+import math
 import os
 import pathlib
 import re
@@ -11,6 +12,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 import unittest
 import urllib.parse
 
@@ -19,15 +21,17 @@ from harness.parts import Cluster
 from harness.ports import free_port
 from harness.standby import Standby
 from harness.txn_client import TxnClient
-from harness.workplace import ROOT, Workplace, end, wait_until
+from harness.workplace import ROOT, TARGET, Workplace, end, wait_until
 from interop.launchers.certificates import Plain, Tls
 from interop.launchers.fleet import Fleet, http
 from interop.launchers.programs import program
+from interop.launchers.tikv_stores import TikvCluster, server
 
 MONITORING = ROOT / "monitoring"
 sys.path.insert(0, str(MONITORING))
 from dashboard import dashboard  # noqa: E402
 from metrics import SECTIONS  # noqa: E402
+from panels import ROWS  # noqa: E402
 
 RULES = MONITORING / "alerts.yml"
 JOB = "tikv-pitr"
@@ -149,7 +153,7 @@ class Workshop(unittest.TestCase):
     peer = "prometheus"
 
     def setUp(self):
-        self.prometheus = pathlib.Path(program(self.peer))
+        self.prometheus = pathlib.Path(program("prometheus"))
         folder = tempfile.mkdtemp(prefix="tikv-pitr-interop-")
         self.place = Workplace(folder)
         self.addCleanup(shutil.rmtree, folder)
@@ -184,19 +188,24 @@ class Scraped(Workshop):
         self.fleet = Fleet(self.place, stores=stores, flush="1s", fronts=False, security=security, **more)
         self.fleet.pd_server.start()
         self.fleet.start_stores()
+        self.start_prometheus(self.fleet.status, security)
+
+    def start_prometheus(self, targets, security=Plain):
         rules = self.place.path("alerts.yml")
         # Without the patience that keeps an operator's night quiet.
         rules.write_text(re.sub(r"\n +for: .*", "", RULES.read_text()))
-        scraped = {"job_name": JOB, "scheme": security.scheme, "static_configs": [{"targets": self.fleet.status}]}
+        scraped = {"job_name": JOB, "scheme": security.scheme, "static_configs": [{"targets": targets}]}
         if security is not Plain:
             # Copies, for a test that spoils the sidecar's.
             own = shutil.copytree(security.folder, self.place.path("prometheus-tls"))
             ca, cert, key = (str(own / name) for name in ("ca.pem", "cert.pem", "key.pem"))
             scraped["tls_config"] = {"ca_file": ca, "cert_file": cert, "key_file": key}
+        self.other_targets = self.place.path("targets.json")
+        others = {"job_name": "others", "file_sd_configs": [{"files": [str(self.other_targets)], "refresh_interval": "1s"}]}
         config = self.place.path("prometheus.yml")
         config.write_text(json.dumps({
             "global": {"scrape_interval": "1s", "scrape_timeout": "1s", "evaluation_interval": "1s"},
-            "rule_files": [str(rules)], "scrape_configs": [scraped],
+            "rule_files": [str(rules)], "scrape_configs": [scraped, others],
         }))
         self.addr = f"127.0.0.1:{free_port()}"
         self.place.spawn(
@@ -214,6 +223,25 @@ class Scraped(Workshop):
     def query(self, expression):
         answer = http(f"http://{self.addr}/api/v1/query?{urllib.parse.urlencode({'query': expression})}")
         return json.loads(answer)["data"]["result"]
+
+    def values(self, target):
+        query = target["expr"].replace("$__rate_interval", "5m").replace("$job", JOB).replace("$instance", ".*")
+        return [float(series["value"][1]) for series in self.query(query)]
+
+    def wait_for_panel(self, title, expected):
+        (panel,) = (panel for panel in dashboard()["panels"] if panel["title"] == title)
+        wait_until(f"{title} shows {expected}", 300, lambda: max(self.values(panel["targets"][0]), default=None) == expected)
+
+    def assert_panels_have_data(self, rows):
+        """Every query of the first screen and of these rows returns numbers."""
+        tops = [panel for panel in dashboard()["panels"] if panel["type"] != "row" or panel["title"] in rows]
+        empty = [target for top in tops for panel in top.get("panels", [top]) for target in panel["targets"]]
+        for _ in range(120):
+            empty = [target for target in empty if not all(map(math.isfinite, self.values(target) or [math.nan]))]
+            if not empty:
+                return
+            time.sleep(1)
+        self.fail(f"no data: {[target['expr'] for target in empty]}")
 
     def firing(self):
         """Name and summary of each alert that fires."""
@@ -293,6 +321,7 @@ class Healthy(Scraped):
         standby.wait_for(1)
         worker = Worker(self.place, "--restore-to", f"rocksdb:{self.place.path('db')}")
         data_answers(Driver(self.place, worker.address))
+        self.other_targets.write_text(json.dumps([{"targets": [follower, worker.status]}]))
 
         declared = {name: (metric.kind, set(metric.labels)) for name, metric in TABLE.items()}
 
@@ -310,16 +339,11 @@ class Healthy(Scraped):
         rules = re.findall(r"expr: (?:>-)?(.*?)\n +(?:for|labels):", RULES.read_text(), re.S)
         for query in (*queries, *rules):
             for name, matchers in re.findall(r"\b(tikv_\w+)(?:\{([^}]*)\})?", query):
-                kind, labels = self.said[re.sub(r"_bucket$", "", name)]
-                self.assertEqual(name.endswith("_bucket"), kind == "histogram", query)
+                kind, labels = self.said[re.sub(r"_sum$", "", name)]
+                self.assertEqual(name.endswith("_sum"), kind == "histogram", query)
                 self.assertLessEqual(set(re.findall(r"(\w+)[=!]", matchers)), labels | {"job", "instance"}, query)
         self.wait_for("Certificate")
-        for query, panel in queries.items():
-            chosen = re.sub(r"\$(job|instance)", ".*", query.replace("$__rate_interval", "1m"))
-            found = self.query(chosen)
-            # A panel of the first screen has something to show, or says what nothing means.
-            if panel in made["panels"] and "noValue" not in panel["fieldConfig"]["defaults"]:
-                self.assertTrue(found, f"{panel['title']}: {chosen}")
+        self.assert_panels_have_data(ROWS)
         broken = {"Fails", "NoTask", "GcAhead", "ProofFailed", "Hole", "Nobody"}
         self.assertFalse(broken & set(self.firing()))
 
@@ -327,6 +351,31 @@ class Healthy(Scraped):
         self.wait_for("CertificateFiles")
         self.issue(days=20)
         wait_until("the new certificate ends both alerts", 40, lambda: not {"Certificate", "CertificateFiles"} & set(self.firing()))
+
+
+class WithTikv(Scraped):
+    peer = "tikv"
+
+    def check(self, own_log_backup, row):
+        server()
+        cluster, status = TikvCluster(self.place, "source", own_log_backup=own_log_backup).start(), f"127.0.0.1:{free_port()}"
+        self.start_prometheus([status])
+        flags = ["-u", cluster.pd, "-s", self.place.path("archive"), "--status-addr", status, "--set", "log-backup.max-flush-interval=10s"]
+        serve = self.place.spawn("serve", TARGET / "tikv-pitr", "serve", *flags, *([] if own_log_backup else ["--store-address", cluster.store]))
+        self.wait_for_panel("Protected", 1)
+        self.assert_panels_have_data(["Archive and coordinator", row])
+        for verb, protected, finding in ("pause", 0, 2), ("resume", 1, 0):
+            self.place.tikv_pitr("log", verb, "-u", cluster.pd, "--task-name", "pitr")
+            self.wait_for_panel("Protected", protected)
+            self.wait_for_panel("What is wrong", finding)
+        end(serve, signal.SIGKILL)
+        self.wait_for_panel("Protected", -1)
+
+    def test_the_dashboard_with_a_sidecar(self):
+        self.check(False, "Sidecars")
+
+    def test_the_dashboard_with_the_log_of_tikv(self):
+        self.check(True, "TiKV's own log")
 
 
 class Faults(Scraped):
