@@ -48,6 +48,8 @@ pub(crate) enum Verdict {
     Forget(u64),
     /// It does not count, because it could not be sealed. A store may restart before the next seal reads its counters.
     Unsealed,
+    /// It is not sealed either, because it may lack keys of a [pipelined transaction](crate::pipelined).
+    Pipelined,
 }
 
 #[derive(Debug, Default)]

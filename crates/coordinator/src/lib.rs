@@ -23,6 +23,7 @@ pub mod flush_guard;
 pub mod gc_driver;
 pub mod leadership;
 pub mod own_log;
+mod pipelined;
 pub mod policy;
 pub mod poll;
 pub mod resume;

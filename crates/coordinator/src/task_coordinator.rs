@@ -7,6 +7,7 @@
 //! - above PD's clock, which nothing durable can have passed;
 //! - by what a stock TiKV reports of an earlier task ([`crate::own_log`]);
 //! - by what a stock TiKV may not have flushed ([`crate::flush_guard`]);
+//! - beyond a pipelined transaction that a stock TiKV has logged only in part;
 //! - after GC has passed it, where only the coordinator would notice;
 //! - while whoever runs beside it holds it ([`Coordinated::hold`]).
 //!
@@ -356,7 +357,18 @@ impl TaskCoordinator {
         if self.shared.history_unwatched {
             self.check_history().await?;
         }
-        let next = self.witnessed(next).await?;
+        let reported = self
+            .checkpoint
+            .lowest()
+            .map_or(next, |(_, ts)| ts.max(next));
+        if self
+            .witness
+            .as_mut()
+            .is_some_and(|witness| witness.is_waiting(reported))
+        {
+            return Ok(());
+        }
+        let next = self.witnessed(next, reported).await?;
         let raised = match self.permit().await {
             Ok(permit) => permit.raise_global(&self.shared.tasks, next).await,
             Err(error) => Err(error),
@@ -381,11 +393,11 @@ impl TaskCoordinator {
     }
 
     /// What may become the checkpoint, by the counters of stores that write the log themselves.
-    async fn witnessed(&mut self, candidate: Ts) -> Result<Ts, RaiseError> {
+    async fn witnessed(&mut self, candidate: Ts, reported: Ts) -> Result<Ts, RaiseError> {
         let Some(witness) = &mut self.witness else {
             return Ok(candidate);
         };
-        let reason = match witness.check(candidate).await? {
+        let reason = match witness.check(candidate, reported).await? {
             Some(Verdict::Raise(ts)) => return Ok(ts),
             Some(Verdict::Wait(store)) => {
                 format!(
@@ -401,6 +413,10 @@ impl TaskCoordinator {
             Some(Verdict::Unsealed) => {
                 self.forget_reports();
                 "the log cannot be sealed, because the archive is slow or unavailable".to_owned()
+            }
+            Some(Verdict::Pipelined) => {
+                self.forget_reports();
+                "a pipelined transaction may be incomplete in the log, so progress counts only after the next flush".to_owned()
             }
             None => self.page.trouble.clone(),
         };

@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{StreamExt, iter};
+use pitr_cluster::kv::KvError;
+use pitr_cluster::stores::{StoreChannels, publish_counters};
 use pitr_cluster::tasks::Task;
-use pitr_format::Ts;
 use pitr_format::seal::{Counters, Round, StoreReading};
+use pitr_format::{Class, Ts};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -17,6 +19,7 @@ use crate::CoordinatorError;
 use crate::flush_guard::{FlushGuard, Reading, Verdict};
 use crate::leadership::Leadership;
 use crate::own_log::{OwnLog, read_counters, read_metrics};
+use crate::pipelined::{LockScan, PipelineGuard, Writes, scan_locks};
 use crate::seal_wait::SealWait;
 
 /// Pages of metrics that are read at a time. Each has megabytes.
@@ -61,6 +64,10 @@ pub(crate) struct Witness {
     /// The stores whose lost flush no seal has recorded yet.
     lost: BTreeSet<u64>,
     guard: FlushGuard,
+    pipelined: PipelineGuard,
+    scanning: JoinSet<Result<LockScan, KvError>>,
+    /// The stores have refused the last scan, and a retry would not help.
+    is_scan_refused: bool,
     began: Instant,
     /// The checkpoint at that time.
     begin: Ts,
@@ -90,6 +97,9 @@ impl Witness {
             seal_wait: SealWait::default(),
             lost: BTreeSet::new(),
             guard: FlushGuard::default(),
+            pipelined: PipelineGuard::default(),
+            scanning: JoinSet::new(),
+            is_scan_refused: false,
             began: Instant::now(),
             begin: checkpoint,
             baselines: BTreeMap::new(),
@@ -125,8 +135,41 @@ impl Witness {
         self.guard.restart_task();
     }
 
+    /// Whether a round is pointless, because [pipelined transactions](crate::pipelined) need a scan or later reports.
+    pub fn is_waiting(&mut self, reported: Ts) -> bool {
+        match self.scanning.try_join_next().and_then(Result::ok) {
+            Some(Ok(scan)) => self.pipelined.add_scan(scan),
+            Some(Err(error)) => {
+                self.is_scan_refused = error.class() == Class::Permanent;
+                tracing::warn!(task = self.task.name, %error, "cannot check whether pipelined transactions are complete in the log");
+            }
+            None => {}
+        }
+        !self.scanning.is_empty() || self.pipelined.needs_flush(reported)
+    }
+
+    fn limit_for_pipelined(&mut self, flushed: Ts, now: Ts) -> Ts {
+        let limit = self.pipelined.limit(flushed, now);
+        if self.pipelined.needs_scan() && self.scanning.is_empty() {
+            let stores = StoreChannels::new(self.shared.pd.clone());
+            self.scanning
+                .spawn(scan_locks(stores, self.task.encoded_ranges(), now));
+        }
+        // A log that never advances would lose more.
+        if std::mem::take(&mut self.is_scan_refused) {
+            flushed
+        } else {
+            limit
+        }
+    }
+
     /// Judges a candidate, and seals the log up to what may become the checkpoint. `None` if the last round was too recent.
-    pub async fn check(&mut self, candidate: Ts) -> Result<Option<Verdict>, CoordinatorError> {
+    /// `reported` exceeds the candidate only after the end of the task.
+    pub async fn check(
+        &mut self,
+        candidate: Ts,
+        reported: Ts,
+    ) -> Result<Option<Verdict>, CoordinatorError> {
         // Otherwise an archive that is always slow would only ever get unsealed checkpoints.
         if let Some(Ok(SealOutcome::Sealed(until))) = self.sealing.try_join_next() {
             return Ok(Some(self.conclude(until, true)));
@@ -141,13 +184,23 @@ impl Witness {
             return Ok(None);
         }
         (self.last_round, self.has_new_reports) = (Some(Instant::now()), false);
+        self.publish_counters().await;
         let mut readings = self.readings().await;
         let stored = self.shared.tasks.global_checkpoint(&self.task.name).await?;
         let now = self.shared.pd.tso().await?;
         let verdict = self.guard.judge(candidate, &readings, self.began.elapsed());
-        let Verdict::Raise(candidate) = verdict else {
+        let Verdict::Raise(confirmed) = verdict else {
             return Ok(Some(verdict));
         };
+        let flushed = if confirmed == candidate {
+            reported
+        } else {
+            confirmed
+        };
+        let candidate = confirmed.min(self.limit_for_pipelined(flushed, now));
+        if candidate < confirmed && candidate <= self.approved {
+            return Ok(Some(Verdict::Pipelined));
+        }
         let mut round = Round {
             registration: self.registered,
             begin: self.begin,
@@ -213,13 +266,25 @@ impl Witness {
         result.and_then(Result::ok).unwrap_or(SealOutcome::Failed)
     }
 
-    async fn readings(&self) -> Readings {
+    async fn publish_counters(&self) {
+        /// Each store takes many connections.
+        const STORES_AT_ONCE: usize = 8;
+        let endpoints = self.shared.endpoints.borrow().clone();
+        let security = self.shared.pd.security();
+        iter(endpoints.iter())
+            .for_each_concurrent(STORES_AT_ONCE, |store| {
+                publish_counters(security, &store.address)
+            })
+            .await;
+    }
+
+    async fn readings(&mut self) -> Readings {
         let read = self.read_stores().await.into_iter();
         read.map(|(store, read)| (store, read.map(|(reading, _)| reading)))
             .collect()
     }
 
-    async fn read_stores(&self) -> Vec<(u64, Option<(Reading, OwnLog)>)> {
+    async fn read_stores(&mut self) -> Vec<(u64, Option<(Reading, OwnLog)>)> {
         let endpoints = self.shared.endpoints.borrow().clone();
         let mut reads = Vec::new();
         for endpoint in endpoints.iter() {
@@ -228,12 +293,23 @@ impl Witness {
             let (task, start_ts) = (self.task.name.clone(), Ts::new(self.task.info.start_ts));
             reads.push(async move {
                 let read = |page: bytes::Bytes| {
-                    (read_counters(&page), read_metrics(&page, &task, start_ts))
+                    (
+                        (read_counters(&page), read_metrics(&page, &task, start_ts)),
+                        Writes::read(&page),
+                    )
                 };
                 (store, page.await.ok().map(read))
             });
         }
-        iter(reads).buffer_unordered(PAGES_AT_ONCE).collect().await
+        let (mut reads, mut stores) = (iter(reads).buffer_unordered(PAGES_AT_ONCE), Vec::new());
+        while let Some((store, read)) = reads.next().await {
+            let (read, writes) = read.unzip();
+            if let Some(writes) = writes {
+                self.pipelined.add_reading(store, writes);
+            }
+            stores.push((store, read));
+        }
+        stores
     }
 }
 

@@ -112,7 +112,7 @@ class RandomTrees(unittest.TestCase):
             self.assertEqual(sorted(found), sorted((path, entry.type) for path, entry in tree.items()))
         first = self.chance.randrange(OPERATIONS // 2)
         deleted = {path for tree in self.trees[first:] for path in tree if path[-2:] in (b"/a", b"/b")} - self.trees[-1].keys()
-        lines = self.volume.lines("volumes", "find", "[ab]", "--deleted", "--from", self.times[first], ends=(0,) if deleted else (11,))
+        lines = self.volume.lines("volumes", "find", "[ab]", "--deleted", "--from", self.times[first], ends=(0,) if deleted else (10,))
         self.assertEqual({path_of(line["path"]) for line in lines}, deleted)
 
     def check_versions(self) -> None:

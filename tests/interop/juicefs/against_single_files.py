@@ -38,7 +38,7 @@ class SingleFiles(unittest.TestCase):
         self.plan.unlink()
         self.volume.logged()
         self.assertIn("'/notes/my plan.txt' --at", self.volume.run("volumes", "find", "*PLAN*", "-i", "--deleted").stdout)
-        self.assertIn("volumes history", self.volume.run("history", "/notes/my plan.txt", ends=(11,)).stderr)
+        self.assertIn("volumes history", self.volume.run("history", "/notes/my plan.txt", ends=(10,)).stderr)
         versions = []
         for line in self.volume.run("volumes", "history", "/notes/my plan.txt").stdout.splitlines():
             self.volume.run("volumes", "recover", *shlex.split(line)[-3:], "--to", self.plan, "--overwrite")
@@ -46,7 +46,8 @@ class SingleFiles(unittest.TestCase):
         # A busy machine may pause within a save.
         self.assertEqual([text for text in versions if text not in ("", "sec")], ["created again", "renamed", "SECond", "second", "first"])
         self.assertEqual(os.listdir(self.notes), [self.plan.name])
-        self.volume.blocks()[0].unlink()
+        for block in self.volume.blocks():
+            block.unlink()
         self.assertIn("lost", [line["state"] for line in self.volume.lines("volumes", "history", "/notes/my plan.txt")])
 
     def test_another_new_name_is_a_directory_and_an_existing_file_needs_consent(self) -> None:
@@ -111,7 +112,7 @@ class SingleFiles(unittest.TestCase):
         shutil.rmtree(self.notes)
         deleted = self.volume.logged()
         for command in ("recover", "/Notes", "--to", self.copy), ("history", "/ntoes"), ("ls", "/Notes", "--at", before):
-            self.assertIn("did you mean /notes?", self.volume.run("volumes", *command, ends=(11,)).stderr)
+            self.assertIn("did you mean /notes?", self.volume.run("volumes", *command, ends=(10,)).stderr)
         self.assertNotIn("warning", self.volume.run("volumes", "recover", "/notes", "--to", self.notes).stderr)
         for name in "notes/z", "notes/a/b", "other":
             (self.notes.parent / name).mkdir(parents=True)

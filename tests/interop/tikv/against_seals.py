@@ -12,6 +12,7 @@ from typing import Any
 
 from harness.import_client import new
 from harness.parts import Volume
+from harness.txn_client import must
 from harness.workplace import end, wait_until
 from interop.launchers.fleet import http
 from interop.launchers.tikv_stores import version
@@ -96,6 +97,15 @@ class Losses(Sealed):
         self.write(b"after")
         self.restores_equal("archive", self.wait_logged())
         self.assertEqual(self.gaps()["completeness"], "proven")
+
+    def test_a_pipelined_transaction_is_restored_completely_although_its_client_left_locks(self) -> None:
+        self.begin()
+        keys, start = [b"pipelined/primary", b"pipelined/secondary"], self.client.now()
+        mutations = [new("kvrpcpb.Mutation", key=key, value=b"value") for key in keys]
+        must(self.client.call("KvFlush", keys[0], mutations=mutations, primary_key=keys[0], start_ts=start, generation=1, lock_ttl=600_000))
+        must(self.client.call("KvCommit", keys[0], keys=keys[:1], start_version=start, commit_version=self.client.now()))
+        ts = self.wait_logged()
+        self.restores_equal("archive", ts)
 
 
 def meta_end(meta: pathlib.Path) -> int:

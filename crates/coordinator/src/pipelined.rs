@@ -1,0 +1,144 @@
+//! Limits the checkpoint of TiKV's own log while clients use pipelined transactions.
+//!
+//! TiKV stops tracking the locks of such a transaction once its primary key is committed, so it reports progress beyond commits whose
+//! other keys are not in the log yet. While the stores count pipelined writes, the checkpoint therefore rises only as far as a scan
+//! has found no locks, and only after all regions were flushed once more.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use pitr_cluster::kv::{KvError, LockMode, resolve_locks};
+use pitr_cluster::stores::StoreChannels;
+use pitr_format::{EncodedRange, Ts};
+
+use crate::own_log::{PROCESS_START, sum_of};
+
+/// The pipelined writes of one process of a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Writes {
+    started: u64,
+    count: u64,
+}
+
+impl Writes {
+    /// Returns `None` if the metrics show no such write.
+    pub fn read(page: &[u8]) -> Option<Self> {
+        let page = String::from_utf8_lossy(page);
+        let count = sum_of(
+            &page,
+            "tikv_grpc_msg_duration_seconds_count",
+            "\"kv_flush\"",
+        );
+        (count > 0).then(|| Writes {
+            started: sum_of(&page, PROCESS_START, ""),
+            count,
+        })
+    }
+}
+
+/// At the time `ended`, all keys of the commits up to `complete_until` were written.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LockScan {
+    complete_until: Ts,
+    ended: Ts,
+}
+
+/// Resolves the locks of finished transactions, and finds the oldest running one.
+pub(crate) async fn scan_locks(
+    stores: Arc<StoreChannels>,
+    ranges: Vec<EncodedRange>,
+    now: Ts,
+) -> Result<LockScan, KvError> {
+    let mut complete_until = now;
+    for range in ranges {
+        let report = resolve_locks(&stores, range, complete_until, LockMode::LeaveAlive).await?;
+        complete_until = report.oldest.map_or(complete_until, |lock| lock.start_ts);
+    }
+    Ok(LockScan {
+        complete_until,
+        ended: stores.pd().tso().await?,
+    })
+}
+
+/// The decisions, without I/O.
+#[derive(Debug, Default)]
+pub(crate) struct PipelineGuard {
+    writes: BTreeMap<u64, Option<Writes>>,
+    has_new_writes: bool,
+    /// Pipelined transactions that started before this time may be incomplete in the log.
+    open_before: Option<Ts>,
+    scan: Option<LockScan>,
+}
+
+impl PipelineGuard {
+    pub fn add_reading(&mut self, store: u64, writes: Option<Writes>) {
+        self.has_new_writes |= self.writes.insert(store, writes).flatten() != writes;
+    }
+
+    pub fn add_scan(&mut self, scan: LockScan) {
+        self.scan = Some(scan);
+    }
+
+    pub fn needs_scan(&self) -> bool {
+        self.open_before.is_some() && self.scan.is_none()
+    }
+
+    /// Whether a region has not been flushed since the last scan.
+    pub fn needs_flush(&self, flushed: Ts) -> bool {
+        self.scan.is_some_and(|scan| flushed < scan.ended)
+    }
+
+    /// Returns the highest safe checkpoint if all regions report `flushed`. The readings have to be newer than these reports.
+    pub fn limit(&mut self, flushed: Ts, now: Ts) -> Ts {
+        if std::mem::take(&mut self.has_new_writes) {
+            self.open_before = Some(now);
+        }
+        let scan = self.scan.take_if(|scan| scan.ended <= flushed);
+        let complete_until = scan.map_or(Ts::ZERO, |scan| scan.complete_until);
+        self.open_before.take_if(|before| *before <= complete_until);
+        self.open_before.map_or(flushed, |_| complete_until)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn round(guard: &mut PipelineGuard, count: u64, flushed: u64) -> u64 {
+        let page = format!(
+            "tikv_grpc_msg_duration_seconds_count{{priority=\"unknown\",type=\"kv_flush\"}} {count}\n"
+        );
+        guard.add_reading(1, Writes::read(page.as_bytes()));
+        guard.limit(Ts::new(flushed), Ts::new(flushed + 1)).get()
+    }
+
+    fn scan(guard: &mut PipelineGuard, complete_until: u64, ended: u64) {
+        assert!(guard.needs_scan());
+        guard.add_scan(LockScan {
+            complete_until: Ts::new(complete_until),
+            ended: Ts::new(ended),
+        });
+    }
+
+    #[test]
+    fn a_cluster_without_pipelined_transactions_is_neither_scanned_nor_delayed() {
+        let mut guard = PipelineGuard::default();
+        assert_eq!(round(&mut guard, 0, 10), 10);
+        assert!(!guard.needs_scan());
+    }
+
+    #[test]
+    fn the_checkpoint_follows_the_scans_until_all_pipelined_transactions_are_flushed() {
+        let mut guard = PipelineGuard::default();
+        assert_eq!(round(&mut guard, 1, 10), 0);
+        scan(&mut guard, 5, 15);
+        assert_eq!(round(&mut guard, 1, 14), 0, "not flushed since the scan");
+        assert_eq!(round(&mut guard, 1, 20), 5, "a transaction is running");
+        scan(&mut guard, 21, 25);
+        assert_eq!(round(&mut guard, 2, 30), 21, "another one has started");
+        scan(&mut guard, 31, 35);
+        assert_eq!(round(&mut guard, 2, 40), 40);
+        assert!(!guard.needs_scan());
+        assert_eq!(round(&mut guard, 0, 50), 0, "a restart may hide writes");
+    }
+}
