@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use pitr_operations::br::{self, Update};
 use pitr_operations::failure::Failure;
+use pitr_operations::timeline::br::{self, Update};
 use pitr_storage::SharedStorage;
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};

@@ -19,7 +19,6 @@
 //!
 //! The daemon and the command line are thin faces of it. Nothing here prints or owns a runtime.
 
-pub mod br;
 pub mod cluster;
 #[cfg(test)]
 mod fixture;

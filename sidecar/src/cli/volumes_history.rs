@@ -90,13 +90,13 @@ pub async fn run(args: Args) -> Outcome {
                 .take(limit)
                 .take_while(|_| !output::is_refused())
             {
-                let state = match bucket.as_ref().filter(|_| version.kind == Kind::File) {
+                let checked = match bucket.as_ref().filter(|_| version.kind == Kind::File) {
                     Some(bucket) => {
                         Contents::state_of(&log, &volume, path, version.until, bucket).await
                     }
                     None => Ok(None),
                 };
-                let state = state.unwrap_or_else(|failure| {
+                let state = checked.unwrap_or_else(|failure| {
                     output::say(&format!(
                         "warning: the contents are not checked: {}",
                         failure.one_line()

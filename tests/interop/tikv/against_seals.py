@@ -105,6 +105,7 @@ class Losses(Sealed):
         must(self.client.call("KvFlush", keys[0], mutations=mutations, primary_key=keys[0], start_ts=start, generation=1, lock_ttl=600_000))
         must(self.client.call("KvCommit", keys[0], keys=keys[:1], start_version=start, commit_version=self.client.now()))
         ts = self.wait_logged()
+        self.assertIn("value", self.place.tikv_pitr("get", "pipelined/secondary", "-s", self.url, "--at", ts))
         self.restores_equal("archive", ts)
 
 

@@ -72,8 +72,10 @@ impl Client {
             scratch.join("juicefs.log"),
             Uuid::new_v4().simple().to_string(),
         );
-        let url = MetadataUrls::new(&[view.to_string()], tls).of(volume);
-        let url = url.trim_matches('\'').to_owned();
+        let url = MetadataUrls::new(&[view.to_string()], tls)
+            .of(volume)
+            .trim_matches('\'')
+            .to_owned();
         let child = Command::new("/bin/sh")
             .args(["-c", SUPERVISED, "tikv-pitr"])
             .arg(program)

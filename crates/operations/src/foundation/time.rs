@@ -50,6 +50,12 @@ pub fn mb_per_second(n: u64, elapsed: Duration) -> f64 {
     n as f64 / 1e6 / elapsed.as_secs_f64().max(1e-3)
 }
 
+/// Counts back from the earlier of two clocks, so that neither a log that stands still nor one wrong clock deletes recent history.
+pub(crate) fn start_of_period(checkpoint: Ts, local_now: Ts, period: Duration) -> Ts {
+    let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+    checkpoint.min(local_now).earlier(period_ms)
+}
+
 #[cfg(test)]
 mod tests {
     use jiff::tz::TimeZone;

@@ -6,7 +6,7 @@ use pitr_format::Ts;
 
 use super::{Keep, Retention, pinned};
 use crate::failure::Failure;
-use crate::time;
+use crate::time::{self, start_of_period};
 use crate::timeline::{Timeline, base};
 
 /// The shortest period. `7m` is more likely a mistake for months or days than a wish.
@@ -58,12 +58,6 @@ pub async fn delete_expired(
     // A pin may be released, or a damaged snapshot repaired.
     let oldest = report.snapshots_kept.first().map(|at| at.ts());
     Ok(needed.filter(|_| oldest == needed && report.note.is_none()))
-}
-
-/// Counts back from the earlier of two clocks, so that neither a log that stands still nor one wrong clock deletes recent history.
-pub(crate) fn start_of_period(checkpoint: Ts, local_now: Ts, period: Duration) -> Ts {
-    let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
-    checkpoint.min(local_now).earlier(period_ms)
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ impl PinnedData {
             .catalog()
             .holds
             .iter()
-            .filter(|pin| !pin.name.starts_with(crate::br::PIN_PREFIX))
+            .filter(|pin| !pin.name.starts_with(crate::timeline::br::PIN_PREFIX))
             .collect();
         let Some(first) = pins.iter().min_by_key(|pin| pin.at) else {
             return Ok(None);

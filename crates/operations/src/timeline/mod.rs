@@ -15,6 +15,7 @@ pub mod archive_cost;
 pub mod assessment;
 pub mod base;
 mod begin;
+pub mod br;
 pub mod catalog;
 mod checked_state;
 pub(crate) mod chosen_log;

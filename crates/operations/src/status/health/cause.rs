@@ -6,13 +6,13 @@ use std::time::Duration;
 use humantime::format_duration;
 
 use super::facts::TaskFacts;
-use crate::br::BrWindow;
 use crate::cluster::pause_key::Pause;
 use crate::cluster::task_state::{HeldBy, TaskOnStore};
 use crate::log::status::StoreError;
 use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
 use crate::storage::quoted;
+use crate::timeline::br::BrWindow;
 use crate::timeline::last_runs::LastRun;
 use crate::timeline::recovery_window::{DamagedSnapshot, Defect};
 

@@ -9,10 +9,10 @@ use pitr_archive::verdict::{Cause, Facts};
 use pitr_format::Ts;
 
 use super::{ArchiveState, DamagedSnapshot, RecoverableReport, VerdictReport};
-use crate::br::BrWindow;
 use crate::failure::Failure;
 use crate::time;
 use crate::timeline::base::Snapshot;
+use crate::timeline::br::BrWindow;
 use crate::timeline::last_proof::{Hole, LastProof, joined};
 use crate::timeline::last_runs::{self, Kind, LastRun, Outcome};
 use crate::timeline::{Timeline, archive_cost};

@@ -14,9 +14,9 @@ use pitr_format::Ts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::br::BrWindow;
 use crate::time::{self, Shown};
 use crate::timeline::archive_cost::LastCost;
+use crate::timeline::br::BrWindow;
 use crate::timeline::last_proof::{Hole, LastProof};
 use crate::timeline::last_runs::{LastRun, Outcome};
 

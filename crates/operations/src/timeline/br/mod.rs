@@ -18,7 +18,6 @@ pub use self::window::{BrExclusion, BrPeriod, BrWindow};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::json;
-use crate::retention::period::start_of_period;
 use crate::storage::is_inside;
 use crate::time;
 use crate::timeline::holds;
@@ -141,7 +140,7 @@ pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
             .filter(|_| !update.has_older_sidecars)
             .map_or(update.now.get(), |previous| previous.has_rewrites_since),
         retained_from: update.retention.map_or(0, |period| {
-            start_of_period(checkpoint, time::local_now(), period).get()
+            time::start_of_period(checkpoint, time::local_now(), period).get()
         }),
         folders,
     };
