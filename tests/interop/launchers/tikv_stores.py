@@ -95,7 +95,7 @@ class TikvServer:
         except OSError:
             return False
 
-    def must_live(self):
+    def must_live(self) -> None:
         if self.process.poll() is not None:
             raise Failure(f"{self.name} ended with {self.process.returncode}; see {self.place.path(self.name)}.log")
 
