@@ -391,7 +391,8 @@ fn a_gap_is_never_crossed_and_a_snapshot_leads_past_it() {
     sites.source.run(&["snapshot", "create", "--json"]).json();
     sites.wait_for(after);
     assert_eq!(sites.status()["reloads"], 1);
-    sites.assert_promoted(&[]);
+    sites.promote(&[]).fails_with(11, &["names no time"]);
+    sites.assert_promoted(&["--at", "latest"]);
 }
 
 #[test]

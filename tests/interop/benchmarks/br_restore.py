@@ -11,8 +11,10 @@ from interop.launchers.tikv_stores import processor_seconds, version
 from interop.tidb.guide import Guide
 
 DIGEST = "SELECT COUNT(*), BIT_XOR(CRC32(CONCAT(id, data))) FROM test.events"
+# The length depends on the row, because TiDB evaluates a constant call only once.
+ROW = ", ".join(["RANDOM_BYTES(1000 + n % 2)"] * 4)
 # One megabyte that cannot be compressed.
-INSERT = "INSERT INTO test.events (data) WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 1000) SELECT RANDOM_BYTES(1000) FROM c"
+INSERT = f"INSERT INTO test.events (data) WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c WHERE n < 250) SELECT CONCAT({ROW}) FROM c"
 
 
 def clocks(target: TidbCluster) -> tuple[float, float, float]:
@@ -22,7 +24,7 @@ def clocks(target: TidbCluster) -> tuple[float, float, float]:
 
 def run(place: Workplace, megabytes: int) -> None:
     guide = Guide(place, has_sidecar=True)
-    guide.source.sql("CREATE TABLE test.events (id BIGINT AUTO_INCREMENT PRIMARY KEY, data VARBINARY(1000))")
+    guide.source.sql("CREATE TABLE test.events (id BIGINT AUTO_INCREMENT PRIMARY KEY, data VARBINARY(4004))")
     guide.run("br backup full", DATE="first")
     guide.wait_for_schema_check()
     guide.run("tikv-pitr snapshot create")

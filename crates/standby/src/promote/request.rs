@@ -66,6 +66,10 @@ impl Promoter<'_> {
         if failure.code == Code::StandbyDiffers {
             failure = refusal(failure.what, super::decide::STOP_CLIENT);
         }
+        // A damaged data key looks like a wrong master key, and then no key helps.
+        if failure.code == Code::BadKeyFile && !failure.action.contains("--without-archive") {
+            failure = super::archive_unreadable(failure);
+        }
         let (Role::Requested(request), false) = (self.seat.state().role, self.options.dry_run)
         else {
             return failure;

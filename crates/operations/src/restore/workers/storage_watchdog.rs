@@ -123,6 +123,18 @@ impl Storage for StorageWatchdog {
             .await
     }
 
+    async fn replace(&self, path: &str, expected: &[u8], data: Payload) -> Result<()> {
+        self.watch(self.inner.replace(path, expected, data)).await
+    }
+
+    async fn folders(&self) -> Result<Vec<String>> {
+        self.watch(self.inner.folders()).await
+    }
+
+    async fn remove_leftovers(&self, older_than: Duration) -> Result<u64> {
+        self.watch(self.inner.remove_leftovers(older_than)).await
+    }
+
     fn keys(&self) -> Option<SharedKeys> {
         self.inner.keys()
     }
