@@ -289,6 +289,11 @@ impl Metrics {
         self.metadata_events.with_label_values(&[kind]).inc();
     }
 
+    /// A worker without a cluster must not raise the alert that a cluster has no task.
+    pub fn hide_tasks(&self) {
+        let _ = self.registry.unregister(Box::new(self.tasks.clone()));
+    }
+
     /// Shows how many tasks there are, and their health.
     pub fn show_tasks(&self, process: &SidecarStatus, lag_limit: Duration) {
         self.tasks.set(process.tasks.len() as i64);

@@ -38,6 +38,9 @@ impl Reports {
             .map_err(|error| Failure::from_error(Code::Internal, &error))?;
         metrics.show_flush_interval(config.log_backup.max_flush_interval.get());
         metrics.show_restore_time_limit(config.restore_time_limit.get());
+        if config.pd_endpoints.is_empty() {
+            metrics.hide_tasks();
+        }
         Ok(Reports {
             board: Arc::new(Board::new(config.lag_limit.get())),
             metrics: Arc::new(metrics),
