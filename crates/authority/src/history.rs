@@ -6,7 +6,7 @@
 //! continues from the current time.
 //!
 //! `log stop` removes the checkpoint of a task. So PD keeps how far the log of each archive may reach: [`ARCHIVES`]`<storage>` →
-//! [`Kept`]. Archives without that key are continued, as those of older versions.
+//! `Kept`. Archives without that key are continued, as those of older versions.
 
 use pitr_cluster::etcd::{EtcdError, compare, op};
 use pitr_cluster::tasks::{Task, TaskRegistry, keys};

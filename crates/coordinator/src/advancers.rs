@@ -3,7 +3,7 @@
 //! An advancer asks TiKV itself what is durable. Where sidecars write the log it finds no such service, so
 //! nothing would move while it leads. Our coordinator therefore does not wait for this election: the
 //! checkpoint only ever rises, and two may raise it. Every candidate of ours stands here all the same, so
-//! that an advancer that starts later stays idle; one that came first is named in the status, or [displaced](displace).
+//! that an advancer that starts later stays idle; one that came first is named in the status, or displaced.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

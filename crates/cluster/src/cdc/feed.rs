@@ -241,7 +241,7 @@ impl Feed {
     }
 
     /// Works off a part of the message and appends what it means, in order; true if there is more.
-    /// One step gives about [`BATCH_BYTES`] of records, more only for a larger row.
+    /// One step gives about `BATCH_BYTES` of records, more only for a larger row.
     pub fn step(&mut self, out: &mut Vec<CdcEvent>) -> bool {
         loop {
             if self.work.is_some() {

@@ -1,4 +1,4 @@
-//! Putting SST files into a running cluster: to every peer by upload or [`download`], then one ingest through the leader.
+//! Putting SST files into a running cluster: to every peer by upload or `download`, then one ingest through the leader.
 //!
 //! The caller cuts files at the target's region bounds and repeats with fresh regions on
 //! [`pitr_format::Class::Refresh`]. Used by the restore driver.
