@@ -2,7 +2,7 @@
 include scripts/env.mk
 SHELL := bash
 
-.PHONY: setup build package test embedded libraries lint demo playground soak bench bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
+.PHONY: setup build package test embedded libraries lint demo screenshot playground soak bench bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
 
 setup:
 	@scripts/setup
@@ -68,6 +68,10 @@ demo: build
 	@$(if $(filter real,$(PD)),scripts/interop build pd)
 	@$(PITR_VENV)/bin/python demo/$(or $(SHOW),demo).py $(if $(filter real,$(PD)),--real-pd)
 
+# Renews the picture of the status page in the README; needs chromium.
+screenshot: build
+	@PYTHONPATH=tests $(PITR_VENV)/bin/python demo/screenshot.py docs/images/status-page.png
+
 playground: build
 	@$(PITR_VENV)/bin/python demo/playground.py
 
@@ -89,9 +93,9 @@ bench-history: build
 	cargo build --locked --workspace --bin tikv-pitr-bench
 	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.long_history --megabytes $${PITR_HISTORY_MB:-20}
 
-# `diff` and `volumes check` of JuiceFS volumes with 100,000 and a million files.
+# `diff` and the `volumes` commands on JuiceFS volumes with 100,000 and a million files.
 bench-volume: build
-	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.large_volume 100000 1000000
+	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.large_volume 100000 1000000 $(FLAGS)
 
 # Lag, catch-up and promotion of a standby on the tikv-server in TIKV_SERVER; FLAGS=--help lists the options.
 bench-standby: build

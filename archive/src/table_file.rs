@@ -81,6 +81,11 @@ impl TableFile {
         self.index.blocks.len()
     }
 
+    /// An upper bound of the data keys in each block.
+    pub fn block_ends(&self) -> impl Iterator<Item = &[u8]> {
+        self.index.blocks.iter().map(|block| &block.until[..])
+    }
+
     /// The blocks that may have versions of an encoded key. `near`: where the key before it was found; many keys come in order.
     pub fn blocks_of(&self, key: &[u8], near: usize) -> Range<usize> {
         let blocks = &self.index.blocks;

@@ -15,6 +15,9 @@ pub trait Change: Send + Sync {
         data
     }
 
+    /// Called before each read or listing, including those that fail.
+    async fn request(&self) {}
+
     /// Sees how many objects a listing has returned.
     fn listed(&self, _objects: usize) {}
 
@@ -50,28 +53,33 @@ impl<C: Change> Storage for ChangedStorage<C> {
     }
 
     async fn get(&self, path: &str) -> Result<Bytes> {
+        self.change.request().await;
         let bytes = self.storage.get(path).await?;
         self.change.transfer(path, bytes.len()).await;
         Ok(bytes)
     }
 
     async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
+        self.change.request().await;
         let bytes = self.storage.get_range(path, range).await?;
         self.change.transfer(path, bytes.len()).await;
         Ok(bytes)
     }
 
     async fn head(&self, path: &str) -> Result<Option<ObjectInfo>> {
+        self.change.request().await;
         self.storage.head(path).await
     }
 
     async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
+        self.change.request().await;
         let found = self.storage.list(prefix).await?;
         self.change.listed(found.len());
         Ok(found)
     }
 
     async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
+        self.change.request().await;
         let found = self.storage.list_versions(prefix).await?;
         self.change.listed(found.len());
         Ok(found)
@@ -83,6 +91,7 @@ impl<C: Change> Storage for ChangedStorage<C> {
         after: &str,
         most: usize,
     ) -> Result<Vec<ObjectVersion>> {
+        self.change.request().await;
         let found = self.storage.list_after(prefix, after, most).await?;
         self.change.listed(found.len());
         Ok(found)

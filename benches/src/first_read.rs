@@ -1,27 +1,29 @@
-//! How long the first value of the past takes to read, as `get` and `view` read it, from an archive with very many metas: the first
-//! time, and with the index that the first time left on this machine.
+//! The cost of the first value that `get` reads from a long log without a snapshot, with a cold cache and 20 ms per request. The archive
+//! has the index that `serve` maintains, and either the chain of a sidecar or the seals of TiKV's own log.
 //!
-//! The value and its neighbors were written in a hundred of the flushes. Others write a hundred other regions.
+//! The value and its neighbors were written in a hundred of the flushes. Every flush writes a hundred other regions.
 
-use std::collections::HashSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use parking_lot::Mutex;
+use pitr_archive::{catalog, meta_index};
+use pitr_format::chain::{ChainLink, ChainNote, CoveredRange, EarlierMetas};
 use pitr_format::meta::{build_group, build_metadata, encode_metadata};
-use pitr_format::object_name::{META_DIR, MetaName};
+use pitr_format::object_name::{META_DIR, META_INDEX_DIR, MetaName};
 use pitr_format::record::append_record;
+use pitr_format::seal::{self, SealPart, SealedMeta, Seals};
 use pitr_format::write_cf::WriteRecord;
-use pitr_format::{EncodedKey, Ts};
-use pitr_operations::past::{Options, PastData};
-use pitr_operations::timeline::{LogSource, Timeline, When};
-use pitr_proto::backup::{CompressionType, DataFileInfo, FileType};
+use pitr_format::{EncodedKey, EncodedRange, Ts};
+use pitr_operations::past::{Access, Options, PastData};
+use pitr_operations::timeline::{KeySelection, LogSource, Timeline, When};
+use pitr_proto::backup::{CompressionType, DataFileGroup, DataFileInfo, FileType};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::restore::Versions;
-use pitr_storage::{SharedStorage, open_url};
+use pitr_storage::{ObjectInfo, SharedStorage, open_url};
 use sha2::{Digest as _, Sha256};
 
 use crate::Result;
@@ -29,63 +31,140 @@ use crate::capture::runtime;
 use crate::changed_storage::{Change, ChangedStorage};
 use crate::check::expect_count;
 use crate::gaps::write_head;
-use crate::planning::{SLICES, STEP, with_generated_metas, with_listed_logs};
+use crate::generated_storage::GeneratedStorage;
+use crate::planning::{self, STEP, with_listed_logs};
 
 /// Flushes in which the value was written, if there are that many.
 const WRITES: u64 = 100;
 /// Neighbors, each time: enough for a partition of their own.
 const KEYS: u64 = 1_000;
+const LATENCY: Duration = Duration::from_millis(20);
+/// Names in one page of a cloud's listing.
+const PAGE: usize = 1_000;
+const METAS_PER_SEAL_PART: usize = 8_192;
 
 /// Prints seconds, requests and bytes.
 pub fn run(metas: u64) -> Result<()> {
     runtime()?.block_on(async {
-        let end = Ts::new((metas + 2) * STEP);
-        let heads = open_url("memory://")?;
-        write_head(&heads, Ts::new(STEP), end).await?;
-        let writes = WRITES.min(metas);
-        for write in 0..writes {
-            write_value(&heads, write * metas / writes + 1, write).await?;
-        }
-        let counted = Arc::new(ChangedStorage {
-            storage: with_listed_logs(with_generated_metas(heads, metas), metas),
-            change: Counted::default(),
-        });
-        let dir = tempfile::tempdir()?;
-        let options = || Options {
-            temp_dir: dir.path().to_owned(),
-            cache_bytes: 1 << 30,
-            index_dir: Some(dir.path().join("indexes")),
-        };
-        for (run, metas_to_read) in [("first", metas + writes), ("second", 0)] {
+        for (proof, is_sealed) in [("chained", false), ("sealed", true)] {
+            let (end, writes) = (flush_ts(metas - 1), WRITES.min(metas));
+            let storage = write_archive(metas, writes, is_sealed).await?;
+            let index: u64 = storage.list(META_INDEX_DIR).await?.iter().map(|object| object.size).sum();
+            let counted = Arc::new(ChangedStorage { storage, change: Counted::default() });
+            let dir = tempfile::tempdir()?;
+            let options = Options {
+                temp_dir: dir.path().to_owned(),
+                cache_bytes: 1 << 30,
+                index_dir: Some(dir.path().join("indexes")),
+                access: Access::Lookups,
+            };
             let began = Instant::now();
-            let storage: SharedStorage = counted.clone();
-            let mut timeline = Timeline::open(storage, Env::default()).await?;
-            timeline.temp_dir = Some(dir.path().to_owned());
-            timeline.completeness_cache = Some(dir.path().join("completeness"));
-            let source = LogSource::at(timeline, When::at(end));
-            let data = PastData::open(source, Versions::Newest, options()).await?;
+            let mut source = LogSource::at(Timeline::open(counted.clone(), Env::default()).await?, When::at(end));
+            source.keys = KeySelection::key(&key(KEYS / 2));
+            let data = PastData::open(source, Versions::Newest, options).await?;
             let found = data.while_read(data.get(&key(KEYS / 2), end)).await?;
             let seconds = began.elapsed().as_secs_f64();
             let value = found.and_then(|found| found.value);
-            if value.as_deref() != Some(&value_of(writes - 1)[..]) {
-                return Err(format!("the value is {value:?}").into());
+            if value.as_deref() != Some(&value_of(writes - 1)[..]) || !data.plan().is_exact() {
+                return Err(format!("the value is {value:?}, with the verdict {:?}", data.plan().verdict()).into());
             }
-            // A plan that is made of a kept index does not count its slices.
-            if metas_to_read > 0 {
-                let slices = data.plan().slices.write.slices;
-                expect_count("slices in the plan", slices, metas * SLICES + writes)?;
-            }
-            let metas_read = std::mem::take(&mut *counted.change.metas.lock()).len();
-            expect_count("metas read", metas_read as u64, metas_to_read)?;
-            let [requests, bytes] = [&counted.change.requests, &counted.change.bytes]
-                .map(|counter| counter.swap(0, Relaxed));
-            println!(
-                "first-read {run} metas={metas} {seconds:.1} s, {requests} requests, {:.1} MB",
-                bytes as f64 / 1e6
-            );
+            expect_count("slices in the plan", data.plan().slices.write.slices, writes)?;
+            let [bytes, index] = [counted.change.bytes.load(Relaxed), index].map(|bytes| bytes as f64 / 1e6);
+            let requests = counted.change.requests.load(Relaxed);
+            println!("first-read {proof} metas={metas} {seconds:.1} s, {requests} requests, {bytes:.1} MB; the index has {index:.0} MB");
         }
         Ok(())
     })
+}
+
+fn flush_ts(flush: u64) -> Ts {
+    Ts::new((flush + 3) * STEP)
+}
+
+async fn write_archive(metas: u64, writes: u64, is_sealed: bool) -> Result<SharedStorage> {
+    let (stored, env, end) = (open_url("memory://")?, Env::default(), flush_ts(metas - 1));
+    write_head(&stored, Ts::new(STEP), end).await?;
+    let mut values = BTreeMap::new();
+    for write in 0..writes {
+        let flush = write * metas / writes;
+        values.insert(flush, write_value(&stored, flush, write).await?);
+    }
+    let meta = move |flush| meta(flush, values.get(&flush), is_sealed);
+    let described: Vec<_> = (0..metas).map(|flush| meta(flush).0).collect();
+    if is_sealed {
+        let mut seals = Seals {
+            from: Ts::new(STEP),
+            until: end,
+            ..Seals::default()
+        };
+        for metas in described.chunks(METAS_PER_SEAL_PART) {
+            let (part, bytes) = SealPart::encode(end, metas)?;
+            stored.put(&part.path(), bytes.into()).await?;
+            seals.parts.push(part);
+        }
+        catalog::update(stored.as_ref(), env.clock.as_ref(), |catalog| {
+            catalog.seals = seals.clone()
+        })
+        .await?;
+    }
+    let objects = described.into_iter().map(|meta| ObjectInfo {
+        path: format!("{META_DIR}{}", meta.name),
+        size: meta.size,
+    });
+    let storage = with_listed_logs(
+        Arc::new(GeneratedStorage::new(stored, objects, move |flush| {
+            meta(flush).1
+        })),
+        metas,
+    );
+    while !meta_index::extend(&storage, &env).await?.is_done {}
+    Ok(storage)
+}
+
+fn meta(flush: u64, value: Option<&DataFileGroup>, is_sealed: bool) -> (SealedMeta, Bytes) {
+    let mut groups = planning::meta(flush).file_groups;
+    // Most of a real index consists of checksums, which do not compress.
+    for info in &mut groups[0].data_files_info {
+        info.sha256 = Sha256::digest((flush << 32 | info.range_offset).to_le_bytes())
+            .to_vec()
+            .into();
+    }
+    groups.extend(value.cloned());
+    let metadata = build_metadata(1, Ts::ZERO, groups);
+    let name = MetaName::of_flush(flush_ts(flush), &metadata);
+    let (mut path, mut bytes) = (name.write(), encode_metadata(&metadata));
+    if !is_sealed {
+        let previous = flush.checked_sub(1).map(flush_ts);
+        let note = ChainNote {
+            earlier: Vec::from_iter(previous.map(|ts| EarlierMetas {
+                count: flush,
+                flush_ts: ts,
+                max_ts: ts,
+            })),
+            covered: vec![CoveredRange {
+                range: EncodedRange::ALL,
+                from: previous.unwrap_or_default(),
+                to: name.flush_ts,
+            }],
+            ..ChainNote::default()
+        };
+        path = ChainLink {
+            writer: 1,
+            number: flush + 1,
+        }
+        .add_to(&path);
+        bytes = note.append_to(&bytes, &metadata.file_groups[0].path);
+    }
+    let described = SealedMeta {
+        name: path.split_off(META_DIR.len()),
+        size: bytes.len() as u64,
+        checksum: seal::checksum(&bytes),
+        min_ts: name.min_ts,
+        max_ts: name.max_ts,
+        keys: Default::default(),
+        listed: name.flush_ts,
+    };
+    (described, bytes)
 }
 
 fn key(number: u64) -> Vec<u8> {
@@ -96,9 +175,9 @@ fn value_of(write: u64) -> Vec<u8> {
     format!("version {write:0>190}").into_bytes()
 }
 
-/// Writes a log file with one slice, and its metadata.
-async fn write_value(storage: &SharedStorage, flush: u64, write: u64) -> Result<()> {
-    let ts = Ts::new((flush + 1) * STEP);
+/// Writes a log file with one slice.
+async fn write_value(storage: &SharedStorage, flush: u64, write: u64) -> Result<DataFileGroup> {
+    let ts = Ts::new((flush + 2) * STEP);
     let record = WriteRecord::put(ts.prev(), Some(value_of(write).into())).to_bytes();
     let versioned = |number| EncodedKey::encode(&key(number)).at(ts).into_bytes();
     let mut plain = Vec::new();
@@ -121,27 +200,29 @@ async fn write_value(storage: &SharedStorage, flush: u64, write: u64) -> Result<
         ..DataFileInfo::default()
     };
     let path = format!("v1/20261221/10/2/{write:08}.log");
-    let meta = build_metadata(2, Ts::ZERO, vec![build_group(path.clone(), vec![info])]);
     storage.put(&path, Bytes::from(plain).into()).await?;
-    let name = MetaName::of_flush(Ts::new((flush + 3) * STEP), &meta).write();
-    Ok(storage.put(&name, encode_metadata(&meta).into()).await?)
+    Ok(build_group(path, vec![info]))
 }
 
-/// Counts what is read.
+/// Counts and delays reads and listings.
 #[derive(Default)]
 struct Counted {
-    metas: Mutex<HashSet<String>>,
     requests: AtomicU64,
     bytes: AtomicU64,
 }
 
 #[async_trait]
 impl Change for Counted {
-    async fn transfer(&self, path: &str, bytes: usize) {
-        if path.starts_with(META_DIR) {
-            self.metas.lock().insert(path.to_owned());
-        }
+    async fn request(&self) {
         self.requests.fetch_add(1, Relaxed);
+        tokio::time::sleep(LATENCY).await;
+    }
+
+    fn listed(&self, objects: usize) {
+        self.requests.fetch_add((objects / PAGE) as u64, Relaxed);
+    }
+
+    async fn transfer(&self, _: &str, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Relaxed);
     }
 }

@@ -1,6 +1,6 @@
 //! A storage with many objects whose content is generated on each read, so that it takes no memory.
 //!
-//! Every listing is derived from `list_versions`, and every read from `find`. The provided methods of
+//! Every listing is derived from `list_after`, and every read from `find`. The provided methods of
 //! [`Storage`] are deliberately not forwarded: their defaults build on these, so a method that is added to
 //! the trait sees the generated objects too.
 
@@ -18,7 +18,7 @@ pub struct GeneratedStorage {
     storage: SharedStorage,
     /// Sorted by name, each with its number.
     objects: Vec<(ObjectInfo, u64)>,
-    content: fn(u64) -> Bytes,
+    content: Box<dyn Fn(u64) -> Bytes + Send + Sync>,
 }
 
 impl GeneratedStorage {
@@ -26,14 +26,14 @@ impl GeneratedStorage {
     pub fn new(
         storage: SharedStorage,
         objects: impl Iterator<Item = ObjectInfo>,
-        content: fn(u64) -> Bytes,
+        content: impl Fn(u64) -> Bytes + Send + Sync + 'static,
     ) -> Self {
         let mut objects: Vec<_> = objects.zip(0..).collect();
         objects.sort();
         GeneratedStorage {
             storage,
             objects,
-            content,
+            content: Box::new(content),
         }
     }
 
@@ -113,16 +113,28 @@ impl Storage for GeneratedStorage {
     }
 
     async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
-        let mut listed = self.storage.list_versions(prefix).await?;
-        for (object, _) in &self.objects {
-            if object.path.starts_with(prefix) {
-                listed.push(ObjectVersion {
-                    object: object.clone(),
-                    version: Some("generated".to_owned()),
-                });
-            }
-        }
+        self.list_after(prefix, "", usize::MAX).await
+    }
+
+    async fn list_after(
+        &self,
+        prefix: &str,
+        after: &str,
+        most: usize,
+    ) -> Result<Vec<ObjectVersion>> {
+        let mut listed = self.storage.list_after(prefix, after, most).await?;
+        let first = self.objects.partition_point(|(object, _)| {
+            object.path.as_str() < prefix || object.path.as_str() <= after
+        });
+        let generated = self.objects[first..]
+            .iter()
+            .take_while(|(object, _)| object.path.starts_with(prefix));
+        listed.extend(generated.take(most).map(|(object, _)| ObjectVersion {
+            object: object.clone(),
+            version: Some("generated".to_owned()),
+        }));
         listed.sort();
+        listed.truncate(most);
         Ok(listed)
     }
 

@@ -19,7 +19,7 @@ use crate::gaps::{resident, write_head};
 use crate::generated_storage::GeneratedStorage;
 
 /// Slices of each meta, one for each region.
-pub const SLICES: u64 = 100;
+const SLICES: u64 = 100;
 /// Between two flushes.
 pub const STEP: u64 = 1 << 20;
 
@@ -68,7 +68,8 @@ static SLICE_INFOS: LazyLock<Vec<DataFileInfo>> = LazyLock::new(|| {
     (0..SLICES).map(info).collect()
 });
 
-fn meta(flush: u64) -> Metadata {
+/// The metadata of a flush, counted from zero.
+pub fn meta(flush: u64) -> Metadata {
     let mut infos = SLICE_INFOS.clone();
     for info in &mut infos {
         (info.min_ts, info.max_ts) = ((flush + 1) * STEP, (flush + 2) * STEP);
@@ -79,7 +80,7 @@ fn meta(flush: u64) -> Metadata {
 }
 
 /// Adds the metas of a long log to `storage`. Their log files do not exist.
-pub fn with_generated_metas(storage: SharedStorage, metas: u64) -> SharedStorage {
+fn with_generated_metas(storage: SharedStorage, metas: u64) -> SharedStorage {
     let objects = (0..metas).map(|flush| {
         let meta = meta(flush);
         ObjectInfo {
@@ -91,7 +92,7 @@ pub fn with_generated_metas(storage: SharedStorage, metas: u64) -> SharedStorage
     Arc::new(GeneratedStorage::new(storage, objects, content))
 }
 
-/// Adds the log files of [`with_generated_metas`] to listings. They have no content.
+/// Adds the log files of [`meta`] to listings. They have no content.
 pub fn with_listed_logs(storage: SharedStorage, metas: u64) -> SharedStorage {
     let size = meta(0).file_groups[0].length;
     let objects = (0..metas).map(|flush| ObjectInfo {

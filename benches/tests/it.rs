@@ -52,7 +52,7 @@ benchmarks! {
     ]),
     opening_does_not_read_or_list_the_days_before_the_snapshot: "opening" => check_opening,
     planning: "planning" => prints(&["planning metas=300 slices=30000 "]),
-    first_read: "first-read" => prints(&["first-read first metas=300 ", "first-read second metas=300 "]),
+    first_read: "first-read" => prints(&["first-read chained metas=300 ", "first-read sealed metas=300 "]),
     workers: "workers" => prints(&["workers count=1 ", "workers count=8 "]),
     parallel: "parallel" => prints(&[
         "parallel processors=1 ",

@@ -192,7 +192,7 @@ pub struct StoreReading {
     pub counters: Option<Counters>,
     /// Its counters when the coordinator began, if it had flushed nothing for the task then.
     pub baseline: Option<Counters>,
-    /// Its progress counts although its counters cannot be read.
+    /// Its progress counts although it cannot be checked: its counters are unreadable, or else its locks.
     pub is_unchecked: bool,
     /// It stopped or was paused while it had reported more than it had flushed, and another process had raised the checkpoint by that.
     pub has_lost_flush: bool,

@@ -5,7 +5,7 @@ use pitr_format::catalog::Catalog;
 use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::ingested_ssts::Run;
 use pitr_format::key_ring::KeyRing;
-use pitr_format::meta_index::{Entries, PartReader, PartWriter};
+use pitr_format::meta_index::{Entries, PartReader, PartWriter, key_section};
 use pitr_format::object_name::MetaName;
 use pitr_format::record::{RecordIter, append_record};
 use pitr_format::table::{DataBlock, TableError, TableIndex, block};
@@ -117,6 +117,7 @@ pub fn metadata(data: &[u8]) {
 /// An object of the index of metas; and one of its blocks, which a checksum would hide from most mutations.
 pub fn meta_index(data: &[u8]) {
     let data = Bytes::copy_from_slice(data);
+    let _ = key_section::Directory::read(&data);
     if let Ok(reader) = PartReader::new(data.clone()) {
         let _ = reader.take_while(Result::is_ok).count();
     }
@@ -126,6 +127,8 @@ pub fn meta_index(data: &[u8]) {
         assert!(writer.push(&meta).is_ok());
         metas.push(meta);
     }
+    // Such names belong to the key section, which the reader skips.
+    metas.retain(|meta| !meta.path.starts_with("v1/backupmeta/!"));
     let written = writer.finish().map(|(object, _)| object.into());
     let again =
         written.map(|object| PartReader::new(object).map(Iterator::collect::<Result<Vec<_>, _>>));

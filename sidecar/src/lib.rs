@@ -2,6 +2,7 @@
 //! libraries (`observer`, `restore-worker`) and a cluster. A library only so that tests can call what the verbs call.
 
 pub mod admin;
+mod advice;
 pub mod cli;
 pub mod config;
 mod earlier_identity;

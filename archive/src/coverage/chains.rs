@@ -247,6 +247,12 @@ impl Chains {
                 });
             }
         }
+        self.advance(link);
+    }
+
+    /// Records that the metas of a writer are accounted for up to this one.
+    pub fn advance(&mut self, link: ChainLink) {
+        let writer = self.writers.entry(link.writer).or_default();
         let newest = writer.seen.last().copied().unwrap_or(0);
         writer.seen = BTreeSet::from([link.number.max(newest)]);
     }

@@ -1,11 +1,14 @@
 //! Whether the metas that a reader got are all there are, for readers that did not list them. Log objects are only noted.
 
-use pitr_format::Ts;
 use pitr_format::catalog::MovedOut;
-use pitr_storage::{ObjectVersion, StorageError};
+use pitr_format::chain::{ChainLink, ChainNote, CoveredRange};
+use pitr_format::meta_index::key_section::ChainRun;
+use pitr_format::object_name::MetaName;
+use pitr_format::{EncodedRange, Ts};
+use pitr_storage::{ObjectInfo, ObjectVersion, StorageError};
 
 use super::bounds::{begin_of, ranges_of};
-use super::chains::Chains;
+use super::chains::{Chains, SeenMeta};
 use super::map::CoverageMap;
 use super::outline::{Logs, Outline};
 use super::scope::ProofScope;
@@ -28,7 +31,7 @@ pub(crate) struct MetaProof {
     seals: Option<SealCheck>,
     chains: Chains,
     map: CoverageMap,
-    metas: u64,
+    pub metas: u64,
     /// The log objects with records of the window.
     logs: Logs,
 }
@@ -55,6 +58,18 @@ impl MetaProof {
         })
     }
 
+    /// Requires only these ranges to be covered, if there are any.
+    pub fn for_keys(mut self, ranges: &[EncodedRange]) -> Self {
+        if !ranges.is_empty() {
+            self.map = CoverageMap::new(Some(ranges.to_vec()), self.first);
+        }
+        self
+    }
+
+    pub fn is_sealed(&self) -> bool {
+        self.seals.is_some()
+    }
+
     /// Adds the next meta. `false`: there will be no proof.
     pub fn add(&mut self, listed: ObjectVersion, content: &[u8]) -> bool {
         let Ok(outline) = Outline::of(listed, content) else {
@@ -63,22 +78,54 @@ impl MetaProof {
         let Ok(seen) = outline.seen(self.begin, &CompactedLog::default()) else {
             return false;
         };
-        if seen.is_in(&self.moved_out) {
-            return false;
-        }
         if let Some(seals) = &mut self.seals {
             seals.add(&outline);
-        } else {
-            // Without a note, nothing says which metas came before it.
-            let needs_older_metas = self.is_partial
-                && (seen.note.is_none() || self.chains.may_be_by_a_stranger(&seen, self.start));
-            if needs_older_metas || seen.link.is_none() || self.chains.is_by_a_stranger(&seen) {
-                return false;
-            }
-            self.chains.add(&seen, &mut self.map);
         }
         self.metas += 1;
         self.logs.add_needed(&outline, self.start, self.until);
+        self.add_to_chain(&seen)
+    }
+
+    /// Adds a meta of a key section to the comparison with the seals.
+    pub fn add_sealed(&mut self, meta: &ObjectInfo, checksum: u64) {
+        if let Some(seals) = &mut self.seals {
+            seals.add_fingerprint(&meta.path, (meta.size, checksum));
+        }
+    }
+
+    /// Adds the next run of a key section. `false`: there will be no proof.
+    pub fn add_run(&mut self, run: &ChainRun, covered: Vec<CoveredRange>) -> bool {
+        let (Some(link), Ok(Some(note))) = (ChainLink::of(&run.first), ChainNote::find(&run.note))
+        else {
+            return false;
+        };
+        let is_added = self.add_to_chain(&SeenMeta {
+            name: MetaName::parse(&run.first).ok(),
+            store_id: run.store_id,
+            link: Some(link),
+            note: Some(ChainNote { covered, ..note }),
+            lost: None,
+        });
+        self.chains.advance(ChainLink {
+            number: run.last_number,
+            ..link
+        });
+        is_added
+    }
+
+    fn add_to_chain(&mut self, seen: &SeenMeta) -> bool {
+        if seen.is_in(&self.moved_out) {
+            return false;
+        }
+        if !self.is_sealed() {
+            // Without a note, nothing says which metas came before it.
+            let needs_older_metas = self.is_partial
+                && (seen.note.is_none() || self.chains.may_be_by_a_stranger(seen, self.start));
+            if needs_older_metas || seen.link.is_none() || self.chains.is_by_a_stranger(seen) {
+                return false;
+            }
+            self.chains.add(seen, &mut self.map);
+        }
         true
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use pitr_format::Ts;
+use pitr_format::{EncodedRange, Ts};
 use pitr_storage::ObjectInfo;
 
 use super::bounds::begin_of;
@@ -33,6 +33,8 @@ enum Planned {
         metas: u64,
         logs: Logs,
         uncaptured: Uncaptured,
+        /// The ranges that matter; empty for all.
+        keys: Vec<EncodedRange>,
     },
     /// Those with these checksums of their names, which may not be all.
     Listed(HashSet<u64>),
@@ -68,6 +70,7 @@ impl ProofScope {
                 metas,
                 logs,
                 uncaptured,
+                keys: Vec::new(),
             },
         }
     }
@@ -81,6 +84,14 @@ impl ProofScope {
             has_no_notes: false,
             planned: Planned::Listed(names.collect()),
         }
+    }
+
+    /// Narrows the scope of a proven plan to some ranges, whose reader checks the log files itself.
+    pub(crate) fn for_keys(mut self, ranges: &[EncodedRange]) -> Self {
+        if let Planned::Proven { logs, keys, .. } = &mut self.planned {
+            (*logs, *keys) = (Logs::default(), ranges.to_vec());
+        }
+        self
     }
 
     pub(super) fn is_limited(&self) -> bool {
@@ -99,6 +110,7 @@ impl ProofScope {
             metas,
             logs,
             uncaptured,
+            keys,
         } = &self.planned
         else {
             return Ok(None);
@@ -117,10 +129,13 @@ impl ProofScope {
         } else {
             PastLog::of(archive).await?
         };
-        let is_bypassed = past_log
-            .stretches(*after)
-            .iter()
-            .any(|stretch| stretch.from < self.until);
+        let is_bypassed = past_log.stretches(*after).iter().any(|stretch| {
+            stretch.from < self.until
+                && (keys.is_empty()
+                    || keys
+                        .iter()
+                        .any(|keys| keys.intersect(&stretch.range).is_some()))
+        });
         if is_bypassed || !past_log.compactions.is_empty() || !past_log.damage.is_empty() {
             return Ok(None);
         }

@@ -74,6 +74,11 @@ impl SealCheck {
         }
     }
 
+    /// Takes the size and checksum of a meta. That is enough for [`SealCheck::proves`], which accepts no losses.
+    pub fn add_fingerprint(&mut self, path: &str, fingerprint: (u64, u64)) {
+        self.seen.insert(name_hash(path), Some(fingerprint));
+    }
+
     /// Takes a meta that the caller reports as damaged.
     pub fn add_damaged(&mut self, path: &str) {
         self.seen.entry(name_hash(path)).or_default();

@@ -6,13 +6,15 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use pitr_format::Ts;
-use pitr_format::compress::CompressError;
+
 use pitr_format::meta_index::{
     IndexError, IndexPartName, IndexedMeta, PartReader, PartWriter, position,
 };
 use pitr_format::object_name::META_DIR;
 use pitr_storage::{ObjectVersion, SharedStorage, StorageError, StorageErrorKind};
 
+use super::key_reader::Section;
+use super::key_writer::add_section;
 use super::parts::{Chosen, MAX_PART, Part, choose, list};
 use crate::damage::Damage;
 use crate::env::Env;
@@ -28,7 +30,7 @@ const FEWEST_WITHOUT_MERGES: usize = MOST;
 const DELETION_PROBE: &str = "tikv-pitr/metas/none";
 /// Most metas that one call copies, and most of their bytes.
 const MOST: usize = 4096;
-const MOST_BYTES: u64 = 2 * MAX_PART;
+const MOST_BYTES: u64 = MAX_PART;
 /// Metas that are read at a time.
 const READ_AT_ONCE: usize = 16;
 /// Objects of a size that become one of the next.
@@ -104,6 +106,28 @@ pub async fn extend(storage: &SharedStorage, env: &Env) -> Result<Extension, Arc
     };
     let (from, end) = first_gap(&chosen, begin);
     writer.copy(from, end).await
+}
+
+/// Rewrites the objects whose key section is missing, as in those of older versions, or has a damaged directory. This takes a
+/// request for each object.
+pub async fn add_key_sections(storage: &SharedStorage, env: &Env) -> Result<(), ArchiveError> {
+    // No meta counts as late, so none is listed.
+    let writer = Writer {
+        storage,
+        env,
+        checkpoint: Ts::MAX,
+        fewest: FEWEST,
+    };
+    for chosen in choose(&list(storage).await?) {
+        if chosen.from == chosen.part.name.from
+            && Section::open(storage, env, &chosen.part, false)
+                .await?
+                .is_none()
+        {
+            writer.merge(&[chosen]).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Where the index has nothing from `begin` on: up to the next object, if one was lost, or else behind the last one.
@@ -389,11 +413,18 @@ impl Writer<'_> {
     ) -> Result<IndexPartName, ArchiveError> {
         let (bytes, metas) = writer.finish().map_err(|error| self.failed(&error))?;
         let name = IndexPartName { from, to, metas };
+        let added = self
+            .env
+            .unblock(move || add_section(&name.write(), &bytes.into()))
+            .await;
+        let bytes = added
+            .map_err(|error| self.failed(&error))?
+            .map_err(|error| self.failed(&error))?;
         self.storage.put(&name.write(), bytes.into()).await?;
         Ok(name)
     }
 
-    fn failed(&self, error: &CompressError) -> ArchiveError {
+    fn failed(&self, error: &dyn std::error::Error) -> ArchiveError {
         Damage::new("the index of metas", error).into()
     }
 }

@@ -21,16 +21,22 @@
 //! After migrations that took records out of the log, the index is not used at all. Metas that `log start --take-over` moved out are
 //! known by the copies that it leaves.
 //!
+//! **Key sections.** Each object begins with the slices and the coverage of its metas, sorted by key (`key_writer`, `key_reader`). A
+//! query of some keys fetches only their blocks (`plan::by_keys`).
+//!
 //! **Levels.** New metas are copied a few at a time. Four objects of a size are merged into one of the next, up to `parts::MAX_PART`; they are
 //! removed after it is durable. Two writers may be at work at once: objects may overlap, and each has all metas of its time.
 
+mod chain_runs;
 pub(crate) mod compare;
 mod extend;
+pub(crate) mod key_reader;
+mod key_writer;
 mod parts;
 pub(crate) mod reader;
 #[cfg(test)]
 mod tests;
 
-pub use extend::{Extension, extend};
+pub use extend::{Extension, add_key_sections, extend};
 pub use parts::forget;
 pub(crate) use parts::truncate;

@@ -8,7 +8,7 @@ use pitr_format::object_name::META_INDEX_DIR;
 use pitr_storage::{SharedStorage, StorageError};
 
 /// Largest object that is written, about: a reader has one in memory.
-pub(super) const MAX_PART: u64 = 16 << 20;
+pub(super) const MAX_PART: u64 = 32 << 20;
 
 /// An object of the index.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,13 +4,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::{Stream, StreamExt, TryStreamExt};
 use pitr_budget::Reservation;
 use pitr_format::meta_index::{IndexedMeta, PartReader, position};
 use pitr_format::object_name::{Generation, META_DIR, META_SUFFIX, MOVED_OUT_DIR, MetaName};
 use pitr_format::{Ts, meta};
 use pitr_storage::{ObjectInfo, ObjectVersion, StorageError};
 
+use super::key_reader::Section;
 use super::parts::{Chosen, Part, choose, list};
 use crate::fetch::{ATTEMPTS, get};
 use crate::open::Archive;
@@ -26,6 +27,8 @@ const MOST_NEWER: usize = 2000;
 const TURN: u32 = 256;
 /// A part is read for as many metas, or more. Fewer are read from their own objects.
 const WORTH_A_PART: usize = 4;
+/// Key sections that are fetched concurrently.
+pub(crate) const SECTIONS_AT_ONCE: usize = 16;
 
 /// A meta of the archive.
 pub(crate) struct FoundMeta {
@@ -137,8 +140,7 @@ impl Metas {
         let Some(end) = self.parts.back().map(|last| last.part.name.to) else {
             return Ok(false);
         };
-        let indexed = self.parts.iter().map(|chosen| chosen.part.name.metas);
-        if indexed.map(u64::from).sum::<u64>() < WORTH_TRUST {
+        if self.indexed() < WORTH_TRUST {
             return Ok(false);
         }
         let until = Ts::compose(end.physical_ms().saturating_sub(LISTED_MS), 0);
@@ -181,6 +183,84 @@ impl Metas {
         Ok(true)
     }
 
+    /// The number of metas in the index.
+    pub fn indexed(&self) -> u64 {
+        self.parts
+            .iter()
+            .map(|chosen| u64::from(chosen.part.name.metas))
+            .sum()
+    }
+
+    /// Opens the key sections with metas since `first`, except where a truncation or a take-over may have changed one of their metas.
+    pub async fn sections(
+        &self,
+        first: Ts,
+        needs_metas: bool,
+    ) -> Result<Vec<Section>, StorageError> {
+        let truncated = self.archive.info.truncate_safepoint;
+        let is_retained = |ts: Ts| truncated.is_zero() || truncated < ts;
+        let mut opening = Vec::new();
+        for Chosen { part, from } in &self.parts {
+            let has_moved_out = self
+                .moved_out
+                .range(position(*from)..position(part.name.to))
+                .next()
+                .is_some();
+            if first < part.name.to
+                && *from == part.name.from
+                && is_retained(*from)
+                && !has_moved_out
+            {
+                opening.push(Section::open(
+                    self.archive.storage(),
+                    self.archive.env(),
+                    part,
+                    needs_metas,
+                ));
+            }
+        }
+        let opened: Vec<_> = futures::stream::iter(opening)
+            .buffered(SECTIONS_AT_ONCE)
+            .try_collect()
+            .await?;
+        let is_usable = |Section { directory, .. }: &Section| {
+            directory.is_complete && directory.min_ts.map(Ts::new).is_none_or(is_retained)
+        };
+        Ok(opened.into_iter().flatten().filter(is_usable).collect())
+    }
+
+    /// Lists the metas of a period. The one without an end includes the undated metas. See [`Names::collect_provable`] for `None`.
+    pub async fn between(
+        &self,
+        from: Ts,
+        until: Option<Ts>,
+        sealed_since: Option<Ts>,
+    ) -> Result<Option<Metas>, StorageError> {
+        let storage = self.archive.storage();
+        let names = Names::between(storage, position(from.max(Ts::new(1))), until.map(position));
+        let Some(listed) = names.collect_provable(sealed_since).await? else {
+            return Ok(None);
+        };
+        let mut metas = Metas {
+            archive: self.archive.clone(),
+            listed: listed.into(),
+            trusted: Range::default(),
+            moved_out: self.moved_out.clone(),
+            parts: self
+                .parts
+                .iter()
+                .filter(|chosen| from < chosen.part.name.to)
+                .cloned()
+                .collect(),
+            open: None,
+            handed_out: 0,
+        };
+        if let (Some(since), None) = (sealed_since, until) {
+            metas.add_listed(undated_metas(storage, since).await?);
+        }
+        Ok(Some(metas))
+    }
+
     /// The names that were listed.
     pub fn listed(&self) -> impl Iterator<Item = &ObjectInfo> {
         self.listed.iter().map(|listed| &listed.object)
@@ -197,7 +277,7 @@ impl Metas {
     }
 
     /// The index, as far as it can be used.
-    async fn open(archive: &Archive) -> Metas {
+    pub async fn open(archive: &Archive) -> Metas {
         let storage = archive.storage();
         let found = async {
             if !archive.info.migrations.is_empty() {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::by_keys::{self, KeyIndexLimits};
 use super::error::PlanError;
 use super::model::{Plan, Window};
 use super::unproven::{plan_with_scope, readable};
@@ -26,11 +27,11 @@ impl JudgedPlan {
     pub async fn new(
         archive: &Archive,
         window: &Window,
-        mut facts: Facts,
+        facts: Facts,
         origin: Origin,
         files: WorkFiles<'_>,
     ) -> Result<Self, PlanError> {
-        let (plan, mut scope) = if origin.is_snapshot && origin.at == window.restored {
+        let (plan, scope) = if origin.is_snapshot && origin.at == window.restored {
             // Nothing of the log is needed. It may end earlier, or be damaged there.
             let plan = Plan::of_snapshot(archive.info.uri.clone(), origin.at, archive.env());
             (
@@ -44,15 +45,52 @@ impl JudgedPlan {
             let (plan, scope) = plan_with_scope(archive, window, files.temp_dir).await?;
             (readable(archive, plan).await?, scope)
         };
+        Self::judge(archive, (plan, scope), facts, origin, files).await
+    }
+
+    /// Like [`JudgedPlan::new`], but reads only the metadata of the ranges of the window, and leaves missing log files to the reader.
+    /// Returns `None` unless the index proves these ranges complete.
+    pub async fn by_keys(
+        archive: &Archive,
+        window: &Window,
+        facts: Facts,
+        origin: Origin,
+        files: WorkFiles<'_>,
+        limits: KeyIndexLimits,
+    ) -> Option<Self> {
+        // Only a full proof shows whether a recorded loss was repaired.
+        let has_loss = facts.from_origin(origin, window.restored).grade == Grade::Refused;
+        if has_loss || origin.at == window.restored {
+            return None;
+        }
+        let (plan, scope) = by_keys::plan(archive, window, files.temp_dir, limits).await?;
+        Self::judge(
+            archive,
+            (readable(archive, plan).await.ok()?, scope),
+            facts,
+            origin,
+            files,
+        )
+        .await
+        .ok()
+    }
+
+    async fn judge(
+        archive: &Archive,
+        (plan, mut scope): (Plan, ProofScope),
+        mut facts: Facts,
+        origin: Origin,
+        files: WorkFiles<'_>,
+    ) -> Result<Self, PlanError> {
         scope.has_no_notes = facts.has_no_notes;
         let proof = gaps::prove(archive, &scope, files.proof_cache).await?;
         // A restore checks every byte that it reads, and the objects may have been repaired.
         facts.gaps.retain(|gap| gap.cause != Cause::Corrupt);
         gaps::add_proof(&mut facts, &proof);
         Ok(JudgedPlan {
+            verdict: facts.from_origin(origin, plan.restored),
             plan,
             proof,
-            verdict: facts.from_origin(origin, window.restored),
         })
     }
 

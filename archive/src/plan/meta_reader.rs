@@ -55,7 +55,7 @@ impl<'a> MetaReader<'a> {
         })
     }
 
-    async fn reserve(&self, size: u64) -> Memory<'_> {
+    pub async fn reserve(&self, size: u64) -> Memory<'_> {
         let budget = &self.archive.env().budget;
         let bytes = size.saturating_mul(DECODED);
         let permits = u32::try_from(bytes / PERMIT_BYTES + 1).unwrap_or(u32::MAX);

@@ -14,6 +14,7 @@
 //! the chosen slices stay, in a quarter of the memory budget at most. With a directory ([`plan_in`]), the others wait there; without
 //! one, a longer log is refused.
 
+mod by_keys;
 mod choice;
 mod error;
 mod judged;
@@ -28,6 +29,7 @@ use crate::inventory::gaps;
 use crate::open::Archive;
 pub use crate::slices::{Amount, Read, ReadLimits, Reads, Slice, coalesce};
 use crate::verdict::Origin;
+pub use by_keys::KeyIndexLimits;
 pub use error::PlanError;
 pub use judged::{JudgedPlan, WorkFiles};
 pub use model::{Plan, Skipped, Window};

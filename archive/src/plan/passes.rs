@@ -34,7 +34,7 @@ const METAS_AT_ONCE: usize = 32;
 /// After a longer transaction it is repeated.
 const LOOK_BACK_MS: u64 = 60 * 60 * 1000;
 /// Passes over the recent metas at most: the first, one that begins earlier, and one without the sorted parts that do not fit.
-const MAX_PASSES: usize = 3;
+pub(super) const MAX_PASSES: usize = 3;
 
 /// Makes one plan.
 pub(super) struct Planner<'a> {
@@ -60,10 +60,7 @@ impl Planner<'_> {
     async fn run_with(&self, mut sorted: Candidates) -> Result<(Plan, ProofScope), PlanError> {
         // The index still has what a compaction removed, and the chain has holes there.
         if self.migrations.compactions.is_empty() {
-            // Whether a part fits is known only from all of its metas.
-            let first = self
-                .first_guess()
-                .min(sorted.first_flush().unwrap_or(Ts::MAX));
+            let first = self.first_guess(&sorted);
             for first in [Some(first), None] {
                 if let Some((choice, scope)) = self.choose_proven(first, &mut sorted).await? {
                     return Ok((choice.finish()?, scope));
@@ -79,14 +76,16 @@ impl Planner<'_> {
     }
 
     /// Where the first pass begins. A short log is treated like a long one: it looks back at most half way to its begin.
-    fn first_guess(&self) -> Ts {
-        let earlier = self.start.earlier(LOOK_BACK_MS);
-        earlier.max(Ts::new(
-            self.archive.info.log_min().get().midpoint(self.start.get()),
-        ))
+    pub(super) fn first_guess(&self, sorted: &Candidates) -> Ts {
+        let middle = Ts::new(self.archive.info.log_min().get().midpoint(self.start.get()));
+        // Whether a part fits is known only from all of its metas.
+        self.start
+            .earlier(LOOK_BACK_MS)
+            .max(middle)
+            .min(sorted.first_flush().unwrap_or(Ts::MAX))
     }
 
-    fn new_choice(&self) -> Result<Choice, PlanError> {
+    pub(super) fn new_choice(&self) -> Result<Choice, PlanError> {
         let open = |dir: &Path| {
             let scratch = Scratch::open(dir, self.archive.env().random.as_ref());
             scratch.map(Arc::new).map_err(|source| {
@@ -102,7 +101,7 @@ impl Planner<'_> {
     }
 
     /// The sorted parts that have less to read than the log.
-    async fn find_sorted(&self) -> Candidates {
+    pub(super) async fn find_sorted(&self) -> Candidates {
         let choice = Choice::new(self.archive, self.window, self.start, None);
         let is_near = |part: &SortedPartName| choice.meets(part);
         let is_wanted = |slices: &[Slice]| choice.wants_most_of(slices);
@@ -135,9 +134,17 @@ impl Planner<'_> {
             let Some((metas, mut proof)) = metas.zip(proof) else {
                 break;
             };
-            let Some(choice) = self.choose_chained(metas, &mut proof, sorted).await? else {
+            let mut choice = self.new_choice()?;
+            sorted.rewind();
+            if !self
+                .add_chained(metas, &mut proof, sorted, &mut choice)
+                .await?
+            {
                 break;
-            };
+            }
+            for slices in sorted.chosen_slices() {
+                choice.add(slices)?;
+            }
             let needed = choice.needed_after();
             let Some(scope) = proof.finish(needed).await? else {
                 break;
@@ -153,38 +160,34 @@ impl Planner<'_> {
         Ok(None)
     }
 
-    /// One pass over metas that are added to `proof`; `None` if one of them cannot be read, or proves nothing.
-    async fn choose_chained(
+    /// Adds metas to a proof and a choice; `false` if one of them cannot be read, or proves nothing.
+    pub(super) async fn add_chained(
         &self,
         metas: Metas,
         proof: &mut MetaProof,
         sorted: &mut Candidates,
-    ) -> Result<Option<Choice>, PlanError> {
-        let mut choice = self.new_choice()?;
-        sorted.rewind();
+        choice: &mut Choice,
+    ) -> Result<bool, PlanError> {
         let reader = MetaReader::new(self.archive);
         let mut metas = pin!(reader.reads(metas).try_buffered(METAS_AT_ONCE));
         while let Some(meta) = metas.try_next().await? {
             let Ok(Ok(bytes)) = meta.bytes else {
-                return Ok(None);
+                return Ok(false);
             };
             let path = meta.listed.object.path.clone();
             let is_sorted = sorted.add(&meta.listed.object);
             if !proof.add(meta.listed, &bytes) {
-                return Ok(None);
+                return Ok(false);
             }
             if is_sorted {
                 continue;
             }
             match MetaObject::of(path, Ok(bytes)).content {
                 Ok(content) => choice.add(&content.slices)?,
-                Err(_) => return Ok(None),
+                Err(_) => return Ok(false),
             }
         }
-        for slices in sorted.chosen_slices() {
-            choice.add(slices)?;
-        }
-        Ok(Some(choice))
+        Ok(true)
     }
 
     /// Adds the tables that have parts of the log, and says which ones if metas may still name them.

@@ -57,12 +57,12 @@ pub async fn plan_with_scope(
     }
 }
 
-async fn read_migrations(archive: &Archive) -> Result<Migrations, StorageError> {
+pub(super) async fn read_migrations(archive: &Archive) -> Result<Migrations, StorageError> {
     Migrations::read(archive.storage().as_ref(), archive.env().clock.as_ref()).await
 }
 
 /// Fails if another tool took records out of the log that were written after `from` and up to `to`, and that are in no table either.
-fn refuse_moved(migrations: &Migrations, from: Ts, to: Ts) -> Result<(), PlanError> {
+pub(super) fn refuse_moved(migrations: &Migrations, from: Ts, to: Ts) -> Result<(), PlanError> {
     if let Some(unread) = migrations.unread.first() {
         return Err(PlanError::Unsupported {
             object: unread.object.clone(),
@@ -82,7 +82,7 @@ fn refuse_moved(migrations: &Migrations, from: Ts, to: Ts) -> Result<(), PlanErr
 }
 
 /// The start of the window, if archive and window allow a restore.
-fn admit(info: &ArchiveInfo, window: &Window) -> Result<Ts, PlanError> {
+pub(super) fn admit(info: &ArchiveInfo, window: &Window) -> Result<Ts, PlanError> {
     let uri = || info.uri.clone();
     let meta = info
         .backup_meta

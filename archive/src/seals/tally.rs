@@ -118,6 +118,12 @@ pub(super) fn compare(
             }
             Finding::Missing(files, bytes) => lose(files, bytes),
         }
+        if reading.is_unchecked && reading.counters.is_some() {
+            let reason =
+                "pipelined transactions may be incomplete, because the stores refuse lock scans"
+                    .to_owned();
+            seals.add_uncounted(from, round.now, reason);
+        }
         if reading.has_lost_flush {
             lose(0, 0);
         }
@@ -539,6 +545,20 @@ mod tests {
             assert_eq!(log.flush(&[20], &[20]), []);
             assert_eq!(log.flush(&[30], &[30]), []);
             assert!(!log.is_proven() && log.seals.proves(at(3), at(4)));
+        }
+    }
+
+    #[test]
+    fn progress_without_a_lock_scan_is_unproven_and_still_counted() {
+        for (listed, losses) in [(&[10][..], 0), (&[], 1)] {
+            let mut log = Log::new();
+            assert_eq!(
+                log.round(&[10], listed, |round: &mut Round| round.stores[0]
+                    .is_unchecked = true)
+                    .len(),
+                losses
+            );
+            assert!(!log.is_proven() && log.seals.uncounted[0].reason.contains("pipelined"));
         }
     }
 

@@ -68,6 +68,8 @@ pub(crate) struct Witness {
     scanning: JoinSet<Result<LockScan, KvError>>,
     /// The stores have refused the last scan, and a retry would not help.
     is_scan_refused: bool,
+    /// The checkpoint has passed pipelined transactions without a scan, and no seal has recorded that yet.
+    is_unscanned: bool,
     began: Instant,
     /// The checkpoint at that time.
     begin: Ts,
@@ -100,6 +102,7 @@ impl Witness {
             pipelined: PipelineGuard::default(),
             scanning: JoinSet::new(),
             is_scan_refused: false,
+            is_unscanned: false,
             began: Instant::now(),
             begin: checkpoint,
             baselines: BTreeMap::new(),
@@ -157,6 +160,7 @@ impl Witness {
         }
         // A log that never advances would lose more.
         if std::mem::take(&mut self.is_scan_refused) {
+            self.is_unscanned = true;
             flushed
         } else {
             limit
@@ -234,6 +238,7 @@ impl Witness {
     fn conclude(&mut self, candidate: Ts, is_sealed: bool) -> Verdict {
         if is_sealed {
             self.lost.clear();
+            self.is_unscanned &= self.pipelined.needs_scan();
         }
         if !self.seal_wait.allows_raise(is_sealed, self.began.elapsed()) {
             return Verdict::Unsealed;
@@ -254,7 +259,11 @@ impl Witness {
                 store,
                 counters: reading.map(|reading| reading.counters),
                 baseline: self.baselines.get(&store).copied(),
-                is_unchecked: self.guard.is_unchecked(store),
+                is_unchecked: if reading.is_some() {
+                    self.is_unscanned
+                } else {
+                    self.guard.is_unchecked(store)
+                },
                 has_lost_flush: self.lost.contains(&store),
             });
         }

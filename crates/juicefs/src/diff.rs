@@ -15,6 +15,7 @@ use pitr_operations::failure::Failure;
 use pitr_operations::foundation::failures::plan_failure;
 use pitr_operations::past::scan::{Entry, Found, Scan};
 use pitr_operations::past::{Options, PastData};
+use pitr_operations::ranges::RawRange;
 use pitr_operations::time::Point;
 use pitr_operations::timeline::assessment;
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
@@ -101,24 +102,21 @@ pub struct FileDifference {
 /// The changes between two moments of a log.
 pub struct Differences {
     data: PastData,
-    /// What was written between the moments, in the order of the keys.
+    /// Sorted ranges that include everything that was written in the interval.
     changed: Vec<EncodedRange>,
     moments: [Ts; 2],
     warnings: Vec<Warning>,
 }
 
 impl Differences {
-    /// Finds where the changes are. `source` ends at the second moment.
+    /// Opens the log from a point in time up to that of `source`.
     pub async fn open(
         mut source: LogSource,
         from: &Point,
         options: Options,
     ) -> Result<Self, Failure> {
         let timeline = source.timeline.clone();
-        let narrowed = match &source.keys {
-            KeySelection::Ranges(keys) => Some(keys.clone()),
-            _ => None,
-        };
+        let changed = EncodedRange::of_user_keys(selected_keys(&source));
         let when = When {
             point: Some(from.clone()),
             now: source.when.now,
@@ -129,45 +127,59 @@ impl Differences {
         let from = first.restored;
         // Without a snapshot the log has everything, or only the changes were asked for.
         source.policy.begin = Begin::of(first.base, true);
-        let (temp_dir, accept_gaps) = (options.temp_dir.clone(), source.policy.accept_gaps);
+
         let data = PastData::open(source, Versions::All, options).await?;
         let to = data.plan().restored;
         if from > to {
             let what = "the start of the interval is after its end";
             return Err(Failure::new(Code::BadTime, what));
         }
-        let window = Window {
-            start: Some(from),
-            restored: to,
-            ranges: data.plan().slices.ranges.clone(),
-            log_only: true,
-        };
-        let planning = plan_with_scope(timeline.archive(), &window, Some(&temp_dir));
-        let (plan, scope) = planning.await.map_err(plan_failure)?;
-        let keys = narrowed.as_deref().unwrap_or(timeline.ranges());
-        // A listing may lag, so this plan needs a proof of its own.
-        if !accept_gaps {
-            assessment::refuse_gaps(&timeline, &scope, keys, from).await?;
-        }
         let mut warnings = first.warnings;
         warnings.retain(|warning| !data.plan().warnings().contains(warning));
         warnings.extend_from_slice(data.plan().warnings());
         Ok(Differences {
             warnings,
-            changed: changed_ranges(&plan, &EncodedRange::of_user_keys(keys)),
+            changed,
             data,
             moments: [from, to],
         })
     }
 
-    /// Like [`Differences::open`], but if `from` is before the earliest restorable point in time, the comparison starts there. Also
+    /// Also finds where the changes are, which speeds up [`Differences::read`].
+    async fn open_narrowed(
+        source: LogSource,
+        from: &Point,
+        options: Options,
+    ) -> Result<Self, Failure> {
+        let temp_dir = options.temp_dir.clone();
+        let mut log = Self::open(source.clone(), from, options).await?;
+        let [from, to] = log.moments;
+        let window = Window {
+            start: Some(from),
+            restored: to,
+            ranges: log.data.plan().slices.ranges.clone(),
+            log_only: true,
+        };
+        let planning = plan_with_scope(source.timeline.archive(), &window, Some(&temp_dir));
+        let (plan, scope) = planning.await.map_err(plan_failure)?;
+        // A listing may lag, so this plan needs a proof of its own.
+        if !source.policy.accept_gaps {
+            assessment::refuse_gaps(&source.timeline, &scope, selected_keys(&source), from).await?;
+        }
+        log.changed = changed_ranges(&plan, &log.changed);
+        Ok(log)
+    }
+
+    /// Opens the log for a comparison. If `from` is before the earliest restorable point in time, the comparison starts there. Also
     /// returns whether it does.
     pub async fn open_from_earliest(
         source: LogSource,
         from: &Point,
         options: Options,
     ) -> Result<(Self, bool), Failure> {
-        let refusal = match Box::pin(Self::open(source.clone(), from, options.clone())).await {
+        let refusal = match Box::pin(Self::open_narrowed(source.clone(), from, options.clone()))
+            .await
+        {
             Err(failure) if matches!(failure.code, Code::OutsideWindow | Code::NotProvenEmpty) => {
                 failure
             }
@@ -177,7 +189,8 @@ impl Differences {
         let Some(first) = earliest(&source).await?.filter(|first| asked < *first) else {
             return Err(refusal);
         };
-        let differences = Box::pin(Self::open(source, &Point::Tso(first), options)).await?;
+        let differences =
+            Box::pin(Self::open_narrowed(source, &Point::Tso(first), options)).await?;
         Ok((differences, true))
     }
 
@@ -210,6 +223,13 @@ impl Differences {
             volume: None,
             files: Vec::new(),
         }
+    }
+}
+
+fn selected_keys(source: &LogSource) -> &[RawRange] {
+    match &source.keys {
+        KeySelection::Ranges(keys) => keys,
+        _ => source.timeline.ranges(),
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use pitr_format::Ts;
 use pitr_operations::failure::Failure;
-use pitr_operations::past::{self, PastData, scan};
+use pitr_operations::past::{self, Access, PastData, scan};
 use pitr_operations::ranges::{self, RawRange};
 use pitr_operations::time;
 use pitr_operations::timeline::{Begin, CheckedState, LogSource, Timeline, When};
@@ -37,6 +37,7 @@ pub(crate) async fn open(
     let options = past::Options {
         temp_dir: standby.temp_dir.clone(),
         cache_bytes: CACHE_BYTES,
+        access: Access::Scan,
         index_dir: None,
     };
     PastData::open(source, Versions::Newest, options).await

@@ -72,6 +72,7 @@ impl PartitionIndex {
         }
         Ok(PartitionIndex {
             files: assign_files(&all, files),
+            blocks: Default::default(),
             slices: SliceIndex::open(file, path.to_owned(), ends),
             all,
         })
@@ -107,6 +108,7 @@ mod tests {
             bytes: 7,
         };
         let index = PartitionIndex {
+            blocks: Default::default(),
             all: vec![partition(""), partition("m")],
             slices: builder.finish(dir.path().join("slices"), 2).unwrap(),
             files: vec![Vec::new(); 2],

@@ -7,6 +7,7 @@
 mod histogram;
 mod kept_index;
 mod slice_index;
+mod snapshot_blocks;
 
 use std::path::Path;
 
@@ -16,6 +17,7 @@ use pitr_format::key::{check_prefix, decode_prefix, split_versioned};
 use pitr_format::{EncodedKey, EncodedRange};
 use pitr_proto::backup::File;
 
+use crate::base::Base;
 use crate::merge::{FLOOR, SortError};
 use crate::plan::Slice;
 use crate::restore::{Inputs, RestoreError, RestoreOptions, WAIT_FOR_MEMORY, lost};
@@ -23,6 +25,7 @@ use histogram::KeyHistogram;
 pub use histogram::Partition;
 pub(crate) use slice_index::SlicePosition;
 use slice_index::{SliceIndex, SliceIndexBuilder};
+pub(crate) use snapshot_blocks::SnapshotBlocks;
 
 /// More partitions are not made, however much there is to restore: each is written down in the target.
 const MAX_PARTITIONS: u64 = 1 << 14;
@@ -33,6 +36,7 @@ pub struct PartitionIndex {
     slices: SliceIndex,
     /// For each partition, the files of the snapshot that may hold its keys.
     files: Vec<Vec<u32>>,
+    pub(crate) blocks: SnapshotBlocks,
 }
 
 impl PartitionIndex {
@@ -45,7 +49,17 @@ impl PartitionIndex {
     ) -> Result<Self, RestoreError> {
         let files = assign_files(&all, inputs.files());
         let slices = index(&all, inputs, options, dir).await?;
-        Ok(PartitionIndex { all, slices, files })
+        Ok(PartitionIndex {
+            all,
+            slices,
+            files,
+            blocks: SnapshotBlocks::default(),
+        })
+    }
+
+    /// Prepares a stored result of [`index_for_lookups`](crate::restore::SharedRestore::index_for_lookups) for reading by block again.
+    pub async fn open_blocks(&mut self, base: Option<&Base>, options: &RestoreOptions) {
+        self.blocks = SnapshotBlocks::open(base, options).await;
     }
 
     /// All partitions, in the order of their keys.
@@ -113,16 +127,19 @@ pub(crate) fn most_bytes_of_region(region_bytes: u64) -> u64 {
 }
 
 /// Cuts what is restored into partitions of about `bytes` bytes.
-pub(crate) fn cut(inputs: Inputs<'_>, bytes: u64) -> Vec<Partition> {
+pub(crate) fn cut(inputs: Inputs<'_>, bytes: u64, blocks: &SnapshotBlocks) -> Vec<Partition> {
     let mut histogram = KeyHistogram::default();
     for slice in inputs.plan.reads.iter().flat_map(|read| read.slices) {
         if let Some(keys) = keys_of_slice(&slice) {
             histogram.add(keys.start, keys.end, slice.info.length);
         }
     }
-    for file in inputs.files() {
-        let keys = keys_of(file);
-        histogram.add(keys.start, keys.end, file_bytes(file));
+    for (number, file) in (0..).zip(inputs.files()) {
+        let pieces = blocks.pieces(number, file);
+        let bytes = file_bytes(file) / pieces.len() as u64;
+        for keys in pieces {
+            histogram.add(keys.start, keys.end, bytes);
+        }
     }
     histogram.cut(bytes.max(histogram.total() / MAX_PARTITIONS).max(1))
 }

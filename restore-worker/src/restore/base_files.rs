@@ -253,7 +253,7 @@ impl Selection {
     }
 
     /// Everything in a snapshot was visible at its ts; the window of the log does not apply to it.
-    fn filter_of(&self, base: &Base) -> Filter {
+    pub(super) fn filter_of(&self, base: &Base) -> Filter {
         let ranges = if self.filter.ranges.is_empty() {
             &base.ranges
         } else {

@@ -249,6 +249,14 @@ impl<'a> Loader<'a> {
         if let Some(base) = self.inputs.base {
             for number in self.partitions.files(partition) {
                 let file = &base.files[*number as usize];
+                if let Some(table) = self.partitions.blocks.table(*number) {
+                    let is_complete;
+                    (selection, is_complete) =
+                        self.add_blocks(selection, base, file, table).await?;
+                    if is_complete {
+                        continue;
+                    }
+                }
                 let read = selection.report.plain_bytes;
                 selection = selection
                     .add_file(base, file, self.options, directory.path())

@@ -5,6 +5,7 @@
 //! The proof at the end: records read − filtered − duplicates = records written, the digest of what was selected equals the
 //! digest of what the target took, and the partitions had every record that the metadata of the log counts.
 
+mod base_blocks;
 mod base_files;
 mod changed_keys;
 mod fetching;
@@ -38,7 +39,7 @@ use crate::fetch::FetchError;
 use crate::merge::SortError;
 pub use crate::partition::Partition;
 pub use crate::partition::PartitionIndex;
-use crate::partition::cut;
+use crate::partition::{SnapshotBlocks, cut};
 use crate::plan::Plan;
 use crate::rewrite::Rewrite;
 use crate::sst::SstFactory;
@@ -286,7 +287,7 @@ impl SharedRestore<'_> {
     pub fn partitions(&self, options: &RestoreOptions) -> Vec<Partition> {
         let inputs = self.inputs();
         let division = Division::of(inputs, options, self.region_bytes);
-        cut(inputs, division.partition)
+        cut(inputs, division.partition, &SnapshotBlocks::default())
     }
 
     /// Finds what has to be read for each partition. It stays in `dir`.
@@ -296,6 +297,21 @@ impl SharedRestore<'_> {
         dir: &Path,
     ) -> Result<PartitionIndex, RestoreError> {
         self.assign(self.partitions(options), options, dir).await
+    }
+
+    /// Like [`SharedRestore::index`], for a ledger that takes only a few partitions. Large files of the snapshot are then read by block,
+    /// and verified by the checksums of those blocks instead of their SHA-256.
+    pub async fn index_for_lookups(
+        &self,
+        options: &RestoreOptions,
+        dir: &Path,
+    ) -> Result<PartitionIndex, RestoreError> {
+        let blocks = SnapshotBlocks::open(self.base, options).await;
+        let mut index = self
+            .assign(cut(self.inputs(), self.region_bytes, &blocks), options, dir)
+            .await?;
+        index.blocks = blocks;
+        Ok(index)
     }
 
     async fn assign(
@@ -352,7 +368,7 @@ impl SharedRestore<'_> {
                 index
             }
             None => {
-                let cut = cut(inputs, division.partition);
+                let cut = cut(inputs, division.partition, &SnapshotBlocks::default());
                 made = self
                     .assign(self.ledger.begin(cut).await?, &options, dir.path())
                     .await?;

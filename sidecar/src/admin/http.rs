@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep};
 use super::history::History;
 use super::page::Overview;
 use super::{Board, Metrics, log_level, page, recent_log};
+use crate::advice::KnownArguments;
 use crate::config::effective::Setting;
 use crate::json;
 
@@ -186,7 +187,38 @@ async fn note_lags(board: &Board, history: &History) {
     }
 }
 
-async fn human_page(State(pages): State<Pages>) -> Html<String> {
+/// Returns the flags with which a command reaches the cluster of this process.
+fn known_arguments(settings: &[Setting]) -> KnownArguments {
+    KnownArguments::of("serve", |flag| {
+        let key = match flag {
+            "pd" => "pd-endpoints".to_owned(),
+            "tls-domain-name" => "security.domain-name".to_owned(),
+            file => format!("security.{file}-path"),
+        };
+        let value: toml::Value = settings
+            .iter()
+            .find(|setting| setting.key == key)?
+            .value
+            .as_ref()?
+            .parse()
+            .ok()?;
+        let items = value
+            .as_array()
+            .map_or(std::slice::from_ref(&value), Vec::as_slice);
+        Some(
+            items
+                .iter()
+                .filter_map(toml::Value::as_str)
+                .collect::<Vec<_>>()
+                .join(","),
+        )
+        .filter(|value| !value.is_empty())
+    })
+}
+
+async fn human_page(State(pages): State<Pages>, uri: Uri) -> Html<String> {
+    let picked = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
+        .find(|(name, _)| name == "at");
     pages.board.request_refresh();
     let status = pages.status();
     let sidecars = pages.sidecars(&status).await;
@@ -196,6 +228,8 @@ async fn human_page(State(pages): State<Pages>) -> Html<String> {
         history: &pages.history,
         now_ms: time::local_now().physical_ms(),
         lag_limit: pages.board.lag_limit(),
+        picked: picked.as_ref().map(|(_, text)| &text[..]),
+        arguments: &known_arguments(&pages.settings),
     }))
 }
 

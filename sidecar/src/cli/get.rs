@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::past::Access;
 use pitr_operations::past::PastData;
 use pitr_operations::time;
 use pitr_operations::timeline::KeySelection;
@@ -61,7 +62,12 @@ pub async fn run(args: Args) -> Outcome {
         .await?;
     source.keys = KeySelection::key(&key);
     let bar = progress::spinner("reading the archive");
-    let data = PastData::open(source, Versions::Newest, args.past.options()).await?;
+    let data = PastData::open(
+        source,
+        Versions::Newest,
+        args.past.options().with_access(Access::Lookups),
+    )
+    .await?;
     let at = data.plan().restored;
     let found = data.while_read(data.get(&key, at)).await?;
     bar.finish_and_clear();

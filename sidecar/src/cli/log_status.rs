@@ -109,5 +109,5 @@ fn text(report: &Report) -> String {
         lines.extend(task_state::holds(&task.stores));
     }
     lines.extend(report.notes.iter().map(|note| format!("note: {note}")));
-    lines.join("\n")
+    super::output::known_arguments().fill(&lines.join("\n"))
 }

@@ -45,12 +45,7 @@ pub(super) struct Line {
 }
 
 /// Starts the log. A second call in one process (tests) keeps the first.
-pub(super) fn init(as_json: bool, with_retries: bool) {
-    let default = if with_retries {
-        "info,restore_retries=debug"
-    } else {
-        "info"
-    };
+pub(super) fn init(as_json: bool, default: &str) {
     let filter =
         EnvFilter::try_from_env("TIKV_PITR_LOG").unwrap_or_else(|_| EnvFilter::new(default));
     let (filter, handle) = reload::Layer::new(filter);

@@ -83,7 +83,7 @@ use std::pin::Pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::interrupt::Interrupt;
 use self::reading::reading;
@@ -197,11 +197,14 @@ impl Verb {
         }
     }
 
-    fn logs_retries(&self) -> bool {
+    fn log_filter(&self) -> &'static str {
+        const WITH_RETRIES: &str = "info,restore_retries=debug";
         match self {
-            Verb::Restore(RestoreVerb::Point(args)) => args.output.verbose,
-            Verb::Restore(RestoreVerb::Txn(args)) => args.output.verbose,
-            _ => false,
+            Verb::Restore(RestoreVerb::Point(args)) if args.output.verbose => WITH_RETRIES,
+            Verb::Restore(RestoreVerb::Txn(args)) if args.output.verbose => WITH_RETRIES,
+            // These report every failure themselves, and their verdict has to come first.
+            Verb::Status(_) | Verb::Log(LogVerb::Status(_)) | Verb::Check(_) => "error",
+            _ => "info",
         }
     }
 }
@@ -303,7 +306,10 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     // Looked for here as well, since a command line that cannot be parsed has to be answered too.
     let json = args.iter().any(|arg| arg == "--json");
-    let cli = match Cli::try_parse_from(args) {
+    let matches = Cli::command()
+        .try_get_matches_from(args)
+        .inspect(output::set_arguments);
+    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) if json && error.use_stderr() => return end(Err(misused(&error)), json),
         Err(error) if error.use_stderr() => {
@@ -320,7 +326,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         result_file::keep_in(file);
     }
     open_files::allow_all();
-    logs::init(cli.verb.logs_json(), cli.verb.logs_retries());
+    logs::init(cli.verb.logs_json(), cli.verb.log_filter());
     let _flush = FlushAtEnd;
     if let Err(reason) = time::local_zone() {
         let note = format!("times are shown in UTC: {reason}");

@@ -14,11 +14,45 @@ use pitr_operations::failure::Failure;
 pub use pitr_operations::foundation::size::bytes;
 
 use super::{Outcome, result_file};
+use crate::advice::KnownArguments;
 use crate::json;
 use crate::stderr;
 
 /// Why stdout took no more: one for the process, as stdout is.
 static REFUSED: OnceLock<io::Error> = OnceLock::new();
+
+static ARGUMENTS: OnceLock<KnownArguments> = OnceLock::new();
+
+/// Records the command line, whose values complete suggested commands.
+pub(super) fn set_arguments(mut matches: &clap::ArgMatches) {
+    let mut names = Vec::new();
+    while let Some((name, inner)) = matches.subcommand() {
+        names.push(name);
+        matches = inner;
+    }
+    let value = |flag: &str| {
+        let values = matches.try_get_raw(&flag.replace('-', "_")).ok()??;
+        Some(
+            values
+                .map(|value| value.to_string_lossy())
+                .collect::<Vec<_>>()
+                .join(","),
+        )
+    };
+    ARGUMENTS.get_or_init(|| KnownArguments::of(&names.join(" "), value));
+}
+
+pub(super) fn known_arguments() -> &'static KnownArguments {
+    ARGUMENTS.get_or_init(KnownArguments::default)
+}
+
+/// Suggests a log for a cluster that was `restored` or `promoted`.
+pub(super) fn advise_protection(state: &str) {
+    let cluster = known_arguments().cluster().unwrap_or("-u 127.0.0.1:2379");
+    say(&format!(
+        "\nto protect the {state} cluster, run `tikv-pitr serve {cluster} -s URL --retention 7d` with the URL of an empty storage"
+    ));
+}
 
 /// Notes how a write to stdout went.
 pub fn written(result: io::Result<()>) {
@@ -122,6 +156,10 @@ pub fn new_screen() {
 
 /// Prints a failure to stderr: four lines for people, or one line of JSON, always the last.
 pub fn failure(failure: &Failure, as_json: bool) {
+    let failure = Failure {
+        action: known_arguments().fill(&failure.action),
+        ..failure.clone()
+    };
     result_file::keep(&failure.document());
     match as_json {
         // A struct of texts and numbers always has a JSON form.
@@ -138,7 +176,7 @@ pub fn lively_stderr() -> bool {
 /// Prints warnings about what is read, whatever the form of the result.
 pub fn warn_of(warnings: &[impl std::fmt::Display]) {
     for warning in warnings {
-        say(&format!("WARNING: {warning}"));
+        say(&known_arguments().fill(&format!("WARNING: {warning}")));
     }
 }
 

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use pitr_budget::MemoryBudget;
 use pitr_operations::failure::Failure;
+use pitr_operations::past::Access;
 use pitr_operations::past::Options;
 use pitr_operations::time::Point;
 use pitr_operations::timeline::LogSource;
@@ -92,6 +93,7 @@ impl PastArgs {
         Options {
             temp_dir: self.temp_dir.clone().unwrap_or_else(std::env::temp_dir),
             cache_bytes: self.cache_size.get(),
+            access: Access::Scan,
             index_dir: storage::index_dir(&self.storage.storage),
         }
     }

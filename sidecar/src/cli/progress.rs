@@ -11,7 +11,8 @@ use super::output;
 
 /// How often a spinner turns.
 const TURN: Duration = Duration::from_millis(200);
-const BYTES: &str = "{msg:10} [{bar:40}] {bytes}/{total_bytes} {bytes_per_sec} {elapsed}";
+const BYTES: &str =
+    "{msg:10} [{bar:40}] {bytes}/{total_bytes} {bytes_per_sec} {elapsed}, {eta} left";
 const STEPS: &str = "{msg:10} [{bar:40}] {human_pos}/{human_len} {elapsed}, {eta} left";
 const COUNTER: &str = "{spinner} {human_pos} {msg} {per_sec} {elapsed}";
 const BYTE_COUNTER: &str = "{spinner} {bytes} {msg} {bytes_per_sec} {elapsed}";
@@ -19,12 +20,12 @@ const SPINNER: &str = "{spinner} {msg} {elapsed}";
 
 /// Bytes done of bytes to do, with a message.
 pub fn bytes() -> ProgressBar {
-    styled(ProgressBar::new(0), BYTES)
+    styled(ProgressBar::no_length(), BYTES)
 }
 
 /// Steps done of steps to do.
 pub fn steps(what: &'static str) -> ProgressBar {
-    styled(ProgressBar::new(0), STEPS).with_message(what)
+    styled(ProgressBar::no_length(), STEPS).with_message(what)
 }
 
 /// Draws a bar while `work` runs; `draw` brings it up to date.
@@ -59,14 +60,17 @@ pub async fn restoring<T>(work: impl Future<Output = T>, progress: &Progress) ->
 pub fn draw_restore(bar: &ProgressBar, progress: &Progress) {
     let (read, total) = progress.plain_bytes();
     let (ingested, _) = progress.ingested_amount();
-    let (message, position) = match progress.stage() {
-        Stage::Waiting => ("waiting", 0),
-        Stage::Reading => ("reading", read),
-        Stage::Ingesting | Stage::Done => ("ingesting", ingested.min(total)),
-    };
-    bar.set_message(message);
-    bar.set_length(total);
-    bar.set_position(position);
+    // A bar of length zero is drawn as full.
+    if total > 0 {
+        bar.set_length(total);
+        // Reading and writing overlap, and each counts as half of the work.
+        bar.set_position(read.min(total).midpoint(ingested.min(total)));
+    }
+    bar.set_message(match progress.stage() {
+        Stage::Waiting => "waiting",
+        Stage::Reading => "reading",
+        Stage::Ingesting | Stage::Done => "ingesting",
+    });
 }
 
 /// Things counted without knowing how many there are.
@@ -121,5 +125,12 @@ mod tests {
                 assert!(bar.is_hidden());
             }
         }
+    }
+
+    #[test]
+    fn the_bar_of_a_restore_starts_empty() {
+        let bar = bytes();
+        draw_restore(&bar, &Progress::default());
+        bar.update(|state| assert_eq!(state.fraction(), 0.0));
     }
 }

@@ -2,11 +2,13 @@
 //!
 //! What fails is retried every few seconds, and each attempt logs a line: a storage that is down for a day would fill megabytes with the
 //! same words. So the first warnings of each kind are written, and then one for each interval, with the number of those that were left
-//! out. A kind is the place in the program, and the task. After a quiet interval all begins anew.
+//! out. A kind is the place in the program, and the task. After a quiet interval all begins anew. An immediate repetition with
+//! the same text is left out even among the first.
 
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::fmt;
+use std::hash::{DefaultHasher, Hasher};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -22,6 +24,8 @@ const STORAGE_RETRIES: &str = "object_store";
 const BURST: u32 = 10;
 /// After that, one is written this often.
 const INTERVAL: Duration = Duration::from_secs(600);
+/// An identical warning within this time belongs to the same outage.
+const SAME_OUTAGE: Duration = Duration::from_secs(60);
 /// Kinds that are remembered. When there are more, the oldest are forgotten, and written again.
 const MAX_KINDS: usize = 4096;
 
@@ -45,6 +49,7 @@ struct Repeats {
     left_out: u64,
     last_written: Instant,
     last_seen: Instant,
+    last_text: Option<u64>,
 }
 
 impl Repeats {
@@ -54,18 +59,21 @@ impl Repeats {
             left_out: 0,
             last_written: now,
             last_seen: now,
+            last_text: None,
         }
     }
 
     /// Returns how many were left out before one that is written now; nothing if this one is left out too.
-    fn admit(&mut self, now: Instant) -> Option<u64> {
+    fn admit(&mut self, now: Instant, text: u64) -> Option<u64> {
+        let is_same = self.last_text.replace(text) == Some(text)
+            && now.duration_since(self.last_seen) < SAME_OUTAGE;
         let is_new = now.duration_since(self.last_seen) >= INTERVAL;
         self.last_seen = now;
         if is_new {
             self.written = 0;
         }
         let is_due = now.duration_since(self.last_written) >= INTERVAL;
-        if self.written < BURST || is_due {
+        if (self.written < BURST && !is_same) || is_due {
             self.written = self.written.saturating_add(1);
             self.last_written = now;
             return Some(std::mem::take(&mut self.left_out));
@@ -84,8 +92,8 @@ impl<S: Subscriber> Layer<S> for RepeatedWarnings {
         if *metadata.level() > Level::WARN && !is_retry {
             return true;
         }
-        let mut task = TaskName::default();
-        event.record(&mut task);
+        let mut fields = Fields::default();
+        event.record(&mut fields);
         let now = Instant::now();
         let mut kinds = self.0.lock();
         if kinds.len() >= MAX_KINDS {
@@ -94,22 +102,27 @@ impl<S: Subscriber> Layer<S> for RepeatedWarnings {
         if kinds.len() >= MAX_KINDS {
             kinds.clear();
         }
-        let kind = (metadata.callsite(), task.0);
+        let kind = (metadata.callsite(), fields.task);
         let repeats = kinds.entry(kind).or_insert_with(|| Repeats::new(now));
-        let admitted = repeats.admit(now);
+        let admitted = repeats.admit(now, fields.text.finish());
         LEFT_OUT.set(admitted.unwrap_or_default());
         admitted.is_some()
     }
 }
 
-/// The field `task` of an event.
+/// The task of an event, and a hash of all its fields.
 #[derive(Default)]
-struct TaskName(String);
+struct Fields {
+    task: String,
+    text: DefaultHasher,
+}
 
-impl Visit for TaskName {
+impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        let value = format!("{value:?}");
+        self.text.write(value.as_bytes());
         if field.name() == "task" {
-            self.0 = format!("{value:?}");
+            self.task = value;
         }
     }
 }
@@ -124,13 +137,13 @@ mod tests {
         let mut repeats = Repeats::new(began);
         let mut written = Vec::new();
         for second in 0..86_400 {
-            written.extend(repeats.admit(began + Duration::from_secs(second)));
+            written.extend(repeats.admit(began + Duration::from_secs(second), second));
         }
         assert_eq!(written.len(), 10 + 143);
         assert_eq!(written[..11], [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 599]);
         // The next outage is written as the first one.
         let next = began + Duration::from_secs(90_000);
-        let again = (0..20).filter_map(|at| repeats.admit(next + Duration::from_secs(at)));
+        let again = (0..20).filter_map(|at| repeats.admit(next + Duration::from_secs(at), at));
         assert_eq!(again.count(), 10);
     }
 
@@ -150,11 +163,12 @@ mod tests {
         let written = Arc::new(AtomicU32::new(0));
         let log = tracing_subscriber::registry().with(RepeatedWarnings::default());
         tracing::subscriber::with_default(log.with(Count(written.clone())), || {
-            for _ in 0..100 {
-                tracing::info!(target: "object_store::client::retry", "retrying");
+            for attempt in 0..100 {
+                tracing::warn!("the same each time");
+                tracing::info!(target: "object_store::client::retry", attempt, "retrying");
                 tracing::info!("progress");
             }
         });
-        assert_eq!(written.load(Ordering::Relaxed), BURST + 100);
+        assert_eq!(written.load(Ordering::Relaxed), 1 + BURST + 100);
     }
 }

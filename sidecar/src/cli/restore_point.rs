@@ -273,7 +273,6 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
         };
         return print_directory(&args, restored);
     }
-    let pd = args.pd.endpoints().join(",");
     let began = Instant::now();
     let restored = loop {
         let job = Job {
@@ -300,9 +299,7 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
         print(&args, &restored, report)?;
     }
     if restored.problem.is_none() && args.volume.is_none() {
-        output::say(&format!(
-            "\nto protect the restored cluster, run `tikv-pitr serve -u {pd} -s URL` with the URL of an empty storage"
-        ));
+        output::advise_protection("restored");
     }
     restore_display::end(restored)
 }

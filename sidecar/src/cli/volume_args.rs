@@ -5,6 +5,7 @@ use pitr_juicefs::model::volumes;
 use pitr_juicefs::search::Archived;
 use pitr_operations::failure::Failure;
 use pitr_operations::juicefs::range_of;
+use pitr_operations::past::Access;
 use pitr_operations::time;
 use pitr_operations::timeline::{KeySelection, LogSource, Warning};
 
@@ -56,7 +57,11 @@ pub(super) struct Interval {
 
 impl Interval {
     /// Returns the name of the volume, and its log.
-    pub async fn open(&self, volume: &ArchivedVolume) -> Result<(String, Differences), Failure> {
+    pub async fn open(
+        &self,
+        volume: &ArchivedVolume,
+        access: Access,
+    ) -> Result<(String, Differences), Failure> {
         let from = self.from.as_deref().map(start_point).transpose()?;
         let (name, source) = volume.source(self.to.as_deref()).await?;
         let archived = Archived::read(&source).await?;
@@ -65,7 +70,9 @@ impl Interval {
             .transpose()?
             .unwrap_or_default()
             .max(archived.first());
-        let log = archived.open_since(from, &volume.past.options()).await?;
+        let log = archived
+            .open_since(from, &volume.past.options().with_access(access))
+            .await?;
         output::warn_of(
             &log.warnings()
                 .iter()

@@ -6,6 +6,7 @@ use pitr_juicefs::model::lifetimes::Lifetime;
 use pitr_juicefs::search::PathPattern;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::past::Access;
 use pitr_operations::time;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -58,7 +59,7 @@ pub(super) struct Line {
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
     let pattern = PathPattern::new(&args.pattern, args.ignore_case)?;
-    let (volume, log) = args.interval.open(&args.volume).await?;
+    let (volume, log) = args.interval.open(&args.volume, Access::Scan).await?;
     let [from, to] = log.moments();
     let (bar, mut out) = (
         progress::counter("names searched"),

@@ -5,6 +5,7 @@ use std::fmt;
 use pitr_juicefs::contents::check::Contents;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::past::Access;
 use pitr_operations::time;
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
@@ -70,7 +71,7 @@ pub async fn run(args: Args) -> Outcome {
                 .action("specify the path of a file"),
         );
     }
-    let (volume, log) = args.interval.open(&args.volume).await?;
+    let (volume, log) = args.interval.open(&args.volume, Access::Lookups).await?;
     let (mut bucket, mut out) = (
         Some(args.bucket.options()),
         Lines::new(args.volume.output.json),

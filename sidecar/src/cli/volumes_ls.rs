@@ -4,6 +4,7 @@ use std::fmt;
 
 use pitr_juicefs::model::tree::{Node, Tree};
 use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::past::Access;
 use pitr_operations::past::PastData;
 use pitr_operations::time;
 use pitr_restore_worker::restore::Versions;
@@ -68,7 +69,12 @@ struct Details {
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
     let (volume, source) = args.volume.source(args.at.as_deref()).await?;
-    let data = PastData::open(source, Versions::Newest, args.volume.past.options()).await?;
+    let data = PastData::open(
+        source,
+        Versions::Newest,
+        args.volume.past.options().with_access(Access::Lookups),
+    )
+    .await?;
     output::warn_of(data.plan().warnings());
     let (at, mut out) = (data.plan().restored, Lines::new(args.volume.output.json));
     let tree = Tree::new(&data, &volume, at);

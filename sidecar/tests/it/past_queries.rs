@@ -7,7 +7,7 @@ use pitr_format::Ts;
 use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_operations::past::history::History;
 use pitr_operations::past::scan::Found;
-use pitr_operations::past::{Options, PastData};
+use pitr_operations::past::{Access, Options, PastData};
 use pitr_operations::timeline::LogSource;
 use pitr_operations::timeline::{Timeline, When};
 use pitr_restore_worker::Env;
@@ -48,6 +48,7 @@ fn options() -> Options {
     Options {
         temp_dir: std::env::temp_dir(),
         cache_bytes: 1 << 30,
+        access: Access::Scan,
         index_dir: None,
     }
 }

@@ -192,6 +192,11 @@ fn with_the_address_of_pd_every_sidecar_is_asked() {
     assert_eq!(report["sidecar"], asked[0]);
     let text = cluster.run(&["status"]).stdout;
     assert!(text.starts_with("protected: yes"), "{text}");
+    assert!(
+        text.lines().count() <= 10 && text.contains(&format!(" {} running", sidecars.len())),
+        "{text}"
+    );
+    let text = cluster.run(&["status", "--verbose"]).stdout;
     for sidecar in sidecars {
         assert!(
             text.contains(&format!("at {}", sidecar.address())),

@@ -21,7 +21,7 @@ fn any_moment_can_be_verified_and_the_result_is_shown_with_its_age() {
     let (digest, _) = cluster.scan_digest(Client::of(&cluster).now());
     assert_eq!(live.json()["scan_digest"], digest);
     let status = cluster.run(&["status"]).stdout;
-    for line in ["verify restore: passed in ", "verify live: passed in "] {
+    for line in ["verify restore: passed in ", "verify live:    passed in "] {
         assert!(status.contains(line), "{status}");
     }
     // A part is no proof of the rest.
@@ -57,7 +57,7 @@ fn a_cluster_that_lacks_one_write_of_its_log_is_told_from_the_others() {
     let key = hex::encode_upper("demo/0301");
     differs.fails_with(20, &["1 of the keys", &key, "tikv-pitr history KEY"]);
     let status = copy.run(&["status"]).stdout;
-    assert!(status.contains("verify live: failed in "), "{status}");
+    assert!(status.contains("verify live:    failed in "), "{status}");
     let other = Cluster::start();
     let refused = other.run(&["verify", "live", "-s", &archive.url()]);
     refused.fails_with(11, &["the log belongs to cluster"]);

@@ -37,4 +37,4 @@ class LargeVolume(unittest.TestCase):
     def test_two_sizes_are_compared(self) -> None:
         with contextlib.redirect_stdout(io.StringIO()) as printed:
             large_volume.main([10, 2500])
-        self.assertEqual(printed.getvalue().count("times as long"), 3)
+        self.assertEqual(printed.getvalue().count("times as long"), 10)

@@ -1,14 +1,17 @@
-"""Time and memory of `diff` and `volumes check` for volumes of several sizes: `python -m interop.benchmarks.large_volume 100000 1000000`.
+"""Time and memory of `diff` and the `volumes` commands for volumes of several sizes: `python -m interop.benchmarks.large_volume 100000 1000000`.
 
 The keys are written as JuiceFS writes them, because creating so many files with it would take hours. Files are dealt out to the folders in
 turn, so that the order of the tree is unlike that of the inodes and of the objects."""
 
+import argparse
 import contextlib
 import json
 import os
+import shutil
+import statistics
 import struct
 import subprocess
-import sys
+import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from itertools import islice
@@ -42,8 +45,9 @@ def write(client: TxnClient, pairs: Iterable[tuple[bytes, bytes]]) -> None:
 
 
 def measure(volume: LoggedVolume, *args: object) -> tuple[float, float, dict[str, object]]:
-    """Seconds of processor time, MiB of memory, and the last line."""
-    with subprocess.Popen(volume.command(*args, "--json", "--volume", "vol"), stdout=subprocess.PIPE) as process:
+    """Seconds of processor time with a cold cache, MiB of memory, and the last line."""
+    command = volume.command(*args, "--json", "--volume", "vol")
+    with tempfile.TemporaryDirectory() as cache, subprocess.Popen(command, stdout=subprocess.PIPE, env=os.environ | {"XDG_CACHE_HOME": cache}) as process:
         assert process.stdout
         *_, last = process.stdout
         _, status, usage = os.wait4(process.pid, 0)
@@ -52,9 +56,35 @@ def measure(volume: LoggedVolume, *args: object) -> tuple[float, float, dict[str
     return usage.ru_utime + usage.ru_stime, usage.ru_maxrss / 1024, json.loads(last)
 
 
-def run(files: int) -> dict[str, float]:
+def measure_searches(volume: LoggedVolume, folder: str, file: str, since: int) -> Iterator[tuple[str, float, float]]:
+    """`file` has the last name in `folder`. A snapshot follows the creation of the files, and precedes `since`."""
+    def median(*args: object, runs: int = 3) -> tuple[float, float]:
+        seconds, memory, lines = zip(*(measure(volume, "volumes", *args) for _ in range(runs)), strict=True)
+        assert lines[0]["path"] == f"{folder}/{file}", lines
+        return statistics.median(seconds), max(memory)
+
+    yield "find", *median("find", file, "--from", since, "--memory", "256MiB", runs=1)
+    yield "ls from a snapshot", *median("ls", folder)
+    yield "history from a snapshot", *median("history", f"{folder}/{file}", "--from", since)
+    for log in "unsorted", "sorted":
+        yield f"ls from the {log} log", *median("ls", folder, "--log-only")
+        yield f"history from the {log} log", *median("history", f"{folder}/{file}")
+        volume.run("log", "compact")
+
+
+def run(files: int, only_searches: bool) -> dict[str, float]:
     folders = range(2, 2 + max(files // FILES_PER_FOLDER, 1))
     inodes = range(folders.stop, folders.stop + files)
+
+    def changes(changed: range, mode: int) -> Iterator[tuple[bytes, bytes]]:
+        return ((key(inode, b"I"), attributes(FILE, mode, folders[inode % len(folders)])) for inode in changed)
+
+    def wait_logged() -> int:
+        now = volume.now()
+        while volume.sidecar.checkpoint() < now:
+            time.sleep(1)
+        return now
+
     with contextlib.ExitStack() as cleanups:
         volume = LoggedVolume(cleanups.callback)
         client = TxnClient(volume.cluster.pd)
@@ -72,12 +102,20 @@ def run(files: int) -> dict[str, float]:
         write(client, (pair for folder in folders for pair in node(folder, FOLDER, 1)))
         write(client, (pair for inode in inodes for pair in node(inode, FILE, folders[inode % len(folders)])))
         created = volume.now()
-        write(client, ((key(inode, b"I"), attributes(FILE, 0o600, folders[inode % len(folders)])) for inode in inodes))
-        changed = volume.now()
-        while volume.sidecar.checkpoint() < changed:
-            time.sleep(1)
+        volume.place.tikv_pitr("snapshot", "create", "-u", volume.cluster.pd)
+        since, seconds = volume.now(), {}
+        write(client, changes(inodes[:FILES_PER_FOLDER], 0o640))
+        wait_logged()
+        last = max(f"name-{inode}" for inode in inodes if inode % len(folders) == len(folders) - 1)
+        for name, took, memory in measure_searches(volume, f"/name-{folders[-1]}", last, since):
+            seconds[name] = took
+            print(f"{name}, {files} files: {seconds[name]:.2f} s, {memory:.0f} MiB", flush=True)
+        if only_searches:
+            return seconds
+        shutil.rmtree(volume.place.path("archive/tikv-pitr/sorted"))
+        write(client, changes(inodes, 0o600))
+        changed = wait_logged()
         volume.place.stop_all()
-        seconds = {}
         for name, args, expected in [
             ("diff, all added", ("diff", "--count", "--from", empty, "--to", created), {"added": files + len(folders)}),
             ("diff, all changed", ("diff", "--count", "--from", created, "--to", changed), {"changed": files}),
@@ -89,12 +127,15 @@ def run(files: int) -> dict[str, float]:
         return seconds
 
 
-def main(sizes: list[int]) -> None:
-    first, *others = map(run, sizes)
+def main(sizes: list[int], only_searches: bool = False) -> None:
+    first, *others = (run(files, only_searches) for files in sizes)
     for files, seconds in zip(sizes[1:], others, strict=True):
         for name in first:
             print(f"{name}, {files} to {sizes[0]} files: {seconds[name] / first[name]:.1f} times as long")
 
 
 if __name__ == "__main__":
-    main([int(size) for size in sys.argv[1:]])
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("sizes", type=int, nargs="+", metavar="FILES")
+    parser.add_argument("--only-searches", action="store_true", help="omit `diff` and `volumes check`")
+    main(**vars(parser.parse_args()))

@@ -228,9 +228,12 @@ class Scraped(Workshop):
         query = target["expr"].replace("$__rate_interval", "5m").replace("$job", JOB).replace("$instance", ".*")
         return [float(series["value"][1]) for series in self.query(query)]
 
-    def wait_for_panel(self, title, expected):
+    def panel(self, title):
         (panel,) = (panel for panel in dashboard()["panels"] if panel["title"] == title)
-        wait_until(f"{title} shows {expected}", 300, lambda: max(self.values(panel["targets"][0]), default=None) == expected)
+        return max(self.values(panel["targets"][0]), default=None)
+
+    def wait_for_panel(self, title, expected):
+        wait_until(f"{title} shows {expected}", 300, lambda: self.panel(title) == expected)
 
     def assert_panels_have_data(self, rows):
         """Every query of the first screen and of these rows returns numbers."""

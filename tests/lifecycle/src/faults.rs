@@ -5,7 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use pitr_format::catalog::CATALOG_DIR;
-use pitr_format::object_name::checkpoint_path;
+use pitr_format::meta_index::key_section::Directory;
+use pitr_format::object_name::{META_INDEX_DIR, checkpoint_path};
 use pitr_operations::timeline::catalog;
 
 use crate::World;
@@ -58,6 +59,32 @@ impl World {
         contents.harm(&path, wrong);
         (self.was_harmed, self.target.may_refuse) = (true, true);
         self.has_silent_damage |= harm != Harm::Lost;
+    }
+
+    pub(crate) fn damage_index(&mut self, place: u16) {
+        let mut contents = self.storage.contents();
+        let mut objects = contents
+            .objects
+            .iter()
+            .filter(|(path, _)| path.starts_with(META_INDEX_DIR));
+        let found = objects.find_map(|(path, object)| {
+            let end = Directory::read(&object.bytes)
+                .ok()??
+                .blocks
+                .last()?
+                .range()
+                .end;
+            Some((
+                path.clone(),
+                object.bytes.to_vec(),
+                object.bytes.len().min(end as usize),
+            ))
+        });
+        if let Some((path, mut bytes, end)) = found {
+            bytes[usize::from(place) % end] ^= 1;
+            contents.harm(&path, Some(bytes.into()));
+            self.was_harmed = true;
+        }
     }
 
     pub(crate) fn lose_checkpoint(&mut self) {

@@ -10,6 +10,8 @@ use crate::steps::{
 
 /// One of so many seeds restores into a cluster, which costs as much as many other sequences.
 const SEEDS_PER_CLUSTER: u64 = 51;
+/// All seeds from this one up to those for standbys have an index of the metas.
+const INDEX_SEEDS: u64 = 900_000;
 /// All seeds from this one on have a standby, and neither a second copy nor a target cluster.
 const FIRST_STANDBY_SEED: u64 = 1_000_000;
 
@@ -69,8 +71,34 @@ impl Sequence {
         if seed % 16 == 5 && seed < FIRST_STANDBY_SEED {
             add_br_backups(rng, &mut steps);
         }
+        if matches!(seed % 32, 9 | 14) && seed < FIRST_STANDBY_SEED
+            || (INDEX_SEEDS..FIRST_STANDBY_SEED).contains(&seed)
+        {
+            add_index(rng, &mut steps);
+        }
         Sequence { setup, steps }
     }
+}
+
+/// Enough flushes for an index object, and queries before and after it is damaged.
+fn add_index(rng: &mut StdRng, steps: &mut Vec<Step>) {
+    let query =
+        |rng: &mut StdRng| Step::Read(pick(rng, [Reader::ScanPart, Reader::Scan]), time(rng));
+    let mut indexing: Vec<_> = (0..18)
+        .flat_map(|_| [Step::Write(rng.random()), Step::Flush])
+        .collect();
+    indexing.extend([Step::Run(Command::Upkeep), query(rng)]);
+    let place = rng.random_range(0..steps.len());
+    steps.splice(place..place, indexing);
+    let promotion = steps.pop_if(|step| matches!(step, Step::Promote(..)));
+    steps.extend([
+        query(rng),
+        Step::DamageIndex(rng.random()),
+        query(rng),
+        Step::Run(Command::Upkeep),
+        query(rng),
+    ]);
+    steps.extend(promotion);
 }
 
 fn add_br_backups(rng: &mut StdRng, steps: &mut Vec<Step>) {

@@ -15,7 +15,7 @@ use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::past::{self, PastData};
+use pitr_operations::past::{self, Access, PastData};
 use pitr_operations::timeline::recovery_window::ArchiveFacts;
 use pitr_operations::timeline::{
     Begin, CheckedState, KeySelection, LogSource, When, Writing, assessment,
@@ -55,7 +55,7 @@ impl World {
     ) -> LocalBoxFuture<'_, Result<(), Violation>> {
         Box::pin(async move {
             let at = self.resolve(time);
-            let keys = if reader == Reader::RestorePart {
+            let keys = if matches!(reader, Reader::RestorePart | Reader::ScanPart) {
                 Selection::Part
             } else {
                 Selection::All
@@ -69,7 +69,7 @@ impl World {
                 }
                 Reader::Verify => self.verify(when).await,
                 Reader::Library => return self.check_library(question).await,
-                Reader::Scan => self.scan_as_advised(when).await,
+                Reader::Scan | Reader::ScanPart => self.scan_as_advised(when, keys).await,
             };
             self.judge(&question, answer).map(drop)
         })
@@ -273,9 +273,9 @@ impl World {
     }
 
     /// A scan may have printed keys before it finds a damaged snapshot, so only the next one uses another.
-    async fn scan_as_advised(&self, when: When) -> Result<Answer, Failure> {
+    async fn scan_as_advised(&self, when: When, keys: Selection) -> Result<Answer, Failure> {
         for _ in &self.model.oracle.bases {
-            match Box::pin(self.scan(when.clone())).await {
+            match Box::pin(self.scan(when.clone(), keys)).await {
                 Err(failure)
                     if failure
                         .action
@@ -283,16 +283,20 @@ impl World {
                 answer => return answer,
             }
         }
-        Box::pin(self.scan(when)).await
+        Box::pin(self.scan(when, keys)).await
     }
 
-    async fn scan(&self, when: When) -> Result<Answer, Failure> {
+    async fn scan(&self, when: When, keys: Selection) -> Result<Answer, Failure> {
         let options = past::Options {
             temp_dir: self.temp_dir(),
             cache_bytes: 1 << 30,
+            access: Access::Scan,
             index_dir: Some(self.folder("cache").join("indexes")),
         };
-        let source = LogSource::at(self.timeline(self.shared()).await?, when);
+        let mut source = LogSource::at(self.timeline(self.shared()).await?, when);
+        if keys == Selection::Part {
+            source.keys = part_selection();
+        }
         let data = PastData::open(source, Versions::Newest, options).await?;
         let (at, mut state) = (data.plan().restored, State::new());
         let reading = async {

@@ -99,6 +99,8 @@ pub enum Reader {
     Verify,
     /// `scan`, with the caches of earlier ones.
     Scan,
+    /// The same of some keys only.
+    ScanPart,
     /// `plan_point` and `restore_onto` of the library.
     Library,
 }
@@ -287,6 +289,8 @@ pub enum Step {
     Damage(Harm, u8, u8, u16),
     /// A bit changes in a cache on this machine.
     DamageCache(u16),
+    /// A bit changes in the key section of an index object.
+    DamageIndex(u16),
     /// Every harmed object comes back from a copy.
     Repair,
     /// `archive copy`.

@@ -300,7 +300,12 @@ impl Storage for ModelStorage {
     ) -> Result<Vec<ObjectVersion>> {
         self.receive().await;
         let mut contents = self.contents();
-        let objects = contents.objects.range(prefix.to_owned()..);
+        let first = if contents.lists_from_start {
+            prefix
+        } else {
+            prefix.max(after)
+        };
+        let objects = contents.objects.range(first.to_owned()..);
         let listed = objects
             .take_while(|(path, _)| path.starts_with(prefix))
             .filter(|(path, _)| !contents.unlisted.contains(*path))

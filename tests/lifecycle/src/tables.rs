@@ -71,7 +71,10 @@ impl SstBuilder for CachingBuilder<'_> {
 
 impl SstReader for Cache {
     fn open(&self, path: &Path, scratch: &Path) -> Result<Box<dyn SstTable>, SstError> {
-        let content = std::fs::read(path).unwrap();
+        // A killed process has lost its directory while this thread still ran.
+        let Ok(content) = std::fs::read(path) else {
+            return self.rocks.reader.open(path, scratch);
+        };
         if let Some(table) = self.by_content.lock().get(&content) {
             return Ok(Box::new(table.clone()));
         }

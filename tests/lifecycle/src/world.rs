@@ -321,6 +321,7 @@ impl World {
             let cache = storage.uri().replace("://", "-");
             let mut timeline = Timeline::open(self.keys.open(storage), self.process.env()).await?;
             timeline.tables = self.tables.clone();
+            timeline.key_index.min_metas = 0;
             timeline.temp_dir = Some(self.temp_dir());
             timeline.completeness_cache = Some(self.folder("cache").join(cache));
             Ok(timeline)
@@ -398,6 +399,7 @@ impl World {
             Step::TwoTakeOvers => return self.take_over(None, true).await,
             Step::InterruptTakeOver(changes) => return self.take_over(Some(changes), false).await,
             Step::Damage(harm, kind, object, place) => self.damage(harm, kind, object, place).await,
+            Step::DamageIndex(place) => self.damage_index(place),
             Step::DamageCache(place) => self.damage_cache(place),
             Step::Repair => self.repair(),
             Step::CopyArchive(pass) => return self.copy_archive(pass).await,

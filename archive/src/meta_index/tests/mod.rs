@@ -1,5 +1,6 @@
 //! The index beside a log that grows, and what may happen to either.
 
+mod by_keys;
 mod log;
 mod recent;
 

@@ -590,7 +590,7 @@ impl Core {
             Ok(loaded) => loaded,
             Err(failed) if failed.permanent => return self.fail(failed.text),
             Err(failed) => {
-                tracing::warn!(?range, error = %failed.text, "cannot load regions, trying again");
+                tracing::warn!(error = %failed.text, "cannot load regions, trying again");
                 return self.load_at(range, now + RELOAD);
             }
         };

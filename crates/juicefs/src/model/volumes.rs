@@ -3,7 +3,7 @@
 use pitr_format::{EncodedRange, Ts};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::past::{Options, PastData};
+use pitr_operations::past::{Access, Options, PastData};
 use pitr_operations::timeline::LogSource;
 use pitr_restore_worker::restore::Versions;
 use pitr_volume::ranges::{range_of, volume_of};
@@ -50,9 +50,13 @@ pub fn advise_on_gap(failure: Failure) -> Failure {
 
 /// Returns the volume of an archive that has exactly one.
 pub async fn only(source: LogSource, options: &Options) -> Result<String, Failure> {
-    let data = PastData::open(source, Versions::Newest, options.clone())
-        .await
-        .map_err(advise_on_gap)?;
+    let data = PastData::open(
+        source,
+        Versions::Newest,
+        options.clone().with_access(Access::Lookups),
+    )
+    .await
+    .map_err(advise_on_gap)?;
     let finding = find(&data, vec![EncodedRange::ALL], data.plan().restored);
     let mut found = data.while_read(finding).await?;
     let failure = match found.len() {

@@ -846,6 +846,11 @@ codes! {
 }
 
 impl Code {
+    /// Returns the code of a failure in its one-line form.
+    pub fn of_line(line: &str) -> Option<Code> {
+        Code::parse(line.split_once(": ")?.0)
+    }
+
     /// The code that a text such as `PITR1302`, `pitr1302` or `1302` names.
     pub fn parse(text: &str) -> Option<Code> {
         let digits = text

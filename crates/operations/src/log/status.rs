@@ -223,9 +223,14 @@ impl fmt::Display for StoreError {
         let LastError {
             error_code,
             error_message,
-            ..
+            happen_at,
         } = &self.last_error;
-        write!(f, "[store={}]: {error_code} {error_message}", self.store_id)
+        let at = time::show(Ts::compose(*happen_at, 0)).to_second();
+        write!(
+            f,
+            "[store={}]: {error_code} {error_message} (at {at})",
+            self.store_id
+        )
     }
 }
 

@@ -34,6 +34,7 @@ impl History {
         key: &[u8],
         options: Options,
     ) -> Result<Self, Failure> {
+        let options = options.with_access(super::Access::Lookups);
         source.keys = KeySelection::key(key);
         // Each version is shown with its time, so those of two volumes are not mixed up.
         source.policy.accept_destroyed = true;

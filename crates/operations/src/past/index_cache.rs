@@ -20,6 +20,7 @@ use pitr_restore_worker::restore::PartitionIndex;
 use pitr_storage::{ObjectInfo, ObjectVersion};
 use sha2::{Digest as _, Sha256};
 
+use super::Access;
 use crate::failure::Failure;
 use crate::timeline::CheckedState;
 use crate::timeline::archive::oldest_change;
@@ -46,7 +47,7 @@ pub(super) struct IndexCache {
 
 impl IndexCache {
     /// `dir`: for all entries of this archive. To be called before the log is planned.
-    pub async fn of(dir: PathBuf, log: &ChosenLog) -> Result<Self, Failure> {
+    pub async fn of(dir: PathBuf, log: &ChosenLog, access: Access) -> Result<Self, Failure> {
         let (archive, window) = (log.archive(), log.window());
         let (info, storage, until) = (&archive.info, archive.storage(), window.restored);
         let from = window.start.unwrap_or(info.log_min());
@@ -100,7 +101,7 @@ impl IndexCache {
             past_log.compactions,
             past_log.damage,
         );
-        let all = format!("{:?}", (FORM, history, changes, base, window));
+        let all = format!("{:?}", (FORM, history, changes, base, window, access));
         Ok(IndexCache {
             dir,
             name: hex::encode(&Sha256::digest(all)[..16]),

@@ -40,6 +40,10 @@ pub(crate) use partition_cache::remove_keys;
 
 /// What is fetched at once: small, because somebody waits for it.
 const PARTITION_BYTES: u64 = 16 << 20;
+/// The same for [`Access::Lookups`].
+const LOOKUP_PARTITION_BYTES: u64 = 1 << 20;
+/// Less metadata is fetched faster than an entry of the local cache is validated.
+const MIN_CACHED_BYTES: u64 = 8 << 20;
 /// Before what failed is fetched again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Volumes whose settings are fetched before anything else. Those of others are checked when they are read, as clients do first.
@@ -54,6 +58,27 @@ pub struct Options {
     pub cache_bytes: u64,
     /// Where it is kept for later what has to be read of this archive. Without it, all metadata is read each time.
     pub index_dir: Option<PathBuf>,
+    /// How much will be read.
+    pub access: Access,
+}
+
+/// How much of the selected keys a reader needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// A few keys or short ranges.
+    Lookups,
+    /// Many keys.
+    Scan,
+    /// Whatever clients ask for. They cannot react to a missing log file, so all are checked in advance.
+    Served,
+}
+
+impl Options {
+    /// Returns these options for another kind of access.
+    #[must_use]
+    pub fn with_access(self, access: Access) -> Self {
+        Options { access, ..self }
+    }
 }
 
 /// What can be read, before anything is.
@@ -83,14 +108,21 @@ impl Selection {
         } else {
             Vec::new()
         };
-        let log = source.choose().await?;
+        let mut log = source.choose().await?;
+        let is_query = options.access != Access::Served;
         let cache = match options.index_dir.clone() {
-            Some(dir) => Some(IndexCache::of(dir, &log).await?),
+            Some(_) if is_query && log.plan_by_keys(MIN_CACHED_BYTES).await => None,
+            Some(dir) => Some(IndexCache::of(dir, &log, options.access).await?),
             None => None,
         };
         let (plan, index) = match cache.as_ref().and_then(|cache| cache.open(&log)) {
             Some((slices, index, doubt)) => (log.with_cached_slices(slices, doubt), Some(index)),
-            None => (log.check().await?, None),
+            None => {
+                if is_query {
+                    log.plan_by_keys(u64::MAX).await;
+                }
+                (log.check().await?, None)
+            }
         };
         let is_new = index.is_none();
         let mut selection = Selection::with(plan, versions, options, index).await?;
@@ -130,13 +162,23 @@ impl Selection {
         worker.attempts = ATTEMPTS;
         // Nothing is kept of an empty one.
         let is_empty = index.is_none() && plan.is_empty();
-        let index = match index {
-            Some(index) => index,
-            None => {
-                let made = plan.index(writing(versions), &worker, scratch.path()).await;
-                made.map_err(|failure| reading_failure(failure, &plan))?
+        let index = match (index, options.access) {
+            (Some(mut index), Access::Lookups) => {
+                index.open_blocks(plan.base.as_ref(), &worker).await;
+                Ok(index)
             }
+            (Some(index), _) => Ok(index),
+            (None, Access::Lookups) => {
+                let writing = Writing {
+                    region_bytes: Some(LOOKUP_PARTITION_BYTES),
+                    ..writing(versions)
+                };
+                plan.index_for_lookups(writing, &worker, scratch.path())
+                    .await
+            }
+            (None, _) => plan.index(writing(versions), &worker, scratch.path()).await,
         };
+        let index = index.map_err(|failure| reading_failure(failure, &plan))?;
         Ok(Selection {
             plan,
             checked_keys: Vec::new(),

@@ -31,7 +31,12 @@ impl View {
     /// Plans what clients may read.
     pub async fn open(source: LogSource, options: Options) -> Result<Self, Failure> {
         let checks_volumes = !source.policy.accept_destroyed;
-        let mut selection = Selection::of_log(source, Versions::Newest, options).await?;
+        let mut selection = Selection::of_log(
+            source,
+            Versions::Newest,
+            options.with_access(super::Access::Served),
+        )
+        .await?;
         if checks_volumes && selection.bounds().is_empty() {
             // The first client needs the only partition anyway, and it shows whether a volume was replaced.
             selection.checked_keys = vec![Default::default()];

@@ -61,7 +61,7 @@ impl CopyRecord {
 }
 
 /// A second copy of an archive.
-#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CopyStatus {
     /// Its URL without credentials.
     pub copy: String,
@@ -90,7 +90,8 @@ impl fmt::Display for CopyStatus {
             Some((latest, lag)) => write!(
                 f,
                 "{}, restorable up to {}, lag {lag:.0} s",
-                self.copy, latest.local
+                self.copy,
+                latest.to_second()
             )?,
             None => write!(f, "{}, nothing can be restored", self.copy)?,
         }
@@ -126,7 +127,7 @@ pub async fn forget(cluster: &Cluster, archive: &str) -> Result<(), Failure> {
 }
 
 /// The recorded copies of the archives of these tasks.
-pub(super) async fn of_tasks(
+pub async fn of_tasks(
     cluster: &Cluster,
     tasks: Vec<&Task>,
     now: Ts,

@@ -88,6 +88,9 @@ pub struct Report {
     /// What else an operator should know.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// Those of the notes that need no attention.
+    #[serde(skip)]
+    pub routine_notes: Vec<String>,
 }
 
 /// All that can be told while PD cannot be reached.
@@ -159,16 +162,24 @@ pub async fn look(
     let unlogged = volumes::without_log(cluster, &registered, now).await?;
     // Where no store answers, no volume is known. The tasks say what is wrong then.
     let volumes = contents.ok().and_then(Result::ok).unwrap_or_default();
-    let contents = volumes.into_iter().map(|volume| {
-        let sentence = volume.warning.unwrap_or(volume.contents.to_string());
-        format!("JuiceFS volume {:?}: {sentence}", volume.path)
-    });
+    let (mut contents, mut routine_notes) = (Vec::new(), Vec::new());
+    for volume in volumes {
+        let is_routine = volume.warning.is_none();
+        let note = format!(
+            "JuiceFS volume {:?}: {}",
+            volume.path,
+            volume.warning.unwrap_or(volume.contents.to_string())
+        );
+        routine_notes.extend(is_routine.then(|| note.clone()));
+        contents.push(note);
+    }
     let temp_disks = members::temp_disk_notes(&stores);
     let is_shown = |task: &&Task| tasks.iter().any(|shown| shown.name == task.name);
     let copies =
         copies::of_tasks(cluster, registered.iter().filter(is_shown).collect(), now).await?;
     let report = Report {
         copies,
+        routine_notes,
         protection: Protection::of(&tasks, request.max_lag).without_volumes(&unlogged),
         cluster_id,
         now: time::show(now),

@@ -11,7 +11,7 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::log::status::TaskReport;
 
-const START_A_LOG: &str = "start a log: `tikv-pitr serve -u PD:2379 -s URL`";
+const START_A_LOG: &str = "start a log: `tikv-pitr serve -u PD:2379 -s URL --retention 7d`";
 
 /// The answer and its reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -80,6 +80,11 @@ impl Protection {
             action: START_A_LOG.to_owned(),
             specific: max_lag.is_some().then_some(not_found),
         }
+    }
+
+    /// Returns what to do if new writes are not protected.
+    pub fn action(&self) -> Option<&str> {
+        (!self.protected).then_some(&self.action)
     }
 
     /// Fails after a fork or lost history, and if `--max-lag` is not met. These take precedence over other errors of `status`.

@@ -7,6 +7,7 @@ use pitr_coordinator::CoordinatorStatus;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::copies::CopyStatus;
 use crate::cluster::members::StoreStatus;
 use crate::cluster::pause_key::Pause;
 use crate::cluster::task_state::{HeldBy, MemberTask, TaskState, TikvLog};
@@ -62,6 +63,9 @@ pub struct TaskStatus {
     /// What pins retain outside the retention period; absent if nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<PinnedData>,
+    /// The second copy that `serve` maintains, as it was when the archive was last read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<CopyStatus>,
     /// Whether the log had a checkpoint when the archive was last read; absent before it was read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub has_flushed: Option<bool>,

@@ -277,6 +277,21 @@ impl CheckedState {
         index.map_err(|error| restore_failure(&error, false, 0))
     }
 
+    /// Like [`CheckedState::index`], for a reader of a few partitions.
+    pub(crate) async fn index_for_lookups(
+        &self,
+        writing: Writing<'_>,
+        options: &RestoreOptions,
+        dir: &Path,
+    ) -> Result<PartitionIndex, Failure> {
+        let defaults = Default::default();
+        let index = self
+            .restore(writing, options, &defaults)
+            .index_for_lookups(options, dir)
+            .await;
+        index.map_err(|error| restore_failure(&error, false, 0))
+    }
+
     /// Reads all records, and writes them to a target.
     pub async fn write_to(
         &self,

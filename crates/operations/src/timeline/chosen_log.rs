@@ -41,6 +41,8 @@ pub(crate) struct ChosenLog {
     volume: Option<VolumeRename>,
     /// The same state from a snapshot that was avoided. It may have been repaired, and be the only way past a gap.
     fallback: Option<LogSource>,
+    /// The result of [`ChosenLog::plan_by_keys`].
+    planned: Option<JudgedPlan>,
 }
 
 impl ChosenLog {
@@ -154,6 +156,7 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
             requested: RequestedTime::of(when.point.as_ref()),
             volume,
             fallback,
+            planned: None,
         })
     }
 
@@ -181,6 +184,33 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
         &self.window
     }
 
+    /// Tries to plan from at most `max_bytes` of metadata about the selected keys, which saves [`ChosenLog::check`] from reading all.
+    pub async fn plan_by_keys(&mut self, max_bytes: u64) -> bool {
+        // Both need to know of missing log files in advance.
+        if !self.accept_gaps && self.fallback.is_none() && self.planned.is_none() {
+            let mut limits = self.origin.timeline.key_index;
+            limits.max_bytes = max_bytes;
+            let planning = JudgedPlan::by_keys(
+                self.archive(),
+                &self.window,
+                self.facts.clone(),
+                self.begin,
+                self.work_files(),
+                limits,
+            );
+            self.planned = Box::pin(planning).await;
+        }
+        self.planned.is_some()
+    }
+
+    fn work_files(&self) -> WorkFiles<'_> {
+        let timeline = &self.origin.timeline;
+        WorkFiles {
+            temp_dir: timeline.temp_dir.as_deref(),
+            proof_cache: timeline.completeness_cache.as_deref(),
+        }
+    }
+
     /// Reads the metadata of the log, and refuses gaps that the policy does not accept.
     pub async fn check(mut self) -> Result<CheckedState, Failure> {
         let fallback = self.fallback.take();
@@ -194,7 +224,12 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
     }
 
     async fn check_chosen(mut self) -> Result<CheckedState, Failure> {
-        let (slices, log) = self.origin.watch.explained(self.plan().await).await?;
+        let planned = self.planned.take();
+        let (slices, log) = self
+            .origin
+            .watch
+            .explained(self.plan(planned).await)
+            .await?;
         if let Err(missing) = log.completeness.judge() {
             if !self.accept_gaps {
                 return Err(self.origin.watch.explain(missing).await);
@@ -225,14 +260,20 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
         self.into_state(slices, None)
     }
 
-    async fn plan(&self) -> Result<(Plan, LogState), Failure> {
+    async fn plan(&self, planned: Option<JudgedPlan>) -> Result<(Plan, LogState), Failure> {
         let (timeline, archive) = (&self.origin.timeline, self.archive());
-        let files = WorkFiles {
-            temp_dir: timeline.temp_dir.as_deref(),
-            proof_cache: timeline.completeness_cache.as_deref(),
+        let judged = match planned {
+            Some(judged) => judged,
+            None => JudgedPlan::new(
+                archive,
+                &self.window,
+                self.facts.clone(),
+                self.begin,
+                self.work_files(),
+            )
+            .await
+            .map_err(plan_failure)?,
         };
-        let judging = JudgedPlan::new(archive, &self.window, self.facts.clone(), self.begin, files);
-        let judged = judging.await.map_err(plan_failure)?;
         let completeness = CompletenessReport::of(
             archive,
             judged.proof,

@@ -48,6 +48,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use pitr_archive::inventory::{Inventory, Query};
 use pitr_archive::open::ArchiveInfo;
+use pitr_archive::plan::KeyIndexLimits;
 use pitr_archive::{Archive, Env};
 use pitr_format::Ts;
 use pitr_format::catalog::DamagedObject;
@@ -81,6 +82,8 @@ pub struct Timeline {
     pub tables: Tables,
     /// Damage that is found is not recorded in the catalog.
     pub is_read_only: bool,
+    /// When queries use the key sections of the index.
+    pub key_index: KeyIndexLimits,
 }
 
 /// See [`Timeline::choice_for`].
@@ -109,6 +112,7 @@ impl Timeline {
             temp_dir: None,
             tables: Tables::rocks(),
             is_read_only: false,
+            key_index: KeyIndexLimits::default(),
             archive,
         })
     }

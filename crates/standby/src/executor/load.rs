@@ -3,7 +3,7 @@
 use pitr_format::{Ts, tidb_keys};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
-use pitr_operations::past::{self, PastData};
+use pitr_operations::past::{self, Access, PastData};
 use pitr_operations::timeline::{CheckedState, KeySelection, LogSource, Timeline, When};
 use pitr_operations::{ranges, time};
 use pitr_restore_worker::restore::Versions;
@@ -107,6 +107,7 @@ async fn refuse_tidb(standby: &Standby, timeline: &Timeline, at: Ts) -> Result<(
     let options = past::Options {
         temp_dir: standby.temp_dir.clone(),
         cache_bytes: 0,
+        access: Access::Scan,
         index_dir: None,
     };
     let data = PastData::open(source, Versions::Newest, options).await?;

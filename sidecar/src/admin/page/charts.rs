@@ -9,6 +9,8 @@ use super::html::Html;
 use crate::admin::history::Sample;
 
 const WIDTH: f64 = 1000.0;
+/// The width of a part of the timeline that can be clicked.
+const PICK_WIDTH: usize = 10;
 /// Seconds of lag that the chart has room for at least.
 const LOW: f64 = 300.0;
 
@@ -23,11 +25,16 @@ fn clock(ms: u64) -> String {
 
 /// Time from the begin of the log until now: what can be restored, what cannot yet, snapshots and the last check.
 pub(super) fn time_line(out: &mut Html, task: &TaskStatus, now_ms: u64) {
-    let Some(to) = &task.checkpoint else { return };
-    let begin = Ts::new(task.start_ts).physical_ms();
-    let window = task.archive.recoverable.as_ref();
-    let from = window.map_or(begin, |window| ms(&window.from));
-    let begin = begin.min(from);
+    let (Some(to), None) = (&task.checkpoint, &task.archive_problem) else {
+        return;
+    };
+    let begin = task
+        .archive
+        .recoverable
+        .as_ref()
+        .map_or(Ts::new(task.start_ts).physical_ms(), |window| {
+            ms(&window.from)
+        });
     let length = now_ms.saturating_sub(begin).max(1) as f64;
     let place = |at: u64| at.saturating_sub(begin).min(length as u64) as f64 / length * WIDTH;
     out.markup(
@@ -44,7 +51,7 @@ pub(super) fn time_line(out: &mut Html, task: &TaskStatus, now_ms: u64) {
     };
     let decided = task.archive.window();
     let is_whole = decided.is_whole();
-    bar(if is_whole { "kept" } else { "doubt" }, from, ms(to));
+    bar(if is_whole { "kept" } else { "doubt" }, begin, ms(to));
     if !is_whole {
         for (from, to) in decided.stretches() {
             bar("kept", from.physical_ms(), to.physical_ms());
@@ -55,11 +62,24 @@ pub(super) fn time_line(out: &mut Html, task: &TaskStatus, now_ms: u64) {
         bar("hole", ms(&hole.from), ms(&hole.to));
     }
     let marks = task.archive.snapshots.iter().map(|at| ("snapshot", at));
+    let marks = marks.chain(task.archive.pins.iter().map(|pin| ("pin", &pin.at)));
     let marks = marks.chain(proof.map(|proof| ("proof", &proof.at)));
     for (kind, at) in marks {
         let x = place(ms(at));
         out.markup("<rect y=2 height=36 width=3 class=").text(kind);
         out.markup(" x=").number(x.min(WIDTH - 3.0)).markup(" />");
+    }
+    for x in (0..WIDTH as u32).step_by(PICK_WIDTH).map(f64::from) {
+        let second = (begin + (x / WIDTH * length) as u64).div_ceil(1000);
+        out.markup("<a tabindex=-1 href=\"?at=")
+            .text(&second.to_string())
+            .markup("\"><title>")
+            .text(&clock(second * 1000));
+        out.markup("</title><rect height=40 width=")
+            .number(PICK_WIDTH as f64)
+            .markup(" x=")
+            .number(x)
+            .markup(" /></a>");
     }
     out.markup("</svg><p class=legend><span>");
     out.text(&clock(begin));
@@ -73,6 +93,9 @@ pub(super) fn time_line(out: &mut Html, task: &TaskStatus, now_ms: u64) {
     if !task.archive.snapshots.is_empty() {
         out.markup(" <i class=snapshot></i>snapshot");
     }
+    if !task.archive.pins.is_empty() {
+        out.markup(" <i class=pin></i>pin");
+    }
     if proof.is_some() {
         out.markup(" <i class=proof></i>last check");
     }
@@ -81,7 +104,7 @@ pub(super) fn time_line(out: &mut Html, task: &TaskStatus, now_ms: u64) {
 
 /// The lag of the last hours, and what held it.
 pub(super) fn lag(out: &mut Html, samples: &[Sample]) {
-    let (Some(first), Some(last)) = (samples.first(), samples.last()) else {
+    let [first, .., last] = samples else {
         return;
     };
     let length = last.at_ms.saturating_sub(first.at_ms).max(1) as f64;

@@ -26,6 +26,18 @@ impl Html {
         self
     }
 
+    /// Adds text in which backticks enclose code.
+    pub fn prose(&mut self, text: &str) -> &mut Self {
+        for (number, span) in text.split('`').enumerate() {
+            if number % 2 == 1 {
+                self.markup("<code>").text(span).markup("</code>");
+            } else {
+                self.text(span);
+            }
+        }
+        self
+    }
+
     /// Adds a coordinate of a drawing.
     pub fn number(&mut self, number: f64) -> &mut Self {
         self.0.push_str(&format!("{number:.1}"));

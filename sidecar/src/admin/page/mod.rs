@@ -1,8 +1,10 @@
-//! The page for people at `/`: first whether one can restore and to when, or what prevents it; then how it was in the last
-//! hours, and every store. One document without scripts that asks for nothing else, and reloads itself.
+//! The status page at `/`: for each task the verdict, a timeline with the restore command, and its facts; then all stores. It is one
+//! document without scripts or further requests.
 
 mod charts;
+mod facts;
 mod html;
+mod restore;
 mod stores;
 mod verdict;
 
@@ -12,12 +14,13 @@ use std::time::Duration;
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 
 use self::html::Html;
-use self::verdict::{Urgency, Verdict};
+use self::verdict::Verdict;
 use super::history::History;
+use crate::advice::KnownArguments;
 
 const HEAD: &str = concat!(
     "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
-     <meta http-equiv=refresh content=10><link rel=icon href=\"data:,\"><title>tikv-pitr</title><style>",
+     <link rel=icon href=\"data:,\"><title>tikv-pitr</title><style>",
     include_str!("style.css"),
     "</style>"
 );
@@ -36,13 +39,22 @@ pub(super) struct Overview<'a> {
     pub now_ms: u64,
     /// Lag above which the archive is behind.
     pub lag_limit: Duration,
+    /// The point in time for the restore command, as the user has entered it.
+    pub picked: Option<&'a str>,
+    pub arguments: &'a KnownArguments,
 }
 
 /// Renders the page.
 pub(super) fn render(overview: &Overview<'_>) -> String {
     let status = overview.status;
     let mut out = Html::default();
-    out.markup(HEAD).markup("<h1>tikv-pitr</h1><small>cluster ");
+    out.markup(HEAD);
+    // A reload would interrupt typing.
+    out.markup(match overview.picked {
+        None => "<meta http-equiv=refresh content=10>",
+        Some(_) => "<p class=refusal>Automatic refresh is paused. <a href=\"?\">Resume</a></p>",
+    });
+    out.markup("<h1>tikv-pitr</h1><small>cluster ");
     let cluster = status
         .cluster_id
         .map_or("unknown".to_owned(), |id| id.to_string());
@@ -50,14 +62,17 @@ pub(super) fn render(overview: &Overview<'_>) -> String {
         .markup(", version ")
         .text(&status.version);
     out.markup("</small>");
-    if !status.tasks.is_empty() {
-        draw_problems(&mut out, status);
+    for verdict in Verdict::of_process(status) {
+        verdict.draw(&mut out, overview.arguments);
     }
-    if status.tasks.is_empty() {
-        draw_verdict(&mut out, &verdict::without_task(status));
-    }
-    for task in status.tasks.values() {
-        draw_task(&mut out, overview, task);
+    let mut tasks: Vec<_> = status
+        .tasks
+        .values()
+        .map(|task| (task, Verdict::of_task(overview, task)))
+        .collect();
+    tasks.sort_by_key(|(_, verdict)| std::cmp::Reverse(verdict.urgency));
+    for (task, verdict) in tasks {
+        draw_task(&mut out, overview, task, &verdict);
     }
     draw_certificate(&mut out, status);
     if !status.stores.is_empty() {
@@ -75,77 +90,19 @@ pub(super) fn render(overview: &Overview<'_>) -> String {
     out.finish()
 }
 
-/// What concerns all tasks: PD, and the disk of this process.
-fn draw_problems(out: &mut Html, status: &SidecarStatus) {
-    let waiting = match &status.waiting_for[..] {
-        "" => None,
-        what => Some(format!("This process is waiting for {what}.")),
-    };
-    for trouble in waiting.into_iter().chain(status.temp_disk_problem.clone()) {
-        let verdict = Verdict {
-            urgency: Urgency::Act,
-            window: String::new(),
-            trouble,
-            next_step: String::new(),
-        };
-        draw_verdict(out, &verdict);
-    }
-}
-
-fn draw_task(out: &mut Html, overview: &Overview<'_>, task: &TaskStatus) {
+fn draw_task(out: &mut Html, overview: &Overview<'_>, task: &TaskStatus, verdict: &Verdict) {
     out.markup("<h2>Task ").text(&task.name);
     out.markup(" <small>")
         .text(&task.storage)
         .markup("</small></h2>");
-    for verdict in verdict::of_task(overview.status, task, overview.lag_limit) {
-        draw_verdict(out, &verdict);
-    }
+    verdict.draw(out, overview.arguments);
     for doubt in task.archive.window().doubt_lines() {
         out.markup("<p>").text(&doubt).markup("</p>");
     }
     charts::time_line(out, task, overview.now_ms);
+    restore::draw(out, overview, task);
+    facts::draw(out, task);
     charts::lag(out, &overview.history.of(&task.name));
-    let lag = task.lag_seconds.map_or("unknown".to_owned(), duration);
-    out.markup("<p><small>Lag ").text(&lag);
-    out.markup("; last flush ");
-    out.text(task.last_flush.as_deref().unwrap_or("none yet"));
-    out.markup("; last check ");
-    let proof = task.archive.last_proof.as_ref();
-    let proof = proof.map(|proof| {
-        format!(
-            "{}: {} at {}",
-            proof.verb,
-            proof.outcome,
-            proof.at.to_second()
-        )
-    });
-    out.text(proof.as_deref().unwrap_or("never"));
-    for run in &task.archive.verifications {
-        out.markup("; verify ").text(run.kind.as_str());
-        out.markup(" ").text(&run.line());
-    }
-    out.markup("</small></p>");
-}
-
-fn draw_verdict(out: &mut Html, verdict: &Verdict) {
-    out.markup("<section class=\"verdict ")
-        .text(verdict.urgency.class());
-    out.markup("\">");
-    let mut lines = [&verdict.window, &verdict.trouble];
-    if verdict.urgency == Urgency::Act {
-        lines.reverse();
-    }
-    let [headline, detail] = lines;
-    if !headline.is_empty() {
-        out.markup("<p class=window>").text(headline).markup("</p>");
-    }
-    if !detail.is_empty() {
-        out.markup("<p><b>").text(detail).markup("</b></p>");
-    }
-    if !verdict.next_step.is_empty() {
-        out.markup("<p>").text(&verdict.next_step).markup("</p>");
-    }
-    out.markup("</section>");
 }
 
 fn draw_certificate(out: &mut Html, status: &SidecarStatus) {

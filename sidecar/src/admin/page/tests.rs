@@ -52,6 +52,10 @@ fn store(store_id: u64, task: Option<&str>) -> StoreStatus {
 }
 
 fn shown(tasks: Vec<TaskStatus>, stores: Vec<StoreStatus>) -> String {
+    shown_at(tasks, stores, None)
+}
+
+fn shown_at(tasks: Vec<TaskStatus>, stores: Vec<StoreStatus>, picked: Option<&str>) -> String {
     let status = SidecarStatus {
         tasks: tasks
             .into_iter()
@@ -70,6 +74,8 @@ fn shown(tasks: Vec<TaskStatus>, stores: Vec<StoreStatus>) -> String {
         history: &history,
         now_ms: NOW,
         lag_limit: Duration::from_secs(600),
+        picked,
+        arguments: &KnownArguments::of("serve", |flag| (flag == "pd").then(|| "pd:1".to_owned())),
     })
 }
 
@@ -131,7 +137,7 @@ fn what_prevents_a_restore_is_named_with_the_next_step() {
             vec![task("t", TaskState::Paused)],
             all_served(),
             "act",
-            "`tikv-pitr log resume -u PD:2379 --task-name t`",
+            "<code>tikv-pitr log resume -u pd:1 --task-name t</code>",
         ),
         (
             vec![gaps],
@@ -175,12 +181,63 @@ fn no_text_from_outside_becomes_markup() {
     evil.storage = EVIL.to_owned();
     let mut stores = vec![store(1, Some(EVIL))];
     stores[0].store_address = EVIL.to_owned();
-    let page = shown(vec![evil], stores);
+    let page = shown_at(vec![evil], stores, Some(EVIL));
     assert!(
         !page.contains("<script") && !page.contains("alert(1)</"),
         "{page}"
     );
     assert!(page.contains("&lt;script&gt;alert(1)&lt;/script&gt;&quot;&#39;&amp;"));
+}
+
+#[test]
+fn only_a_restorable_time_gets_a_command() {
+    let page = |picked| {
+        shown_at(
+            vec![task("t", TaskState::Running)],
+            Vec::new(),
+            Some(picked),
+        )
+    };
+    let (earlier, at) = (
+        page("-1h"),
+        format!("--at &#39;{}&#39;</pre>", ago(3600).to_second()),
+    );
+    assert!(
+        earlier.contains(&at) && !earlier.contains("http-equiv=refresh"),
+        "{earlier}"
+    );
+    for picked in ["-5s", "-2d", "noon-ish"] {
+        assert!(!page(picked).contains("<pre>"), "{picked}");
+    }
+}
+
+fn without_storage() -> String {
+    let reason = "PITR1201: the storage failed (the call may be repeated): Connection refused; nothing was written; check the network".to_owned();
+    let mut task = task(
+        "t",
+        TaskState::Failing {
+            reason,
+            since: String::new(),
+            attempts: 3,
+            gap: false,
+        },
+    );
+    task.archive_problem = Some("Connection refused".to_owned());
+    shown(vec![task], vec![store(1, Some("t"))])
+}
+
+#[test]
+fn a_stopped_storage_is_the_headline_and_no_restore_is_offered() {
+    let page = without_storage();
+    assert!(
+        page.contains("headline>Not protected since ")
+            && page.contains(": the storage is unreachable</p>"),
+        "{page}"
+    );
+    assert!(
+        !page.contains("You can restore") && !page.contains("<pre>"),
+        "{page}"
+    );
 }
 
 fn is_root() -> bool {
@@ -231,6 +288,7 @@ fn every_state() -> Vec<(&'static str, String)> {
     let many = (1..=300).map(|id| store(id, (id % 97 != 0).then_some("t")));
     vec![
         ("healthy", shown(vec![checked.clone()], served())),
+        ("no-storage", without_storage()),
         ("lagging", shown(vec![late], served())),
         ("hole", shown(vec![hole], served())),
         ("no-task", shown(vec![], vec![store(1, Some("t"))])),

@@ -1,18 +1,22 @@
-//! The first sentence of the page: can I restore, and to when? Otherwise what prevents it, and the next step.
+//! The top of the page: the verdict, one cause and one action. Further findings follow in small print.
 
-use std::time::Duration;
-
-use pitr_operations::status::health::{self, Cause, TaskFacts};
+use pitr_format::Ts;
+use pitr_operations::status::health::{self, TaskFacts};
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
+use pitr_operations::time;
 
-/// How urgent it is; the page has a colour for each.
+use super::Overview;
+use super::html::Html;
+use crate::advice::KnownArguments;
+
+/// The page has a color for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Urgency {
-    /// All is well.
+    /// Nothing needs attention.
     Good,
     /// Somebody should look today.
     Look,
-    /// What is written now may be lost.
+    /// New writes may be lost.
     Act,
 }
 
@@ -27,76 +31,126 @@ impl Urgency {
     }
 }
 
-/// What the page says first.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Verdict {
     pub urgency: Urgency,
-    /// To when one can restore.
-    pub window: String,
-    /// What is wrong; empty if nothing is.
-    pub trouble: String,
-    /// What to do about it; empty if there is nothing.
-    pub next_step: String,
+    headline: String,
+    /// Each paragraph is omitted if it is empty.
+    action: String,
+    window: String,
+    details: Vec<String>,
 }
 
-/// The verdict without a task.
-pub(super) fn without_task(status: &SidecarStatus) -> Verdict {
-    let (urgency, trouble, next_step) = match &status.waiting_for[..] {
-        "" => (
-            Urgency::Act,
-            "No log is running: new writes are not protected.",
-            "Start one: `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`",
-        ),
-        _ => (
-            Urgency::Look,
-            "This process has not loaded the tasks yet.",
-            "",
-        ),
-    };
-    let waits = match &status.waiting_for[..] {
-        "" => String::new(),
-        what => format!(" It is waiting for {what}."),
-    };
-    Verdict {
-        urgency,
-        window: String::new(),
-        trouble: format!("{trouble}{waits}"),
-        next_step: next_step.to_owned(),
-    }
-}
-
-/// One box for each finding about a task. The first one has the restorable times.
-pub(super) fn of_task(
-    process: &SidecarStatus,
-    task: &TaskStatus,
-    lag_limit: Duration,
-) -> Vec<Verdict> {
-    let facts = TaskFacts::of_process(process, task);
-    let causes = health::assess(&facts, lag_limit);
-    let mut window = match task.archive_problem {
-        Some(_) => String::new(),
-        None => task.archive.window().sentence(task.checkpoint.as_ref()),
-    };
-    if causes.is_empty() {
-        return vec![Verdict {
-            urgency: Urgency::Good,
-            window,
-            trouble: String::new(),
-            next_step: String::new(),
-        }];
-    }
-    let present = |cause: &Cause<'_>| {
-        let (urgency, heading) = if cause.is_warning() {
-            (Urgency::Look, "Warning")
-        } else {
-            (Urgency::Act, "Not protected")
+impl Verdict {
+    /// The problems of the process itself.
+    pub fn of_process(status: &SidecarStatus) -> Vec<Self> {
+        let problem = |headline: String, action: &str| Verdict {
+            urgency: Urgency::Act,
+            headline,
+            action: action.to_owned(),
+            window: String::new(),
+            details: Vec::new(),
         };
+        let mut problems = Vec::new();
+        if !status.waiting_for.is_empty() {
+            problems.push(problem(
+                format!("This process is waiting for {}.", status.waiting_for),
+                "",
+            ));
+        } else if status.tasks.is_empty() {
+            problems.push(problem("Not protected: no log is running".to_owned(), "start one: `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`"));
+        }
+        problems.extend(
+            status
+                .temp_disk_problem
+                .clone()
+                .map(|headline| problem(headline, "")),
+        );
+        problems
+    }
+
+    pub fn of_task(overview: &Overview<'_>, task: &TaskStatus) -> Self {
+        let facts = TaskFacts::of_process(overview.status, task);
+        let (causes, window) = (
+            health::assess(&facts, overview.lag_limit),
+            task.archive.window(),
+        );
+        let (urgency, headline) = match causes.first() {
+            None if !overview.status.waiting_for.is_empty() => {
+                (Urgency::Look, "Protection is unknown".to_owned())
+            }
+            None => (Urgency::Good, "Protected".to_owned()),
+            Some(cause) if cause.is_warning() => {
+                (Urgency::Look, format!("Protected, but {}", cause.summary()))
+            }
+            Some(cause) => {
+                let since = window
+                    .stretches()
+                    .last()
+                    .map(|(_, end)| format!(" since {}", short_time(*end, overview.now_ms)));
+                (
+                    Urgency::Act,
+                    format!(
+                        "Not protected{}: {}",
+                        since.unwrap_or_default(),
+                        cause.summary()
+                    ),
+                )
+            }
+        };
+        let first = causes
+            .first()
+            .map(ToString::to_string)
+            .filter(|first| !headline.ends_with(first));
+        let others = causes
+            .iter()
+            .skip(1)
+            .map(|cause| format!("{cause}. Action: {}", cause.action(&facts)));
         Verdict {
             urgency,
-            window: std::mem::take(&mut window),
-            trouble: format!("{heading}: {cause}."),
-            next_step: format!("Action: {}", cause.action(&facts)),
+            headline,
+            action: causes
+                .first()
+                .map(|cause| cause.action(&facts))
+                .unwrap_or_default(),
+            window: if task.archive_problem.is_none() {
+                window.sentence(task.checkpoint.as_ref())
+            } else {
+                String::new()
+            },
+            details: first.into_iter().chain(others).collect(),
         }
-    };
-    causes.iter().map(present).collect()
+    }
+
+    pub fn draw(&self, out: &mut Html, arguments: &KnownArguments) {
+        out.markup("<section class=\"verdict ")
+            .markup(self.urgency.class());
+        out.markup("\"><p class=headline>")
+            .text(&self.headline)
+            .markup("</p>");
+        if !self.action.is_empty() {
+            out.markup("<p><b>Action:</b> ")
+                .prose(&arguments.fill(&self.action))
+                .markup("</p>");
+        }
+        if !self.window.is_empty() {
+            out.markup("<p>").text(&self.window).markup("</p>");
+        }
+        if !self.details.is_empty() {
+            out.markup("<ul class=causes>");
+            for detail in &self.details {
+                out.markup("<li>").prose(&arguments.fill(detail));
+            }
+            out.markup("</ul>");
+        }
+        out.markup("</section>");
+    }
+}
+
+/// Omits today's date.
+fn short_time(at: Ts, now_ms: u64) -> String {
+    let [at, now] = [at, Ts::compose(now_ms, 0)].map(|ts| time::show(ts).to_second());
+    match at.split_once(' ') {
+        Some((date, time)) if now.starts_with(date) => time.to_owned(),
+        _ => at,
+    }
 }

@@ -108,7 +108,6 @@ pub(super) async fn run(args: Args) -> Outcome {
     if args.dry_run {
         return promoted.judge().map(|()| Exit::Ok);
     }
-    let pd = args.writer.pd.endpoints().join(",");
     output::say(
         "\nthis command cannot stop clients of the old cluster: make sure that none is left before you use this one",
     );
@@ -118,9 +117,7 @@ pub(super) async fn run(args: Args) -> Outcome {
             "to check that the bucket has the contents of all files, run `tikv-pitr volumes check --volume {volume} -s {url} --at {at}`"
         ));
     }
-    output::say(&format!(
-        "to protect the promoted cluster, run `tikv-pitr serve -u {pd} -s URL` with the URL of an empty storage"
-    ));
+    output::advise_protection("promoted");
     promoted.judge().map(|()| Exit::Ok)
 }
 

@@ -31,8 +31,6 @@ const START_NEW_TASK: &str = "stop the task, and start a new one in an empty sto
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Stands for "no store" where a store id is asked for.
 const NO_STORE: u64 = 0;
-/// The kind of error under which failed flushes are counted, as by sidecars.
-const FLUSH_ERROR: &str = "flush";
 
 /// Reports how the tasks advance.
 #[derive(Clone)]
@@ -210,9 +208,8 @@ impl TaskWatcher {
     fn show_flushes(&self, task: &Task, report: FlushReport) {
         let (name, board) = (&task.name, &self.reports.board);
         if let Some((store, failure)) = report.failures.first_key_value() {
-            let errors = &self.reports.metrics.observer.errors;
-            let failed = report.failures.len() as u64;
-            errors.with_label_values(&[FLUSH_ERROR]).inc_by(failed);
+            self.reports
+                .count_failed_flushes(report.failures.len() as u64);
             let reason = format!("{} (store {store})", failure.one_line());
             self.reports.show_failing(name, &reason, None);
         } else if report.succeeded > 0 {

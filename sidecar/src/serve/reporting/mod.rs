@@ -105,13 +105,28 @@ impl Reports {
         self.show_snapshot_problem(task, None);
     }
 
+    /// Counts flushes that failed outside of the observer.
+    pub fn count_failed_flushes(&self, count: u64) {
+        self.metrics
+            .observer
+            .errors
+            .with_label_values(&["flush"])
+            .inc_by(count);
+    }
+
     fn show_snapshot_problem(&self, task: &str, last: Option<&Failure>) {
         let problem = last.map(|failure| {
             let place = match &failure.place[..] {
                 "" => String::new(),
                 place => format!(" ({place})"),
             };
-            format!("{}: {}{place}", failure.code, failure.what)
+            // The next attempt may be long after the cause has gone.
+            format!(
+                "{}: {}{place} (at {})",
+                failure.code,
+                failure.what,
+                time::show(time::local_now()).to_second()
+            )
         });
         self.board
             .task(task, |status| status.snapshot_problem = problem);

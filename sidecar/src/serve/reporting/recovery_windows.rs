@@ -7,7 +7,9 @@ use std::time::Duration;
 use pitr_cluster::tasks::Task;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::log::status::ArchiveReading;
+use pitr_operations::status::copies;
 use pitr_operations::status::sidecar_status::TaskStatus;
+use pitr_operations::time;
 use tokio::time::{Instant, sleep};
 
 use super::{BackgroundTask, Reports};
@@ -105,6 +107,10 @@ impl RecoveryWindows {
         let has_flushed = published
             .iter()
             .any(|(_, at)| at.get() > task.info.start_ts);
+        let copy = copies::of_tasks(&self.cluster, vec![task], time::local_now())
+            .await
+            .ok()?
+            .pop();
         let read = ArchiveReading::read((self.open_storage)(&task.info), READ_TIMEOUT).await;
         let backoff = RETRY_INTERVAL.saturating_mul(2_u32.saturating_pow(failures));
         let (interval, failures) = match &read {
@@ -117,6 +123,7 @@ impl RecoveryWindows {
         }
         self.reports.board.task(&task.name, |status| {
             status.has_flushed = Some(has_flushed);
+            status.copy = copy;
             status.archive_problem = read.as_ref().err().cloned();
             if let Ok(read) = read {
                 (status.archive, status.pinned) = (read.facts.state, read.pinned);

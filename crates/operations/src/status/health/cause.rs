@@ -8,6 +8,7 @@ use humantime::format_duration;
 use super::facts::TaskFacts;
 use crate::cluster::pause_key::Pause;
 use crate::cluster::task_state::{HeldBy, TaskOnStore};
+use crate::codes::Code;
 use crate::log::status::StoreError;
 use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
@@ -162,6 +163,31 @@ impl Cause<'_> {
         }
     }
 
+    /// Returns its description without nested errors, for a headline.
+    pub fn summary(&self) -> String {
+        let code = match self {
+            Cause::Failing { reason, .. } => Code::of_line(reason),
+            _ => None,
+        };
+        match (self, code) {
+            (_, Some(code)) => code.page().title.replacen("The ", "the ", 1),
+            (Cause::Paused(_), _) => "the task is paused".to_owned(),
+            (Cause::Failed(_), _) => "a store has reported an error".to_owned(),
+            (Cause::UnreadableArchive(_), _) => "the archive cannot be read".to_owned(),
+            (Cause::Lag { seconds, .. }, _) => format!(
+                "the checkpoint lags by {}",
+                format_duration(Duration::from_secs(*seconds as u64))
+            ),
+            (Cause::SnapshotFails(_), _) => "no new snapshot can be taken".to_owned(),
+            _ => self
+                .to_string()
+                .split(": ")
+                .next()
+                .unwrap_or_default()
+                .to_owned(),
+        }
+    }
+
     /// Returns the part of the archive that it concerns, as `check` names it; `None` if it concerns the writing of the log.
     pub fn archive_part(&self) -> Option<&'static str> {
         Some(match self {
@@ -191,10 +217,10 @@ impl Cause<'_> {
             Cause::Paused(_) | Cause::Failed(_) => format!("fix the cause, then run `{resume}`"),
             Cause::WaitsForRestore(_) => "wait for that restore to finish: the log resumes automatically".to_owned(),
             Cause::ClusterDown(_) | Cause::StoresDown(_) => "start the TiKVs; the log continues automatically".to_owned(),
-            Cause::NoCoordinator(_) => "run one `tikv-pitr serve -u PD:2379 -s URL` for the whole cluster; if one was \
-                 running, its log shows why it stopped".to_owned(),
-            Cause::NoSidecar(_) | Cause::CapturedRemotely(_) => "run `tikv-pitr serve -u PD:2379 -s URL`: with `--store-address` next to each \
-                 store, or once for the whole cluster if TiKV is to write the log".to_owned(),
+            Cause::NoCoordinator(_) => format!("run one `tikv-pitr serve -u PD:2379 -s {url}` for the whole cluster; if one was \
+                running, its log shows why it stopped"),
+            Cause::NoSidecar(_) | Cause::CapturedRemotely(_) => format!("run `tikv-pitr serve -u PD:2379 -s {url}`: with `--store-address` next to each \
+                 store, or once for the whole cluster if TiKV is to write the log"),
             Cause::Failing { is_broken: true, .. } => format!(
                 "if it does not continue within minutes, start a new log in an empty storage: `{stop}`, then \
                  `tikv-pitr log start -u PD:2379 --task-name {name} -s URL --with-snapshot`"
@@ -209,6 +235,7 @@ impl Cause<'_> {
             Cause::UncapturedKeys => "upgrade all sidecars; they then take a snapshot".to_owned(),
             Cause::Loading => "wait a few seconds".to_owned(),
             Cause::LoadHangs(_) => "see the log of `serve` for the cause".to_owned(),
+            Cause::Lag { held_by: Some(HeldBy { lock: Some(_), .. }), .. } => "commit or roll back the transaction that holds the lock, or stop its client".to_owned(),
             Cause::Lag { .. } => "fix the problem that `tikv-pitr status -u PD:2379` reports; if there is none, check \
                  the storage".to_owned(),
             Cause::FirstFlush => "wait for one flush interval; the log misses no changes meanwhile".to_owned(),

@@ -8,7 +8,7 @@ use pitr_archive::inventory::Inventory;
 use pitr_archive::verdict::{Cause, Facts};
 use pitr_format::Ts;
 
-use super::{ArchiveState, DamagedSnapshot, RecoverableReport, VerdictReport};
+use super::{ArchiveState, DamagedSnapshot, Pin, RecoverableReport, VerdictReport};
 use crate::failure::Failure;
 use crate::time;
 use crate::timeline::base::Snapshot;
@@ -58,6 +58,16 @@ impl ArchiveFacts {
                 .filter_map(DamagedSnapshot::of)
                 .collect(),
             bypasses: bypasses(facts),
+            pins: timeline
+                .archive()
+                .catalog()
+                .holds
+                .iter()
+                .map(|pin| Pin {
+                    name: pin.name.clone(),
+                    at: time::show(pin.at),
+                })
+                .collect(),
             ..ArchiveState::default()
         };
         if timeline.info().backup_meta.is_some() {

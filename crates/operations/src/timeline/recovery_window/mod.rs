@@ -21,7 +21,7 @@ use crate::timeline::last_proof::{Hole, LastProof};
 use crate::timeline::last_runs::{LastRun, Outcome};
 
 pub use facts::ArchiveFacts;
-pub use report::{DamagedSnapshot, Defect, Doubt, Stretch, VerdictReport};
+pub use report::{DamagedSnapshot, Defect, Doubt, Pin, Stretch, VerdictReport};
 
 /// Stretches of time that a sentence names, the newest ones.
 const NAMED_STRETCHES: usize = 3;
@@ -53,6 +53,9 @@ pub struct ArchiveState {
     /// When the snapshots in the archive were taken with which a restore can begin, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<Shown>,
+    /// The points in time that `keep`, standbys and copies protect from retention.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pins: Vec<Pin>,
     /// Snapshots that are damaged, so that no restore can begin with them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged_snapshots: Vec<DamagedSnapshot>,

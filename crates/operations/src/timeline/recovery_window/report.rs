@@ -18,6 +18,15 @@ pub struct Stretch {
     pub to: Shown,
 }
 
+/// A point in time from which on the archive is retained.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Pin {
+    /// Its name.
+    pub name: String,
+    /// Its time.
+    pub at: Shown,
+}
+
 /// A snapshot that no restore can begin with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DamagedSnapshot {

@@ -13,7 +13,11 @@
 //! and `to`, the second excluded, in the order of names. Of a meta that is large or damaged only the size is there: it is read from its
 //! own object. Each checksum is the CRC-64 of all frames and lengths up to there, so no block can be missing or stand elsewhere.
 //!
+//! The first blocks may be a [`key_section`].
+//!
 //! Written and read by `pitr-archive`, module `meta_index`, which says when a copy counts.
+
+pub mod key_section;
 
 use bytes::Bytes;
 
@@ -27,6 +31,10 @@ const SUFFIX: &str = ".index";
 const MAGIC: &[u8; 8] = b"PITRMET1";
 /// Level of zstd: parts are written seldom and kept as long as the log.
 const LEVEL: i32 = 6;
+/// The lengths and the checksum before a frame.
+const BLOCK_HEADER: usize = 16;
+/// Begins the names of the entries that are not metas.
+const SECTION_MARK: char = '!';
 /// A block is closed when it has so many bytes.
 const BLOCK: usize = 1 << 20;
 /// Larger metas are not copied.
@@ -201,6 +209,15 @@ impl PartReader {
     }
 
     fn read(&mut self) -> Result<Option<IndexedMeta>, IndexError> {
+        loop {
+            match self.read_entry()? {
+                Some(entry) if entry.path[META_DIR.len()..].starts_with(SECTION_MARK) => {}
+                entry => return Ok(entry),
+            }
+        }
+    }
+
+    fn read_entry(&mut self) -> Result<Option<IndexedMeta>, IndexError> {
         loop {
             if let Some(meta) = self.entries.read()? {
                 return Ok(Some(meta));

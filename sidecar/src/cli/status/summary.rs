@@ -1,0 +1,186 @@
+//! The default text of `status`: the verdict, its action, and a few lines for each task, however many stores there are.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pitr_operations::cluster::task_state::{self, StateOnStore, TaskOnStore, TaskState};
+use pitr_operations::log::status::TaskReport;
+use pitr_operations::status::Report;
+use pitr_operations::status::health::{self, TaskFacts};
+
+use crate::cli::{estimate, output};
+
+/// `--verbose` lists all.
+const MAX_LISTED_STORES: usize = 5;
+
+pub(super) fn lines(report: &Report, lag_limit: Duration) -> Vec<String> {
+    let mut lines = vec![report.protection.to_string()];
+    lines.extend(
+        report
+            .protection
+            .action()
+            .map(|action| format!("action:    {action}")),
+    );
+    let notes = report
+        .restore
+        .iter()
+        .chain(&report.notes)
+        .filter(|note| !report.routine_notes.contains(note));
+    lines.extend(notes.map(|note| format!("note: {note}")));
+    let verdict = lines.join("\n");
+    for task in &report.tasks {
+        lines.push(format!(
+            "\ntask {}: {}, in {}",
+            task.name, task.status, task.storage
+        ));
+        let details = [
+            window(task),
+            facts(task),
+            problems(task, &verdict, lag_limit),
+        ]
+        .concat();
+        lines.extend(details.iter().map(|line| format!("  {line}")));
+    }
+    lines.extend(report.copies.iter().map(|copy| format!("copy: {copy}")));
+    lines
+}
+
+fn field(name: &str, value: impl std::fmt::Display) -> String {
+    format!("{:<15} {value}", format!("{name}:"))
+}
+
+fn window(task: &TaskReport) -> Vec<String> {
+    let mut lines = vec![task.window_sentence()];
+    lines.extend(task.window().doubt_lines());
+    lines.extend(
+        task.archive
+            .br
+            .iter()
+            .flat_map(|br| br.lines(&task.storage)),
+    );
+    lines
+}
+
+fn facts(task: &TaskReport) -> Vec<String> {
+    let archive = &task.archive;
+    let mut lines = vec![
+        field("lag", format!("{:.1} s", task.lag_seconds)),
+        field("stores", count_states(&task.stores)),
+    ];
+    if let Some(newest) = archive.snapshots.last() {
+        lines.push(field(
+            "snapshots",
+            format!(
+                "{}, the newest of {}",
+                archive.snapshots.len(),
+                newest.to_second()
+            ),
+        ));
+    }
+    lines.extend(archive.last_proof.iter().map(|proof| {
+        field(
+            "last check",
+            format!(
+                "{}, by `{}` at {}",
+                proof.outcome,
+                proof.verb,
+                proof.at.to_second()
+            ),
+        )
+    }));
+    lines.extend(
+        archive
+            .verifications
+            .iter()
+            .map(|run| field(&format!("verify {}", run.kind.as_str()), run.line())),
+    );
+    if let Some(seconds) = archive.restore_seconds {
+        lines.push(field(
+            "restore",
+            format!(
+                "takes about {}",
+                humantime::format_duration(Duration::from_secs(seconds))
+            ),
+        ));
+    }
+    if let Some(cost) = &archive.cost {
+        let stored = &cost.stored_bytes;
+        lines.push(field(
+            "size",
+            format!(
+                "{}; in a month, the log adds about {} and {} write requests",
+                output::bytes(stored.log + stored.snapshots + stored.indexes),
+                estimate::rounded_bytes(cost.monthly.log_bytes, 2),
+                estimate::rounded(cost.monthly.write_requests as f64, 2)
+            ),
+        ));
+    }
+    lines
+}
+
+fn needs_attention(store: &TaskOnStore) -> bool {
+    let is_expected = matches!(
+        store.state,
+        StateOnStore::LoggedByTikv
+            | StateOnStore::Known(TaskState::Running | TaskState::Paused | TaskState::Finished)
+    );
+    !is_expected || store.tikv_problem.is_some()
+}
+
+fn count_states(stores: &[TaskOnStore]) -> String {
+    let mut counts = BTreeMap::<_, usize>::new();
+    for store in stores {
+        let state = if needs_attention(store) {
+            "not running".to_owned()
+        } else {
+            store.state.to_string()
+        };
+        *counts.entry(state).or_default() += 1;
+    }
+    let counts: Vec<_> = counts
+        .iter()
+        .map(|(state, count)| format!("{count} {state}"))
+        .collect();
+    counts.join(", ")
+}
+
+/// Everything that the `verdict` does not mention.
+fn problems(task: &TaskReport, verdict: &str, lag_limit: Duration) -> Vec<String> {
+    let (facts, mut lines) = (TaskFacts::of_report(task), Vec::new());
+    let mut causes = health::assess(&facts, lag_limit);
+    // Every store may have recorded the same error.
+    causes.dedup_by_key(|cause| std::mem::discriminant(cause));
+    for cause in causes.iter().filter(|cause| {
+        !verdict.contains(&cause.to_string()) || !verdict.contains(&cause.action(&facts))
+    }) {
+        lines.push(field("problem", cause));
+        if !verdict.contains(&cause.action(&facts)) {
+            lines.push(field("action", cause.action(&facts)));
+        }
+    }
+    lines.extend(task_state::first_blocker(&task.stores).map(|held| field("held by", held)));
+    lines.extend(
+        task.note_of_no_keys
+            .iter()
+            .map(|note| format!("note: {note}")),
+    );
+    lines.extend(
+        task.note_of_older_data()
+            .into_iter()
+            .chain(task.note_of_unproven()),
+    );
+    let troubled: Vec<_> = task
+        .stores
+        .iter()
+        .filter(|store| needs_attention(store))
+        .take(MAX_LISTED_STORES)
+        .cloned()
+        .collect();
+    if !troubled.is_empty() {
+        lines.extend(task_state::table(
+            &troubled,
+            &format!("{verdict}{}", lines.concat()),
+        ));
+    }
+    lines
+}
