@@ -2,18 +2,18 @@
 
 use pitr_operations::storage::quoted;
 use pitr_storage::Location;
+use pitr_storage::redact::redact_url;
 
 const PROGRAM: &str = "tikv-pitr ";
 /// The `-u` of these commands is a target or a standby; that of all others is the protected cluster.
 const FOR_TARGET: [&str; 4] = ["restore ", "standby ", "verify scan ", "volumes hide "];
 /// The `-s` of these may be another storage than the archive at hand.
-const WITH_OTHER_STORAGE: [&str; 7] = [
+const WITH_OTHER_STORAGE: [&str; 6] = [
     "serve ",
     "log start ",
     "backup ",
     "restore txn ",
     "archive copy ",
-    "archive repair ",
     "speed-test ",
 ];
 
@@ -29,6 +29,18 @@ fn is_among(command: &str, names: &[&str]) -> bool {
     names.iter().any(|name| command.starts_with(name))
 }
 
+fn without_credentials(url: String) -> Option<String> {
+    let place = Location::parse(&url).ok()?.uri();
+    // The place alone lacks options such as the region.
+    Some(
+        if redact_url(&url).contains("redacted") || url.contains('#') {
+            place
+        } else {
+            url
+        },
+    )
+}
+
 impl KnownArguments {
     /// `value` returns the value of a long flag of `command`.
     pub fn of(command: &str, value: impl Fn(&str) -> Option<String>) -> Self {
@@ -38,11 +50,13 @@ impl KnownArguments {
             .filter_map(|flag| Some(format!(" --{flag} {}", quoted(&value(flag)?))));
         let storage = value("storage").filter(|_| !is_among(&command, &WITH_OTHER_STORAGE));
         KnownArguments {
-            cluster: value("pd").map(|pd| format!("-u {}{}", quoted(&pd), tls.collect::<String>())),
+            cluster: value("pd")
+                .filter(|pd| !pd.contains('@'))
+                .map(|pd| format!("-u {}{}", quoted(&pd), tls.collect::<String>())),
             is_target: is_among(&command, &FOR_TARGET),
-            // This form has no credentials.
             storage: storage
-                .and_then(|url| Some(format!("-s {}", quoted(&Location::parse(&url).ok()?.uri())))),
+                .and_then(without_credentials)
+                .map(|url| format!("-s {}", quoted(&url))),
         }
     }
 

@@ -469,7 +469,17 @@ async fn is_skipped(
         let begin = other.name.min_begin_ts;
         !begin.is_zero() && losses.iter().any(|loss| (begin..flush.date).contains(loss))
     };
-    // So does a damaged checkpoint, but no flush follows that hole.
+    // A later loss voids what its writer has covered since the previous flush.
+    let is_before_loss = |hole: &Stretch| {
+        hole.from < flush.date
+            && losses
+                .iter()
+                .any(|loss| (flush.times().0..=hole.to).contains(loss))
+    };
+    if proof.holes.iter().any(is_before_loss) {
+        return Ok(false);
+    }
+    // A damaged checkpoint leaves a hole too, but no flush follows that hole.
     Ok(later.iter().any(|other| other.date >= flush.date) && !later.iter().any(needs_lost_values))
 }
 

@@ -11,6 +11,7 @@ use futures::StreamExt;
 use pitr_format::chain::CoveredRange;
 use pitr_format::meta_index::key_section::{Directory, List};
 use pitr_format::{EncodedRange, Ts};
+use pitr_proto::backup::FileType;
 use pitr_storage::ObjectInfo;
 
 use super::choice::Choice;
@@ -215,6 +216,8 @@ impl Pass<'_> {
                     List::Slices if is_sorted.get(row.owner as usize) == Some(&true) => {}
                     List::Slices => {
                         let mut slice = Slice::decode(&row.value)?;
+                        // Only puts are indexed, and the default of the field is a delete.
+                        slice.info.set_type(FileType::Put);
                         (slice.info.start_key, slice.info.end_key) = (row.start, row.end);
                         self.choice.add(&[slice]).ok()?;
                     }

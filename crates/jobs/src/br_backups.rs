@@ -18,6 +18,7 @@ pub struct BrBackups {
     retention: Option<Duration>,
     interval: Duration,
     pause: Duration,
+    has_listed: bool,
 }
 
 impl BrBackups {
@@ -34,6 +35,7 @@ impl BrBackups {
             retention,
             interval: CHECK_INTERVAL.min(flush_interval * 2),
             pause: FIRST_PAUSE,
+            has_listed: false,
         }
     }
 }
@@ -59,10 +61,13 @@ impl<H: Host> Job<H> for BrBackups {
             now: host.now().await?,
             checkpoint: host.checkpoint().await?,
             has_older_sidecars: host.has_older_sidecars().await?,
+            is_first: !self.has_listed,
         };
         host.execute(Load::Metadata, async move |workspace| {
             br::update(workspace.timeline(archive).await?.archive(), update).await
         })
-        .await
+        .await?;
+        self.has_listed = true;
+        Ok(())
     }
 }

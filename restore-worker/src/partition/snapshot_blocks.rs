@@ -16,6 +16,8 @@ use crate::restore::RestoreOptions;
 const MIN_FILE_BYTES: u64 = 1 << 20;
 /// The indexes of more files would take longer to read than a few of the files.
 const MAX_FILES: usize = 128;
+/// Smaller pieces would only make the plan slower.
+const PIECE_BYTES: u64 = 128 << 10;
 
 /// The indexes of the files that are read by block, by their positions in the snapshot.
 #[derive(Default)]
@@ -56,10 +58,15 @@ impl SnapshotBlocks {
     /// Returns the key ranges of a file that can be read separately.
     pub(super) fn pieces(&self, number: u32, file: &File) -> Vec<EncodedRange> {
         let (mut pieces, mut rest) = (Vec::new(), keys_of(file));
-        for end in self
-            .table(number)
-            .into_iter()
-            .flat_map(|table| table.block_ends())
+        let Some(table) = self.table(number) else {
+            return vec![rest];
+        };
+        let blocks_per_piece =
+            (table.blocks() as u64 * PIECE_BYTES / file_bytes(file)).max(1) as usize;
+        for end in table
+            .block_ends()
+            .skip(blocks_per_piece - 1)
+            .step_by(blocks_per_piece)
         {
             let end = EncodedKey::encode(&user_key_near(end)).into_bytes();
             if rest.start < end && rest.contains(&end) {

@@ -157,7 +157,7 @@ pub struct OutputArgs {
     /// Print JSON instead of text.
     #[arg(long)]
     pub json: bool,
-    /// Add internal counters to the text output, if the command has any.
+    /// Add details and internal counters to the text output, if the command has any.
     #[arg(long, hide_short_help = true)]
     pub verbose: bool,
 }

@@ -134,11 +134,14 @@ fn the_log_of_a_full_backup_is_retained_and_offered_up_to_a_gap() {
     });
     sidecar.stop();
     let (backups, url) = (Storage::new(), archive.url());
-    let sidecar = Sidecar::start_with_args(
-        &cluster,
-        "unlogged-check-interval = \"1s\"\n",
-        &["-s", &url, "--br-backups", &backups.url()],
-    );
+    let start = || {
+        Sidecar::start_with_args(
+            &cluster,
+            "unlogged-check-interval = \"1s\"\n",
+            &["-s", &url, "--br-backups", &backups.url()],
+        )
+    };
+    let sidecar = start();
     let window = || status()["tasks"][0]["br"].take();
     wait_until("the empty location is reported", || {
         window()["problem"]
@@ -206,5 +209,16 @@ fn the_log_of_a_full_backup_is_retained_and_offered_up_to_a_gap() {
             .stdout
             .contains("BR must not restore from")
     );
+    sidecar.stop();
+
+    // The same would be seen after a rollback that has discarded the time of this backup.
+    back_up("wednesday");
+    let sidecar = start();
+    wait_until("the backup is distrusted", || {
+        window()["problem"]
+            .to_string()
+            .contains("wednesday is not offered")
+    });
+    assert!(!window()["periods"].to_string().contains("wednesday"));
     sidecar.stop();
 }

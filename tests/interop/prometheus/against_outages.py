@@ -85,7 +85,7 @@ class Outages(Scraped):
         logs = {log: self.place.path(log.name) for log in self.place.path("minio-drive").rglob("*.log")}
         for log, elsewhere in logs.items():
             log.rename(elsewhere)
-        self.place.tikv_pitr("gaps", "-s", url, ends=(22,))
+        self.place.tikv_pitr("gaps", "-s", url, ends=(20,))
         self.expect("protected: no, .*cannot be restored", "Not protected.*cannot be restored", 0, {"Hole", "NotRestorable"})
         for log, elsewhere in logs.items():
             elsewhere.rename(log)

@@ -535,7 +535,7 @@ codes! {
         title: "Restored, but not verified",
         cause: "The target could not be read after the last write.",
         effect: "The record digests match, but the data that clients see was not compared.",
-        action: "Run `tikv-pitr verify scan -u PD:2379 --at TIME` on the target and on the source, and compare the digests."
+        action: "Run `tikv-pitr verify scan -u PD:2379 --at TIME` on the target, then with the PD of the source, and compare the digests."
     }
     BadTempDir = 1509 {
         title: "The temporary directory is unusable",
@@ -775,7 +775,7 @@ codes! {
         title: "The cluster is not a standby",
         cause: "No follower has run against this PD.",
         effect: "Nothing was changed.",
-        action: "Specify the PD of the standby with `-u`. To create a standby, run `tikv-pitr standby follow -u PD:2379 -s URL` against a new, empty cluster."
+        action: "Specify the PD of the standby with `-u`. To create a standby, run `tikv-pitr standby follow -u NEW_PD:2379 -s URL` against a new, empty cluster."
     }
     OtherStandby = 1802 {
         title: "The standby follows another log",

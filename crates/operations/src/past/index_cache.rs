@@ -30,7 +30,7 @@ use crate::timeline::completeness::Verdict;
 /// Entries for each archive.
 const MAX_ENTRIES: usize = 4;
 /// A newer form has another number.
-const FORM: u32 = 5;
+const FORM: u32 = 6;
 /// Metas, and log objects, whose names are compared if the log proves that it is complete.
 const MAX_COMPARED: usize = 5_000;
 /// What the paths of log objects begin with: their folders are named after days.

@@ -174,11 +174,23 @@ impl State {
         let recorded = position.and_then(|position| position.history.as_deref().cloned());
         let mut own =
             recorded.unwrap_or_else(|| History::of_log(self.log.cluster_id, Some(self.log.start)));
-        own.end = position.map_or(0, |position| position.at.get());
+        let log_end = std::mem::replace(
+            &mut own.end,
+            position.map_or(0, |position| position.at.get()),
+        );
         own.take_overs = position.map(|position| position.take_overs);
         if LogIdentity::of(timeline)?.ranges == self.log.ranges {
             match evidence::compare_recorded(&own, timeline.archive()).await? {
                 Lineage::Other => {}
+                // The position is a snapshot that the log had not reached, so no flush is a witness of its newest data.
+                found
+                    if found.is_one_history()
+                        && own.last_snapshot.is_some()
+                        && log_end < own.end =>
+                {
+                    own.end = log_end;
+                    return Ok(evidence::compare_recorded(&own, timeline.archive()).await?);
+                }
                 found => return Ok(found),
             }
         }

@@ -50,7 +50,7 @@ pub(super) fn draw(out: &mut Html, task: &TaskStatus) {
         );
         row(
             out,
-            "Last check",
+            "Last check for gaps",
             archive.last_proof.iter().map(|proof| {
                 format!(
                     "{}: {} at {}",

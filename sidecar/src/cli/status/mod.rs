@@ -20,7 +20,7 @@ use crate::storage::{copy_environment, environment};
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr status -u PD:2379
-  tikv-pitr status --watch -u PD:2379
+  tikv-pitr status --watch --verbose -u PD:2379
   tikv-pitr status --max-lag 5m --json -u PD:2379";
 
 /// Arguments of `status`.
@@ -49,9 +49,6 @@ pub struct Args {
     /// Exit with code 21 if a second copy lags by more than this duration, or if there is none.
     #[arg(long, value_name = "DURATION", value_parser = crate::cli::args::duration, hide_short_help = true)]
     max_copy_lag: Option<Duration>,
-    /// Also show every store and process, with its rate, memory and last flush. `--sidecar` implies this.
-    #[arg(short, long)]
-    verbose: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -162,7 +159,7 @@ fn judge(args: &Args, report: &Report, silent: Option<Failure>) -> Outcome {
 
 fn text(args: &Args, report: &Report) -> String {
     let mut lines = summary::lines(report, args.max_lag.unwrap_or(LAG_LIMIT));
-    if args.verbose || args.sidecar.is_some() {
+    if args.output.verbose || args.sidecar.is_some() {
         lines.extend(details::lines(report));
     }
     output::known_arguments().fill(&lines.join("\n"))

@@ -158,7 +158,11 @@ fn problems(task: &TaskReport, verdict: &str, lag_limit: Duration) -> Vec<String
             lines.push(field("action", cause.action(&facts)));
         }
     }
-    lines.extend(task_state::first_blocker(&task.stores).map(|held| field("held by", held)));
+    lines.extend(
+        task_state::first_blocker(&task.stores)
+            .filter(|held| !verdict.contains(&held.to_string()))
+            .map(|held| field("held by", held)),
+    );
     lines.extend(
         task.note_of_no_keys
             .iter()

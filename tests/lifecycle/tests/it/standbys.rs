@@ -272,6 +272,52 @@ fn the_advice_after_an_impossible_reload_keeps_the_later_log() {
 }
 
 #[test]
+fn a_snapshot_of_a_discarded_history_does_not_stay_in_the_standby() {
+    let mut world = World::new(Setup {
+        has_older_data: true,
+        ..Setup::default()
+    });
+    world
+        .run(&[
+            Step::SaveDisks,
+            Step::Write(182),
+            Step::Snapshot,
+            FOLLOW,
+            Step::RollBack,
+            Step::Flush,
+            FOLLOW,
+        ])
+        .unwrap();
+    assert!(!state(&world).data.doubts.is_empty());
+}
+
+#[test]
+fn a_rollback_is_not_hidden_by_a_log_file_that_is_lost_after_it() {
+    let mut world = worlds().next().unwrap();
+    world
+        .run(&[
+            Step::SaveDisks,
+            Step::Write(33),
+            Step::Flush,
+            FOLLOW,
+            Step::RollBack,
+        ])
+        .unwrap();
+    let known = world.storage.contents().objects.clone();
+    world.run(&[Step::Write(66), Step::Flush]).unwrap();
+    let lost = world
+        .storage
+        .contents()
+        .objects
+        .keys()
+        .find(|path| path.ends_with(".log") && !known.contains_key(*path))
+        .cloned();
+    world.storage.contents().harm(&lost.unwrap(), None);
+    world.run(&[Step::Follow(Time::Back(2), None)]).unwrap();
+    assert!(!state(&world).data.doubts.is_empty());
+}
+
+#[test]
 fn a_standby_whose_clock_is_behind_follows() {
     let mut world = World::new(Setup::default());
     world

@@ -31,6 +31,12 @@ pub(super) struct Folder {
     /// That of its `backupmeta`.
     version: Option<String>,
     pub kind: Kind,
+    /// When it was first seen complete; zero if it was older than the first listing.
+    #[serde(default)]
+    pub finished_by: u64,
+    /// It was taken while nothing listed the backups, as is one of a history that a rollback has discarded.
+    #[serde(default)]
+    pub is_unconfirmed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +84,8 @@ pub(super) async fn folders(
                     path: path.to_owned(),
                     version,
                     kind,
+                    finished_by: 0,
+                    is_unconfirmed: false,
                 },
             );
             if folders.len() > MAX_FOLDERS {

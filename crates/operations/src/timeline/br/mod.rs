@@ -9,7 +9,9 @@ mod window;
 use std::time::Duration;
 
 use pitr_archive::Archive;
-use pitr_format::Ts;
+use pitr_archive::open::MetaNames;
+use pitr_format::chain::ChainLink;
+use pitr_format::{Ts, r_keys};
 use pitr_storage::SharedStorage;
 use serde::{Deserialize, Serialize};
 
@@ -51,8 +53,8 @@ impl Listing {
         ) < MAX_AGE
     }
 
-    /// Returns the time and the folder of each backup that the log continues, oldest first.
-    fn usable(&self, archive: &Archive) -> Vec<(Ts, &str)> {
+    /// Returns the time and the folder of each backup of this cluster and of the time of its log, oldest first.
+    fn usable(&self, archive: &Archive) -> Vec<(Ts, &Folder)> {
         let own = archive
             .info
             .backup_meta
@@ -64,11 +66,25 @@ impl Listing {
                 && Some(cluster_id) == own
                 && (archive.info.log_min().get()..=self.listed_at).contains(&at)
             {
-                usable.push((Ts::new(at), folder.path.as_str()));
+                usable.push((Ts::new(at), folder));
             }
         }
-        usable.sort();
+        usable.sort_by_key(|(at, _)| *at);
         usable
+    }
+
+    /// Records when the backups of the next listing have appeared.
+    fn date(&self, folders: &mut [Folder], update: &Update) {
+        for folder in folders {
+            let Kind::Full { at, .. } = folder.kind else {
+                continue;
+            };
+            (folder.finished_by, folder.is_unconfirmed) =
+                match self.folders.iter().find(|known| known.kind == folder.kind) {
+                    Some(known) => (known.finished_by, known.is_unconfirmed),
+                    None => (update.now.get(), update.is_first && at > self.listed_at),
+                };
+        }
     }
 
     /// Returns the start of the log that BR needs. A backup whose time is unknown may need all of it.
@@ -80,7 +96,7 @@ impl Listing {
             .all(|folder| !matches!(folder.kind, Kind::Unfinished | Kind::Unreadable));
         let before_period = usable
             .iter()
-            .rfind(|(at, _)| at.get() <= self.retained_from);
+            .rfind(|(at, folder)| at.get() <= self.retained_from && !folder.is_unconfirmed);
         before_period
             .or(usable.first().filter(|_| is_certain))
             .map_or(archive.info.log_min(), |(at, _)| *at)
@@ -101,6 +117,8 @@ pub struct Update {
     pub checkpoint: Option<Ts>,
     /// Whether a sidecar runs that does not log the rows of a column change.
     pub has_older_sidecars: bool,
+    /// Whether another process made the previous listing. Anything may have happened since.
+    pub is_first: bool,
 }
 
 /// Lists the full backups, and moves the pin. If they cannot be listed, the pin stays, or is created at the start of the log.
@@ -115,7 +133,7 @@ pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
     let cached = previous
         .as_ref()
         .filter(|previous| previous.url == update.url);
-    let folders = match listing::folders(
+    let mut folders = match listing::folders(
         &update.backups,
         cached.map_or(&[], |listing| &listing.folders),
     )
@@ -128,6 +146,15 @@ pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
         }
         folders => folders?,
     };
+    if let Some(cached) = cached {
+        cached.date(&mut folders, &update);
+    }
+    let had_older_sidecars = match &previous {
+        Some(previous) if update.is_first => {
+            has_older_writer(archive, Ts::new(previous.listed_at)).await?
+        }
+        _ => false,
+    };
     let checkpoint = archive
         .info
         .log_max
@@ -137,7 +164,7 @@ pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
         url: update.url,
         listed_at: update.now.get(),
         has_rewrites_since: previous
-            .filter(|_| !update.has_older_sidecars)
+            .filter(|_| !update.has_older_sidecars && !had_older_sidecars)
             .map_or(update.now.get(), |previous| previous.has_rewrites_since),
         retained_from: update.retention.map_or(0, |period| {
             time::start_of_period(checkpoint, time::local_now(), period).get()
@@ -149,6 +176,17 @@ pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
         .storage()
         .put(PATH, json::encode(&listing).into())
         .await?)
+}
+
+/// The versions that omit the rows of a column change are those that omit keys with the prefix `r`.
+async fn has_older_writer(archive: &Archive, since: Ts) -> Result<bool, Failure> {
+    let mut names = MetaNames::since(archive.storage(), since).await?;
+    while let Some(meta) = names.next().await? {
+        if ChainLink::of(&meta.object.path).is_some_and(r_keys::may_be_omitted_by) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Fails unless a recent [`update`] has pinned the log.

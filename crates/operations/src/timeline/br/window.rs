@@ -2,12 +2,12 @@
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
-use pitr_format::catalog::UnloggedKind;
+use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::{EncodedRange, Ts, tidb_keys};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, Listing, pin};
+use super::{Folder, Kind, Listing, pin};
 use crate::failure::Failure;
 use crate::ranges;
 use crate::storage::quoted;
@@ -16,6 +16,8 @@ use crate::timeline::recovery_window::in_words;
 use crate::timeline::{Timeline, doubts};
 
 const IN_PATH: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b'#');
+/// An ingest that comes later after a schema change is not taken for the build of an index.
+const MAX_INDEX_BUILD_MS: u64 = 24 * 60 * 60 * 1000;
 const NEW_BACKUP: &str = "run `br backup full` into a new folder below `br-backups`";
 
 /// What `br restore point` can restore.
@@ -90,12 +92,23 @@ impl BrWindow {
         let lacks_only_ddl = facts
             .present()
             .gaps()
-            .all(|gap| is_repaired_by_br(gap, &listing));
+            .all(|gap| is_repaired_by_br(gap, &listing, &archive.catalog().unlogged));
         let mut facts = facts.clone().for_keys(EncodedRange::of_user_keys(&keys));
-        facts.gaps.retain(|gap| !is_repaired_by_br(gap, &listing));
-        let usable = listing.usable(archive);
+        facts
+            .gaps
+            .retain(|gap| !is_repaired_by_br(gap, &listing, &archive.catalog().unlogged));
+        let mut usable = listing.usable(archive);
+        let unconfirmed = usable.pop_if(|(_, folder)| folder.is_unconfirmed);
+        usable.retain(|(_, folder)| !folder.is_unconfirmed);
         let mut window = BrWindow::of(&facts, &usable, &listing.url);
         window.replaces_snapshot &= lacks_only_ddl;
+        if let Some((_, folder)) = unconfirmed {
+            let problem = format!(
+                "the full backup in {} is not offered: it was taken while `serve` was interrupted, and a rollback may have discarded its data",
+                url_of(&listing.url, &folder.path)
+            );
+            return Ok(Some(window.with_problem(problem, NEW_BACKUP)));
+        }
         let unreadable = listing
             .folders
             .iter()
@@ -123,7 +136,7 @@ impl BrWindow {
         Ok(Some(window.with_problem(problem, NEW_BACKUP)))
     }
 
-    fn of(facts: &Facts, backups: &[(Ts, &str)], url: &str) -> Self {
+    fn of(facts: &Facts, backups: &[(Ts, &Folder)], url: &str) -> Self {
         let (mut window, log_end) = (BrWindow::default(), facts.log_end.unwrap_or_default());
         for (index, (at, folder)) in backups.iter().enumerate() {
             let last = backups
@@ -134,12 +147,24 @@ impl BrWindow {
             }
             let verdict = facts.from_origin(Origin::snapshot(*at, *at), last);
             let gap = verdict.gaps().min_by_key(|gap| gap.after);
-            let intact = gap.map_or(last, |gap| gap.after);
+            // A range delete or an ingest also changes what a running backup reads.
+            let is_affected = gap.is_some_and(|gap| {
+                gap.after.get() < folder.finished_by
+                    && gap
+                        .cause
+                        .change()
+                        .is_some_and(|change| change.kind != UnloggedKind::SchemaChange)
+            });
+            let intact = if is_affected {
+                at.prev()
+            } else {
+                gap.map_or(last, |gap| gap.after)
+            };
             if *at <= intact {
                 window.periods.push(BrPeriod {
                     from: time::show(*at),
                     to: time::show(intact),
-                    full_backup: url_of(url, folder),
+                    full_backup: url_of(url, &folder.path),
                 });
             }
             window.excluded.extend(gap.map(|gap| BrExclusion {
@@ -190,12 +215,19 @@ impl BrWindow {
 }
 
 /// BR replays the schema and rebuilds ingested indexes. Other tools register their ingests, which are gaps of another cause.
-fn is_repaired_by_br(gap: &Gap, listing: &Listing) -> bool {
+fn is_repaired_by_br(gap: &Gap, listing: &Listing, changes: &[UnloggedChange]) -> bool {
     match &gap.cause {
         Cause::Unlogged(change) if change.kind == UnloggedKind::SchemaChange => {
             gap.up_to.get() > listing.has_rewrites_since
         }
-        Cause::Unlogged(change) => change.kind == UnloggedKind::Ingest,
+        Cause::Unlogged(ingest) if ingest.kind == UnloggedKind::Ingest => {
+            changes.iter().any(|ddl| {
+                ddl.kind == UnloggedKind::SchemaChange
+                    && ddl.from <= ingest.to
+                    && ingest.to.earlier(MAX_INDEX_BUILD_MS) <= ddl.to
+            })
+        }
+        Cause::Unlogged(_) => false,
         cause => cause.is_lack_of_proof(),
     }
 }
