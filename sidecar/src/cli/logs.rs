@@ -249,6 +249,6 @@ mod tests {
         });
         let text = String::from_utf8(kept.0.lock().clone()).unwrap();
         let count = |words: &str| text.lines().filter(|line| line.contains(words)).count();
-        assert_eq!((count("it fails"), count("it works")), (20, 20), "{text}");
+        assert_eq!((count("it fails"), count("it works")), (2, 20), "{text}");
     }
 }

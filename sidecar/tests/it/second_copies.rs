@@ -143,8 +143,10 @@ fn the_advice_for_damage_repairs_the_archive() {
     copy(&url, &second.url()).json();
     flip_a_bit(&first_of(&archive, "log"));
     std::fs::remove_file(first_of(&archive, "sst")).unwrap();
-    tikv_pitr(&["verify", "data", "-s", &url])
-        .fails_with(20, &["`tikv-pitr archive repair -s URL --from COPY`"]);
+    tikv_pitr(&["verify", "data", "-s", &url]).fails_with(
+        20,
+        &[&format!("`tikv-pitr archive repair -s {url} --from COPY`")],
+    );
 
     let repair = |flags: &[&str]| {
         tikv_pitr(

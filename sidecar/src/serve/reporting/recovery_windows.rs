@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pitr_cluster::tasks::Task;
 use pitr_operations::cluster::Cluster;
+use pitr_operations::log::lost_history;
 use pitr_operations::log::status::ArchiveReading;
 use pitr_operations::status::copies;
 use pitr_operations::status::sidecar_status::TaskStatus;
@@ -70,6 +71,7 @@ impl RecoveryWindows {
 
     async fn run(self) {
         let mut reads = BTreeMap::<String, LastRead>::new();
+        let (mut checkpoints, mut gaps) = (Vec::new(), Vec::new());
         loop {
             let mut due = self.reports.board.snapshot().tasks;
             reads.retain(|task, _| due.contains_key(task));
@@ -77,6 +79,16 @@ impl RecoveryWindows {
                 for read in reads.values_mut() {
                     read.interval = read.interval.min(REFRESH_INTERVAL);
                 }
+            }
+            // A new checkpoint extends the window that is shown, which must not cross a gap that was recorded since the last read.
+            let reached: Vec<_> = due.values().map(|task| task.checkpoint.clone()).collect();
+            if reached != checkpoints
+                && let Some(open) = self.open_gaps().await
+            {
+                if open != gaps {
+                    reads.clear();
+                }
+                (checkpoints, gaps) = (reached, open);
             }
             due.retain(|name, task| reads.get(name).is_none_or(|read| read.is_outdated(task)));
             if !due.is_empty()
@@ -93,6 +105,12 @@ impl RecoveryWindows {
             }
             sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    /// Describes the gaps that wait for a snapshot. PD has them, so this costs no request to a storage.
+    async fn open_gaps(&self) -> Option<Vec<String>> {
+        let (tasks, _) = self.cluster.tasks.list().await.ok()?;
+        lost_history::notes(&self.cluster, &tasks).await.ok()
     }
 
     /// Reads an archive, and shows the result. Returns `None` if PD does not answer.

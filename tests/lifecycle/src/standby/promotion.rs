@@ -250,6 +250,15 @@ impl World {
         {
             return Ok(flags);
         }
+        // A damaged lock may never expire.
+        if let Some(lock) = advice
+            .split('`')
+            .find(|name| name.starts_with("truncating.lock"))
+            && self.storage.contents().harmed.remove(lock).is_some()
+        {
+            self.storage.contents().objects.remove(lock);
+            return Ok(flags);
+        }
         if advice.contains("`--at latest`") && flags.at.is_none() {
             return Ok(at(Point::Latest));
         }
