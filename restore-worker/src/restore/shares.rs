@@ -65,6 +65,12 @@ impl Division {
             bytes: MIN_SHARE,
             limit: budget.limit(),
         })?;
+        // Two restores could otherwise take half of the budget each, and wait forever for the memory of their requests.
+        let Some(_for_requests) =
+            budget.try_reserve(u64::from(options.inflight_bytes).min(budget.limit() / 4))
+        else {
+            return Ok(vec![first]);
+        };
         let mut more = share - MIN_SHARE;
         while more > 0 && !first.try_grow(more) {
             more /= 2;
@@ -77,6 +83,19 @@ impl Division {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn two_restores_with_one_budget_leave_room_for_a_request() {
+        let options = RestoreOptions::rocks(std::env::temp_dir(), crate::Env::default());
+        let budget = &options.env.budget;
+        let division = Division::new(budget.limit() / 2, 2, 1 << 20);
+        let (first, _second) = (
+            division.reserve(&options).await.unwrap(),
+            division.reserve(&options).await.unwrap(),
+        );
+        assert_eq!(first.len(), division.shares);
+        assert!(budget.try_reserve(options.inflight_bytes.into()).is_some());
+    }
 
     #[test]
     fn each_processor_has_a_partition_as_long_as_that_leaves_them_large_enough() {
