@@ -99,4 +99,4 @@ class WithTheLogOfTikv(Outages):
     def start_cluster(self) -> list[str]:
         server()
         self.cluster = TikvCluster(self.place, "source", own_log_backup=True).start()
-        return []
+        return ["--set", "lock-standstill=20s"]

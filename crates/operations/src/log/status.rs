@@ -265,7 +265,14 @@ pub async fn tasks(
         let start_ts = Ts::new(task.info.start_ts);
         let snapshot_problem = members::snapshot_problem(stores, &coordinators, &task.name);
         let mut stores = members::task_on_stores(stores, &task.name);
+        let mut coordinated = coordinators
+            .iter()
+            .flat_map(|member| &member.tasks)
+            .filter(|one| one.name == task.name);
+        let lock = coordinated.find_map(|one| one.held_by.as_ref());
         for on in &mut stores {
+            // If TiKV writes the log, only the coordinator knows what blocks it.
+            on.held_by = on.held_by.take().or_else(|| lock.cloned());
             on.tikv_problem = unreachable.get(&on.store_id).cloned();
             if let Some(own_logs) = &own_logs {
                 on.state = own_logs.state(&task.name, start_ts, on);

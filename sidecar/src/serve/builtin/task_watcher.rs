@@ -267,6 +267,7 @@ impl TaskWatcher {
         let board = &self.reports.board;
         board.task(&task.name, |status| {
             status.checkpoint = archive.map(time::show);
+            status.held_by.take_if(|held| held.ts.ts() < global);
             status.lag_seconds = Some(time::lag(now, reached).as_secs_f64());
             status.gc_safe_point = Some(safe_point.get());
         });

@@ -73,7 +73,13 @@ impl Coordination {
                 open_storage: storage::opener(config),
                 source: config.source,
             }),
-            locks: resolves_locks.then(|| locks(cluster, LockMode::LeaveAlive)),
+            locks: resolves_locks.then(|| {
+                locks(
+                    cluster,
+                    LockMode::LeaveAlive,
+                    builtin.then(|| reports.clone()),
+                )
+            }),
             metrics: metrics_page(cluster),
             beside: Some(with_jobs(
                 cluster,
@@ -86,7 +92,7 @@ impl Coordination {
             gc_driver: config.gc_driver.enable.then(|| GcDriver {
                 life_time: config.gc_driver.life_time.get(),
                 run_interval: config.gc_driver.run_interval.get(),
-                locks: locks(cluster, LockMode::GcRollback),
+                locks: locks(cluster, LockMode::GcRollback, None),
             }),
         };
         let (pd, etcd) = (cluster.pd.clone(), cluster.etcd.clone());
@@ -158,11 +164,11 @@ fn metrics_page(cluster: &Cluster) -> MetricsPage {
     })
 }
 
-/// Resolves the locks of dead transactions; for GC all, or it fails.
-fn locks(cluster: &Cluster, mode: LockMode) -> Locks {
+/// Resolves the locks of dead transactions; for GC all, or it fails. A lock that remains is shown in `reports`.
+fn locks(cluster: &Cluster, mode: LockMode, reports: Option<Reports>) -> Locks {
     let stores = StoreChannels::new(cluster.pd.clone());
     Arc::new(move |ranges, target| {
-        let stores = stores.clone();
+        let (stores, reports) = (stores.clone(), reports.clone());
         Box::pin(async move {
             for range in ranges {
                 let report = resolve_locks(&stores, range.clone(), target, mode)
@@ -179,6 +185,9 @@ fn locks(cluster: &Cluster, mode: LockMode) -> Locks {
                 }
                 if mode == LockMode::GcRollback && report.alive > 0 {
                     return Err(left(&report));
+                }
+                if let (Some(reports), Some(lock)) = (&reports, report.oldest) {
+                    reports.show_lock(&range, lock);
                 }
             }
             Ok(())

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pitr_cluster::kv::HeldLock;
 use pitr_cluster::regions::Holder;
 use pitr_format::{EncodedRange, Ts};
 use tokio::time::Instant;
@@ -238,15 +239,31 @@ impl Known {
     }
 }
 
+fn holding(lock: &HeldLock) -> HoldingLock {
+    HoldingLock {
+        key: hex::encode_upper(&lock.key),
+        primary: hex::encode_upper(&lock.primary),
+        start_ts: lock.start_ts.get(),
+        age_seconds: lock.age.as_secs(),
+    }
+}
+
+/// Describes a lock that the coordinator has found in a stalled range of TiKV's own log.
+pub(super) fn held_by_lock(range: &EncodedRange, lock: HeldLock) -> HeldBy {
+    HeldBy {
+        store_id: None,
+        region_id: None,
+        range: ranges::show_encoded(range),
+        ts: time::show(lock.start_ts),
+        lock: Some(holding(&lock)),
+        reason: Holder::Lock(lock).to_string(),
+    }
+}
+
 impl Found {
     fn tailed(region: &Tailed, holder: Option<&Holder>) -> Found {
         let lock = match holder {
-            Some(Holder::Lock(lock)) => Some(HoldingLock {
-                key: hex::encode_upper(&lock.key),
-                primary: hex::encode_upper(&lock.primary),
-                start_ts: lock.start_ts.get(),
-                age_seconds: lock.age.as_secs(),
-            }),
+            Some(Holder::Lock(lock)) => Some(holding(lock)),
             _ => None,
         };
         let unknown = || {
@@ -315,7 +332,6 @@ impl Rate {
 mod tests {
     use bytes::Bytes;
     use pitr_cluster::cdc::SubId;
-    use pitr_cluster::kv::HeldLock;
 
     use super::*;
 

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) use pitr_capture::BackgroundTask;
+use pitr_cluster::kv::HeldLock;
 use pitr_cluster::tls::Security;
+use pitr_format::EncodedRange;
 use pitr_observer::TaskStatus as MetricStatus;
 use pitr_operations::cluster::Cluster;
 use pitr_operations::cluster::members::StoreStatus;
@@ -103,6 +105,16 @@ impl Reports {
     pub fn forget_snapshots(&self, task: &str) {
         self.metrics.forget_snapshot_failures(task);
         self.show_snapshot_problem(task, None);
+    }
+
+    /// Shows the lock that stalls TiKV's own log, which has only one task.
+    pub fn show_lock(&self, range: &EncodedRange, lock: HeldLock) {
+        let held_by = checkpoint_blockers::held_by_lock(range, lock);
+        self.board.update(|page| {
+            page.tasks
+                .values_mut()
+                .for_each(|task| task.held_by = Some(held_by.clone()))
+        });
     }
 
     /// Counts flushes that failed outside of the observer.

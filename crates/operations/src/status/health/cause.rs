@@ -236,8 +236,7 @@ impl Cause<'_> {
             Cause::Loading => "wait a few seconds".to_owned(),
             Cause::LoadHangs(_) => "see the log of `serve` for the cause".to_owned(),
             Cause::Lag { held_by: Some(HeldBy { lock: Some(_), .. }), .. } => "commit or roll back the transaction that holds the lock, or stop its client".to_owned(),
-            Cause::Lag { .. } => "fix the problem that `tikv-pitr status -u PD:2379` reports; if there is none, check \
-                 the storage".to_owned(),
+            Cause::Lag { .. } => "check for long transactions, stores that are down and a slow storage; the log of `serve` has details".to_owned(),
             Cause::FirstFlush => "wait for one flush interval; the log misses no changes meanwhile".to_owned(),
             Cause::UnreadableArchive(_) => format!("check that {url} is available, and that this process may read and list it"),
             Cause::FirstSnapshotFails(_) | Cause::SnapshotFails(_) => "fix the cause; `serve` retries the snapshot".to_owned(),
