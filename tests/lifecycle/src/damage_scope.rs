@@ -108,6 +108,13 @@ impl World {
                     contents.harmed.contains_key(path) && contents.objects.contains_key(path);
             } else if path.starts_with(SEALS_DIR) {
                 faults.seals.push(Interval::new(Ts::ZERO, Ts::MAX));
+                // Only the seals show that such a meta has come back.
+                faults.log.extend(
+                    self.tikv
+                        .recorded_losses
+                        .iter()
+                        .filter_map(|meta| self.commits_by_object.get(meta)),
+                );
             } else {
                 faults.affects_checkpoint |= path.starts_with(CHECKPOINT_DIR);
                 faults.affects_everything |= [

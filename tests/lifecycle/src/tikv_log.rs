@@ -31,6 +31,8 @@ pub(crate) struct TikvLog {
     has_lost_count: bool,
     /// The store has restarted since the last seal.
     has_restarted: bool,
+    /// Metas that a seal has recorded as lost.
+    pub recorded_losses: Vec<String>,
 }
 
 impl TikvLog {
@@ -95,6 +97,7 @@ impl World {
             .filter(|_| sealing == Sealing::AfterLoss && may_lose && !self.tikv.has_lost_count)
         {
             self.storage.contents().harm(&meta, None);
+            self.tikv.recorded_losses.push(meta);
             self.tikv.unsealed.clear();
             (self.was_harmed, self.target.may_refuse) = (true, true);
         }

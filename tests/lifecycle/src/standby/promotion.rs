@@ -336,6 +336,8 @@ impl World {
                     || flags.is_planned
                     || Some(at) >= self.model.oracle.latest(Selection::All, &latest.faults)
                     || self.is_latest(&self.model, &latest, at)
+// A damaged checkpoint limits a restore, but the standby does not give up the later data that it has.
+|| latest.wrong_checkpoint.is_some_and(|wrong| wrong < at) && promoted.warnings.iter().any(|warning| warning.contains("would fail"))
             }
         };
         if !is_right_time || stores.is_full {
