@@ -73,6 +73,8 @@ fn the_coordinator_verifies_a_random_moment_at_intervals() {
         .json();
     let sidecar = Sidecar::start_with(&cluster, "verify-restore-interval = \"1s\"\n");
     client.write(&load(2));
+    // The page shows nothing of an archive that it has not read yet.
+    sidecar.wait_status("\"has_flushed\":true");
     sidecar.wait_status("\"kind\":\"restore\"");
     let metrics = sidecar.page("/metrics");
     let series = "tikv_pitr_last_verification_ts{kind=\"restore\",outcome=\"passed\"";
