@@ -43,10 +43,12 @@ impl<H: Host> Job<H> for Index {
             .is_none_or(|at| at.elapsed() >= MEASURE_CHECK_INTERVAL);
         let (name, ranges) = (host.task_name().to_owned(), host.ranges().to_vec());
         let working = host.execute(Load::Metadata, async move |workspace| {
-            if measures && let Err(error) = meta_index::add_key_sections(&storage, &workspace.env).await {
-tracing::info!(%error, "cannot add key sections to the index, so queries may be slower");
-}
-index_metas(&storage, &workspace.env).await?;
+            if measures
+                && let Err(error) = meta_index::add_key_sections(&storage, &workspace.env).await
+            {
+                tracing::info!(%error, "cannot add key sections to the index");
+            }
+            index_metas(&storage, &workspace.env).await?;
             if measures {
                 catalog::maintain(&storage, &name, &ranges).await?;
                 measure_daily(&storage).await?;
