@@ -21,6 +21,7 @@ use crate::env::Env;
 use crate::fetch::{ATTEMPTS, get};
 use crate::open::names::Names;
 use crate::open::{ArchiveError, ArchiveInfo, MetaObject};
+use crate::plan::LOOK_BACK_MS;
 
 /// Fewer new metas are not worth a request.
 const FEWEST: usize = 16;
@@ -37,6 +38,9 @@ const READ_AT_ONCE: usize = 16;
 const FAN_IN: u32 = 4;
 /// A merge looks for metas that came late, if they are not older than this before the checkpoint.
 const LATE_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// Every step of a standby reads the metas of about this period. They are stored apart from older ones, because an object is read whole.
+const RECENT_MS: u64 = LOOK_BACK_MS + 10 * 60 * 1000;
 
 /// What a call of [`extend`] did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -147,8 +151,18 @@ fn level(part: &Part) -> u32 {
     (part.name.metas / FEWEST as u32).max(1).ilog(FAN_IN)
 }
 
-/// Neighbours that should become one object.
+/// Neighbors that should become one object. They are either all older than [`RECENT_MS`] or all newer.
 fn merge_next(chosen: &[Chosen]) -> Option<Range<usize>> {
+    let boundary = chosen.last()?.part.name.to.earlier(RECENT_MS);
+    let old = chosen.partition_point(|chosen| chosen.part.name.to <= boundary);
+    let recent = chosen.partition_point(|chosen| chosen.from < boundary);
+    similar_neighbors(&chosen[..old]).or_else(|| {
+        let run = similar_neighbors(&chosen[recent..])?;
+        Some(recent + run.start..recent + run.end)
+    })
+}
+
+fn similar_neighbors(chosen: &[Chosen]) -> Option<Range<usize>> {
     let is_full = |at: usize| chosen[at].part.size > MAX_PART / 2;
     let continues = |at: usize| at > 0 && chosen[at - 1].part.name.to == chosen[at].from;
     for wanted in 0..=level_of_largest(chosen) {
@@ -224,10 +238,14 @@ impl Writer<'_> {
         }
         let mut names = Names::between(self.storage, position(from), Some(position(until)));
         let (mut metas, mut bytes, mut to) = (Vec::new(), 0, until);
+        let (recent, mut old) = (position(self.checkpoint.earlier(RECENT_MS)), 0);
         while let Some(next) = names.peek().await? {
             // Names of one moment stay together.
             let next_ts = flushed_at(&next.object.path);
-            if metas.len() >= MOST || bytes >= MOST_BYTES {
+            let is_old = next.object.path < recent;
+            old += usize::from(is_old);
+            let ends_backlog = !is_old && old >= self.fewest * FAN_IN as usize;
+            if metas.len() >= MOST || bytes >= MOST_BYTES || ends_backlog {
                 if let Some(ts) = next_ts.filter(|ts| *ts > from) {
                     if metas
                         .last()

@@ -26,6 +26,7 @@
 //!
 //! **Levels.** New metas are copied a few at a time. Four objects of a size are merged into one of the next, up to `parts::MAX_PART`; they are
 //! removed after it is durable. Two writers may be at work at once: objects may overlap, and each has all metas of its time.
+//! The metas of about the last hour are not merged with older ones, so reading them costs the same in a log of any length.
 
 mod chain_runs;
 pub(crate) mod compare;

@@ -25,7 +25,7 @@ pub use claim::StandingClaim;
 pub use info::{ArchiveInfo, CHECKPOINT_TWIN_SUFFIX, Recoverable};
 pub use metas::{MetaContent, MetaObject};
 pub(crate) use metas::{read_bytes, read_one};
-pub use names::{Names as MetaNames, undated_metas};
+pub use names::{Names as MetaNames, flushed_since, undated_metas};
 pub use walk::{MetaWalk, meta_paths};
 pub(crate) use walk::{Original, list};
 

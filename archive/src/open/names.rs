@@ -30,7 +30,7 @@ pub async fn undated_metas(
 }
 
 /// The paths of the metas with this [date](MetaName::date) or a later one, in that order. Those without a date come first.
-pub(crate) async fn flushed_since(
+pub async fn flushed_since(
     storage: &SharedStorage,
     since: Ts,
 ) -> Result<Vec<String>, StorageError> {

@@ -32,7 +32,7 @@ use crate::sorted::parts::Candidates;
 const METAS_AT_ONCE: usize = 32;
 /// The first pass begins so long before the window, because transactions that commit in it may have written their values earlier.
 /// After a longer transaction it is repeated.
-const LOOK_BACK_MS: u64 = 60 * 60 * 1000;
+pub(crate) const LOOK_BACK_MS: u64 = 60 * 60 * 1000;
 /// Passes over the recent metas at most: the first, one that begins earlier, and one without the sorted parts that do not fit.
 pub(super) const MAX_PASSES: usize = 3;
 

@@ -53,6 +53,8 @@ pub struct Contents {
     pub unlisted: BTreeSet<String>,
     /// Requests so far.
     pub requests: usize,
+    /// The size of the objects that were read so far.
+    pub read_bytes: usize,
     /// Names that listings have returned so far.
     pub listed_names: usize,
     /// A listing cannot start at a name, as on Azure.
@@ -260,6 +262,7 @@ impl Storage for ModelStorage {
                 contents.hangs_on_lost && contents.harmed.contains_key(path),
             )
         };
+        self.contents().read_bytes += found.as_ref().map_or(0, Bytes::len);
         if found.is_none() && hangs {
             pending::<()>().await;
         }

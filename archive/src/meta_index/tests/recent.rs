@@ -256,3 +256,24 @@ async fn a_meta_that_only_the_listings_of_the_plan_lack_is_never_proven() {
         }
     }
 }
+
+/// As the follower of a standby does, also directly after large merges.
+#[tokio::test]
+async fn reading_the_newest_flushes_does_not_fetch_the_older_index() {
+    let log = Arc::new(TestLog::new(0).await);
+    let (mut early, mut late) = (0, 0);
+    for metas in (HOUR..=10 * HOUR).step_by(HOUR as usize / 4) {
+        log.grow_to(metas).await;
+        extend_fully(&(log.clone() as SharedStorage)).await;
+        log.traffic();
+        let (_, completeness) = restore_since(&log, Some(flushed(metas - 9))).await;
+        assert_eq!(completeness, Completeness::Proven);
+        let most = if metas <= 3 * HOUR {
+            &mut early
+        } else {
+            &mut late
+        };
+        *most = log.traffic().bytes.max(*most);
+    }
+    assert!(late <= early * 5 / 4, "{early} bytes, then {late}");
+}

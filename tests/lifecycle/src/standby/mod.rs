@@ -35,7 +35,7 @@ pub struct ModelStandby {
     pub promotions: u64,
     /// The time of the last one.
     pub promoted_at: Ts,
-    /// The real time that the last follower took.
+    /// The CPU time of this process while the last follower ran.
     pub follower_time: Duration,
 }
 
@@ -206,9 +206,9 @@ impl World {
         // After damage, it takes further rounds to find a way around it.
         let stop = sleep(INTERVAL / 2 + INTERVAL * 2 * u32::from(self.was_harmed));
         let following = Box::pin(pitr_standby::follow(&standby, &source, &options, stop));
-        let began = std::time::Instant::now();
+        let began = cpu_time();
         let ended = run_process(self.standby.cluster.clone(), kill, following).await?;
-        self.standby.follower_time = began.elapsed();
+        self.standby.follower_time = cpu_time() - began;
         match ended {
             Some(Err(failure)) => require_cause(&failure).map(|()| false),
             ended => Ok(ended.is_some() && self.standby.cluster.lock().state.is_some()),
@@ -242,4 +242,9 @@ impl World {
         }
         Ok(())
     }
+}
+
+fn cpu_time() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }

@@ -350,18 +350,27 @@ fn a_step_costs_the_same_after_a_long_log() {
                 world
                     .run(&[Step::Write(66), Step::Minutes(1), Step::Flush])
                     .unwrap();
+                world.storage.contents().read_bytes = 0;
                 world.storage.contents().requests = 0;
                 world.run(&[FOLLOW]).unwrap();
                 assert_eq!(state(&world).at(), Some(world.checkpoint));
-                (
-                    world.storage.contents().requests,
-                    world.standby.follower_time,
-                )
+                let contents = world.storage.contents();
+                [
+                    contents.requests,
+                    contents.read_bytes,
+                    world.standby.follower_time.as_micros() as usize,
+                ]
             });
-            steps.sort();
-            steps[4]
+            [0, 1, 2].map(|cost| {
+                steps.sort_by_key(|step| step[cost]);
+                steps[4][cost]
+            })
         });
-        println!("requests and time of a step: {early:?} after 100 flushes, {late:?} after {long}");
-        assert!(late.0 <= early.0);
+        println!(
+            "requests, bytes and CPU microseconds of a step: {early:?} after 100 flushes, {late:?} after {long}"
+        );
+        assert!(late[0] <= early[0]);
+        // The catalog has a few more entries.
+        assert!(late[1] <= early[1] * 5 / 4);
     }
 }
