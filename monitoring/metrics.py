@@ -29,7 +29,7 @@ SECTIONS = {
         Metric(
             "tikv_pitr_upkeep_failures", "gauge", "attempts", ("task", "work"),
             "consecutive failures of a background job: `index` (indexing metadata files), `snapshots` (creating snapshots from the archive, "
-            "`base-make-after`), `sorting` (`log-sorting.enable`), `retention` (deleting data outside the retention period), `verification` (test "
+            "`base-make-after`), `sorting` (`[log-sorting]`), `retention` (deleting data outside the retention period), `verification` (test "
             "restores), `plaintext` (checking that new flushes are encrypted), `key_ring` (letting every master key open the log), "
             "`br_backups` (listing the full backups of BR)",
         ),
@@ -54,7 +54,7 @@ SECTIONS = {
             "tikv_pitr_restore_seconds", "gauge", "seconds", ("task",),
             "estimated duration of a restore to the latest point in time, based on the last `verify restore`; absent before the first one",
         ),
-        Metric("tikv_pitr_sorted_log_bytes", "counter", "bytes", (), "bytes of the log that this process has sorted (`log-sorting.enable`)"),
+        Metric("tikv_pitr_sorted_log_bytes", "counter", "bytes", (), "bytes of the log that this process has sorted (`[log-sorting]`)"),
         Metric("tikv_pitr_restore_time_limit_seconds", "gauge", "seconds", (), "the setting `restore-time-limit`; 0 means no limit"),
         Metric("tikv_pitr_archive_bytes", "gauge", "bytes", ("task", "part"), "size of the archive, measured once a day: `log`, `snapshots`, `indexes`"),
         Metric("tikv_pitr_archive_monthly_bytes", "gauge", "bytes", ("task",), "projected growth of the log in 30 days, based on the last day"),

@@ -14,6 +14,7 @@ mod log_sorting;
 mod retention;
 mod snapshots;
 mod verifications;
+mod volume_sorting;
 
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ pub use log_sorting::{Flushes, LogSorting};
 pub use retention::RetentionJob;
 pub use snapshots::Snapshots;
 pub use verifications::Verifications;
+pub use volume_sorting::VolumeSorting;
 
 /// The longest time between two checks whether a costly job is due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);

@@ -43,6 +43,14 @@ impl Flushes {
         }
     }
 
+    /// All of these stores that the checkpoint has passed.
+    pub(crate) fn up_to_checkpoint(stores: BTreeSet<u64>) -> Self {
+        Flushes {
+            stores: Some(stores),
+            age: Duration::ZERO,
+        }
+    }
+
     /// Those that no sidecar has sorted.
     pub fn of_coordinator(source: Source) -> Self {
         let age = match source {
@@ -58,7 +66,7 @@ impl Flushes {
 pub struct LogSorting {
     min_bytes: u64,
     limits: Limits,
-    flushes: Flushes,
+    pub(crate) flushes: Flushes,
     interval: Duration,
     /// When all flushes were last compared with the parts.
     checked: Instant,

@@ -124,6 +124,8 @@ pub(super) fn duration_warnings(given: &toml::Table) -> Vec<String> {
 /// Describes the settings that differ from their default and change nothing.
 fn without_effect(config: &Config) -> Vec<String> {
     let stores_write = config.source != Source::Cdc;
+    let sorts =
+        config.log_sorting.enable || (config.log_sorting.volumes && config.storage.url.is_some());
     let reason = |key: &str| {
         let is_storage_key = matches!(key, "task-name" | "storage.send-credentials-to-tikv");
         let reasons = [
@@ -148,7 +150,7 @@ fn without_effect(config: &Config) -> Vec<String> {
                 "`copy.url` is not set",
             ),
             (
-                !config.log_sorting.enable && key.starts_with("log-sorting."),
+                !sorts && key.starts_with("log-sorting.") && key != "log-sorting.volumes",
                 "`log-sorting.enable` is false",
             ),
             (

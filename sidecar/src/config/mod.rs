@@ -222,6 +222,8 @@ impl Default for LogBackupConfig {
 pub struct LogSortingConfig {
     /// Whether this process does.
     pub enable: bool,
+    /// Whether the log in `storage.url` is sorted anyway, if it is mostly that of JuiceFS volumes.
+    pub volumes: bool,
     /// Share of one processor that it may take.
     pub cpu_limit: Percent,
     /// Bytes that it may read and write in a second.
@@ -234,6 +236,7 @@ impl Default for LogSortingConfig {
     fn default() -> Self {
         LogSortingConfig {
             enable: false,
+            volumes: true,
             cpu_limit: Percent::new(25),
             rate_limit: ByteSize::mib(32),
             max_requests: 20,
@@ -471,6 +474,12 @@ impl Config {
         if !is_given("source") && self.store_id.is_none() && self.store_address.is_none() {
             self.source = Source::Builtin;
         }
+        if let Some(sorting) = given.get("log-sorting")
+            && sorting.get("enable").is_some()
+            && sorting.get("volumes").is_none()
+        {
+            self.log_sorting.volumes = self.log_sorting.enable;
+        }
         let Some(url) = &self.storage.url else {
             return;
         };
@@ -681,6 +690,22 @@ mod tests {
             (released.snapshot_interval, released.verify_restore_interval),
             (days(0), days(0))
         );
+    }
+
+    #[test]
+    fn turning_sorting_off_includes_volumes() {
+        for (lines, sorts_volumes) in [
+            ("", true),
+            ("log-sorting.volumes = false", false),
+            ("log-sorting.enable = false", false),
+            ("[log-sorting]\nenable = false\nvolumes = true", true),
+        ] {
+            assert_eq!(
+                protecting(lines).unwrap().log_sorting.volumes,
+                sorts_volumes,
+                "{lines}"
+            );
+        }
     }
 
     #[test]

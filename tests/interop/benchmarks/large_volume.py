@@ -20,6 +20,8 @@ from harness.txn_client import TxnClient
 from interop.juicefs.logged_volume import LoggedVolume
 
 FILES_PER_FOLDER = 1000
+# The log of so many files is large enough for `serve` to sort it.
+SORTED_FILES = 100_000
 FILE, FOLDER = 1, 2
 
 
@@ -66,10 +68,10 @@ def measure_searches(volume: LoggedVolume, folder: str, file: str, since: int) -
     yield "find", *median("find", file, "--from", since, "--memory", "256MiB", runs=1)
     yield "ls from a snapshot", *median("ls", folder)
     yield "history from a snapshot", *median("history", f"{folder}/{file}", "--from", since)
-    for log in "unsorted", "sorted":
+    for log in "maintained", "unsorted":
         yield f"ls from the {log} log", *median("ls", folder, "--log-only")
         yield f"history from the {log} log", *median("history", f"{folder}/{file}")
-        volume.run("log", "compact")
+        shutil.rmtree(volume.place.path("archive/tikv-pitr/sorted"), ignore_errors=True)
 
 
 def run(files: int, only_searches: bool) -> dict[str, float]:
@@ -86,7 +88,7 @@ def run(files: int, only_searches: bool) -> dict[str, float]:
         return now
 
     with contextlib.ExitStack() as cleanups:
-        volume = LoggedVolume(cleanups.callback)
+        volume = LoggedVolume(cleanups.callback, runs_jobs=True)
         client = TxnClient(volume.cluster.pd)
         setting = {"Name": "vol", "UUID": "u", "Storage": "file", "Bucket": f"{volume.objects}/", "BlockSize": 4096}
         write(client, [(b"vol\xfdsetting", json.dumps(setting).encode()), (key(1, b"I"), attributes(FOLDER, 0o755, 1))])
@@ -106,13 +108,14 @@ def run(files: int, only_searches: bool) -> dict[str, float]:
         since, seconds = volume.now(), {}
         write(client, changes(inodes[:FILES_PER_FOLDER], 0o640))
         wait_logged()
+        if files >= SORTED_FILES:
+            volume.wait_sorted(created)
         last = max(f"name-{inode}" for inode in inodes if inode % len(folders) == len(folders) - 1)
         for name, took, memory in measure_searches(volume, f"/name-{folders[-1]}", last, since):
             seconds[name] = took
             print(f"{name}, {files} files: {seconds[name]:.2f} s, {memory:.0f} MiB", flush=True)
         if only_searches:
             return seconds
-        shutil.rmtree(volume.place.path("archive/tikv-pitr/sorted"))
         write(client, changes(inodes, 0o600))
         changed = wait_logged()
         volume.place.stop_all()

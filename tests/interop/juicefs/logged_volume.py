@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from harness.parts import Cluster, Sidecar, View, Volume
 from harness.txn_client import TxnClient
-from harness.workplace import JUICEFS, TARGET, Workplace
+from harness.workplace import JUICEFS, TARGET, Workplace, wait_until
 from interop.storages.bucket_volumes import Mount
 
 TYPES = {stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
@@ -78,7 +78,7 @@ def path_of(text: str) -> bytes:
 class LoggedVolume:
     """The volume `vol`. `cleanup` gets what has to be called at the end, in reverse order."""
 
-    def __init__(self, cleanup: Callable[..., Any]) -> None:
+    def __init__(self, cleanup: Callable[..., Any], *, runs_jobs: bool = False) -> None:
         folder = tempfile.mkdtemp(prefix="tikv-pitr-volume-")
         self.place, self.cleanup = Workplace(folder), cleanup
         cleanup(shutil.rmtree, folder)
@@ -87,6 +87,8 @@ class LoggedVolume:
         self.archive = f"local://{self.place.path('archive')}"
         self.sidecar = Sidecar(self.place, self.cluster, self.archive)
         self.sidecar.log_start()
+        if runs_jobs:
+            self.sidecar.config.write_text(f'storage.url = "{self.archive}"\n{self.sidecar.config.read_text()}')
         self.sidecar.start()
         self.volume = Volume(self.place, self.cluster, "vol")
         self.objects = self.place.path("objects")
@@ -113,6 +115,11 @@ class LoggedVolume:
         now = self.now()
         self.sidecar.wait_checkpoint(now)
         return now
+
+    def wait_sorted(self, at: int) -> None:
+        """Waits until `serve` has sorted the log up to a point in time."""
+        folder = self.place.path("archive/tikv-pitr/sorted")
+        wait_until("the log is sorted", 600, lambda: any(int(part.name.split("-")[1], 16) >= at for part in folder.glob("*/*.log")))
 
     def command(self, *args: object) -> list[str | bytes]:
         words = TARGET / "tikv-pitr", *args, "-s", self.archive, *(("--juicefs", JUICEFS) if "recover" in args else ())

@@ -11,7 +11,7 @@ use pitr_format::sorted_part::SORTED_DIR;
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_jobs::{
     BrBackups, Completeness, DerivedSnapshots, Flushes, Index, LogSorting, RetentionJob,
-    Verifications,
+    Verifications, VolumeSorting,
 };
 use pitr_operations::failure::Failure;
 use pitr_operations::log::compact::compact;
@@ -268,6 +268,11 @@ impl World {
                     self.host()
                         .run(LogSorting::new(Flushes::of_store(1), Limits::default(), 1))
                         .await?;
+                }
+                Command::VolumeSortJob => {
+                    *promised_from = Some(Ts::ZERO);
+                    let job = VolumeSorting::new(Limits::default(), 1, Duration::ZERO);
+                    self.host().run(job.with_volume_keys(|_| true)).await?;
                 }
                 Command::DeriveJob => {
                     *promised_from = Some(Ts::ZERO);

@@ -76,6 +76,9 @@ impl Sequence {
         {
             add_index(rng, &mut steps);
         }
+        if seed % 20 == 11 || seed % 40 == 30 {
+            add_volume_sorting(rng, &mut steps);
+        }
         Sequence { setup, steps }
     }
 }
@@ -99,6 +102,20 @@ fn add_index(rng: &mut StdRng, steps: &mut Vec<Step>) {
         query(rng),
     ]);
     steps.extend(promotion);
+}
+
+/// The job waits for a pause in the writes.
+fn add_volume_sorting(rng: &mut StdRng, steps: &mut Vec<Step>) {
+    for job in [
+        Step::Run(Command::VolumeSortJob),
+        Step::Interrupt(Command::VolumeSortJob, rng.random_range(0..2)),
+    ] {
+        let place = rng.random_range(0..steps.len());
+        steps.splice(
+            place..place,
+            [Step::Flush, Step::Minutes(5), Step::Flush, job],
+        );
+    }
 }
 
 fn add_br_backups(rng: &mut StdRng, steps: &mut Vec<Step>) {

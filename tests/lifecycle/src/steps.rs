@@ -80,6 +80,8 @@ pub enum Command {
     Upkeep,
     /// The job that sorts the log which is older than an hour.
     SortJob,
+    /// The job that sorts the newest log of JuiceFS volumes. All keys count as theirs.
+    VolumeSortJob,
     /// The job that derives a snapshot when the log has grown.
     DeriveJob,
     /// The job that looks for gaps.

@@ -19,7 +19,7 @@ use pitr_budget::MemoryBudget;
 use pitr_cluster::tasks::Task;
 use pitr_jobs::{
     BrBackups, Completeness, DerivedSnapshots, Flushes, Index, KeyRingJob, LogSorting,
-    RetentionJob, Snapshots, Verifications,
+    RetentionJob, Snapshots, Verifications, VolumeSorting,
 };
 use pitr_operations::cluster::Cluster;
 use pitr_operations::log::compact;
@@ -94,6 +94,14 @@ impl JobRunner {
         let checks_gaps = is_protected && !config.verify_restore_interval.get().is_zero();
         let key_ring = task.is_encrypted().then(|| KeyRingJob::new(config.source));
         let sorting = runner.sorting(Flushes::of_coordinator(config.source));
+        let volume_sorting = (is_protected && config.log_sorting.volumes && sorting.is_none())
+            .then(|| {
+                VolumeSorting::new(
+                    runner.sorting_limits(),
+                    compact::LEAST_BYTES,
+                    flush_interval,
+                )
+            });
         let _reporting = SnapshotReporting::start(&host);
         tokio::join!(
             host.repeat(None, Some(snapshots)),
@@ -105,6 +113,7 @@ impl JobRunner {
             host.repeat(Some(Upkeep::Index), Some(Index::default())),
             host.repeat(Some(Upkeep::KeyRing), key_ring),
             host.repeat(Some(Upkeep::Sorting), sorting),
+            host.repeat(Some(Upkeep::Sorting), volume_sorting),
             // It needs only PD, whose failure has its own alerts.
             host.repeat(None, Some(VersionCheck::new(runner, task))),
             host.repeat(
@@ -138,14 +147,18 @@ impl JobRunner {
     }
 
     fn sorting(&self, flushes: Flushes) -> Option<LogSorting> {
+        self.config
+            .log_sorting
+            .enable
+            .then(|| LogSorting::new(flushes, self.sorting_limits(), compact::LEAST_BYTES))
+    }
+
+    fn sorting_limits(&self) -> Limits {
         let config = &self.config.log_sorting;
-        let limits = Limits {
+        Limits {
             cpu_percent: config.cpu_limit.get(),
             bytes_per_second: config.rate_limit.get(),
             requests_per_second: config.max_requests,
-        };
-        config
-            .enable
-            .then(|| LogSorting::new(flushes, limits, compact::LEAST_BYTES))
+        }
     }
 }
