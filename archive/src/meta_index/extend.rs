@@ -16,12 +16,12 @@ use pitr_storage::{ObjectVersion, SharedStorage, StorageError, StorageErrorKind}
 use super::key_reader::Section;
 use super::key_writer::add_section;
 use super::parts::{Chosen, MAX_PART, Part, choose, list};
+use super::reader::LOOK_BACK_MS;
 use crate::damage::Damage;
 use crate::env::Env;
 use crate::fetch::{ATTEMPTS, get};
 use crate::open::names::Names;
 use crate::open::{ArchiveError, ArchiveInfo, MetaObject};
-use crate::plan::LOOK_BACK_MS;
 
 /// Fewer new metas are not worth a request.
 const FEWEST: usize = 16;

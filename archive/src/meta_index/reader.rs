@@ -17,6 +17,9 @@ use crate::fetch::{ATTEMPTS, get};
 use crate::open::Archive;
 use crate::open::names::{Names, undated_metas};
 
+/// A plan first reads the metas from this long before its window, because transactions that commit in it may have written their values
+/// earlier. After a longer transaction, it reads them again.
+pub(crate) const LOOK_BACK_MS: u64 = 60 * 60 * 1000;
 /// Names are listed again from so long before the end of the index.
 const LISTED_MS: u64 = 60 * 60 * 1000;
 /// Where the index has fewer metas, all names are listed: it takes only a few requests more.

@@ -42,6 +42,7 @@ pub struct Archive {
     catalog: Arc<Catalog>,
     claim: Option<Arc<Claim>>,
     unconfirmed_checkpoint: Option<Ts>,
+    pub(crate) reads_sorted_parts: bool,
     /// What it says about itself.
     pub info: ArchiveInfo,
 }
@@ -70,8 +71,14 @@ impl Archive {
             env,
             catalog: Arc::new(catalog),
             claim: claim.map(Arc::new),
+            reads_sorted_parts: true,
             info,
         })
+    }
+
+    /// Makes plans read the log files instead of their sorted parts, which would hide damage in them.
+    pub fn ignore_sorted_parts(&mut self) {
+        self.reads_sorted_parts = false;
     }
 
     /// Its catalog as it was when the archive was opened; empty if it has none yet.

@@ -33,7 +33,6 @@ pub use by_keys::KeyIndexLimits;
 pub use error::PlanError;
 pub use judged::{JudgedPlan, WorkFiles};
 pub use model::{Plan, Skipped, Window};
-pub(crate) use passes::LOOK_BACK_MS;
 pub use unproven::{plan_with_scope, readable};
 
 /// Reads the metas and chooses the slices of `window`, or says why there can be no restore. A gap in the window, or a change that

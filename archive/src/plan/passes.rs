@@ -11,8 +11,8 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::TryStreamExt;
-use pitr_format::Ts;
 use pitr_format::sorted_part::SortedPartName;
+use pitr_format::{Cf, Ts};
 
 use super::choice::{self, Choice};
 use super::error::PlanError;
@@ -21,7 +21,7 @@ use super::model::{Plan, Window};
 use crate::compacted::{self, Sources};
 use crate::coverage::{MetaProof, ProofScope};
 use crate::merge::SortError;
-use crate::meta_index::reader::Metas;
+use crate::meta_index::reader::{LOOK_BACK_MS, Metas};
 use crate::migrations::Migrations;
 use crate::open::{Archive, MetaObject};
 use crate::scratch::Scratch;
@@ -30,9 +30,6 @@ use crate::sorted::parts::Candidates;
 
 /// Metas read at once, if the budget has room for them.
 const METAS_AT_ONCE: usize = 32;
-/// The first pass begins so long before the window, because transactions that commit in it may have written their values earlier.
-/// After a longer transaction it is repeated.
-pub(crate) const LOOK_BACK_MS: u64 = 60 * 60 * 1000;
 /// Passes over the recent metas at most: the first, one that begins earlier, and one without the sorted parts that do not fit.
 pub(super) const MAX_PASSES: usize = 3;
 
@@ -102,9 +99,19 @@ impl Planner<'_> {
 
     /// The sorted parts that have less to read than the log.
     pub(super) async fn find_sorted(&self) -> Candidates {
+        if !self.archive.reads_sorted_parts {
+            return Candidates::default();
+        }
         let choice = Choice::new(self.archive, self.window, self.start, None);
         let is_near = |part: &SortedPartName| choice.meets(part);
-        let is_wanted = |slices: &[Slice]| choice.wants_most_of(slices);
+        // A truncation up to the start of the window would delete such a part, and the log that could replace it, while it is read.
+        let may_expire = |slice: &Slice| {
+            self.archive.info.log_min() < self.start
+                && slice.cf == Cf::Write
+                && slice.info.min_ts <= self.start.get()
+        };
+        let is_wanted =
+            |slices: &[Slice]| choice.wants_most_of(slices) && !slices.iter().any(may_expire);
         let storage = self.archive.storage();
         let mut candidates = Candidates::find(storage, is_near, is_wanted).await;
         candidates.drop_if_locked(storage.as_ref()).await;

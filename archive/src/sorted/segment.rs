@@ -124,6 +124,8 @@ pub(super) struct Segment {
     pub metas: MetaSum,
     pub slices: Vec<Slice>,
     plain_bytes: u64,
+    /// The time of its oldest record.
+    min_ts: Ts,
 }
 
 impl Segment {
@@ -135,6 +137,7 @@ impl Segment {
             metas: MetaSum::default(),
             slices: Vec::new(),
             plain_bytes: 0,
+            min_ts: Ts::MAX,
         }
     }
 
@@ -154,7 +157,8 @@ impl Segment {
             if let Some(open) = &segment {
                 if open.until < flush_ts {
                     let is_full = open.plain_bytes >= request.part_bytes
-                        || open.slices.len() as u64 >= most_slices;
+                        || open.slices.len() as u64 >= most_slices
+                        || open.is_before_snapshot(archive, &meta);
                     // Parts do not overlap.
                     let is_cut = parts
                         .iter()
@@ -169,7 +173,7 @@ impl Segment {
                 }
             }
             let began = archive.env().clock.now();
-            let size = meta.size;
+            let (size, requests) = (meta.size, (!is_empty(&meta)).into());
             let open = segment.get_or_insert_with(|| Segment::new(store_id, flush_ts));
             if !open.add(archive, flush_ts, meta).await? {
                 // A damaged one belongs to no part.
@@ -179,12 +183,19 @@ impl Segment {
             pace.after(Step {
                 took,
                 bytes: size,
-                requests: 1,
+                requests,
             })
             .await;
         }
         let least = request.least_bytes.max(1);
         Ok(segment.filter(|open| open.plain_bytes >= least))
+    }
+
+    /// Whether a snapshot has some of its records, and none of the next flush. A reader that starts there uses only later parts.
+    fn is_before_snapshot(&self, archive: &Archive, next: &ObjectInfo) -> bool {
+        let next_min = MetaName::parse(&next.path).map_or(Ts::ZERO, |name| name.min_ts);
+        let mut snapshots = archive.catalog().snapshots.iter();
+        !is_empty(next) && snapshots.any(|entry| (self.min_ts..next_min).contains(&entry.at))
     }
 
     /// Adds a flush; whether it could be read.
@@ -194,9 +205,8 @@ impl Segment {
         flush_ts: Ts,
         meta: ObjectInfo,
     ) -> Result<bool, SortError> {
-        let flags = MetaName::parse(&meta.path).ok().and_then(|name| name.flags);
         let (path, size) = (meta.path.clone(), meta.size);
-        if flags.is_none_or(|flags| flags & FLAG_EMPTY == 0) {
+        if !is_empty(&meta) {
             let clock = archive.env().clock.as_ref();
             let read = read_one(archive.storage().as_ref(), clock, meta.path).await?;
             let Ok(content) = read.content else {
@@ -213,6 +223,7 @@ impl Segment {
             }
             for slice in content.slices.into_iter().filter(is_read) {
                 self.plain_bytes += slice.info.length;
+                self.min_ts = self.min_ts.min(Ts::new(slice.info.min_ts));
                 self.slices.push(slice);
             }
         }
@@ -220,4 +231,8 @@ impl Segment {
         self.until = flush_ts;
         Ok(true)
     }
+}
+
+fn is_empty(meta: &ObjectInfo) -> bool {
+    MetaName::parse(&meta.path).is_ok_and(|name| name.flags.unwrap_or_default() & FLAG_EMPTY != 0)
 }

@@ -10,7 +10,7 @@ use pitr_archive::sorted::{SortRequest, SortedReport, remove_useless};
 use pitr_format::Ts;
 use pitr_operations::Source;
 use pitr_operations::failure::Failure;
-use pitr_operations::log::compact;
+use pitr_operations::log::compact::{self, Backlog};
 use pitr_storage::SharedStorage;
 use tokio::time::Instant;
 
@@ -85,18 +85,29 @@ impl<H: Host> Job<H> for LogSorting {
         if is_check_due {
             self.checked = Instant::now();
         }
-        let (job, name) = (self.clone(), host.task_name().to_owned());
-        let on_part = host.sorted_part_reporter();
-        let sorting = host.execute(Load::Data, async move |workspace| {
-            job.sort(&name, storage, is_check_due, workspace, on_part)
-                .await
-        });
-        self.interval = if sorting.await? > 0 {
-            INTERVAL
-        } else {
-            // To see whether there is enough to sort, all metas since the last part are read.
-            CHECK_INTERVAL.min(self.interval * 2)
-        };
+        // To see whether there is enough to sort, all metas since the last part are read.
+        let mut interval = CHECK_INTERVAL.min(self.interval * 2);
+        let mut backlog = None;
+        // Other jobs get a turn after each part, because a long log takes hours.
+        loop {
+            let (job, name, storage) = (self.clone(), host.task_name().to_owned(), storage.clone());
+            let sorting = host.execute(Load::Data, async move |workspace| {
+                job.sort_part(&name, storage, is_check_due, workspace, backlog)
+                    .await
+            });
+            let Some((part, rest)) = sorting.await? else {
+                break;
+            };
+            host.sorted_part_reporter()(&part);
+            tracing::info!(
+                task = host.task_name(),
+                object = part.object,
+                bytes = part.read_bytes,
+                "a part of the log was sorted"
+            );
+            (backlog, interval) = (Some(rest), INTERVAL);
+        }
+        self.interval = interval;
         Ok(())
     }
 }
@@ -113,21 +124,24 @@ impl LogSorting {
         }
     }
 
-    /// Returns how many parts it made. `is_check_due`: whether all flushes are compared with the parts, which takes a listing of all metas.
-    async fn sort(
+    /// Returns the new part and what remains. `is_check_due`: whether all flushes are compared with the parts, which takes a listing of all metas.
+    async fn sort_part(
         self,
         task: &str,
         storage: SharedStorage,
         is_check_due: bool,
         workspace: Workspace,
-        on_part: impl Fn(&SortedReport),
-    ) -> Result<u64, Failure> {
+        backlog: Option<Backlog>,
+    ) -> Result<Option<(SortedReport, Backlog)>, Failure> {
         let archive = Archive::open(storage, workspace.env).await?;
         let Some(checkpoint) = archive.info.log_max else {
-            return Ok(0);
+            return Ok(None);
         };
         // A sidecar need not be allowed to delete.
-        if is_check_due && let Err(error) = remove_useless(archive.storage()).await {
+        if is_check_due
+            && backlog.is_none()
+            && let Err(error) = remove_useless(archive.storage()).await
+        {
             tracing::info!(task, %error, "obsolete sorted parts cannot be deleted");
         }
         let age = u64::try_from(self.flushes.age.as_millis()).unwrap_or(u64::MAX);
@@ -140,19 +154,12 @@ impl LogSorting {
             temp_dir: workspace.temp_dir,
             limits: self.limits,
         };
-        let mut parts = 0;
-        compact::sort_all(&archive, &request, |part| {
-            parts += 1;
-            on_part(part);
-            tracing::info!(
-                task,
-                object = part.object,
-                bytes = part.read_bytes,
-                "a part of the log was sorted"
-            );
-        })
-        .await?;
-        Ok(parts)
+        let mut backlog = match backlog {
+            Some(backlog) => backlog,
+            None => Backlog::find(&archive, &request).await?,
+        };
+        let part = backlog.sort_next(&archive, &request).await?;
+        Ok(part.map(|part| (part, backlog)))
     }
 }
 
@@ -227,8 +234,11 @@ mod tests {
                 tables: None,
             };
             let job = LogSorting::new(flushes, Limits::default(), compact::LEAST_BYTES);
-            let sorted = job.sort("daily", storage.clone(), is_check_due, workspace, count);
-            sorted.await.unwrap()
+            let sorted = job.sort_part("daily", storage.clone(), is_check_due, workspace, None);
+            sorted.await.unwrap().map_or(0, |(part, _)| {
+                count(&part);
+                part.flushes
+            })
         };
         let young = Flushes {
             stores: None,

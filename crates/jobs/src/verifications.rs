@@ -55,7 +55,9 @@ impl<H: Host> Job<H> for Verifications {
 }
 
 async fn verify(storage: SharedStorage, workspace: Workspace) -> Result<(), Failure> {
-    let timeline = workspace.timeline(storage).await?;
+    let mut timeline = workspace.timeline(storage).await?;
+    // BR and restores to other times need the log files.
+    timeline.ignore_sorted_parts();
     let at = verification::random_moment(&timeline).await?;
     let source = LogSource::at(timeline, When::at(at));
     verification::run(source, workspace.temp_dir, None, Arc::default()).await?;

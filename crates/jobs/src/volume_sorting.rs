@@ -129,6 +129,7 @@ impl Changes {
         env: Env,
         rule: Rule,
     ) -> Result<Self, Failure> {
+        self.recent.clear();
         let info = ArchiveInfo::read(storage.as_ref(), env.clock.as_ref()).await?;
         let Some(checkpoint) = info.log_max.filter(|checkpoint| *checkpoint > self.until) else {
             return Ok(self);
@@ -140,7 +141,6 @@ impl Changes {
         let mut paths = flushed_since(&storage, *period.start()).await?;
         paths.retain(|path| MetaName::parse(path).is_ok_and(is_new));
         self.until = checkpoint;
-        self.recent.clear();
         let mut metas = MetaWalk::over(storage, env.clock, paths);
         while !self.is_other_data()
             && let Some(meta) = metas.next().await?

@@ -99,14 +99,44 @@ pub async fn sort_all(
     request: &SortRequest,
     mut made: impl FnMut(&SortedReport),
 ) -> Result<(), Failure> {
-    let mut unsorted = Unsorted::find(archive.storage(), request).await?;
-    while let Some(part) = sort_next(archive, request, &mut unsorted)
-        .await
-        .map_err(failure)?
-    {
+    let mut backlog = Backlog::find(archive, request).await?;
+    while let Some(part) = backlog.sort_next(archive, request).await? {
         made(&part);
     }
     Ok(())
+}
+
+/// The flushes that remain to be sorted.
+pub struct Backlog {
+    unsorted: Unsorted,
+    first_damage: Option<Failure>,
+}
+
+impl Backlog {
+    /// Lists the flushes that a request selects.
+    pub async fn find(archive: &Archive, request: &SortRequest) -> Result<Self, Failure> {
+        Ok(Backlog {
+            unsorted: Unsorted::find(archive.storage(), request).await?,
+            first_damage: None,
+        })
+    }
+
+    /// Writes the next part, if there is one. A damaged log file prevents only its own part, and is reported after the others.
+    pub async fn sort_next(
+        &mut self,
+        archive: &Archive,
+        request: &SortRequest,
+    ) -> Result<Option<SortedReport>, Failure> {
+        loop {
+            match sort_next(archive, request, &mut self.unsorted).await {
+                Err(damage @ SortError::Damage(_)) => {
+                    self.first_damage.get_or_insert_with(|| failure(damage));
+                }
+                Ok(None) => return self.first_damage.take().map_or(Ok(None), Err),
+                result => return result.map_err(failure),
+            }
+        }
+    }
 }
 
 /// Why nothing was sorted. The log is as it was, so no restore is concerned.

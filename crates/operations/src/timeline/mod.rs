@@ -102,6 +102,11 @@ impl Timeline {
         Timeline::of(Archive::open(storage, env).await?).await
     }
 
+    /// See [`Archive::ignore_sorted_parts`].
+    pub fn ignore_sorted_parts(&mut self) {
+        self.archive.ignore_sorted_parts();
+    }
+
     /// Fails if it is not known which keys the log covers.
     pub async fn of(archive: Archive) -> Result<Self, Failure> {
         archive::refuse_lost_ranges(&archive).await?;

@@ -6,6 +6,7 @@ mod losses;
 mod seals;
 mod second_copies;
 mod sequences;
+mod sorted_parts;
 mod standbys;
 mod take_overs;
 mod verdicts;

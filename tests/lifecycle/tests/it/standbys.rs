@@ -338,32 +338,23 @@ fn a_standby_whose_clock_is_behind_follows() {
 #[test]
 fn a_step_costs_the_same_after_a_long_log() {
     let long = std::env::var("PITR_STANDBY_FLUSHES").map_or(400, |count| count.parse().unwrap());
-    for mut world in worlds() {
-        let [early, late] = [100, long - 100].map(|flushes| {
+    for pair in worlds().zip(worlds()) {
+        let mut pair = <[World; 2]>::from(pair);
+        for (world, flushes) in pair.iter_mut().zip([100, long]) {
             for _ in 0..flushes {
                 world
                     .run(&[Step::Write(65), Step::Minutes(1), Step::Flush])
                     .unwrap();
             }
             world.run(&[Step::Run(Command::Upkeep), FOLLOW]).unwrap();
-            let mut steps = [(); 9].map(|()| {
-                world
-                    .run(&[Step::Write(66), Step::Minutes(1), Step::Flush])
-                    .unwrap();
-                world.storage.contents().read_bytes = 0;
-                world.storage.contents().requests = 0;
-                world.run(&[FOLLOW]).unwrap();
-                assert_eq!(state(&world).at(), Some(world.checkpoint));
-                let contents = world.storage.contents();
-                [
-                    contents.requests,
-                    contents.read_bytes,
-                    world.standby.follower_time.as_micros() as usize,
-                ]
-            });
-            [0, 1, 2].map(|cost| {
-                steps.sort_by_key(|step| step[cost]);
-                steps[4][cost]
+        }
+        // They alternate, so that a change in the speed of the machine affects both.
+        let steps = [(); 15].map(|()| pair.each_mut().map(cost_of_step));
+        let [early, late] = [0, 1].map(|world| {
+            [0, 1, 2].map(|kind| {
+                let mut costs = steps.map(|step| step[world][kind]);
+                costs.sort_unstable();
+                costs[costs.len() / 2]
             })
         });
         println!(
@@ -373,4 +364,21 @@ fn a_step_costs_the_same_after_a_long_log() {
         // The catalog has a few more entries.
         assert!(late[1] <= early[1] * 5 / 4);
     }
+}
+
+/// The requests, bytes read and CPU microseconds for following one more flush.
+fn cost_of_step(world: &mut World) -> [usize; 3] {
+    world
+        .run(&[Step::Write(66), Step::Minutes(1), Step::Flush])
+        .unwrap();
+    world.storage.contents().read_bytes = 0;
+    world.storage.contents().requests = 0;
+    world.run(&[FOLLOW]).unwrap();
+    assert_eq!(state(world).at(), Some(world.checkpoint));
+    let contents = world.storage.contents();
+    [
+        contents.requests,
+        contents.read_bytes,
+        world.standby.follower_time.as_micros() as usize,
+    ]
 }
