@@ -1,6 +1,7 @@
 //! Brings a standby to an exact point in time, or finds the latest one that it can reach instead.
 
 use pitr_format::Ts;
+use pitr_format::sorted_part::SortedPartName;
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::time;
@@ -77,14 +78,18 @@ impl Promoter<'_> {
             .data
             .step()
             .is_none_or(|step| step.kind == StepKind::Changes && step.to.at <= at);
-        // Without a later snapshot, a reload would read everything, and then the same object.
+        // Without a later snapshot or sorted part, a reload would read everything, and then the same object.
         let later_snapshot = timeline
             .inventory(Some(at))
             .await?
             .facts
             .origins()
             .any(|origin| Some(origin.at) > self.seat.state().at() && origin.at <= at);
-        if is_log_tried && !later_snapshot && matches!(in_log, Obstacle::Unreadable(_)) {
+        if is_log_tried
+            && !later_snapshot
+            && matches!(in_log, Obstacle::Unreadable(_))
+            && !self.reload_reads_later_part(timeline, at).await?
+        {
             return Ok(Some(in_log));
         }
         let Some(in_reload) = self.reload(timeline, at, in_log.what()).await? else {
@@ -109,6 +114,20 @@ impl Promoter<'_> {
             (unreadable @ Obstacle::Unreadable(_), Obstacle::Missing(_)) => unreadable,
             (_, other) => other,
         }))
+    }
+
+    /// Whether a reload takes changes after the position from a sorted part, which does not share the damage of their log file.
+    async fn reload_reads_later_part(&self, timeline: &Timeline, at: Ts) -> Result<bool, Failure> {
+        let Ok(wanted) = plan::restored_state(timeline, &When::at(at), Begin::Newest).await? else {
+            return Ok(false);
+        };
+        let position = self.seat.state().at();
+        let mut parts = wanted
+            .slices
+            .reads
+            .iter()
+            .filter_map(|read| SortedPartName::parse(&read.object));
+        Ok(parts.any(|part| Some(part.until) > position))
     }
 
     /// Takes the steps of a follower, without a new pass over all keys.

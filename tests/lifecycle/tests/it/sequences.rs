@@ -92,7 +92,7 @@ fn the_sequences_of_odd_seeds_hold() {
 fn the_sequences_that_once_failed_hold() {
     for seed in [
         762, 3057, 3399, 3996, 4076, 5788, 27198, 29116, 29547, 35950, 35976, 45357, 46599, 52005,
-        65244, 73014, 76393, 96510, 98802, 99462,
+        65244, 73014, 76393, 96510, 98802, 99462, 1007693,
     ] {
         assert!(run_seed(seed, Duration::ZERO).is_some());
     }
