@@ -102,3 +102,21 @@ fn a_verification_can_read_the_log_files_behind_sorted_parts() {
             .all(|object| object.starts_with("v1/"))
     );
 }
+
+#[test]
+fn the_verification_job_opens_no_sorted_part() {
+    // Larger than all other reads together. The storage counts the whole object for any read of it.
+    const PART_BYTES: usize = 16 << 20;
+    let mut world = world();
+    world.run(&[COMPACT]).unwrap();
+    for part in logs_in(&world, SORTED_DIR) {
+        world
+            .storage
+            .contents()
+            .set(&part, vec![0; PART_BYTES].into());
+    }
+    world.storage.contents().read_bytes = 0;
+    world.run(&[Step::Run(Command::VerifyJob)]).unwrap();
+    let read = world.storage.contents().read_bytes;
+    assert!((1..PART_BYTES).contains(&read), "{read}");
+}
