@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use futures::{StreamExt, TryStreamExt};
 use pitr_env::Clock;
 use pitr_format::Ts;
-use pitr_format::object_name::{FLAG_EMPTY, MetaName};
+use pitr_format::object_name::MetaName;
 use pitr_storage::{SharedStorage, StorageError};
 
 use crate::open::names::flushed_since;
@@ -77,5 +77,5 @@ impl Scanner {
 }
 
 fn is_empty(path: &str) -> bool {
-    MetaName::parse(path).is_ok_and(|name| name.flags.unwrap_or_default() & FLAG_EMPTY != 0)
+    MetaName::parse(path).is_ok_and(|name| name.is_marked_empty())
 }

@@ -12,7 +12,7 @@ use std::collections::HashSet;
 use futures::{StreamExt, TryStreamExt};
 use pitr_format::chain::ChainLink;
 use pitr_format::meta::{LogObject, outline};
-use pitr_format::object_name::{FLAG_EMPTY, MetaName, TRUNCATE_SAFEPOINT};
+use pitr_format::object_name::{MetaName, TRUNCATE_SAFEPOINT};
 use pitr_format::{Cf, Ts, truncate_safepoint};
 use pitr_storage::{SharedStorage, StorageError};
 
@@ -152,7 +152,7 @@ pub(crate) async fn expired_logs(archive: &Archive) -> Result<HashSet<String>, A
 /// it closes the files, and without PD it counts on from the last one.
 async fn reach(archive: &Archive, path: String, until: Ts) -> Result<Reach, ArchiveError> {
     if let Ok(name) = MetaName::parse(&path) {
-        let is_empty = name.flags.is_some_and(|flags| flags & FLAG_EMPTY != 0);
+        let is_empty = name.is_marked_empty();
         let is_flushed = name.flush_ts <= until;
         if is_empty && is_flushed {
             return Ok(Reach::Old(path, Ts::ZERO));

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use pitr_format::catalog::{DamagedObject, MAX_DAMAGED_OBJECTS, UnloggedChange};
-use pitr_format::object_name::{BACKUP_LOCK, FLAG_EMPTY, MetaName, oldest_change};
+use pitr_format::object_name::{BACKUP_LOCK, MetaName, oldest_change};
 use pitr_format::{EncodedRange, Ts, difference, ts};
 
 use super::last_check::{LastCheck, interval};
@@ -203,9 +203,7 @@ pub(super) fn of_damage(damage: &[DamagedObject], check: &LastCheck) -> Vec<Gap>
 /// Returns the last commit that may need a log file or a meta, by the names of all metas; `None` if these do not show it.
 pub fn last_dependent_commit(object: &str, metas: &[MetaName]) -> Option<Ts> {
     let first = oldest_record(object);
-    let metas = metas
-        .iter()
-        .filter(|name| name.flags.is_none_or(|flags| flags & FLAG_EMPTY == 0));
+    let metas = metas.iter().filter(|name| !name.is_marked_empty());
     if metas.clone().any(|name| name.max_ts.is_zero()) {
         return None;
     }

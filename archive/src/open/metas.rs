@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use pitr_env::Clock;
 use pitr_format::meta::{decode_metadata, file_groups};
-use pitr_format::object_name::{FLAG_EMPTY, Generation, MetaName};
+use pitr_format::object_name::{Generation, MetaName};
 use pitr_format::{Cf, Ts};
 use pitr_proto::backup::{DataFileGroup, MetaVersion, Metadata};
 use pitr_storage::{Storage, StorageError};
@@ -125,10 +125,9 @@ fn check_message(
         return Err("it is truncated: it names no store".to_owned());
     }
     let Some(held) = bounds(groups) else {
-        let flags = name.and_then(|name| name.flags).unwrap_or_default();
-        return match flags & FLAG_EMPTY {
-            0 => Err("it is truncated: it refers to no files, contrary to its name".to_owned()),
-            _ => Ok(()),
+        return match name.is_some_and(MetaName::is_marked_empty) {
+            false => Err("it is truncated: it refers to no files, contrary to its name".to_owned()),
+            true => Ok(()),
         };
     };
     // Metas of TiKV and of released versions have no checksum.
@@ -173,8 +172,8 @@ fn check_name(name: &MetaName, store_id: i64, groups: &[DataFileGroup]) -> Resul
             ));
         }
     }
-    let empty = name.flags.map(|flags| flags & FLAG_EMPTY != 0);
-    if let Some(empty) = empty {
+    if name.flags.is_some() {
+        let empty = name.is_marked_empty();
         if empty != groups.iter().all(|g| g.data_files_info.is_empty()) {
             let (named, held) = (if empty { "no" } else { "some" }, groups.len());
             return Err(format!(
@@ -182,7 +181,7 @@ fn check_name(name: &MetaName, store_id: i64, groups: &[DataFileGroup]) -> Resul
             ));
         }
     }
-    if name.generation < Generation::G2 || name.max_ts.is_zero() || empty == Some(true) {
+    if name.generation < Generation::G2 || name.max_ts.is_zero() || name.is_marked_empty() {
         return Ok(());
     }
     // A truncation drops groups and keeps the name: the name's bounds may be wider than the rest.

@@ -17,7 +17,7 @@ use pitr_format::Ts;
 use pitr_format::chain::ChainLink;
 use pitr_format::key::{decode_prefix, prefix_end};
 use pitr_format::meta::{decode_metadata, file_groups};
-use pitr_format::object_name::{FLAG_EMPTY, META_DIR, MetaName};
+use pitr_format::object_name::{META_DIR, MetaName};
 use pitr_format::seal::{self, Loss, PendingFile, Round, SealedMeta, Seals, UPLOAD_MS};
 use pitr_proto::backup::DataFileInfo;
 use pitr_storage::{SharedStorage, StorageError};
@@ -193,8 +193,7 @@ impl Sealer {
 
 /// A sidecar's meta has its chain, and an empty one has no log file that a store could count.
 fn needs_seal(path: &str) -> bool {
-    let flags = MetaName::parse(path).ok().and_then(|name| name.flags);
-    ChainLink::of(path).is_none() && flags.unwrap_or_default() & FLAG_EMPTY == 0
+    ChainLink::of(path).is_none() && !MetaName::parse(path).is_ok_and(|name| name.is_marked_empty())
 }
 
 /// The entry of a meta, its store and its log files; `None` if it is damaged.

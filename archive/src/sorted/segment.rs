@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use pitr_format::Ts;
 use pitr_format::meta_index::position;
-use pitr_format::object_name::{FLAG_EMPTY, MetaName};
+use pitr_format::object_name::MetaName;
 use pitr_format::sorted_part::{MetaSum, SortedPartName};
 use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
 
@@ -234,5 +234,5 @@ impl Segment {
 }
 
 fn is_empty(meta: &ObjectInfo) -> bool {
-    MetaName::parse(&meta.path).is_ok_and(|name| name.flags.unwrap_or_default() & FLAG_EMPTY != 0)
+    MetaName::parse(&meta.path).is_ok_and(|name| name.is_marked_empty())
 }

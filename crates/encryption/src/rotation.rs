@@ -6,7 +6,7 @@ use pitr_archive::encryption::{key_rings, stored_key_rings};
 use pitr_archive::open::{MetaWalk, meta_paths};
 use pitr_env::SystemClock;
 use pitr_format::key_ring::{KEYS_DIR, KeyRing, WrappedKey};
-use pitr_format::object_name::{FLAG_EMPTY, MetaName};
+use pitr_format::object_name::MetaName;
 use pitr_proto::encryptionpb::FileEncryptionInfo;
 use pitr_storage::{SharedStorage, StorageError};
 
@@ -292,10 +292,8 @@ async fn newest_encryption(
         Err(error) if error.is_not_found() => Vec::new(),
         listed => listed?,
     };
-    let has_slices = |path: &String| {
-        let flags = MetaName::parse(path).ok().and_then(|name| name.flags);
-        flags.is_none_or(|flags| flags & FLAG_EMPTY == 0)
-    };
+    let has_slices =
+        |path: &String| !MetaName::parse(path).is_ok_and(|name| name.is_marked_empty());
     let newest = paths
         .into_iter()
         .rev()

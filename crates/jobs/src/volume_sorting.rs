@@ -10,7 +10,7 @@ use pitr_archive::plan::Slice;
 use pitr_archive::sorted::pace::Limits;
 use pitr_format::Ts;
 use pitr_format::key::decode_prefix;
-use pitr_format::object_name::{FLAG_EMPTY, MetaName};
+use pitr_format::object_name::MetaName;
 use pitr_operations::failure::Failure;
 use pitr_operations::juicefs::volume_of;
 use pitr_operations::log::compact::PART_BYTES;
@@ -135,9 +135,7 @@ impl Changes {
             return Ok(self);
         };
         let period = self.until.max(checkpoint.earlier(MAX_LOOK_BACK_MS)).next()..=checkpoint;
-        let is_new = |name: MetaName| {
-            period.contains(&name.flush_ts) && name.flags.unwrap_or_default() & FLAG_EMPTY == 0
-        };
+        let is_new = |name: MetaName| period.contains(&name.flush_ts) && !name.is_marked_empty();
         let mut paths = flushed_since(&storage, *period.start()).await?;
         paths.retain(|path| MetaName::parse(path).is_ok_and(is_new));
         self.until = checkpoint;

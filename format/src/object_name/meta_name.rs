@@ -103,6 +103,11 @@ impl MetaName {
         }
     }
 
+    /// Returns whether the name states that the flush has no log files. Names without flags never do.
+    pub fn is_marked_empty(&self) -> bool {
+        self.flags.is_some_and(|flags| flags & FLAG_EMPTY != 0)
+    }
+
     /// Returns whether the flush may have records after a time. Names of TiKV 8.5.2 and older do not show that.
     pub fn may_have_records_after(&self, time: Ts) -> bool {
         self.generation < Generation::G2 || time < self.max_ts
@@ -161,7 +166,7 @@ impl MetaName {
     /// rule, and objects that say that they reference nothing. `left` has to be the *shifted*
     /// start for readers that need long values too.
     pub fn can_skip(&self, left: Ts, right: Ts) -> bool {
-        if self.flags.is_some_and(|flags| flags & FLAG_EMPTY != 0) {
+        if self.is_marked_empty() {
             return true;
         }
         let known = !self.min_begin_ts.is_zero() && self.min_begin_ts <= self.min_ts;
