@@ -99,6 +99,12 @@ pub enum AuthorityError {
         /// For how long at most, if nothing changes.
         left: Duration,
     },
+    /// The archive still has the claim that was granted to this process, but the grant has expired.
+    #[error("this cluster's claim on the archive was not renewed in time")]
+    GrantExpired {
+        /// The archive.
+        uri: String,
+    },
     /// Others changed the claim, or what PD remembers of it, at the same time.
     #[error("{what}")]
     Contended {
@@ -164,6 +170,7 @@ impl AuthorityError {
             AuthorityError::Storage(error) => error.class(),
             AuthorityError::Archive(error) => error.class(),
             AuthorityError::MayStillWrite { .. }
+            | AuthorityError::GrantExpired { .. }
             | AuthorityError::Contended { .. }
             | AuthorityError::TaskReplaced => Class::Retry,
             _ => Class::Permanent,

@@ -178,7 +178,15 @@ impl LogAuthority {
             observed.free_until = is_free.then_some(now + self.sources.periods.write);
             state
         };
+        let granted = self.sources.grants.number(self.registered);
         match claim {
+            // A storage that rejects writes also prevents renewals. That is no sign of another writer.
+            Some(claim)
+                if matches!(state, ClaimState::Wait(_))
+                    && granted.as_ref() == Some(&claim.number) =>
+            {
+                Err(AuthorityError::GrantExpired { uri: archive.uri() })
+            }
             Some(claim) => state.refuse(&archive.uri(), claim),
             None => Ok(()),
         }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pitr_format::chain::ChainLink;
+use pitr_format::claim::CLAIM_DIR;
 use pitr_format::object_name::META_DIR;
 
 use crate::bucket::Bucket;
 use crate::command::tikv_pitr;
-use crate::system::{Client, Cluster, Sidecar, load};
+use crate::system::{Client, Cluster, Sidecar, load, wait_until};
 
 /// `backupmeta` itself, not the folder of that name.
 const BACKUP_META: &str = "/bucket/backupmeta";
@@ -91,6 +92,11 @@ fn a_call_that_is_never_answered_is_named_and_the_sidecar_ends_all_the_same() {
     logged.bucket.hold("PUT", ".log");
     Client::of(&logged.cluster).write(&load(2));
     sidecar.wait_status("the storage takes longer than 10s: write v1/");
+    let metrics = sidecar.page("/metrics");
+    assert!(
+        metrics.contains("tikv_log_backup_task_status{task=\"t\"} 2"),
+        "{metrics}"
+    );
     sidecar.signal("-TERM");
     let (code, said) = sidecar.wait_at_most(Duration::from_secs(40));
     assert_eq!(code, 30, "{said}");
@@ -102,6 +108,24 @@ fn a_call_that_is_never_answered_is_named_and_the_sidecar_ends_all_the_same() {
     sidecar.signal("-TERM");
     sidecar.wait_at_most(Duration::from_secs(40));
     logged.bucket.release();
+}
+
+#[test]
+fn a_claim_that_cannot_be_renewed_is_not_blamed_on_another_writer() {
+    let logged = Logged::start();
+    let sidecar = Sidecar::start(&logged.cluster);
+    logged.log(1);
+    logged.log(2);
+    let before = sidecar.said().len();
+    logged.bucket.fail("PUT", CLAIM_DIR, 403);
+    wait_until("the grant expires", || {
+        let log = &sidecar.said()[before..];
+        assert!(!log.contains("another process"), "{log}");
+        log.contains("was not renewed in time")
+    });
+    logged.bucket.mend();
+    logged.log(3);
+    sidecar.stop();
 }
 
 #[test]

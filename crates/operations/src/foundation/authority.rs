@@ -60,6 +60,13 @@ impl From<AuthorityError> for Failure {
                 .at(uri)
                 .effect("changes are still read, and will be written later")
                 .action("wait; if the condition persists, a copy of this cluster is writing there"),
+            AuthorityError::GrantExpired { uri } => Failure::new(Code::NotReady, what)
+                .at(uri)
+                .effect("changes are still read, and will be written later")
+                .action(
+                    "check that the storage accepts writes (`tikv-pitr check -u PD:2379`), and that the sidecars can reach \
+                     each other",
+                ),
             AuthorityError::Contended { uri, .. } => Failure::new(Code::NotReady, what).at(uri),
             AuthorityError::OtherCluster { uri, .. } => {
                 Failure::new(Code::OtherClustersArchive, what)

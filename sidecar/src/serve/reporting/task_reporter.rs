@@ -96,7 +96,10 @@ impl Reporter for TaskReporter {
                 metrics.show_gc_margin(name, checkpoint, safe_point);
                 board.task(name, |status| status.gc_safe_point = Some(safe_point.get()));
             }
-            Event::SlowStorage(reason) => board.set_failing(name, reason, false),
+            Event::SlowStorage(reason) => {
+                metrics.observer.set_task_status(name, TaskStatus::Error);
+                board.set_failing(name, reason, false);
+            }
             Event::Failing { reason, retry_in } => {
                 // A flush that cannot read the claim of the archive never reaches the observer's counter.
                 if matches!(

@@ -257,12 +257,13 @@ static FAULTS: [Fault; 17] = [
 fn observe(fault: &Fault, staged: &Staged) -> Result<Duration, String> {
     let began = Instant::now();
     let wait = |place: &str, part: &str, read: &dyn Fn() -> String| {
+        let deadline = Instant::now() + LIMIT;
         loop {
             let text = read();
             if text.contains(part) {
                 return Ok(());
             }
-            if began.elapsed() > LIMIT {
+            if Instant::now() > deadline {
                 let (fault, mode) = (fault.fault, fault.mode);
                 return Err(format!(
                     "{fault} ({mode}): {place} does not say {part:?}: {text}"
