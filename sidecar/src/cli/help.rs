@@ -1,6 +1,6 @@
 //! The first page of the help, which groups the commands by job. clap lists subcommands under one heading only.
 
-use clap::{Command, Subcommand};
+use clap::Command;
 
 const GROUPS: &[(&str, &[&str])] = &[
     (
@@ -37,9 +37,20 @@ Examples:
 
 After a command, `-h` shows its common flags and examples, and `--help` shows all flags.";
 
-/// The help template of the program whose commands are `Commands`.
-pub(super) fn overview<Commands: Subcommand>() -> String {
-    let program = Commands::augment_subcommands(Command::new(super::NAME));
+/// A method for `#[command(…)]`, which calls it after adding the subcommands. Building them takes most of the start-up time, so the
+/// overview must not build its own.
+pub(super) trait WithOverview {
+    fn with_overview(self) -> Self;
+}
+
+impl WithOverview for Command {
+    fn with_overview(self) -> Self {
+        let template = overview(&self);
+        self.help_template(template)
+    }
+}
+
+fn overview(program: &Command) -> String {
     let mut text = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (heading, names) in GROUPS {
         text.push_str(&format!("\n{heading}:\n"));
@@ -78,5 +89,9 @@ mod tests {
         visible.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, visible);
+        let help = program.clone().render_help().to_string();
+        for name in visible {
+            assert!(help.contains(&format!("\n  {name} ")), "{name}: {help}");
+        }
     }
 }

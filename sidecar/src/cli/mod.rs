@@ -84,6 +84,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use help::WithOverview;
 
 use self::interrupt::Interrupt;
 use self::reading::reading;
@@ -100,7 +101,7 @@ const NAME: &str = "tikv-pitr";
 
 /// Point-in-time recovery for TiKV: logs every change to object storage, and restores the data to any second.
 #[derive(Debug, Parser)]
-#[command(name = NAME, version, max_term_width = 100, help_template = help::overview::<Verb>())]
+#[command(name = NAME, version, max_term_width = 100, with_overview())]
 struct Cli {
     /// Also write the last JSON document to this file, shortened to 4096 bytes. Kubernetes shows `/dev/termination-log` in the status of
     /// a pod.
