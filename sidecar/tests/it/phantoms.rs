@@ -171,7 +171,8 @@ fn start(splits: &[&str]) -> (Cluster, Storage, Client, Sidecar) {
     }
     cluster.log_start(&archive.url()).json();
     let client = Client::of(&cluster);
-    let sidecar = Sidecar::start(&cluster);
+    // A range delete makes one of the phantoms. Whether the restore warns of it must not depend on how long the test takes.
+    let sidecar = Sidecar::start_with(&cluster, "unlogged-check-interval = \"0s\"");
     client.write(&load(1));
     cluster.wait_checkpoint(client.now());
     (cluster, archive, client, sidecar)
