@@ -125,10 +125,10 @@ fn check_message(
         return Err("it is truncated: it names no store".to_owned());
     }
     let Some(held) = bounds(groups) else {
-        return match name.is_some_and(MetaName::is_marked_empty) {
-            false => Err("it is truncated: it refers to no files, contrary to its name".to_owned()),
-            true => Ok(()),
-        };
+        if name.is_some_and(MetaName::is_marked_empty) {
+            return Ok(());
+        }
+        return Err("it is truncated: it refers to no files, contrary to its name".to_owned());
     };
     // Metas of TiKV and of released versions have no checksum.
     let mut slices = groups.iter().flat_map(|group| &group.data_files_info);
