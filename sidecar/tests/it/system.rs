@@ -432,8 +432,8 @@ impl Client {
             ..PrewriteRequest::default()
         };
         let retries = Retries::default();
+        let mut region = self.region(encoded.as_bytes()).await;
         loop {
-            let region = self.region(encoded.as_bytes()).await;
             prewrite.context = Some(Context {
                 txn_source: self.txn_source,
                 ..context(&region)
@@ -446,6 +446,7 @@ impl Client {
                 break;
             }
             retries.wait(answer.region_error).await;
+            region = self.region(encoded.as_bytes()).await;
         }
         let mut commit = CommitRequest {
             keys,
@@ -454,7 +455,6 @@ impl Client {
             ..CommitRequest::default()
         };
         loop {
-            let region = self.region(encoded.as_bytes()).await;
             commit.context = Some(context(&region));
             let mut stub = self.stub(&region).await;
             let answer = stub.kv_commit(commit.clone()).await.unwrap().into_inner();
@@ -463,6 +463,7 @@ impl Client {
                 break;
             }
             retries.wait(answer.region_error).await;
+            region = self.region(encoded.as_bytes()).await;
         }
     }
 }

@@ -98,23 +98,25 @@ fn the_sequences_that_once_failed_hold() {
     }
 }
 
-/// Injects a bug, and expects one of the quick seeds to violate the invariant.
-fn assert_found(bug: Bug, invariant: Invariant) {
-    let finds_it = |seed| {
+/// Injects a bug, and expects one of the quick seeds to violate the invariant. `likely_seed` is tried first, which only saves time.
+fn assert_found(bug: Bug, invariant: Invariant, likely_seed: u64) {
+    let finds_it = |&seed: &u64| {
         run(&Sequence::of_seed(seed), Some(bug))
             .is_err_and(|violation| violation.invariant == invariant)
     };
-    assert!(QUICK_SEEDS.into_iter().any(finds_it));
+    let mut seeds = (likely_seed..QUICK_SEEDS.end).chain(QUICK_SEEDS.start..likely_seed);
+    let seed = seeds.find(finds_it).unwrap();
+    println!("seed {seed} finds it");
 }
 
 #[test]
 fn the_model_finds_a_missing_catalog() {
-    assert_found(Bug::NoCatalog, Invariant::RightOrRefused);
+    assert_found(Bug::NoCatalog, Invariant::RightOrRefused, 8);
 }
 
 #[test]
 fn the_model_finds_an_overlooked_loss() {
-    assert_found(Bug::GapsOverlookLosses, Invariant::RestorableIsRestored);
+    assert_found(Bug::GapsOverlookLosses, Invariant::RestorableIsRestored, 46);
 }
 
 #[test]
@@ -122,20 +124,21 @@ fn the_model_finds_an_excessive_truncation() {
     assert_found(
         Bug::TruncationRemovesTooMuch,
         Invariant::NothingPromisedIsDeleted,
+        0,
     );
 }
 
 #[test]
 fn the_model_finds_a_lock_that_never_expires() {
-    assert_found(Bug::LockNeverExpires, Invariant::AdviceWorks);
+    assert_found(Bug::LockNeverExpires, Invariant::AdviceWorks, 5);
 }
 
 #[test]
 fn the_model_finds_a_target_without_identity() {
-    assert_found(Bug::TargetLosesIdentity, Invariant::AdviceWorks);
+    assert_found(Bug::TargetLosesIdentity, Invariant::AdviceWorks, 394);
 }
 
 #[test]
 fn the_model_finds_a_read_that_hangs() {
-    assert_found(Bug::ReadWaitsForever, Invariant::NothingHangs);
+    assert_found(Bug::ReadWaitsForever, Invariant::NothingHangs, 6);
 }
