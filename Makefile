@@ -1,8 +1,8 @@
-# `make demo` runs the main job; CI runs `make lint libraries test interop`. All set up what is missing first.
+# `make demo` runs the main job; CI runs `make lint libraries test test-slow interop`. All set up what is missing first.
 include scripts/env.mk
 SHELL := bash
 
-.PHONY: setup build package test embedded libraries lint demo screenshot playground soak bench bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
+.PHONY: setup build package test test-slow embedded libraries lint demo screenshot playground soak bench bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
 
 setup:
 	@scripts/setup
@@ -23,9 +23,12 @@ package: setup
 TESTS = $(PITR_VENV)/bin/python scripts/tests
 SELECTION = --only $(ONLY) --jobs $(JOBS)
 
-# Every test that needs no outside server.
+# The tests that need no outside server, except those in tests/runner/slow_tests.py.
 test: build embedded
 	@$(TESTS) test $(SELECTION)
+
+test-slow: build
+	@$(TESTS) test-slow $(SELECTION)
 
 # Real servers and tools, into the cache. Those that cannot be had on this machine are reported as absent.
 interop-build:

@@ -15,9 +15,11 @@ from collections.abc import Iterable
 from unittest import mock
 
 from harness import ports
+from harness.workplace import Failure
 from runner import python_tests, rust_tests, scheduler
 from runner.jobs import Job, Result, Test
 from runner.report import Report, print_total
+from runner.slow_tests import slow_among
 
 PYTHON_SAMPLES = """
 import atexit, os, threading, unittest
@@ -156,6 +158,12 @@ class Runner(unittest.TestCase):
         save("interop")
         self.assertEqual(total(), (True, "total: 2 passed, 0 failed, 2 absent"))
         self.assertEqual(total("lint", "interop"), (False, "total: 2 passed, 2 failed, 2 absent"))
+
+    def test_the_list_of_slow_tests_selects_by_prefix_and_refuses_a_stale_entry(self) -> None:
+        tests = [Test("a", "load::large"), Test("a", "upload::small"), Test("b", "load::large")]
+        self.assertEqual(slow_among(tests, ("a load::",)), {tests[0]})
+        with self.assertRaisesRegex(Failure, "a renamed::"):
+            slow_among(tests, ("a load::", "a renamed::"))
 
     def test_the_total_names_the_failed_tests(self) -> None:
         report = Report("interop")
