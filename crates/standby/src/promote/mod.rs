@@ -9,6 +9,7 @@
 //!
 //! A failure before the commit leaves an ordinary standby. Running the command again completes an interrupted one.
 
+mod advice;
 mod decide;
 mod reach;
 mod request;
