@@ -2,6 +2,7 @@
 //! at what is durable. Nothing is carried over, so nothing outdated can be trusted by mistake.
 
 mod checkpoint_sink;
+mod failure;
 mod lag;
 mod load;
 mod log_host;
@@ -141,7 +142,7 @@ impl Session {
         loop {
             let stepped =
                 self.writer.step().await.map_err(|error| {
-                    error.map(|error| self.context.reporter.describe(error.into()))
+                    error.map(|error| failure::record(&self.context, error.into()))
                 });
             orders.answer(&stepped, self.writer.is_flush_requested());
             if is_closing && !self.writer.is_flush_requested() {
@@ -286,7 +287,7 @@ async fn after_interruption(context: &Context, task: &Task, cause: Interruption,
         },
     };
     End::Failed {
-        reason: reporter.describe(error),
+        reason: failure::record(context, error),
         ran,
         clean: true,
     }

@@ -129,6 +129,22 @@ fn a_claim_that_cannot_be_renewed_is_not_blamed_on_another_writer() {
 }
 
 #[test]
+fn a_failed_flush_is_counted_once() {
+    let logged = Logged::start();
+    let sidecar = Sidecar::start(&logged.cluster);
+    logged.log(0);
+    // The upload, and the check that follows it.
+    for (failures, (method, part)) in (1..).zip([("PUT", ".log"), ("HEAD", METAS)]) {
+        logged.bucket.fail_next(method, part, 403);
+        logged.log(failures);
+        let metrics = sidecar.page("/metrics");
+        let expected = format!("tikv_log_backup_errors{{type=\"flush\"}} {failures}\n");
+        assert!(metrics.contains(&expected), "{method}: {metrics}");
+    }
+    sidecar.stop();
+}
+
+#[test]
 fn another_spelling_of_a_storage_is_the_same_storage() {
     let (cluster, dir) = (Cluster::start(), tempfile::tempdir().unwrap());
     let bucket = Bucket::of(dir.path());

@@ -117,7 +117,7 @@ impl Reports {
         });
     }
 
-    /// Counts flushes that failed outside of the observer.
+    /// Counts failed flushes of TiKV's own log.
     pub fn count_failed_flushes(&self, count: u64) {
         self.metrics
             .observer

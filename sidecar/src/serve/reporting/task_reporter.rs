@@ -9,7 +9,6 @@ use pitr_cluster::tasks::{Task, TaskEvent};
 use pitr_format::Ts;
 use pitr_observer::TaskStatus;
 use pitr_operations::cluster::{Cluster, pause_key};
-use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::{storage, time};
 
@@ -100,16 +99,7 @@ impl Reporter for TaskReporter {
                 metrics.observer.set_task_status(name, TaskStatus::Error);
                 board.set_failing(name, reason, false);
             }
-            Event::Failing { reason, retry_in } => {
-                // A flush that cannot read the claim of the archive never reaches the observer's counter.
-                if matches!(
-                    Code::of_line(reason),
-                    Some(Code::StorageUnreachable | Code::StorageDenied)
-                ) {
-                    reports.count_failed_flushes(1);
-                }
-                reports.show_failing(name, reason, retry_in);
-            }
+            Event::Failing { reason, retry_in } => reports.show_failing(name, reason, retry_in),
             Event::Broken { code, reason } => {
                 board.set_failing(name, reason, true);
                 metrics.observer.set_task_status(name, TaskStatus::Error);
