@@ -75,6 +75,12 @@ def path_of(text: str) -> bytes:
     return re.sub(rb"\\x([0-9A-F]{2})", lambda escape: bytes.fromhex(escape[1].decode()), text.encode())
 
 
+def wait_sorted(archive: pathlib.Path, at: int) -> None:
+    """Waits until `serve` has sorted the log up to a point in time."""
+    folder = archive / "tikv-pitr/sorted"
+    wait_until("the log is sorted", 600, lambda: any(int(part.name.split("-")[1], 16) >= at for part in folder.glob("*/*.log")))
+
+
 class LoggedVolume:
     """The volume `vol`. `cleanup` gets what has to be called at the end, in reverse order."""
 
@@ -117,9 +123,7 @@ class LoggedVolume:
         return now
 
     def wait_sorted(self, at: int) -> None:
-        """Waits until `serve` has sorted the log up to a point in time."""
-        folder = self.place.path("archive/tikv-pitr/sorted")
-        wait_until("the log is sorted", 600, lambda: any(int(part.name.split("-")[1], 16) >= at for part in folder.glob("*/*.log")))
+        wait_sorted(self.place.path("archive"), at)
 
     def command(self, *args: object) -> list[str | bytes]:
         words = TARGET / "tikv-pitr", *args, "-s", self.archive, *(("--juicefs", JUICEFS) if "recover" in args else ())
