@@ -48,7 +48,7 @@ impl SlowCallReporter {
             () = sleep_until(Instant::now() + limit) => {}
         }
         (self.on_slow_call)(format!(
-            "the storage takes longer than {limit:?}: {} in {}",
+            "the storage takes longer than {limit:?}: {} in {}; the log waits; check the storage and the network to it",
             what(),
             self.inner.uri()
         ));

@@ -203,6 +203,11 @@ pub struct StoreError {
 }
 
 impl StoreError {
+    /// Whether the archive holds another history, so that the task cannot be resumed.
+    pub(crate) fn is_fork(&self) -> bool {
+        self.last_error.error_code == FORK_CODE
+    }
+
     /// Returns the failure if this error reports a fork or lost history.
     pub(crate) fn broken_history(&self, task: &TaskReport) -> Option<Failure> {
         let what = &self.last_error.error_message;

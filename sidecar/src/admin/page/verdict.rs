@@ -83,9 +83,13 @@ impl Verdict {
                 (Urgency::Look, format!("Protected, but {}", cause.summary()))
             }
             Some(cause) => {
+                // A log that advances beside a damaged archive does not show when the protection ended.
+                let has_stopped = cause.archive_part().is_none()
+                    || matches!(cause, health::Cause::UnreadableArchive(_));
                 let since = window
                     .stretches()
                     .last()
+                    .filter(|_| has_stopped)
                     .map(|(_, end)| format!(" since {}", short_time(*end, overview.now_ms)));
                 (
                     Urgency::Act,

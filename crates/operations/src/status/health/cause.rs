@@ -211,9 +211,13 @@ impl Cause<'_> {
         let (name, url) = (quoted(task.name), quoted(task.storage));
         let resume = format!("tikv-pitr log resume -u PD:2379 --task-name {name}");
         let stop = format!("tikv-pitr log stop -u PD:2379 --task-name {name}");
+        let new_log = format!(
+            "start a new log in an empty storage: `{stop}`, then `tikv-pitr log start -u PD:2379 --task-name {name} -s URL --with-snapshot`"
+        );
         match self {
             Cause::Finished => format!("run `{stop}`, then start a log without an end"),
             Cause::HistoryLost => format!("`{resume} --accept-gap`: the log continues after the gap, with a new snapshot"),
+            Cause::Failed(error) if error.is_fork() => new_log,
             Cause::Paused(_) | Cause::Failed(_) => format!("fix the cause, then run `{resume}`"),
             Cause::WaitsForRestore(_) => "wait for that restore to finish: the log resumes automatically".to_owned(),
             Cause::ClusterDown(_) | Cause::StoresDown(_) => "start the TiKVs; the log continues automatically".to_owned(),
@@ -221,10 +225,7 @@ impl Cause<'_> {
                 running, its log shows why it stopped"),
             Cause::NoSidecar(_) | Cause::CapturedRemotely(_) => format!("run `tikv-pitr serve -u PD:2379 -s {url}`: with `--store-address` next to each \
                  store, or once for the whole cluster if TiKV is to write the log"),
-            Cause::Failing { is_broken: true, .. } => format!(
-                "if it does not continue within minutes, start a new log in an empty storage: `{stop}`, then \
-                 `tikv-pitr log start -u PD:2379 --task-name {name} -s URL --with-snapshot`"
-            ),
+            Cause::Failing { is_broken: true, .. } => format!("if it does not continue within minutes, {new_log}"),
             Cause::Failing { reason, .. } => {
                 let action = reason.splitn(3, "; ").nth(2).unwrap_or("fix the reported cause");
                 match task.next_attempt {
