@@ -46,6 +46,8 @@ mod fetched_snapshots;
 mod first_use;
 #[path = "it/foreign_restores.rs"]
 mod foreign_restores;
+#[path = "it/found_losses.rs"]
+mod found_losses;
 #[path = "it/fronts.rs"]
 mod fronts;
 #[path = "it/gaps.rs"]

@@ -86,7 +86,7 @@ impl fmt::Display for Cause {
         f.write_str(match self {
             Cause::Damaged(damage) => return write!(f, "{}: {}", damage.object, damage.what),
             Cause::Missing => "changes are missing from the archive",
-            Cause::Corrupt => "`verify data` found damaged records in the log",
+            Cause::Corrupt => "a restore or `verify data` found damaged records in the log",
             Cause::Removed => "changes were removed from the log, or were not copied",
             Cause::Imported => "an import or a restore bypassed the log",
             Cause::Unlogged(_) => "a range delete, an ingest or a schema change bypassed the log",

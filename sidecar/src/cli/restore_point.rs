@@ -320,7 +320,7 @@ impl Args {
         };
         let env = Env::system(MemoryBudget::new(self.memory.get()));
         let archive = self.keys.open_existing(&self.storage.storage)?;
-        let timeline = storage::timeline(archive, env, options.temp_dir.clone()).await?;
+        let mut timeline = storage::timeline(archive, env, options.temp_dir.clone()).await?;
         let now = match point {
             Some(Point::Ago(_)) => now_or_local(&self.pd.endpoints(), &self.pd.security()?).await,
             _ => time::local_now(),
@@ -361,6 +361,7 @@ impl Args {
                 accept_destroyed: self.accept_destroyed,
             });
         }
+        timeline.records_log_losses = !self.dry_run;
         let source = LogSource {
             timeline,
             when: When { point, now },

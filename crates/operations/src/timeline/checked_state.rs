@@ -319,7 +319,7 @@ impl CheckedState {
         }
     }
 
-    /// Explains why it could not be read, and records a damaged file of its snapshot, so that later readers avoid that.
+    /// Explains why it could not be read, and records a damaged object. Later readers avoid a damaged snapshot.
     pub(crate) async fn failure_of(
         &self,
         error: &RestoreError,
@@ -329,6 +329,9 @@ impl CheckedState {
         let failure = self
             .explain(restore_failure(error, is_touched, records))
             .await;
+        if let (RestoreError::Damage(damage), Some(origin)) = (error, &self.origin) {
+            Box::pin(origin.timeline.record_log_damage(damage, &failure)).await;
+        }
         let (RestoreError::Damage(damage), Some(origin), Some(base)) =
             (error, &self.origin, &self.base)
         else {

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use futures::future::OptionFuture;
-use pitr_archive::Archive;
 use pitr_archive::inventory::checkpoint;
-use pitr_archive::plan::{JudgedPlan, WorkFiles};
+use pitr_archive::plan::{JudgedPlan, PlanError, WorkFiles};
 use pitr_archive::verdict::{self, Cause, Facts, Gap};
+use pitr_archive::{Archive, Damage};
 use pitr_format::EncodedRange;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::{Plan, Window};
@@ -232,7 +232,10 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
             .await?;
         if let Err(missing) = log.completeness.judge() {
             if !self.accept_gaps {
-                return Err(self.origin.watch.explain(missing).await);
+                let refusal = self.origin.watch.explain(missing).await;
+                let (verdict, until) = (&log.completeness.answer, self.window.restored);
+                Box::pin(self.origin.timeline.record_gaps(verdict, until, &refusal)).await;
+                return Err(refusal);
             }
             let what = format!("{} ({})", missing.what, missing.place);
             self.origin.warnings.push(Warning::AcceptedGaps(what));
@@ -264,15 +267,15 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
         let (timeline, archive) = (&self.origin.timeline, self.archive());
         let judged = match planned {
             Some(judged) => judged,
-            None => JudgedPlan::new(
-                archive,
-                &self.window,
-                self.facts.clone(),
-                self.begin,
-                self.work_files(),
-            )
-            .await
-            .map_err(plan_failure)?,
+            None => {
+                let (facts, files) = (self.facts.clone(), self.work_files());
+                match JudgedPlan::new(archive, &self.window, facts, self.begin, files).await {
+                    Err(PlanError::Damage(damage)) => {
+                        return Err(Box::pin(self.refuse_damage(damage)).await);
+                    }
+                    judged => judged.map_err(plan_failure)?,
+                }
+            }
         };
         let completeness = CompletenessReport::of(
             archive,
@@ -290,6 +293,19 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
             timeline: timeline.clone(),
         };
         Ok((judged.plan, log))
+    }
+
+    async fn refuse_damage(&self, damage: Damage) -> Failure {
+        let refusal = self
+            .origin
+            .watch
+            .explain(plan_failure(damage.clone().into()))
+            .await;
+        self.origin
+            .timeline
+            .record_log_damage(&damage, &refusal)
+            .await;
+        refusal
     }
 
     fn into_state(self, slices: Plan, log: Option<LogState>) -> CheckedState {

@@ -28,7 +28,7 @@ use crate::timeline::recovery_window::{ArchiveFacts, DamagedSnapshot, Stretch as
 const BESIDE: usize = 32;
 /// Gaps that are named in a message.
 const NAMED: usize = 3;
-const DAMAGED_RECORDS: &str = "`verify data` found damaged records in the log, and lists them. Run it again after they are repaired";
+const DAMAGED_RECORDS: &str = "a restore or `verify data` found damaged records in the log. `verify data` lists them; run it again after they are repaired";
 
 /// The verdict on an archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]

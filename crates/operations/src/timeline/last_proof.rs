@@ -126,6 +126,10 @@ pub async fn keep(archive: &SharedStorage, look: Look<'_>) {
             },
         )
         .await;
+    } else if LastCheck::is_loss(look.outcome) && !look.holes.is_empty() {
+        let all = before.missing().into_iter().chain(look.holes);
+        let holes = joined(all.map(|(from, to)| (from.get(), to.get())));
+        replace(archive, &LastCheck { holes, ..before }).await;
     }
 }
 
@@ -212,6 +216,16 @@ mod tests {
         let found = kept(&archive).await.unwrap();
         let holes = found.holes.iter().map(|hole| (hole.from.tso, hole.to.tso));
         assert_eq!(holes.collect::<Vec<_>>(), [(1, 3), (5, 6)]);
+    }
+
+    #[tokio::test]
+    async fn a_known_loss_does_not_hide_a_later_one() {
+        let archive = pitr_storage::open_url("memory://").unwrap();
+        for hole in [(1, 3), (15, 16)] {
+            keep(&archive, look("restore", "gaps", &[hole])).await;
+        }
+        let check = LastCheck::read(&archive).await.unwrap().unwrap();
+        assert_eq!(check.holes, [(1, 3), (15, 16)]);
     }
 
     #[tokio::test]

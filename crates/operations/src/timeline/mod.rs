@@ -22,6 +22,7 @@ pub(crate) mod chosen_log;
 pub mod completeness;
 pub mod derivation;
 pub mod doubts;
+mod found_losses;
 pub mod holds;
 pub mod ingest_notes;
 pub(crate) mod kept_files;
@@ -82,6 +83,8 @@ pub struct Timeline {
     pub tables: Tables,
     /// Damage that is found is not recorded in the catalog.
     pub is_read_only: bool,
+    /// A reader that finds a loss in the log records it for `status`. Restores and their tests set this.
+    pub records_log_losses: bool,
     /// When queries use the key sections of the index.
     pub key_index: KeyIndexLimits,
 }
@@ -117,6 +120,7 @@ impl Timeline {
             temp_dir: None,
             tables: Tables::rocks(),
             is_read_only: false,
+            records_log_losses: false,
             key_index: KeyIndexLimits::default(),
             archive,
         })

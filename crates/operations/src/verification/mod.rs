@@ -82,6 +82,7 @@ pub async fn run(
     if let Some(cluster) = live {
         refuse_other_cluster(source.timeline.archive(), cluster.pd.cluster_id())?;
     }
+    source.timeline.records_log_losses = true;
     let mut plan = match source.open().await {
         // A gap is a result, which is recorded with its time.
         Err(refusal) if matches!(refusal.exit(), Exit::Gap | Exit::Damage) => {
