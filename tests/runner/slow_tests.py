@@ -29,7 +29,11 @@ SLOW = (
     "storage cloud_suite::the_suite_finds_every_mistake",
     # Several clusters or daemons at a time.
     "sidecar beside::",
+    "sidecar encryption::",
     "sidecar histories::",
+    "sidecar restore_identity::",
+    "sidecar second_copies::",
+    "sidecar shared_snapshots::",
     "sidecar spread_restores::",
     "sidecar standby::",
     "sidecar stores::",
