@@ -1,4 +1,4 @@
-"""`serve -s` sorts the log that a real tikv-server writes for a volume, and the sorted parts alone give the right answers."""
+"""`serve -s` sorts the log that a real tikv-server writes for a volume, and readers of the latest state use the sorted part."""
 
 import json
 import os
