@@ -6,6 +6,7 @@ import shlex
 import shutil
 import signal
 import subprocess
+import sys
 import unittest
 
 from harness.workplace import JUICEFS, TARGET, end
@@ -13,6 +14,16 @@ from interop.juicefs.logged_volume import LoggedVolume
 
 NOBODY = 65534
 NO_LINKS = '#include <errno.h>\nextern "C" { int link() { errno = EPERM; return -1; } int linkat() { return link(); } }'
+# Starts JuiceFS after another socket has taken its port, if that port is still available.
+PORT_TAKEN_FIRST = f"""#!{sys.executable}
+import contextlib, os, socket, sys
+other = socket.socket()
+other.set_inheritable(True)
+host, port = sys.argv[-1].split(":")
+with contextlib.suppress(OSError):
+    other.bind((host, int(port)))
+os.execv({str(JUICEFS)!r}, sys.argv)
+"""
 
 
 class SingleFiles(unittest.TestCase):
@@ -58,6 +69,13 @@ class SingleFiles(unittest.TestCase):
         self.assertEqual(other.read_text(), "mine")
         self.volume.run(*recover, other, "--overwrite")
         self.assertEqual(other.read_text(), "first")
+
+    def test_the_port_for_juicefs_is_reserved_while_it_starts(self) -> None:
+        place = self.volume.place
+        (juicefs := place.path("juicefs")).write_text(PORT_TAKEN_FIRST)
+        juicefs.chmod(0o700)
+        place.tikv_pitr("volumes", "recover", "/notes", "--at", self.volume.logged(), "--to", self.copy, "-s", self.volume.archive, "--juicefs", juicefs)
+        self.assertEqual((self.copy / self.plan.name).read_text(), "first")
 
     def test_the_holes_of_a_terabyte_are_skipped_but_compared(self) -> None:
         with self.plan.open("r+b") as file:

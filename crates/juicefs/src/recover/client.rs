@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::future::poll_fn;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -24,6 +24,7 @@ use pitr_operations::codes::Code;
 use pitr_operations::failure::{Failure, chain};
 use pitr_operations::juicefs::MetadataUrls;
 use pitr_volume::path::VolumePath;
+use tokio::net::TcpSocket;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
@@ -65,9 +66,8 @@ impl Client {
     ) -> Result<Self, Failure> {
         let failed =
             |error: io::Error| Failure::of_path(Code::JuicefsFailed, Path::new(program), error);
-        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-            .and_then(|free| free.local_addr())
-            .map_err(failed)?;
+        let reservation = reserve_port().map_err(failed)?;
+        let address = reservation.local_addr().map_err(failed)?;
         let (log, password) = (
             scratch.join("juicefs.log"),
             Uuid::new_v4().simple().to_string(),
@@ -135,6 +135,15 @@ impl Client {
     }
 }
 
+/// JuiceFS needs a port number in advance. While this socket exists, Linux assigns its port to no other socket. JuiceFS can
+/// still listen there, because both set `SO_REUSEADDR` and this one does not listen.
+fn reserve_port() -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+    Ok(socket)
+}
+
 impl Drop for Client {
     fn drop(&mut self) {
         // This closes its standard input first.
@@ -153,13 +162,24 @@ impl Reader {
         let unreadable = |why: String| io::Error::other(format!("JuiceFS cannot read it: {why}"));
         // WebDAV answers POST like GET. For GET, JuiceFS first looks for a folder with the same name but for line breaks.
         self.runtime.block_on(async {
-            let response =
-                timeout(RESPONSE_TIMEOUT, self.send(Method::POST, path.as_bytes(), Some(range))?).await?;
-            let response = response.map_err(|error| unreadable(chain(&error)))?;
-// WebDAV reports a denied access as a missing file.
-if matches!(response.status(), StatusCode::NOT_FOUND | StatusCode::FORBIDDEN) && !rustix::process::geteuid().is_root() {
- return Err(unreadable("its permissions, or those of a folder above it, deny this user access; run the command as its owner or as root".to_owned()));
-}
+            let response = timeout(
+                RESPONSE_TIMEOUT,
+                self.send(Method::POST, path.as_bytes(), Some(range))?,
+            )
+            .await?
+            .map_err(|error| unreadable(chain(&error)))?;
+            // WebDAV reports a denied access as a missing file.
+            if matches!(
+                response.status(),
+                StatusCode::NOT_FOUND | StatusCode::FORBIDDEN
+            ) && !rustix::process::geteuid().is_root()
+            {
+                return Err(unreadable(
+                    "its permissions, or those of a folder above it, deny this user access; \
+                     run the command as its owner or as root"
+                        .to_owned(),
+                ));
+            }
             if response.status() != StatusCode::PARTIAL_CONTENT {
                 return Err(unreadable(response.status().to_string()));
             }
