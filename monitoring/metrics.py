@@ -31,7 +31,7 @@ SECTIONS = {
             "consecutive failures of a background job: `index` (indexing metadata files), `snapshots` (creating snapshots from the archive, "
             "`base-make-after`), `sorting` (`[log-sorting]`), `retention` (deleting data outside the retention period), `verification` (test "
             "restores), `plaintext` (checking that new flushes are encrypted), `key_ring` (letting every master key open the log), "
-            "`br_backups` (listing the full backups of BR)",
+            "`summaries` (summarizing snapshots for restores), `br_backups` (listing the full backups of BR)",
         ),
         Metric(
             "tikv_pitr_copy_lag_seconds", "gauge", "seconds", ("copy",),

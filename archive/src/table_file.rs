@@ -2,13 +2,14 @@
 
 use std::cmp::Ordering;
 use std::ops::Range;
+use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use pitr_env::Clock;
 use pitr_format::EncodedRange;
 use pitr_format::key::DATA_PREFIX;
 use pitr_format::table::block::for_each_value;
-use pitr_format::table::{DataBlock, TableError, TableIndex};
+use pitr_format::table::{DataBlock, TableError, TableIndex, check_properties};
 use pitr_storage::Storage;
 
 use crate::damage::Damage;
@@ -24,9 +25,82 @@ const PART: u64 = 2 << 20;
 /// Blocks that nobody needs are read if they are fewer bytes than this: another request would take longer.
 const GAP: u64 = 128 << 10;
 
+/// Last bytes of a table that are read for its properties. Those of most tables are shorter.
+const PROPERTIES_TAIL: u64 = 8 << 10;
+
+/// Decrypts bytes of one file that begin at an offset.
+pub type FileCipher = Arc<dyn Fn(u64, &mut [u8]) -> Result<(), String> + Send + Sync>;
+
+/// The object that contains a table.
+#[derive(Clone)]
+pub struct TableObject {
+    /// Its path in the storage.
+    pub path: String,
+    /// Its size.
+    pub size: u64,
+    /// For an encrypted one.
+    pub cipher: Option<FileCipher>,
+}
+
+impl TableObject {
+    /// Checks the parts at the end that RocksDB's own verification of a file does not cover. See [`check_properties`].
+    pub async fn check_properties(
+        &self,
+        storage: &dyn Storage,
+        clock: &dyn Clock,
+        attempts: u32,
+    ) -> Result<(), FetchError> {
+        let mut needed = Some(self.size.saturating_sub(PROPERTIES_TAIL));
+        while let Some(begin) = needed {
+            let tail = self.read_tail(storage, clock, begin, attempts).await?;
+            needed = check_properties(&tail, begin).map_err(|error| self.damaged(error))?;
+        }
+        Ok(())
+    }
+
+    async fn read_tail(
+        &self,
+        storage: &dyn Storage,
+        clock: &dyn Clock,
+        begin: u64,
+        attempts: u32,
+    ) -> Result<Bytes, FetchError> {
+        if self.size - begin > MAX_INDEX {
+            return Err(self.damaged("its index is larger than 256 MiB").into());
+        }
+        self.read(storage, clock, begin..self.size, attempts).await
+    }
+
+    async fn read(
+        &self,
+        storage: &dyn Storage,
+        clock: &dyn Clock,
+        range: Range<u64>,
+        attempts: u32,
+    ) -> Result<Bytes, FetchError> {
+        let offset = range.start;
+        let read = Read {
+            object: self.path.clone(),
+            range: Some(range),
+            slices: Vec::new(),
+        };
+        let stored = fetch(storage, clock, &read, attempts).await?;
+        let Some(cipher) = &self.cipher else {
+            return Ok(stored);
+        };
+        let mut plain = BytesMut::from(stored);
+        cipher(offset, &mut plain).map_err(|why| self.damaged(why))?;
+        Ok(plain.freeze())
+    }
+
+    fn damaged(&self, what: impl ToString) -> Damage {
+        Damage::new(&self.path, what.to_string())
+    }
+}
+
 /// An opened table.
 pub struct TableFile {
-    object: String,
+    object: TableObject,
     index: TableIndex,
 }
 
@@ -50,25 +124,32 @@ impl TableFile {
         size: u64,
         attempts: u32,
     ) -> Result<Self, FetchError> {
-        let damaged = |error: &dyn ToString| Damage::new(object, error.to_string());
-        let read = async |begin: u64| {
-            let read = request(object, begin..size);
-            fetch(storage, clock, &read, attempts).await
+        let object = TableObject {
+            path: object.to_owned(),
+            size,
+            cipher: None,
         };
-        let mut from = size.saturating_sub(TAIL);
-        let mut end = read(from).await?;
-        let begin = TableIndex::begin(&end, size).map_err(|error| damaged(&error))?;
-        if size - begin > MAX_INDEX {
-            return Err(damaged(&"its index is larger than 256 MiB").into());
-        }
+        Self::open_object(storage, clock, object, attempts).await
+    }
+
+    /// Like [`TableFile::open`], for a table that may be encrypted.
+    pub async fn open_object(
+        storage: &dyn Storage,
+        clock: &dyn Clock,
+        object: TableObject,
+        attempts: u32,
+    ) -> Result<Self, FetchError> {
+        let mut from = object.size.saturating_sub(TAIL);
+        let mut end = object.read_tail(storage, clock, from, attempts).await?;
+        let begin = TableIndex::begin(&end, object.size).map_err(|error| object.damaged(error))?;
         if begin < from {
-            (from, end) = (begin, read(begin).await?);
+            (from, end) = (
+                begin,
+                object.read_tail(storage, clock, begin, attempts).await?,
+            );
         }
-        let index = TableIndex::decode(&end, from).map_err(|error| damaged(&error))?;
-        Ok(TableFile {
-            object: object.to_owned(),
-            index,
-        })
+        let index = TableIndex::decode(&end, from).map_err(|error| object.damaged(error))?;
+        Ok(TableFile { object, index })
     }
 
     /// How many entries it has.
@@ -162,8 +243,9 @@ impl TableFile {
         part: &Part,
         attempts: u32,
     ) -> Result<Bytes, FetchError> {
-        let read = request(&self.object, self.range(part));
-        fetch(storage, clock, &read, attempts).await
+        self.object
+            .read(storage, clock, self.range(part), attempts)
+            .await
     }
 
     /// Shows the versioned keys and values of a part, each block after its checksum. The value of a deletion is empty.
@@ -195,12 +277,4 @@ fn compare(until: &[u8], key: &[u8]) -> Ordering {
         return Ordering::Less;
     };
     prefix.cmp(&DATA_PREFIX).then_with(|| until.cmp(key))
-}
-
-fn request(object: &str, range: Range<u64>) -> Read {
-    Read {
-        object: object.to_owned(),
-        range: Some(range),
-        slices: Vec::new(),
-    }
 }

@@ -133,6 +133,15 @@ pub async fn verify_objects(
     archive: &Archive,
     options: &VerifyOptions,
 ) -> Result<VerifyReport, VerifyError> {
+    verify_objects_with_progress(archive, options, &|_, _| ()).await
+}
+
+/// Like [`verify_objects`]. `progress` gets the bytes of the log that were checked so far, and their total.
+pub async fn verify_objects_with_progress(
+    archive: &Archive,
+    options: &VerifyOptions,
+    progress: &(dyn Fn(u64, u64) + Sync),
+) -> Result<VerifyReport, VerifyError> {
     // Listed first, so that the logs of every meta that is walked over are there by now.
     let walk = archive.walk().await?;
     let (storage, env) = (archive.storage(), archive.env());
@@ -141,10 +150,12 @@ pub async fn verify_objects(
         std::mem::take(&mut compacted.tables),
         std::mem::take(&mut compacted.damage),
     );
+    let copies = Copies::open(storage, env, &archive.info).await?;
+    let (logs, total_bytes) = list_logs(archive).await?;
     let mut check = Check {
         walk,
-        copies: Copies::open(storage, env, &archive.info).await?,
-        logs: list_logs(archive).await?,
+        copies,
+        logs,
         missing: BTreeSet::new(),
         compacted,
         tables: tables.len() as u64,
@@ -168,6 +179,7 @@ pub async fn verify_objects(
             Some(found) => check.report.add(found),
             None => break,
         }
+        progress(check.report.bytes, total_bytes);
     }
     drop(running);
     if let Some(file) = newest_plaintext.filter(|_| archive.catalog().key_ring.is_some()) {
@@ -335,10 +347,15 @@ async fn read_table(
 /// A log object that a meta refers to or not.
 type Referenced = bool;
 
-async fn list_logs(archive: &Archive) -> Result<BTreeMap<String, Referenced>, StorageError> {
-    let listed = archive.storage().list("v1/").await?;
-    let logs = listed.into_iter().filter(|o| o.path.ends_with(".log"));
-    Ok(logs.map(|o| (o.path, false)).collect())
+/// The log files, and their total size.
+async fn list_logs(archive: &Archive) -> Result<(BTreeMap<String, Referenced>, u64), StorageError> {
+    let mut logs = archive.storage().list("v1/").await?;
+    logs.retain(|object| object.path.ends_with(".log"));
+    let bytes = logs.iter().map(|log| log.size).sum();
+    Ok((
+        logs.into_iter().map(|log| (log.path, false)).collect(),
+        bytes,
+    ))
 }
 
 struct Check {

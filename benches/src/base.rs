@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pitr_format::digest::Crc64Xor;
 use pitr_format::key::{decode_prefix, split_versioned};
+use pitr_format::sha256::Sha256;
 use pitr_format::write_cf::WriteView;
 use pitr_format::{Cf, Ts};
 use pitr_proto::backup::File;
@@ -14,7 +15,6 @@ use pitr_restore_worker::sst::Tables;
 use pitr_restore_worker::target::EngineTarget;
 use pitr_restore_worker::{Env, Plan, RestoreOptions, restore_onto};
 use pitr_storage::{SharedStorage, open_url};
-use sha2::{Digest as _, Sha256};
 
 use crate::Result;
 use crate::bench::Bench;
@@ -31,12 +31,8 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
     let base = runtime.block_on(write(&corpus, storage))?;
     limits::copy(&mut bench, &corpus);
     files(&mut bench, &base, &runtime)?;
-    // What was written is proved record by record.
-    limits::sha256(&mut bench, &corpus);
-    limits::visible(&mut bench, &corpus);
     limits::scan(&mut bench, &corpus)?;
     limits::crc64(&mut bench, &corpus);
-    limits::sort(&mut bench, &corpus);
     limits::sst(&mut bench, &corpus)?;
     limits::ingest(&mut bench, &corpus)?;
     let written = corpus.records().count() as u64;
@@ -44,7 +40,7 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
     Ok(bench)
 }
 
-/// SHA-256 of the files as they are stored, and a copy on disk: RocksDB reads no table that lies elsewhere.
+/// SHA-256 of the files as they are stored, and a copy on disk: RocksDB ingests no table that lies elsewhere.
 fn files(bench: &mut Bench, base: &Base, runtime: &tokio::runtime::Runtime) -> Result<()> {
     let mut stored = Vec::new();
     for file in &base.files {

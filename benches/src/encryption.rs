@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use pitr_encryption::{Keys, MasterKey};
 use pitr_format::cipher::DataKey;
+use pitr_format::sha256::Sha256;
 use pitr_proto::encryptionpb::EncryptionMethod;
 use pitr_storage::open_url;
-use sha2::{Digest as _, Sha256};
 use tempfile::NamedTempFile;
 
 use crate::bench::Bench;

@@ -16,6 +16,7 @@ use pitr_format::meta::{build_group, build_metadata, encode_metadata};
 use pitr_format::object_name::{META_DIR, META_INDEX_DIR, MetaName};
 use pitr_format::record::append_record;
 use pitr_format::seal::{self, SealPart, SealedMeta, Seals};
+use pitr_format::sha256::Sha256;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_operations::past::{Access, Options, PastData};
@@ -24,7 +25,6 @@ use pitr_proto::backup::{CompressionType, DataFileGroup, DataFileInfo, FileType}
 use pitr_restore_worker::Env;
 use pitr_restore_worker::restore::Versions;
 use pitr_storage::{ObjectInfo, SharedStorage, open_url};
-use sha2::{Digest as _, Sha256};
 
 use crate::Result;
 use crate::capture::runtime;

@@ -7,14 +7,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use pitr_format::key::decode_prefix;
-use pitr_format::write_cf::WriteView;
+use pitr_format::sha256::Sha256;
 use pitr_format::{Cf, RecordBatch, RecordRef};
 use rocksdb::{
     BlockBasedOptions, ChecksumType, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType,
     IngestExternalFileOptions, Options, ReadOptions, SstFileWriter, WriteBatch, WriteOptions,
 };
-use sha2::{Digest as _, Sha256};
 use zstd::zstd_safe::{CCtx, CParameter, DCtx, compress_bound, get_error_name};
 
 use crate::Result;
@@ -149,32 +147,6 @@ pub fn sha256(bench: &mut Bench, corpus: &Arc<Corpus>) {
         });
         Ok(time)
     });
-}
-
-/// SHA-256 of each key with its value, as a client sees them: the digest that a restored cluster is compared with.
-pub fn visible(bench: &mut Bench, corpus: &Arc<Corpus>) {
-    let rows: Vec<Vec<u8>> = corpus.records().filter_map(visible_row).collect();
-    let expected = corpus.rows;
-    bench.limit("visible-sha256", move || {
-        expect_count("visible rows", rows.len() as u64, expected)?;
-        let (time, ()) = timed(|| {
-            for row in &rows {
-                std::hint::black_box(Sha256::digest(row));
-            }
-        });
-        Ok(time)
-    });
-}
-
-/// User key and value, if the value is in this record.
-fn visible_row(record: RecordRef<'_>) -> Option<Vec<u8>> {
-    let value = match record.cf {
-        Cf::Default => record.value,
-        _ => WriteView::parse(record.value).ok()?.short_value?,
-    };
-    let (mut row, _) = decode_prefix(record.key).ok()?;
-    row.extend_from_slice(value);
-    Some(row)
 }
 
 /// One zstd frame of level 1 for every slice.

@@ -27,7 +27,6 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
     limits::copy(&mut bench, &corpus);
     limits::decompress(&mut bench, &corpus)?;
     limits::sha256(&mut bench, &corpus);
-    limits::visible(&mut bench, &corpus);
     limits::crc64(&mut bench, &corpus);
     limits::sort(&mut bench, &corpus);
     limits::sst(&mut bench, &corpus)?;

@@ -32,12 +32,10 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
     limits::copy(&mut bench, &corpus);
     limits::sort(&mut bench, &corpus);
     limits::compress(&mut bench, &corpus)?;
-    // The log is proven, and so is what was written.
-    for _ in 0..2 {
-        limits::decompress(&mut bench, &corpus)?;
-        limits::sha256(&mut bench, &corpus);
-        limits::crc64(&mut bench, &corpus);
-    }
+    // To read the log and verify it.
+    limits::decompress(&mut bench, &corpus)?;
+    limits::sha256(&mut bench, &corpus);
+    limits::crc64(&mut bench, &corpus);
     // For the metadata of what is written.
     limits::sha256(&mut bench, &corpus);
     limits::crc64(&mut bench, &corpus);

@@ -68,11 +68,10 @@ benchmarks! {
 // The bare calls that each path cannot do without.
 const CAPTURE: &str = "copy crc64 sha256 zstd-1";
 const CAPTURE_GRPC: &str = "copy crc64 sha256 zstd-1 receive-decode";
-const RESTORE_SST: &str = "copy unzstd sha256 visible-sha256 crc64 sort sst-lz4 ingest";
+const RESTORE_SST: &str = "copy unzstd sha256 crc64 sort sst-lz4 ingest";
 const RESTORE_APPLY: &str = "copy unzstd sha256 sort memtable";
-const RESTORE_BASE: &str =
-    "copy files-sha256 files-write sha256 visible-sha256 scan crc64 sort sst-lz4 ingest";
-const SORTING: &str = "copy sort zstd-1 unzstd sha256 crc64 unzstd sha256 crc64 sha256 crc64";
+const RESTORE_BASE: &str = "copy files-sha256 files-write scan crc64 sst-lz4 ingest";
+const SORTING: &str = "copy sort zstd-1 unzstd sha256 crc64 sha256 crc64";
 
 #[test]
 fn every_benchmark_has_a_test() {

@@ -13,8 +13,9 @@ use ctr::cipher::{KeyIvInit, StreamCipher, StreamCipherSeek};
 use pitr_proto::backup::CipherInfo;
 use pitr_proto::encryptionpb::file_encryption_info::Mode;
 use pitr_proto::encryptionpb::{EncryptionMethod, FileEncryptionInfo};
-use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
+
+use crate::sha256::Sha256;
 
 /// Bytes of an initialization vector.
 pub const IV_LEN: usize = 16;
@@ -127,9 +128,9 @@ impl DataKey {
 
     /// Identifies the key without revealing it.
     pub fn id(&self) -> String {
-        let hash = Sha256::new()
-            .chain_update(b"tikv-pitr key id")
-            .chain_update(&self.bytes);
+        let mut hash = Sha256::new();
+        hash.update(b"tikv-pitr key id");
+        hash.update(&self.bytes);
         hex::encode(&hash.finalize()[..8])
     }
 

@@ -6,10 +6,10 @@
 //! pieces of exactly their size, so that what is kept is what is counted.
 
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
 use zstd::zstd_safe::{CCtx, CParameter, InBuffer, OutBuffer, ResetDirective, compress_bound};
 
 use crate::compress::{CompressError, LEVEL, zstd_error};
+use crate::sha256::Sha256;
 
 /// Size of the output buffer, and so of all pieces of a frame but the last, if it was written in
 /// parts.
@@ -128,7 +128,7 @@ impl FrameEncoder {
         reset.map_err(zstd_error)?;
         self.context.compress2(out, plain).map_err(zstd_error)?;
         Ok(Frame {
-            sha256: Sha256::digest(plain).into(),
+            sha256: Sha256::digest(plain),
             pieces: vec![Bytes::copy_from_slice(out)],
         })
     }
@@ -138,7 +138,7 @@ impl FrameEncoder {
         while self.step(|context, out| context.end_stream(out))? > 0 {}
         self.cut();
         Ok(Frame {
-            sha256: self.sha256.finalize_reset().into(),
+            sha256: std::mem::take(&mut self.sha256).finalize(),
             pieces: std::mem::take(&mut self.pieces),
         })
     }

@@ -35,6 +35,7 @@ pub mod range;
 pub mod record;
 pub mod seal;
 mod sealed;
+pub mod sha256;
 pub mod slice;
 pub mod snapshot_files;
 pub mod snapshot_meta;

@@ -8,8 +8,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use pitr_proto::backup::{CompressionType, DataFileInfo};
-use sha2::{Digest as _, Sha256};
 use zstd::stream::raw::{Decoder, Operation as _};
+
+use crate::sha256::Sha256;
 
 /// Plaintext that is hashed at a time.
 const BUFFER_LEN: usize = 128 << 10;

@@ -1,8 +1,8 @@
 //! A snapshot as the beginning of a restore: SST files with the newest version of every key at one moment. Stock TiKV
 //! writes them for `backup txn`; the log brings what came later.
 //!
-//! Each file is fetched whole, compared with its digest, opened by the engine's own reader, which checks every block,
-//! and counted and summed again. So nothing of a damaged snapshot is ever ingested.
+//! A file that is read whole is compared with its SHA-256, the checksums of its blocks, and its counts. One that has a
+//! [summary](crate::restore::KnownFiles) passed those checks earlier, and only the target reads it again.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use pitr_archive::Archive;
 use pitr_archive::encryption::require_keys;
 use pitr_archive::snapshots::folders::list_path;
 use pitr_archive::snapshots::{FileList, ListError};
+use pitr_archive::table_file::{FileCipher, TableObject};
 use pitr_format::cipher::{DataKey, IV_LEN};
 use pitr_format::object_name::snapshot_file;
 use pitr_format::{EncodedRange, Ts};
@@ -93,6 +94,19 @@ impl Base {
     /// is not theirs.
     pub fn path_of(&self, file: &File) -> String {
         snapshot_file(&self.folder, &file.name)
+    }
+
+    /// The object of a file, for reading parts of it.
+    pub fn object_of(&self, file: &File) -> TableObject {
+        let cipher = self.decrypt.clone().map(|decrypt| -> FileCipher {
+            let iv = file.cipher_iv.clone();
+            Arc::new(move |offset, data| decrypt(&iv, offset, data))
+        });
+        TableObject {
+            path: self.path_of(file),
+            size: file.size,
+            cipher,
+        }
     }
 
     /// Whether the files are encrypted, and it was opened without their key: then only its list can be used.

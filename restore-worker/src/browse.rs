@@ -8,7 +8,7 @@ use pitr_format::visibility::Visibility;
 use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_format::{Class, EncodedKey, EncodedRange, Ts};
 
-use crate::engine::{Engine, EngineCf, EngineError};
+use crate::engine::{Engine, EngineCf, EngineError, Pair};
 
 /// Why the engine's content cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +51,46 @@ pub fn visible_at<E: Engine + ?Sized>(engine: &E, ts: Ts) -> VisibleAt<'_, E> {
     VisibleAt {
         engine,
         keys: keys_at(engine, &EncodedRange::ALL, [ts]),
+    }
+}
+
+/// Like [`visible_at`] for all keys of a range. Long values come from a second scan instead of a lookup for each.
+pub(crate) fn visit_visible<E: Engine + ?Sized>(
+    engine: &E,
+    range: &EncodedRange,
+    ts: Ts,
+    mut see: impl FnMut(&[u8], &[u8]),
+) -> Result<(), BrowseError> {
+    let mut values = scan(engine, EngineCf::Default, range);
+    for key in keys_at(engine, range, [ts]) {
+        let KeyAt {
+            user_key,
+            versions: [Some(version)],
+        } = key?
+        else {
+            continue;
+        };
+        match &version.value {
+            StoredValue::None => {}
+            StoredValue::Short(value) => see(&user_key, value),
+            StoredValue::Long => {
+                let wanted = data_key(EncodedKey::encode(&user_key).at(version.started).as_bytes());
+                let next =
+                    values.find(|pair| !matches!(pair, Ok((key, _)) if key[..] < wanted[..]));
+                match next.transpose()? {
+                    Some((key, value)) if key[..] == wanted[..] => see(&user_key, &value),
+                    _ => return Err(missing_value(&user_key, &version)),
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+fn missing_value(user_key: &[u8], version: &Version) -> BrowseError {
+    BrowseError::MissingValue {
+        user_key: hex::encode_upper(user_key),
+        start_ts: version.started,
     }
 }
 
@@ -153,11 +193,9 @@ pub fn value_of<E: Engine + ?Sized>(
         StoredValue::Long => {
             let key = EncodedKey::encode(user_key).at(version.started);
             let found = engine.get(EngineCf::Default, &data_key(key.as_bytes()))?;
-            let missing = || BrowseError::MissingValue {
-                user_key: hex::encode_upper(user_key),
-                start_ts: version.started,
-            };
-            found.map(Some).ok_or_else(missing)
+            found
+                .map(Some)
+                .ok_or_else(|| missing_value(user_key, version))
         }
     }
 }
@@ -257,14 +295,21 @@ struct Record {
     value: Box<[u8]>,
 }
 
-fn records<'a, E: Engine + ?Sized>(engine: &'a E, range: &EncodedRange) -> Records<'a> {
+fn scan<'a, E: Engine + ?Sized>(
+    engine: &'a E,
+    cf: EngineCf,
+    range: &EncodedRange,
+) -> Box<dyn Iterator<Item = Result<Pair, EngineError>> + 'a> {
     let end = if range.end.is_empty() {
         vec![DATA_PREFIX + 1]
     } else {
         data_key(&range.end)
     };
-    let pairs = engine.scan(EngineCf::Write, &data_key(&range.start), &end);
-    Box::new(pairs.map(|pair| {
+    engine.scan(cf, &data_key(&range.start), &end)
+}
+
+fn records<'a, E: Engine + ?Sized>(engine: &'a E, range: &EncodedRange) -> Records<'a> {
+    Box::new(scan(engine, EngineCf::Write, range).map(|pair| {
         let (versioned, value) = pair?;
         let committed = match split_versioned(&versioned) {
             Ok((_, committed)) => committed,

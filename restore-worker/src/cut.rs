@@ -248,6 +248,15 @@ impl<'a> Cutter<'a> {
         }
     }
 
+    /// Whether the scan digest needs its SHA-256, which is the default.
+    #[must_use]
+    pub(crate) fn with_sha256(mut self, is_needed: bool) -> Self {
+        if !is_needed {
+            self.expected.omit_sha256();
+        }
+        self
+    }
+
     /// Remembers what came before each of these encoded keys, which are in ascending order.
     #[must_use]
     pub fn with_marks(self, marks: Vec<Bytes>) -> Self {

@@ -1,10 +1,21 @@
 //! Digests of an engine's content: the far end of the two proofs of a restore.
 
-use pitr_format::digest::{RecordDigest, ScanDigest};
-use pitr_format::{Cf, Ts};
+use pitr_format::digest::{QuickDigest, RecordDigest, ScanDigest};
+use pitr_format::{Cf, EncodedRange, Ts};
 
-use crate::browse::{BrowseError, visible_at};
+use crate::browse::{BrowseError, visible_at, visit_visible};
 use crate::engine::{Engine, EngineCf};
+
+/// Like [`scan_digest`] for a range, and much faster. Compare it with [`ScanDigest::quick`].
+pub fn quick_digest<E: Engine + ?Sized>(
+    engine: &E,
+    range: &EncodedRange,
+    ts: Ts,
+) -> Result<QuickDigest, BrowseError> {
+    let mut digest = QuickDigest::default();
+    visit_visible(engine, range, ts, |key, value| digest.add(key, value))?;
+    Ok(digest)
+}
 
 /// Digest over (user key, value visible at `ts`). See [`visible_at`] for its limits.
 pub fn scan_digest<E: Engine + ?Sized>(engine: &E, ts: Ts) -> Result<ScanDigest, BrowseError> {

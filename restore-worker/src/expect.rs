@@ -18,9 +18,15 @@ pub(crate) struct Expected {
     user_key: Vec<u8>,
     /// Start ts of the long value that is visible of the present user key.
     awaited: Option<Ts>,
+    omits_sha256: bool,
 }
 
 impl Expected {
+    /// See [`ScanDigest::add_without_sha256`].
+    pub(crate) fn omit_sha256(&mut self) {
+        self.omits_sha256 = true;
+    }
+
     /// A user key begins; `write` is its newest write record with its versioned key, if it has one that can be read. Without it
     /// the digests differ, as they must.
     pub(crate) fn begin_key(&mut self, write: Option<(&[u8], WriteView<'_>)>) {
@@ -50,9 +56,9 @@ impl Expected {
     /// The same, if only the digest of this key and value is known.
     pub(crate) fn known_value(&mut self, key: &[u8], digest: &[u8]) {
         if self.is_awaited(key) {
-            if let Some(digest) = digest.first_chunk() {
+            if let Some(digest) = ScanDigest::decode(digest) {
                 self.awaited = None;
-                self.digest.merge(&ScanDigest::from_bytes(digest));
+                self.digest.merge(&digest);
             }
         }
     }
@@ -74,7 +80,12 @@ impl Expected {
     fn add(&mut self, versioned: &[u8], value: &[u8]) {
         let encoded = &versioned[..versioned.len().saturating_sub(TS_LEN)];
         self.user_key.clear();
-        if decode_prefix_into(encoded, &mut self.user_key).is_ok() {
+        if decode_prefix_into(encoded, &mut self.user_key).is_err() {
+            return;
+        }
+        if self.omits_sha256 {
+            self.digest.add_without_sha256(&self.user_key, value);
+        } else {
             self.digest.add(&self.user_key, value);
         }
     }

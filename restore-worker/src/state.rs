@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pitr_format::digest::ScanDigest;
+use pitr_format::digest::QuickDigest;
 use pitr_format::{Class, EncodedRange, Ts};
 
 use crate::point::{PointPlan, plan_point};
@@ -96,7 +96,7 @@ impl State {
             env: self.archive.env().clone(),
             visitor: Mutex::new(Visitor {
                 visit,
-                digest: ScanDigest::default(),
+                digest: QuickDigest::default(),
                 result: Ok(()),
             }),
         };
@@ -111,10 +111,11 @@ impl State {
             .run(&target, options, region_bytes, Versions::Newest)
             .await?;
         let visited = target.visitor.into_inner().digest;
-        if visited != report.expected_scan {
+        if Some(visited) != report.expected_scan.quick() {
             return Err(RestoreError::NotProven(format!(
-                "the pairs have the digest {visited} instead of {}",
-                report.expected_scan
+                "the {} visited pairs differ from the {} in the archive",
+                visited.count(),
+                report.expected_scan.count()
             )));
         }
         Ok(report)
@@ -163,7 +164,7 @@ struct VisitingTarget<F> {
 
 struct Visitor<F> {
     visit: F,
-    digest: ScanDigest,
+    digest: QuickDigest,
     /// After an error, other partitions must not call the function again.
     result: Result<(), String>,
 }

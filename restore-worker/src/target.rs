@@ -97,8 +97,26 @@ pub trait Target: Send + Sync {
         false
     }
 
+    /// Does the part of the same [`Target::fetch`] that readers do not see, and so checks the files. Called before the first write for
+    /// files that the restore has not read, so that their damage leaves the target empty.
+    async fn prefetch(
+        &self,
+        region: &TargetRegion,
+        keys: &EncodedRange,
+        snapshot: &Base,
+        files: &[&File],
+    ) -> Result<(), TargetError> {
+        let _ = (region, keys, snapshot, files);
+        Ok(())
+    }
+
+    /// How many partitions it can fetch or verify at a time without the help of this process.
+    fn parallelism(&self) -> usize {
+        0
+    }
+
     /// Takes what these files of a snapshot have of `keys`, from the storage of the snapshot. The keys lie inside `region`, and the
-    /// files were checked. Repeatable, like [`Target::ingest`].
+    /// files were checked, now or for their summary. Repeatable, like [`Target::ingest`].
     async fn fetch(
         &self,
         region: &TargetRegion,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use pitr_archive::{Archive, Env};
 use pitr_encryption::Keys;
 use pitr_format::cipher::DataKey;
+use pitr_format::sha256::Sha256;
 use pitr_operations::failure::Failure;
 use pitr_operations::restore::store_access::StoreAccess;
 use pitr_operations::storage::keys_of_task;
@@ -14,7 +15,6 @@ use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
 use pitr_restore_worker::base::Base;
 use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{Location, SharedStorage, StorageError};
-use sha2::{Digest, Sha256};
 
 use crate::config::{Config, StorageConfig};
 use crate::earlier_identity::EarlierIdentity;

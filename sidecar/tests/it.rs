@@ -162,6 +162,8 @@ mod starts;
 mod status;
 #[path = "it/stores.rs"]
 mod stores;
+#[path = "it/summaries.rs"]
+mod summaries;
 #[path = "it/surfaces.rs"]
 mod surfaces;
 #[path = "it/system.rs"]

@@ -42,6 +42,7 @@ SLOW = (
     "sidecar phantoms::",
     "sidecar recovery::",
     "sidecar servers::",
+    "sidecar summaries::serve_summarizes",
     "sidecar troubles::",
     # The examples in the documentation.
     "test_manual Guides.",

@@ -3,11 +3,11 @@
 use bytes::{Bytes, BytesMut};
 use pitr_format::Class;
 use pitr_format::cipher::DataKey;
+use pitr_format::sha256::Sha256;
 use pitr_proto::backup::{CompressionType, DataFileInfo};
 use pitr_proto::encryptionpb::FileEncryptionInfo;
 use pitr_proto::encryptionpb::file_encryption_info::Mode;
 use pitr_storage::{SharedKeys, Storage, StorageError};
-use sha2::{Digest as _, Sha256};
 
 use crate::damage::Damage;
 use crate::error::FetchError;

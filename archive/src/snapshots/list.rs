@@ -32,6 +32,11 @@ pub struct FileList {
 }
 
 impl FileList {
+    /// The list that a writer has stored.
+    pub fn new(meta: SnapshotMeta, key_id: Option<String>) -> Self {
+        FileList { meta, key_id }
+    }
+
     /// Reads the list in a folder of an archive, and compares it with its digest in the catalog.
     pub async fn of_archive(archive: &Archive, folder: &str) -> Result<Self, ListError> {
         Self::read_checked(

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use pitr_format::record::append_record;
+use pitr_format::sha256::Sha256;
 use pitr_format::sorted_part::SortedPartName;
 use pitr_storage::SharedStorage;
-use sha2::{Digest as _, Sha256};
 
 use super::parts::flush_of;
 use super::records::{for_each, is_read};

@@ -14,7 +14,7 @@ use pitr_operations::failure::Failure;
 use pitr_operations::timeline::catalog::describe_snapshot;
 use pitr_operations::timeline::snapshot_folders::{self, is_referring, list_path};
 use pitr_operations::timeline::snapshot_head::Head;
-use pitr_operations::timeline::{base, references};
+use pitr_operations::timeline::{base, references, summary};
 
 use crate::destination::{self, Pair, update_catalog};
 use crate::transfer::{Transfer, TransferError, Write, tolerate, unless_refused};
@@ -171,6 +171,7 @@ async fn copy_one(
     for name in [FILE_DIGESTS, BACKUP_LOCK] {
         transfer.optional(&format!("{folder}{name}")).await?;
     }
+    copy_summary(transfer, folder, sizes).await?;
     if is_referring(folder) {
         transfer.optional(&references::path_of_guard(at)).await?;
     }
@@ -211,6 +212,24 @@ async fn copy_one(
         }
     })
     .await?)
+}
+
+/// A summary is written after its snapshot and then grows, so it often arrives only with [`recover`].
+async fn copy_summary(
+    transfer: &Transfer,
+    folder: &str,
+    sizes: &HashMap<String, u64>,
+) -> Result<(), Failure> {
+    let path = summary::path(folder);
+    let Ok(bytes) = tolerate(transfer.get(&transfer.from, &path).await)? else {
+        return Ok(());
+    };
+    let write = match sizes.get(&path) {
+        None => Write::New,
+        Some(size) if *size < bytes.len() as u64 => Write::Replace,
+        Some(_) => Write::Never,
+    };
+    unless_refused(transfer.put(&path, bytes.into(), write).await).map(drop)
 }
 
 /// Without its head, a snapshot of some keys would be taken for one of all keys.

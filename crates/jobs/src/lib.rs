@@ -13,6 +13,7 @@ mod key_ring;
 mod log_sorting;
 mod retention;
 mod snapshots;
+mod summaries;
 mod verifications;
 mod volume_sorting;
 
@@ -28,6 +29,7 @@ pub use key_ring::KeyRingJob;
 pub use log_sorting::{Flushes, LogSorting};
 pub use retention::RetentionJob;
 pub use snapshots::Snapshots;
+pub use summaries::Summaries;
 pub use verifications::Verifications;
 pub use volume_sorting::VolumeSorting;
 

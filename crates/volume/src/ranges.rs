@@ -45,6 +45,14 @@ pub enum Mark {
 impl Mark {
     /// The last letters of these keys.
     pub const LAST_LETTERS: [u8; 2] = *b"gk";
+
+    /// This key of the volume at a path.
+    pub fn key_of(self, volume: &str) -> Bytes {
+        match self {
+            Mark::Setting => setting_key(volume),
+            Mark::NextChunk => next_chunk_key(volume),
+        }
+    }
 }
 
 /// The path of the volume that has this key, if only volumes have it.

@@ -60,6 +60,8 @@ pub const REFERRING_SNAPSHOTS_DIR: &str = "tikv-pitr/bases/";
 pub const SNAPSHOT_FILES: &str = "files";
 /// What the files of a snapshot show, see [`crate::file_digests`]; relative to its folder. Ours alone.
 pub const FILE_DIGESTS: &str = "tikv-pitr/file-digests";
+/// The summary of the files of a snapshot, which spares a restore from reading them; relative to its folder. Ours alone.
+pub const SNAPSHOT_SUMMARY: &str = "tikv-pitr/restored-files";
 /// Of which moment and which keys a snapshot is; relative to its folder. Ours alone.
 pub const SNAPSHOT_HEAD: &str = "tikv-pitr/snapshot.json";
 /// Metas that another cluster wrote and that were taken out of [`META_DIR`]. Ours alone.

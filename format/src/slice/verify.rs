@@ -5,12 +5,12 @@
 //! metadata must *contain* the records: readers skip by them, so wider ones only cost time.
 
 use pitr_proto::backup::{CompressionType, DataFileInfo};
-use sha2::{Digest as _, Sha256};
 
 use crate::compress::{CompressError, decompress};
 use crate::digest::Crc64Xor;
 use crate::key::split_versioned;
 use crate::record::{RecordError, RecordIter};
+use crate::sha256::Sha256;
 use crate::write_cf::{WriteError, start_ts_of};
 use crate::{Cf, Class, KeyError};
 
@@ -143,7 +143,7 @@ pub fn verify_slice(info: &DataFileInfo, stored: &[u8], limit: u64) -> Result<Ve
         Ok(CompressionType::Snappy) => return Err(SliceError::Unsupported("Snappy compression")),
         Err(_) => return Err(SliceError::Unsupported("an unknown compression")),
     };
-    let hash: [u8; 32] = Sha256::digest(&plain).into();
+    let hash: [u8; 32] = Sha256::digest(&plain);
     if info.sha256[..] != hash {
         return Err(SliceError::Sha256 {
             expected: hex::encode(&info.sha256),
@@ -375,7 +375,7 @@ mod tests {
         ) {
             let info = DataFileInfo {
                 length: plain.len() as u64,
-                sha256: sha2::Sha256::digest(&plain).to_vec().into(),
+                sha256: Sha256::digest(&plain).to_vec().into(),
                 max_ts: u64::MAX,
                 end_key: Bytes::from(vec![0xFF; 80]),
                 cf: cf.to_owned(),

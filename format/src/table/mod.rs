@@ -113,40 +113,23 @@ impl TableIndex {
 
     /// Reads the bytes of a table from `begin` to its end.
     pub fn decode(bytes: &[u8], begin: u64) -> Result<Self, TableError> {
+        let tail = Tail::new(bytes, begin)?;
         let Footer {
-            checksum,
-            metaindex,
-            index,
-        } = Footer::decode(bytes)?;
-        let open = |handle: BlockHandle| {
-            let from = handle.offset.checked_sub(begin);
-            let found = from.and_then(|from| bytes.get(usize::try_from(from).ok()?..));
-            checksum.open(found.unwrap_or_default(), handle)
-        };
-        let entries_of = |handle| {
-            let mut entries = Entries::new();
-            for_each_entry(&open(handle)?, |key, value| {
-                entries.insert(key.to_vec(), value.to_vec());
-                Ok::<_, TableError>(())
-            })?;
-            Ok::<_, TableError>(entries)
-        };
-        let metaindex = entries_of(metaindex)?;
+            checksum, index, ..
+        } = tail.footer;
+        let metaindex = tail.entries_of(tail.footer.metaindex)?;
         if metaindex.contains_key(COMPRESSION_DICTIONARY) {
             return Err(TableError::Unsupported(
                 "a compression dictionary".to_owned(),
             ));
         }
-        let properties = metaindex
-            .get(PROPERTIES)
-            .ok_or(TableError::Damaged("its properties are missing"))?;
-        let properties = Properties(entries_of(BlockHandle::take(&mut &properties[..])?)?);
+        let properties = Properties(tail.entries_of(properties_handle(&metaindex)?)?);
         properties.check()?;
         let has_whole_keys = properties.number("index.key.is.user.key") == 0;
         let is_delta = properties.number("index.value.is.delta.encoded") != 0;
         let mut blocks = Vec::new();
         let mut at = 0;
-        for (mut until, handle) in index_entries(&open(index)?, is_delta)? {
+        for (mut until, handle) in index_entries(&tail.open(index)?, is_delta)? {
             if handle.offset != at {
                 return Err(TableError::Damaged("its index leaves out a block"));
             }
@@ -165,6 +148,63 @@ impl TableIndex {
             entries: properties.number("num.entries"),
         })
     }
+}
+
+/// Checks the footer, the metaindex and the properties in the bytes of a table from `begin` to its end. If one of them begins earlier,
+/// returns the offset from which the bytes are needed.
+///
+/// RocksDB exempts the global sequence number in the properties from their checksum. This check does not.
+pub fn check_properties(bytes: &[u8], begin: u64) -> Result<Option<u64>, TableError> {
+    let tail = Tail::new(bytes, begin)?;
+    let metaindex = tail.footer.metaindex;
+    if metaindex.offset < begin {
+        return Ok(Some(metaindex.offset));
+    }
+    let properties = properties_handle(&tail.entries_of(metaindex)?)?;
+    if properties.offset < begin {
+        return Ok(Some(properties.offset));
+    }
+    Properties(tail.entries_of(properties)?).check()?;
+    Ok(None)
+}
+
+/// The bytes of a table from an offset to its end.
+struct Tail<'a> {
+    bytes: &'a [u8],
+    begin: u64,
+    footer: Footer,
+}
+
+impl<'a> Tail<'a> {
+    fn new(bytes: &'a [u8], begin: u64) -> Result<Self, TableError> {
+        Ok(Tail {
+            bytes,
+            begin,
+            footer: Footer::decode(bytes)?,
+        })
+    }
+
+    fn open(&self, handle: BlockHandle) -> Result<Vec<u8>, TableError> {
+        let from = handle.offset.checked_sub(self.begin);
+        let found = from.and_then(|from| self.bytes.get(usize::try_from(from).ok()?..));
+        self.footer.checksum.open(found.unwrap_or_default(), handle)
+    }
+
+    fn entries_of(&self, handle: BlockHandle) -> Result<Entries, TableError> {
+        let mut entries = Entries::new();
+        for_each_entry(&self.open(handle)?, |key, value| {
+            entries.insert(key.to_vec(), value.to_vec());
+            Ok::<_, TableError>(())
+        })?;
+        Ok(entries)
+    }
+}
+
+fn properties_handle(metaindex: &Entries) -> Result<BlockHandle, TableError> {
+    let handle = metaindex
+        .get(PROPERTIES)
+        .ok_or(TableError::Damaged("its properties are missing"))?;
+    BlockHandle::take(&mut &handle[..])
 }
 
 /// What RocksDB notes about a table.

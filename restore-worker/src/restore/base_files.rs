@@ -3,16 +3,17 @@
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use pitr_archive::scratch::Scratch;
+use pitr_archive::table_file::TableObject;
 use pitr_format::digest::{Crc64Xor, RecordDigest, ScanDigest};
 use pitr_format::key::{DATA_PREFIX, decode_prefix_into, split_versioned};
+use pitr_format::sha256::Sha256;
 use pitr_format::write_cf::WriteView;
 use pitr_format::{Cf, EncodedRange, Ts};
 use pitr_proto::backup::File;
 use pitr_storage::StorageError;
-use sha2::{Digest as _, Sha256};
 
 use super::load::Selection;
 use super::{RestoreError, RestoreOptions, lost};
@@ -71,7 +72,7 @@ pub async fn check_base(base: &Base, options: &RestoreOptions) -> Result<BaseChe
     Ok(found)
 }
 
-fn scratch_of(options: &RestoreOptions) -> Result<Scratch, RestoreError> {
+pub(super) fn scratch_of(options: &RestoreOptions) -> Result<Scratch, RestoreError> {
     let temp_dir = &options.temp_dir;
     let opened = Scratch::open(temp_dir, options.env.random.as_ref());
     opened.map_err(|source| RestoreError::TempDir {
@@ -141,31 +142,26 @@ async fn scan_file(
 }
 
 /// Sums of a table, whose versioned keys and values are shown.
-fn sums_of(
+pub(super) fn sums_of(
     table: &dyn SstTable,
     cf: Cf,
     mut see: impl FnMut(&[u8], &[u8]),
 ) -> Result<Result<TableSums, String>, SstError> {
-    let (mut sums, mut added) = (Sums::default(), Ok(()));
-    let mut scan = ScanDigest::default();
+    let (mut scan, mut user_key, mut added) = (ScanDigest::default(), Vec::new(), Ok(()));
     table.visit(&mut |key, value| {
-        let values = sums.values;
-        added = sums.add_entry(cf, key, value).map(|key| see(key, value));
-        if sums.values > values {
-            let short = match cf {
-                Cf::Default => Some(value),
-                Cf::Write => WriteView::parse(value)
-                    .ok()
-                    .and_then(|write| write.short_value),
-            };
-            scan.add(&sums.user_key, short.unwrap_or_default());
-        }
+        added = Entry::parse(cf, key, value, &mut user_key).map(|entry| {
+            if let Some(inline) = entry.inline {
+                scan.add(&user_key, inline);
+            }
+            see(entry.key, value);
+        });
         added.is_ok()
     })?;
+    let checksum = scan.checksum().unwrap_or_default();
     Ok(added.map(|()| TableSums {
-        crc64xor: sums.sum.get(),
-        values: sums.values,
-        bytes: sums.bytes,
+        crc64xor: checksum.crc64xor,
+        values: checksum.pairs,
+        bytes: checksum.bytes,
         scan,
         records: RecordDigest::default(),
     }))
@@ -192,7 +188,7 @@ pub(super) async fn check_file<'a>(
 }
 
 /// Fetches a file, compares its SHA-256, and reads it. The inner error of `read` is damage.
-async fn read_file<T: Send + 'static>(
+pub(super) async fn read_file<T: Send + 'static>(
     base: &Base,
     file: &File,
     options: &RestoreOptions,
@@ -201,8 +197,7 @@ async fn read_file<T: Send + 'static>(
 ) -> Result<T, RestoreError> {
     let object = base.path_of(file);
     let cf = cf_of(file, &object)?;
-    let path = dir.join(format!("base-{}.sst", options.env.random.uuid()));
-    download(base, file, &object, &path, options).await?;
+    let path = download(base, file, dir, options).await?;
     let (tables, opened) = (base.tables.clone(), path.clone());
     let ended = options.env.unblock(move || {
         let open = opened.with_extension("open");
@@ -227,29 +222,29 @@ pub(super) fn cf_of(file: &File, object: &str) -> Result<Cf, Damage> {
 }
 
 impl Selection {
-    /// Fetches a file, and adds what it has of the partition.
+    /// Adds what a [downloaded](download) file has of the partition, and removes it.
     pub(super) async fn add_file(
         self,
         base: &Base,
         file: &File,
+        path: PathBuf,
         options: &RestoreOptions,
-        dir: &Path,
     ) -> Result<Self, RestoreError> {
-        let object = base.path_of(file);
-        let path = dir.join(format!("base-{}.sst", options.env.random.uuid()));
-        download(base, file, &object, &path, options).await?;
-        let (tables, file, read) = (base.tables.clone(), file.clone(), path.clone());
+        let (tables, object, file) = (base.tables.clone(), base.path_of(file), file.clone());
         let filter = self.filter_of(base);
         let added = options.env.unblock(move || {
-            let table = tables.reader.open(&read, &read.with_extension("open"));
             let damaged =
                 |error: SstError| Damage::new(&object, format!("{} (or encrypted)", error.message));
-            self.add_table(table.map_err(damaged)?.as_ref(), &file, &object, filter)
+            let table = tables
+                .reader
+                .open(&path, &path.with_extension("open"))
+                .map_err(damaged)?;
+            let selection = self.add_table(table.as_ref(), &file, &object, filter);
+            // The directory goes with the partition.
+            let _ = std::fs::remove_file(&path);
+            selection
         });
-        let selection = added.await.map_err(lost)?;
-        // The directory goes with the partition.
-        let _ = std::fs::remove_file(&path);
-        selection
+        added.await.map_err(lost)?
     }
 
     /// Everything in a snapshot was visible at its ts; the window of the log does not apply to it.
@@ -318,63 +313,84 @@ impl Selection {
             return Err(Damage::new(object, what).into());
         }
         if self.partition.contains(key) {
+            if cf == Cf::Write && self.watched_keys.is_some_and(|is_watched| is_watched(key)) {
+                self.watched.push(key, value);
+            }
             self.add_record(cf, key, value, object)?;
         }
         Ok(())
     }
 }
 
-/// Writes the object into a file, if it is the one that the metadata names.
-async fn download(
+/// Writes the plaintext of a file to a new one in `dir`, if it is the one that the metadata names.
+pub(super) async fn download(
     base: &Base,
     file: &File,
-    object: &str,
-    path: &Path,
+    dir: &Path,
     options: &RestoreOptions,
-) -> Result<(), RestoreError> {
-    let disk = |source| RestoreError::TempDir {
-        path: PathBuf::from(path),
-        source,
-    };
+) -> Result<PathBuf, RestoreError> {
+    let object = base.object_of(file);
     if base.is_locked() {
         // Not damage, which would be recorded in the archive.
-        return Err(StorageError::no_key(object, base.storage.uri()).into());
+        return Err(StorageError::no_key(&object.path, base.storage.uri()).into());
     }
-    let mut out = std::fs::File::create(path).map_err(disk)?;
-    let (mut digest, mut at) = (Sha256::new(), 0);
+    let path = dir.join(format!("base-{}.sst", options.env.random.uuid()));
+    let mut copy = LocalCopy {
+        out: std::fs::File::create(&path).map_err(|source| disk_error(&path, source))?,
+        path,
+        object,
+        digest: Sha256::new(),
+    };
     // The sorters hold their share of the budget meanwhile, so a larger request could wait forever.
     let piece = PIECE.min(u64::from(options.inflight_bytes)).max(1);
+    let mut at = 0;
     while at < file.size {
         let end = file.size.min(at + piece);
         let _memory = options.env.budget.reserve(end - at).await;
         let read = Read {
-            object: object.to_owned(),
+            object: copy.object.path.clone(),
             range: Some(at..end),
             slices: Vec::new(),
         };
         let clock = options.env.clock.as_ref();
         let bytes = fetch(base.storage.as_ref(), clock, &read, options.attempts).await?;
-        digest.update(&bytes);
-        let bytes = match &base.decrypt {
-            Some(decrypt) => {
-                let mut plain = BytesMut::from(bytes);
-                decrypt(&file.cipher_iv, at, &mut plain).map_err(|why| Damage::new(object, why))?;
-                plain.freeze()
-            }
-            None => bytes,
-        };
-        out = options
-            .env
-            .unblock(move || out.write_all(&bytes).map(|()| out))
-            .await
-            .map_err(lost)?
-            .map_err(disk)?;
+        let appended = options.env.unblock(move || copy.append(at, bytes));
+        copy = appended.await.map_err(lost)??;
         at = end;
     }
-    if digest.finalize()[..] == file.sha256[..] {
-        Ok(())
+    if copy.digest.finalize()[..] == file.sha256[..] {
+        Ok(copy.path)
     } else {
-        Err(Damage::new(object, "its SHA-256 is not that of the metadata").into())
+        Err(Damage::new(copy.object.path, "its SHA-256 is not that of the metadata").into())
+    }
+}
+
+/// A download in progress.
+struct LocalCopy {
+    object: TableObject,
+    path: PathBuf,
+    out: std::fs::File,
+    digest: Sha256,
+}
+
+impl LocalCopy {
+    fn append(mut self, offset: u64, mut bytes: Bytes) -> Result<Self, RestoreError> {
+        self.digest.update(&bytes);
+        if let Some(cipher) = &self.object.cipher {
+            let mut plain = BytesMut::from(bytes);
+            cipher(offset, &mut plain).map_err(|why| Damage::new(&self.object.path, why))?;
+            bytes = plain.freeze();
+        }
+        let written = self.out.write_all(&bytes);
+        written.map_err(|source| disk_error(&self.path, source))?;
+        Ok(self)
+    }
+}
+
+fn disk_error(path: &Path, source: std::io::Error) -> RestoreError {
+    RestoreError::TempDir {
+        path: path.to_owned(),
+        source,
     }
 }
 
@@ -388,39 +404,62 @@ struct Sums {
     user_key: Vec<u8>,
 }
 
+/// An entry of a file.
+struct Entry<'a> {
+    /// Without the prefix.
+    key: &'a [u8],
+    /// The user's value, if it is in this entry.
+    inline: Option<&'a [u8]>,
+    has_fence: bool,
+}
+
+impl<'a> Entry<'a> {
+    /// Decodes the key into `user_key` if the entry has the value.
+    fn parse(
+        cf: Cf,
+        data_key: &'a [u8],
+        value: &'a [u8],
+        user_key: &mut Vec<u8>,
+    ) -> Result<Self, String> {
+        let key = data_key
+            .strip_prefix(&[DATA_PREFIX])
+            .ok_or("a key without the prefix of data")?;
+        let (encoded, _) = split_versioned(key).map_err(|e| e.to_string())?;
+        let (inline, has_fence) = match cf {
+            Cf::Default => (Some(value), false),
+            Cf::Write => {
+                let write = WriteView::parse(value).map_err(|e| e.to_string())?;
+                (write.short_value, write.gc_fence.is_some())
+            }
+        };
+        if inline.is_some() {
+            user_key.clear();
+            decode_prefix_into(encoded, user_key).map_err(|e| e.to_string())?;
+        }
+        Ok(Entry {
+            key,
+            inline,
+            has_fence,
+        })
+    }
+}
+
 impl Sums {
     /// Adds an entry as it stands in the file, and returns its key without the prefix.
     fn add_entry<'a>(
         &mut self,
         cf: Cf,
         data_key: &'a [u8],
-        value: &[u8],
+        value: &'a [u8],
     ) -> Result<&'a [u8], String> {
-        let key = data_key
-            .strip_prefix(&[DATA_PREFIX])
-            .ok_or("a key without the prefix of data")?;
-        let (encoded, _) = split_versioned(key).map_err(|e| e.to_string())?;
-        let inline = match cf {
-            Cf::Default => Some(value),
-            Cf::Write => {
-                let write = WriteView::parse(value).map_err(|e| e.to_string())?;
-                self.has_fences |= write.gc_fence.is_some();
-                write.short_value
-            }
-        };
-        if let Some(value) = inline {
-            self.add(encoded, value)?;
+        let entry = Entry::parse(cf, data_key, value, &mut self.user_key)?;
+        self.has_fences |= entry.has_fence;
+        if let Some(inline) = entry.inline {
+            self.sum.add(&self.user_key, inline);
+            self.values += 1;
+            self.bytes += (self.user_key.len() + inline.len()) as u64;
         }
-        Ok(key)
-    }
-
-    fn add(&mut self, encoded: &[u8], value: &[u8]) -> Result<(), String> {
-        self.user_key.clear();
-        decode_prefix_into(encoded, &mut self.user_key).map_err(|e| e.to_string())?;
-        self.sum.add(&self.user_key, value);
-        self.values += 1;
-        self.bytes += (self.user_key.len() + value.len()) as u64;
-        Ok(())
+        Ok(entry.key)
     }
 
     fn compare(&self, file: &File) -> Result<(), String> {
@@ -430,7 +469,7 @@ impl Sums {
 }
 
 /// Compares values, bytes and checksum of a file with those of its metadata.
-fn compare(found: (u64, u64, u64), told: (u64, u64, u64)) -> Result<(), String> {
+pub(super) fn compare(found: (u64, u64, u64), told: (u64, u64, u64)) -> Result<(), String> {
     if found == told {
         Ok(())
     } else {

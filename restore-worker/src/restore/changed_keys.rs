@@ -121,7 +121,12 @@ async fn open_table(
 ) -> Result<ChangedTable, FetchError> {
     let (storage, clock) = (base.storage.as_ref(), loader.options.env.clock.as_ref());
     let object = base.path_of(file);
-    let opening = TableFile::open(storage, clock, &object, file.size, loader.options.attempts);
+    let opening = TableFile::open_object(
+        storage,
+        clock,
+        base.object_of(file),
+        loader.options.attempts,
+    );
     let opened = opening.await?;
     Ok(ChangedTable {
         cf: cf_of(file, &object)?,

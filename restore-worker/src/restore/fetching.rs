@@ -14,7 +14,7 @@ use super::{Progress, RestoreError, RestoreOptions};
 use crate::base::Base;
 use crate::partition::keys_of;
 use crate::regions;
-use crate::target::Target;
+use crate::target::{Target, TargetRegion};
 
 /// The files of one partition.
 pub(super) struct Fetching<'a> {
@@ -29,7 +29,33 @@ pub(super) struct Fetching<'a> {
     pub dir: &'a Path,
 }
 
-impl Fetching<'_> {
+/// What one region takes.
+struct RegionFiles<'a> {
+    region: TargetRegion,
+    keys: EncodedRange,
+    files: Vec<&'a File>,
+}
+
+impl<'a> Fetching<'a> {
+    /// Has the target check the files without writing them. Only damage is an error: [`Fetching::run`] retries everything else.
+    pub async fn prefetch(&self, ranges: &[EncodedRange]) -> Result<(), RestoreError> {
+        let mut checked = BTreeSet::new();
+        for range in ranges {
+            for RegionFiles {
+                region,
+                keys,
+                files,
+            } in self.by_region(range).await?
+            {
+                let fetched = self.target.prefetch(&region, &keys, self.snapshot, &files);
+                if fetched.await.is_err() {
+                    self.check_unread(&files, &mut checked).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Makes the target take what the files have of these ranges, region by region. Regions that change are asked for again.
     pub async fn run(&self, ranges: &[EncodedRange]) -> Result<(), RestoreError> {
         let clock = self.options.env.clock.as_ref();
@@ -37,33 +63,21 @@ impl Fetching<'_> {
         let mut attempt = 0;
         let mut checked = BTreeSet::new();
         while let Some(range) = pending.pop() {
-            let attempts = self.options.attempts;
-            let regions = regions::load(self.target, clock, &range, attempts).await?;
-            for region in regions {
-                let Some(keys) = region.range.intersect(&range) else {
-                    continue;
-                };
-                let files = self.files.iter().copied();
-                let files: Vec<_> = files
-                    .filter(|file| keys_of(file).intersect(&keys).is_some())
-                    .collect();
-                if files.is_empty() {
-                    continue;
-                }
+            for RegionFiles {
+                region,
+                keys,
+                files,
+            } in self.by_region(&range).await?
+            {
                 self.progress.touch_target();
                 let fetched = self.target.fetch(&region, &keys, self.snapshot, &files);
                 let Err(error) = fetched.await else {
                     attempt = 0;
                     continue;
                 };
-                // They may have been damaged since.
-                for file in files.iter().filter(|_| self.is_unread) {
-                    if checked.insert(&file.name) {
-                        check_file(self.snapshot, file, self.options, self.dir).await?;
-                    }
-                }
+                self.check_unread(&files, &mut checked).await?;
                 attempt += 1;
-                if attempt >= attempts || error.class() == Class::Permanent {
+                if attempt >= self.options.attempts || error.class() == Class::Permanent {
                     return Err(error.into());
                 }
                 tracing::debug!(target: "restore_retries", ?keys, attempt, %error, "the target is asked again to fetch files");
@@ -73,6 +87,36 @@ impl Fetching<'_> {
         }
         for file in self.files {
             self.progress.ingested(file.total_bytes, file.total_kvs);
+        }
+        Ok(())
+    }
+
+    async fn by_region(&self, range: &EncodedRange) -> Result<Vec<RegionFiles<'a>>, RestoreError> {
+        let clock = self.options.env.clock.as_ref();
+        let regions = regions::load(self.target, clock, range, self.options.attempts).await?;
+        let files_of = |region: TargetRegion| {
+            let keys = region.range.intersect(range)?;
+            let mut files = self.files.to_vec();
+            files.retain(|file| keys_of(file).intersect(&keys).is_some());
+            (!files.is_empty()).then_some(RegionFiles {
+                region,
+                keys,
+                files,
+            })
+        };
+        Ok(regions.into_iter().filter_map(files_of).collect())
+    }
+
+    /// Finds out whether the target has refused files because they were damaged after they were summarized.
+    async fn check_unread(
+        &self,
+        files: &[&'a File],
+        checked: &mut BTreeSet<&'a str>,
+    ) -> Result<(), RestoreError> {
+        for file in files {
+            if self.is_unread && checked.insert(&file.name) {
+                check_file(self.snapshot, file, self.options, self.dir).await?;
+            }
         }
         Ok(())
     }

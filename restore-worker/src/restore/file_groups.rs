@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use pitr_format::EncodedRange;
+use pitr_format::sha256::Sha256;
 use pitr_proto::backup::File;
-use sha2::{Digest as _, Sha256};
 
 use crate::partition::{file_bytes, keys_of};
 
@@ -73,7 +73,7 @@ impl<'a> FileGroup<'a> {
         files.sort();
         let mut id = Sha256::new();
         files.into_iter().for_each(|file| id.update(file));
-        id.finalize().into()
+        id.finalize()
     }
 }
 

@@ -36,6 +36,7 @@ pub(super) struct Ingest<'a> {
     pub(super) fetched_until: Ts,
     /// See [`Cutter::with_marks`].
     pub(super) marks: Vec<Bytes>,
+    pub(super) needs_sha256: bool,
     pub(super) progress: &'a Arc<Progress>,
 }
 
@@ -114,11 +115,12 @@ impl Ingest<'_> {
     ) -> Result<Cut, RestoreError> {
         let (shared, cut) = (Arc::clone(shared), self.cut.clone());
         let (versions, fetched_until) = (self.versions, self.fetched_until);
-        let marks = self.marks.clone();
+        let (marks, needs_sha256) = (self.marks.clone(), self.needs_sha256);
         let work = move || -> Result<Cut, CutError> {
             let mut cutter = Cutter::new(&shared.records, cut)?
                 .with_versions(versions)
                 .with_fetched(fetched_until)
+                .with_sha256(needs_sha256)
                 .with_marks(marks);
             let mut parts = Vec::new();
             loop {
@@ -217,7 +219,8 @@ impl Ingest<'_> {
         let work = move || -> Result<Vec<Batch>, CutError> {
             let mut cutter = Cutter::again(&shared.records, cut, &batch)?
                 .with_versions(versions)
-                .with_fetched(fetched_until);
+                .with_fetched(fetched_until)
+                .with_sha256(false);
             let mut batches = Vec::new();
             while let Some(batch) = cutter.next_batch(&table)? {
                 batches.push(batch);

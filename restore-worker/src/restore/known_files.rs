@@ -1,33 +1,90 @@
-//! What files of a snapshot hold, as an earlier restore has read it. A target that fetches them by itself can then be proven without
-//! reading them here again, where the log has changed nothing.
+//! The summary of the files of a snapshot. A target that fetches them by itself can be verified with it, so a restore reads only the
+//! blocks in which the log has changed something.
 //!
 //! ```text
-//! "tikv-pitr files 1\n"  (id, record digest, scan digest) …  SHA-256 of all before
+//! "tikv-pitr files 2\n"  entry …  SHA-256 of all before
+//! entry:  id | record digest | 0 | scan digest
+//!         id | record digest | 1 | scan digest with its cheaper forms | length (u32 BE) | watched write records, as in a slice
 //! ```
+//!
+//! Version 1 has only the first kind of entry, without the byte 0.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use parking_lot::Mutex;
+use pitr_format::Cf;
 use pitr_format::digest::{RecordDigest, ScanDigest};
+use pitr_format::record::{RecordIter, append_record};
+use pitr_format::sha256::Sha256;
 use pitr_proto::backup::File;
-use sha2::{Digest as _, Sha256};
 
 use super::Report;
 use super::file_groups::FileGroup;
+use super::progress::Observer;
+use super::summarize::TableSummary;
 use crate::cut::CutTally;
 
-const HEAD: &[u8] = b"tikv-pitr files 1\n";
+const HEAD: &[u8] = b"tikv-pitr files 2\n";
+const HEAD_1: &[u8] = b"tikv-pitr files 1\n";
 const ID: usize = 32;
 const DIGEST: usize = 24;
-const ENTRY: usize = ID + 2 * DIGEST;
+/// The most bytes of watched records that are collected at a time. Files with more get the shorter kind of entry.
+const MAX_WATCHED_BYTES: usize = 1 << 20;
+
+/// Selects versioned keys. See [`KnownFiles::watching`].
+pub type KeyFilter = fn(&[u8]) -> bool;
+
+/// The write records of watched keys, in the form of a slice.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct WatchedRecords(Option<Vec<u8>>);
+
+impl WatchedRecords {
+    /// Some may be missing.
+    pub const UNKNOWN: Self = WatchedRecords(None);
+    pub const EMPTY: Self = WatchedRecords(Some(Vec::new()));
+
+    pub fn push(&mut self, key: &[u8], value: &[u8]) {
+        self.0
+            .take_if(|bytes| bytes.len() + key.len() + value.len() > MAX_WATCHED_BYTES);
+        self.0
+            .take_if(|bytes| append_record(bytes, key, value).is_err());
+    }
+
+    pub fn append(&mut self, other: &Self) {
+        if other.0.is_none() {
+            self.0 = None;
+        }
+        other.iter().for_each(|(key, value)| self.push(key, value));
+    }
+
+    /// Shows the records to an observer, as if their files were read.
+    pub fn replay(&self, observer: &Observer) {
+        self.iter()
+            .for_each(|(key, value)| observer(Cf::Write, key, value));
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        RecordIter::new(self.0.as_deref().unwrap_or_default()).map_while(Result::ok)
+    }
+
+    fn of_group(&self, group: &FileGroup<'_>) -> Self {
+        let mut selected = WatchedRecords(self.0.as_ref().map(|_| Vec::new()));
+        let keys = group.keys();
+        for (key, value) in self.iter().filter(|(key, _)| keys.contains(key)) {
+            selected.push(key, value);
+        }
+        selected
+    }
+}
 
 /// The content of a [`FileGroup`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Content {
     pub records: RecordDigest,
     /// What readers see.
     pub visible: ScanDigest,
+    pub watched: WatchedRecords,
 }
 
 impl Content {
@@ -39,6 +96,44 @@ impl Content {
         report.digest_out.merge(&self.records);
         report.expected_scan.merge(&self.visible);
     }
+
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        bytes.extend(self.records.to_bytes());
+        if let (Some(visible), Some(watched)) = (self.visible.to_full_bytes(), &self.watched.0) {
+            bytes.push(1);
+            bytes.extend(visible);
+            bytes.extend((watched.len() as u32).to_be_bytes());
+            bytes.extend(watched);
+        } else {
+            bytes.push(0);
+            bytes.extend(self.visible.to_bytes());
+        }
+    }
+
+    fn decode(rest: &mut &[u8], is_version_1: bool) -> Option<Self> {
+        let records = RecordDigest::from_bytes(take(rest, DIGEST)?.first_chunk()?);
+        let kind = if is_version_1 { 0 } else { take(rest, 1)?[0] };
+        let (visible, watched) = match kind {
+            0 => (take(rest, DIGEST)?, None),
+            1 => {
+                let visible = take(rest, ScanDigest::FULL_LEN)?;
+                let length = u32::from_be_bytes(*take(rest, 4)?.first_chunk()?);
+                (visible, Some(take(rest, length as usize)?.to_vec()))
+            }
+            _ => return None,
+        };
+        Some(Content {
+            records,
+            visible: ScanDigest::decode(visible)?,
+            watched: WatchedRecords(watched),
+        })
+    }
+}
+
+fn take<'a>(rest: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
+    let (taken, behind) = rest.split_at_checked(length)?;
+    *rest = behind;
+    Some(taken)
 }
 
 /// The content of files that were read before.
@@ -47,30 +142,41 @@ pub struct KnownFiles {
     known: Mutex<HashMap<[u8; ID], Content>>,
     has_more: AtomicBool,
     was_used: AtomicBool,
+    watched_keys: Option<KeyFilter>,
 }
 
 impl KnownFiles {
     /// Reads what [`KnownFiles::to_bytes`] wrote; `None` if it is damaged, or of a newer version.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (text, sum) = bytes.split_last_chunk::<ID>()?;
-        let entries = text.strip_prefix(HEAD)?;
-        if Sha256::digest(text)[..] != sum[..] || entries.len() % ENTRY != 0 {
+        let is_version_1 = text.starts_with(HEAD_1);
+        let mut rest = text.strip_prefix(if is_version_1 { HEAD_1 } else { HEAD })?;
+        if Sha256::digest(text) != *sum {
             return None;
         }
-        let entry = |entry: &[u8]| {
-            let (id, digests) = entry.split_first_chunk::<ID>()?;
-            let (records, visible) = digests.split_first_chunk::<DIGEST>()?;
-            let content = Content {
-                records: RecordDigest::from_bytes(records),
-                visible: ScanDigest::from_bytes(visible.first_chunk()?),
-            };
-            Some((*id, content))
-        };
-        let known = entries.chunks_exact(ENTRY).map(entry);
+        let mut known = HashMap::new();
+        while !rest.is_empty() {
+            let id = *take(&mut rest, ID)?.first_chunk()?;
+            known.insert(id, Content::decode(&mut rest, is_version_1)?);
+        }
         Some(KnownFiles {
-            known: Mutex::new(known.collect::<Option<_>>()?),
+            known: Mutex::new(known),
             ..KnownFiles::default()
         })
+    }
+
+    /// Includes the write records of these keys for files that are added. A restore that does not read the files still shows those
+    /// records to its [`Observer`]. Without a filter, only the shorter kind of entry is stored.
+    #[must_use]
+    pub fn watching(self, keys: KeyFilter) -> Self {
+        KnownFiles {
+            watched_keys: Some(keys),
+            ..self
+        }
+    }
+
+    pub(super) fn watched_keys(&self) -> Option<KeyFilter> {
+        self.watched_keys
     }
 
     /// What is known, for a later restore.
@@ -78,8 +184,7 @@ impl KnownFiles {
         let mut bytes = HEAD.to_vec();
         for (id, content) in self.known.lock().iter() {
             bytes.extend_from_slice(id);
-            bytes.extend_from_slice(&content.records.to_bytes());
-            bytes.extend_from_slice(&content.visible.to_bytes());
+            content.encode(&mut bytes);
         }
         let sum = Sha256::digest(&bytes);
         bytes.extend_from_slice(&sum);
@@ -88,10 +193,49 @@ impl KnownFiles {
 
     /// Remembers files that were written together: all that a snapshot has of some keys.
     pub fn add_written(&self, files: &[File], records: RecordDigest, visible: ScanDigest) {
+        self.add_files(
+            files,
+            Content {
+                records,
+                visible,
+                watched: WatchedRecords::UNKNOWN,
+            },
+        );
+    }
+
+    /// Like [`KnownFiles::add_written`], with the results of [`summarize_table`](super::summarize_table) for each of the files.
+    pub fn add_summarized(&self, files: &[File], tables: &[TableSummary]) {
+        if let Some(content) = TableSummary::join(tables) {
+            self.add_files(files, content);
+        }
+    }
+
+    fn add_files(&self, files: &[File], content: Content) {
         let files: Vec<_> = files.iter().collect();
         if let [group] = &FileGroup::of(&files)[..] {
-            self.add(group, Content { records, visible });
+            self.add(group, content);
         }
+    }
+
+    /// Takes over what `other` has, unless this already has a complete entry for the same files.
+    pub fn adopt(&self, other: &KnownFiles, files: &[File]) {
+        let files: Vec<_> = files.iter().collect();
+        for group in FileGroup::of(&files) {
+            if other.is_complete(&group) && !self.is_complete(&group) {
+                let content = other.known.lock().get(&group.id()).cloned();
+                content
+                    .into_iter()
+                    .for_each(|content| self.add(&group, content));
+            }
+        }
+    }
+
+    /// Whether the group has the longer kind of entry.
+    pub(super) fn is_complete(&self, group: &FileGroup<'_>) -> bool {
+        let known = self.known.lock();
+        known
+            .get(&group.id())
+            .is_some_and(|content| content.watched.0.is_some())
     }
 
     /// Forgets what is not in a snapshot with these files.
@@ -99,6 +243,11 @@ impl KnownFiles {
         let files: Vec<_> = files.iter().collect();
         let groups: HashSet<_> = FileGroup::of(&files).iter().map(FileGroup::id).collect();
         self.known.lock().retain(|id, _| groups.contains(id));
+    }
+
+    /// Whether it has no entry.
+    pub fn is_empty(&self) -> bool {
+        self.known.lock().is_empty()
     }
 
     /// Whether a restore has added something.
@@ -117,6 +266,7 @@ impl KnownFiles {
         &self,
         groups: &[FileGroup<'_>],
         until: &[CutTally],
+        watched: &WatchedRecords,
         is_whole: impl Fn(&FileGroup<'_>) -> bool,
     ) {
         let mut before = CutTally::default();
@@ -125,6 +275,7 @@ impl KnownFiles {
                 let content = Content {
                     records: until.digest.without(&before.digest),
                     visible: until.expected_scan.without(&before.expected_scan),
+                    watched: watched.of_group(group),
                 };
                 self.add(group, content);
             }
@@ -132,7 +283,11 @@ impl KnownFiles {
         }
     }
 
-    fn add(&self, group: &FileGroup<'_>, content: Content) {
+    fn add(&self, group: &FileGroup<'_>, mut content: Content) {
+        // Without the cheaper forms the target is read back, which reveals the watched keys.
+        if content.watched.0.is_none() {
+            content.visible = ScanDigest::from_bytes(&content.visible.to_bytes());
+        }
         self.known.lock().insert(group.id(), content);
         self.has_more.store(true, Relaxed);
     }
@@ -140,7 +295,7 @@ impl KnownFiles {
     /// The content of each group, if all are known.
     pub(super) fn contents(&self, groups: &[FileGroup<'_>]) -> Option<Vec<Content>> {
         let known = self.known.lock();
-        let each = groups.iter().map(|group| known.get(&group.id()).copied());
+        let each = groups.iter().map(|group| known.get(&group.id()).cloned());
         let contents = each.collect::<Option<_>>()?;
         self.was_used.store(true, Relaxed);
         Some(contents)
@@ -160,30 +315,73 @@ mod tests {
         }
     }
 
+    fn content() -> Content {
+        let mut content = Content {
+            records: RecordDigest::default(),
+            visible: ScanDigest::default(),
+            watched: WatchedRecords::EMPTY,
+        };
+        content.visible.add(b"a", b"1");
+        content.watched.push(b"a", b"record");
+        content
+    }
+
     #[test]
-    fn what_was_kept_is_read_again_and_damage_is_noticed() {
+    fn a_stored_summary_is_read_again_and_damage_is_noticed() {
         let files = [file("a", "b", "1"), file("b", "c", "2")];
         let groups = FileGroup::of(&files.iter().collect::<Vec<_>>());
-        let (known, mut content) = (KnownFiles::default(), Content::default());
-        content.visible.add(b"a", b"1");
-        known.add(&groups[0], content);
+        let known = KnownFiles::default();
+        known.add(&groups[0], content());
         assert_eq!(known.contents(&groups), None);
         assert!(known.has_more() && !known.was_used());
-        known.add(&groups[1], content);
+        known.add(&groups[1], content());
         let bytes = known.to_bytes();
         let again = KnownFiles::from_bytes(&bytes).unwrap();
         again.retain(&files);
-        assert_eq!(again.contents(&groups), Some(vec![content; 2]));
+        let read = again.contents(&groups).unwrap();
+        assert_eq!(read, vec![content(); 2]);
+        assert_eq!(read[0].visible.quick(), content().visible.quick());
         assert!(again.was_used() && !again.has_more());
-        for at in [0, HEAD.len(), bytes.len() - 1] {
+        for at in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1;
             assert!(KnownFiles::from_bytes(&damaged).is_none());
+            assert!(KnownFiles::from_bytes(&bytes[..at]).is_none());
         }
         again.retain(&files[1..]);
         assert_eq!(again.contents(&groups), None);
         assert!(again.contents(&groups[1..]).is_some());
-        assert!(KnownFiles::from_bytes(&bytes[..bytes.len() - ENTRY]).is_none());
-        assert!(KnownFiles::from_bytes(b"").is_none());
+    }
+
+    #[test]
+    fn version_1_stays_usable_without_the_cheaper_digests() {
+        let files = [file("a", "b", "1")];
+        let groups = FileGroup::of(&files.iter().collect::<Vec<_>>());
+        let visible = content().visible;
+        let text = [
+            b"tikv-pitr files 1\n",
+            &groups[0].id()[..],
+            &[0; DIGEST],
+            &visible.to_bytes(),
+        ]
+        .concat();
+        let released =
+            KnownFiles::from_bytes(&[&text[..], &Sha256::digest(&text)].concat()).unwrap();
+        let rewritten = KnownFiles::from_bytes(&released.to_bytes()).unwrap();
+        for known in [released, rewritten] {
+            let read = known.contents(&groups).unwrap();
+            assert_eq!((read[0].visible, read[0].visible.quick()), (visible, None));
+            assert!(!known.is_complete(&groups[0]));
+        }
+    }
+
+    #[test]
+    fn too_many_watched_records_force_a_read_back() {
+        let files = [file("a", "b", "1")];
+        let groups = FileGroup::of(&files.iter().collect::<Vec<_>>());
+        let (known, mut content) = (KnownFiles::default(), content());
+        content.watched.push(b"b", &vec![0; MAX_WATCHED_BYTES]);
+        known.add(&groups[0], content);
+        assert_eq!(known.contents(&groups).unwrap()[0].visible.checksum(), None);
     }
 }

@@ -15,9 +15,10 @@ use pitr_proto::backup::File;
 use pitr_storage::SharedStorage;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
+use super::base_files::download;
 use super::changed_keys::{ChangedKeys, encoded};
 use super::file_groups::FileGroup;
-use super::known_files::{Content, KnownFiles};
+use super::known_files::{Content, KeyFilter, KnownFiles, WatchedRecords};
 use super::progress::Observer;
 use super::{Progress, Report, RestoreError, RestoreOptions, lost, target_ranges};
 use crate::base::Base;
@@ -28,6 +29,11 @@ use crate::filter::{Filter, FilterError, Sink};
 use crate::merge::{FLOOR, SortError, SortOptions, Sorter, Tag};
 use crate::partition::{PartitionIndex, most_bytes_of_region};
 use crate::plan::{Plan, Read, ReadLimits, Slice, coalesce};
+
+/// A partition with more groups of files than this is merged here if they are small.
+const FEW_FILE_GROUPS: usize = 16;
+/// Below this average size of a group, the target would spend more time on each file than on its bytes.
+const MIN_FETCHED_BYTES: u64 = 256 << 10;
 
 /// What a restore reads.
 #[derive(Clone, Copy)]
@@ -82,6 +88,8 @@ pub(super) struct Loaded {
     /// What each group of these files holds, if that is known and was not read. Old versions of what the log has changed are among the
     /// records then, as references.
     pub known: Option<Vec<Content>>,
+    /// What was read of the keys that the summary of the snapshot watches.
+    pub watched: WatchedRecords,
     /// What was read for it.
     pub report: Report,
     /// Its temporary files.
@@ -170,11 +178,16 @@ impl<'a> Loader<'a> {
                 Some(_) => self.read_changes(partition, &groups, selection).await?,
                 None => Some(self.read_all(partition, selection, &directory).await?),
             };
-            let Some((selection, log_records)) = read else {
+            let Some((mut selection, log_records)) = read else {
                 known = None;
                 continue;
             };
             let is_fetchable = may_fetch && !selection.has_fences;
+            let watched = std::mem::replace(&mut selection.watched, WatchedRecords::UNKNOWN);
+            if let Some(observer) = &selection.observer {
+                let contents = known.iter().flatten();
+                contents.for_each(|content| content.watched.replay(observer));
+            }
             let finished = self.options.env.unblock(move || selection.finish());
             let (records, report) = finished.await.map_err(lost)??;
             return Ok(Loaded {
@@ -183,6 +196,7 @@ impl<'a> Loader<'a> {
                 log_records,
                 is_fetchable,
                 known,
+                watched,
                 report,
                 directory,
                 memory,
@@ -192,6 +206,7 @@ impl<'a> Loader<'a> {
 
     fn select(&self, partition: usize, sorters: Sorters) -> Selection {
         let plan = self.inputs.plan;
+        let watched_keys = self.known_files.and_then(KnownFiles::watched_keys);
         Selection {
             partition: self.partitions.range(partition),
             filter: Filter {
@@ -206,6 +221,8 @@ impl<'a> Loader<'a> {
             observer: self.progress.observer(),
             has_fences: false,
             changed: None,
+            watched_keys,
+            watched: watched_keys.map_or(WatchedRecords::UNKNOWN, |_| WatchedRecords::EMPTY),
             report: Report::default(),
         }
     }
@@ -246,25 +263,58 @@ impl<'a> Loader<'a> {
     ) -> Result<(Selection, u64), RestoreError> {
         let mut selection = self.read_log(partition, selection).await?;
         let log_records = selection.report.read;
-        if let Some(base) = self.inputs.base {
-            for number in self.partitions.files(partition) {
-                let file = &base.files[*number as usize];
-                if let Some(table) = self.partitions.blocks.table(*number) {
-                    let is_complete;
-                    (selection, is_complete) =
-                        self.add_blocks(selection, base, file, table).await?;
-                    if is_complete {
-                        continue;
-                    }
-                }
-                let read = selection.report.plain_bytes;
-                selection = selection
-                    .add_file(base, file, self.options, directory.path())
-                    .await?;
-                self.progress.read(selection.report.plain_bytes - read);
+        let Some(base) = self.inputs.base else {
+            return Ok((selection, log_records));
+        };
+        let mut whole_files = Vec::new();
+        for number in self.partitions.files(partition) {
+            let file = &base.files[*number as usize];
+            let mut is_complete = false;
+            if let Some(table) = self.partitions.blocks.table(*number) {
+                (selection, is_complete) = self.add_blocks(selection, base, file, table).await?;
+            }
+            if !is_complete {
+                whole_files.push(file);
             }
         }
+        let selection = self
+            .add_files(selection, base, &whole_files, directory.path())
+            .await?;
         Ok((selection, log_records))
+    }
+
+    /// Downloads the next files while one is added.
+    async fn add_files(
+        &self,
+        mut selection: Selection,
+        base: &Base,
+        files: &[&File],
+        dir: &Path,
+    ) -> Result<Selection, RestoreError> {
+        let (sender, mut downloaded) = mpsc::channel(1);
+        let downloading = async move {
+            let mut downloads = futures::stream::iter(0..files.len())
+                .map(|number| download(base, files[number], dir, self.options))
+                .buffered(self.options.fetches.max(1));
+            while let Some(path) = downloads.try_next().await? {
+                // The receiver is gone only when the restore has failed.
+                let _ = sender.send(path).await;
+            }
+            Ok::<_, RestoreError>(())
+        };
+        let adding = async {
+            for file in files {
+                let Some(path) = downloaded.recv().await else {
+                    break;
+                };
+                let read = selection.report.plain_bytes;
+                selection = selection.add_file(base, file, path, self.options).await?;
+                self.progress.read(selection.report.plain_bytes - read);
+            }
+            Ok(selection)
+        };
+        let ((), selection) = tokio::try_join!(downloading, adding)?;
+        Ok(selection)
     }
 
     async fn read_log(
@@ -281,12 +331,13 @@ impl<'a> Loader<'a> {
 
     /// Whether the target should fetch what the snapshot has of a partition, as far as the partition alone decides that. Each replica
     /// of each region fetches whole files, which costs more than it saves if a file is as large as several regions, or if the log has so
-    /// much more that it decides where regions begin.
+    /// much more that it decides where regions begin, or if there are many small files.
     fn may_fetch(&self, partition: usize, groups: &[FileGroup<'_>]) -> bool {
         let most = most_bytes_of_region(self.region_bytes);
         let bytes: u64 = groups.iter().map(FileGroup::bytes).sum();
         self.known_files.is_some()
             && !groups.is_empty()
+            && (groups.len() <= FEW_FILE_GROUPS || bytes / groups.len() as u64 >= MIN_FETCHED_BYTES)
             && groups.iter().all(|group| group.bytes() <= most)
             && self.partitions.bytes(partition) <= most.max(2 * bytes)
     }
@@ -438,6 +489,9 @@ pub(super) struct Selection {
     pub has_fences: bool,
     /// Collects the keys of write records.
     changed: Option<ChangedKeys>,
+    /// Selects the records of the snapshot that are collected in `watched`.
+    pub watched_keys: Option<KeyFilter>,
+    pub watched: WatchedRecords,
     pub report: Report,
 }
 

@@ -21,6 +21,7 @@ mod report;
 mod room;
 mod schedule;
 mod shares;
+mod summarize;
 mod unchanged_files;
 
 use std::path::{Path, PathBuf};
@@ -45,7 +46,7 @@ use crate::rewrite::Rewrite;
 use crate::sst::SstFactory;
 use crate::target::{Target, TargetError};
 pub use base_files::{BaseCheck, TableSums, check_base, scan_base, sum_up};
-pub use known_files::KnownFiles;
+pub use known_files::{KeyFilter, KnownFiles};
 pub use ledger::{Ledger, MemoryLedger, RestoredPartition};
 pub(crate) use load::Inputs;
 pub use progress::{ExpectedPart, Observer, Progress, Stage};
@@ -53,6 +54,7 @@ pub use report::Report;
 use schedule::Schedule;
 use shares::Division;
 pub(crate) use shares::WAIT_FOR_MEMORY;
+pub use summarize::{TableSummary, summarize, summarize_table, unsummarized};
 pub use unchanged_files::UnchangedFiles;
 
 /// The smallest budget that a restore works with.
@@ -343,6 +345,27 @@ impl SharedRestore<'_> {
         options: RestoreOptions,
         progress: Arc<Progress>,
     ) -> Result<Outcome, RestoreError> {
+        self.execute(target, options, progress, true).await
+    }
+
+    /// Like [`SharedRestore::run`], and faster, for callers that neither show nor store the scan digest of the report: see
+    /// [`ScanDigest::add_without_sha256`](pitr_format::digest::ScanDigest::add_without_sha256). The target fetches no files.
+    pub async fn run_without_sha256(
+        self,
+        target: &dyn Target,
+        options: RestoreOptions,
+        progress: Arc<Progress>,
+    ) -> Result<Outcome, RestoreError> {
+        self.execute(target, options, progress, false).await
+    }
+
+    async fn execute(
+        self,
+        target: &dyn Target,
+        options: RestoreOptions,
+        progress: Arc<Progress>,
+        needs_sha256: bool,
+    ) -> Result<Outcome, RestoreError> {
         let env = &options.env;
         let limit = env.budget.limit();
         if limit < MIN_MEMORY {
@@ -375,9 +398,12 @@ impl SharedRestore<'_> {
                 &made
             }
         };
+        progress.divide(partitions.partitions());
         room::check(dir.path(), partitions.most_bytes(division.shares), &options)?;
         let is_fetched = match self.base {
-            Some(base) if options.rewrite.is_identity() => target.can_fetch(base).await,
+            Some(base) if needs_sha256 && options.rewrite.is_identity() => {
+                target.can_fetch(base).await
+            }
             _ => false,
         };
         let schedule = Schedule {
@@ -386,6 +412,7 @@ impl SharedRestore<'_> {
             partitions,
             region_bytes: self.region_bytes,
             versions: self.versions,
+            needs_sha256,
             ledger: self.ledger,
             target,
             options: &options,
@@ -394,7 +421,7 @@ impl SharedRestore<'_> {
         };
         let shares = division.reserve(&options).await?;
         schedule.run(shares, division.share as usize).await?;
-        let outcome = schedule::summarize(inputs, self.ledger.restored().await?, &progress)?;
+        let outcome = schedule::add_up(inputs, self.ledger.restored().await?, &progress)?;
         progress.enter(Stage::Done);
         Ok(outcome)
     }

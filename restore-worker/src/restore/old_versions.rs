@@ -26,7 +26,7 @@ impl Loader<'_> {
         &self,
         groups: &[FileGroup<'_>],
     ) -> Result<Option<ChangedKeys>, RestoreError> {
-        let Some(base) = self.inputs.base.filter(|base| base.decrypt.is_none()) else {
+        let Some(base) = self.inputs.base.filter(|base| !base.is_locked()) else {
             return Ok(None);
         };
         match ChangedKeys::open(self, base, groups).await {
@@ -138,7 +138,7 @@ impl Selection {
                         .map_err(|_| TableError::Damaged("it has a key that no store writes"))?;
                     let mut digest = ScanDigest::default();
                     digest.add(&user_key, value);
-                    let digest = digest.to_bytes();
+                    let digest = digest.to_full_bytes().unwrap_or([0; ScanDigest::FULL_LEN]);
                     self.sorters.default.push(key, Tag::Reference, &digest)?;
                 }
             }

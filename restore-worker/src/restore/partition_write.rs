@@ -4,13 +4,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::try_join;
 use pitr_budget::Reservation;
+use pitr_format::Ts;
 use pitr_format::digest::ScanDigest;
 use pitr_format::key::decode_prefix;
-use pitr_format::{EncodedRange, Ts};
 use pitr_proto::backup::File;
+use tokio::sync::mpsc::UnboundedSender;
 
 use super::fetching::Fetching;
 use super::file_groups::FileGroup;
@@ -21,22 +21,39 @@ use super::load::Loaded;
 use super::progress::ExpectedPart;
 use super::schedule::Schedule;
 use super::{RestoreError, lost};
+use crate::base::Base;
 use crate::cut::{CutOptions, CutTally, SortedRecords};
 use crate::cut_points::cut_points;
 use crate::regions::RegionTable;
 
 impl Schedule<'_> {
-    /// Writes a partition, and proves that the target took what was read. Returns its memory too.
+    /// Has the target check the files of a partition that were not read here, before anything is written.
+    pub async fn prefetch(&self, loaded: &Loaded) -> Result<(), RestoreError> {
+        let (Some(snapshot), Some(_)) = (self.inputs.base, &loaded.known) else {
+            return Ok(());
+        };
+        let files = self.inputs.files_of(self.partitions, loaded.partition);
+        self.divide_at_files(&FileGroup::of(&files)).await?;
+        let fetching = self.fetching(snapshot, &files, true, loaded.directory.path());
+        fetching
+            .prefetch(&self.target_ranges(loaded.partition))
+            .await
+    }
+
+    /// Writes a partition, and proves that the target took what was read. Its memory goes to `free_shares` as soon as its records are
+    /// written: the target may need much longer for the files that it fetches.
     pub async fn write(
         &self,
         loaded: Loaded,
-    ) -> Result<(RestoredPartition, Reservation), RestoreError> {
+        free_shares: &UnboundedSender<Reservation>,
+    ) -> Result<RestoredPartition, RestoreError> {
         let Loaded {
             partition,
             mut records,
             log_records,
             is_fetchable,
             known,
+            watched,
             mut report,
             directory,
             memory,
@@ -48,19 +65,32 @@ impl Schedule<'_> {
             Vec::new()
         };
         let groups = FileGroup::of(&files);
-        let starts = self.region_starts(&groups);
-        if !starts.is_empty() {
-            self.target.prepare(&starts).await?;
-        } else if groups.is_empty() && !self.partitions.is_one_region(partition, self.region_bytes)
-        {
+        if !groups.is_empty() {
+            self.divide_at_files(&groups).await?;
+        } else if !self.partitions.is_one_region(partition, self.region_bytes) {
             records = self.divide(records).await?;
         }
         let env = &self.options.env;
         let attempts = self.options.attempts;
         let regions = RegionTable::load(self.target, env.clock.as_ref(), &ranges, attempts).await?;
-        let ingest = self.ingest(&groups, directory.path());
-        let fetch = self.fetch(&files, known.is_some(), &ranges, directory.path());
-        let (ingested, ()) = try_join!(ingest.run(records, regions, &mut report), fetch)?;
+        let ingest = async {
+            let ingest = self.ingest(&groups, directory.path());
+            let ingested = ingest.run(records, regions, &mut report).await?;
+            // The receiver is gone only when the restore has failed.
+            let _ = free_shares.send(memory);
+            Ok(ingested)
+        };
+        let fetch = async {
+            match self.inputs.base.filter(|_| !files.is_empty()) {
+                Some(snapshot) => {
+                    let fetching =
+                        self.fetching(snapshot, &files, known.is_some(), directory.path());
+                    fetching.run(&ranges).await
+                }
+                None => Ok(()),
+            }
+        };
+        let (ingested, ()) = try_join!(ingest, fetch)?;
         let Ingested {
             mut parts,
             superseded,
@@ -71,7 +101,8 @@ impl Schedule<'_> {
             known.iter().for_each(|known| known.report(&mut report));
         } else if let Some(known_files) = self.known_files.filter(|_| log_records == 0) {
             let keys = self.partitions.range(partition);
-            known_files.add_all(&groups, &marked, |group| group.is_within(&keys, &ranges));
+            let is_whole = |group: &FileGroup<'_>| group.is_within(&keys, &ranges);
+            known_files.add_all(&groups, &marked, &watched, is_whole);
         }
         for file in files {
             report.ssts += 1;
@@ -79,19 +110,18 @@ impl Schedule<'_> {
             report.written_bytes += file.total_bytes;
         }
         report.prove(superseded).map_err(RestoreError::NotProven)?;
-        let restored = RestoredPartition {
+        Ok(RestoredPartition {
             partition,
             ranges,
             log_records,
             report,
             superseded,
             parts,
-        };
-        Ok((restored, memory))
+        })
     }
 
-    /// Where the target should divide its regions, so that none fetches the files of another one.
-    fn region_starts(&self, groups: &[FileGroup<'_>]) -> Vec<Bytes> {
+    /// Divides the regions of the target so that none fetches the files of another one.
+    async fn divide_at_files(&self, groups: &[FileGroup<'_>]) -> Result<(), RestoreError> {
         let (mut starts, mut bytes) = (Vec::new(), 0);
         for group in groups {
             if bytes > 0 && bytes + group.bytes() > self.region_bytes {
@@ -100,7 +130,10 @@ impl Schedule<'_> {
             }
             bytes += group.bytes();
         }
-        starts
+        if !starts.is_empty() {
+            self.target.prepare(&starts).await?;
+        }
+        Ok(())
     }
 
     /// Writes the records that the target does not fetch by itself to files.
@@ -121,22 +154,20 @@ impl Schedule<'_> {
             versions: self.versions,
             fetched_until: snapshot.map_or(Ts::ZERO, |snapshot| snapshot.ts),
             marks: ends_of_groups.collect(),
+            needs_sha256: self.needs_sha256,
             progress: self.progress,
         }
     }
 
-    /// Lets the target fetch `files`. `is_unread`: an earlier restore has read them, and this one has not.
-    async fn fetch(
-        &self,
-        files: &[&File],
+    /// `is_unread`: the files have a summary, and this restore has not read them.
+    fn fetching<'f>(
+        &'f self,
+        snapshot: &'f Base,
+        files: &'f [&'f File],
         is_unread: bool,
-        ranges: &[EncodedRange],
-        dir: &Path,
-    ) -> Result<(), RestoreError> {
-        let Some(snapshot) = self.inputs.base.filter(|_| !files.is_empty()) else {
-            return Ok(());
-        };
-        let fetching = Fetching {
+        dir: &'f Path,
+    ) -> Fetching<'f> {
+        Fetching {
             target: self.target,
             options: self.options,
             progress: self.progress,
@@ -144,8 +175,7 @@ impl Schedule<'_> {
             files,
             is_unread,
             dir,
-        };
-        fetching.run(ranges).await
+        }
     }
 
     /// Divides the target where a partition is larger than a region should be: its bounds are those of a file or of a busy region in

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use pitr_format::Cf;
 use pitr_format::digest::ScanDigest;
 
-use super::Report;
+use super::{Partition, Report};
 
 /// What the restore is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +34,15 @@ pub struct Progress {
     target_touched: AtomicBool,
     expected: Mutex<Vec<ExpectedPart>>,
     observer: Observed,
+    /// The size and the state of each partition.
+    partitions: Mutex<Vec<(u64, PartitionState)>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PartitionState {
+    Unassigned,
+    Assigned,
+    Complete,
 }
 
 /// Sees each record that is kept, before anything is written: column family, versioned key, value.
@@ -75,6 +84,61 @@ impl Progress {
     pub(super) fn ingested(&self, bytes: u64, records: u64) {
         self.ingested_bytes.fetch_add(bytes, Relaxed);
         self.ingested_records.fetch_add(records, Relaxed);
+    }
+
+    /// Records how the restore is divided, for [`Progress::work`]. States are retained if that has not changed.
+    pub(super) fn divide(&self, all: &[Partition]) {
+        let mut partitions = self.partitions.lock();
+        let sizes = all.iter().map(|partition| partition.bytes);
+        if !partitions.iter().map(|(bytes, _)| *bytes).eq(sizes.clone()) {
+            *partitions = sizes
+                .map(|bytes| (bytes, PartitionState::Unassigned))
+                .collect();
+        }
+    }
+
+    /// Records that this process or its workers restore these partitions.
+    pub fn assign(&self, partitions: &[usize]) {
+        for partition in partitions {
+            self.set_state(*partition, PartitionState::Assigned);
+        }
+    }
+
+    /// Records that a partition is written and verified.
+    pub fn complete(&self, partition: usize) {
+        self.set_state(partition, PartitionState::Complete);
+    }
+
+    fn set_state(&self, partition: usize, new: PartitionState) {
+        if let Some((_, state)) = self.partitions.lock().get_mut(partition) {
+            *state = new;
+        }
+    }
+
+    /// The estimated bytes of data that are done, and those of this run in total. The total shrinks when it turns out that an earlier
+    /// run or another process has done a part.
+    pub fn work(&self) -> (u64, u64) {
+        let partitions = self.partitions.lock();
+        let bytes_of = |partitions: &[(u64, PartitionState)],
+                        wanted: fn(PartitionState) -> bool| {
+            let selected = partitions.iter().filter(|(_, state)| wanted(*state));
+            selected.fold(0_u64, |sum, (bytes, _)| sum.saturating_add(*bytes))
+        };
+        let all = bytes_of(&partitions, |_| true);
+        // Ledgers hand out the last partitions first, so those that were passed over are not for this run.
+        let reached = partitions
+            .iter()
+            .position(|(_, state)| *state != PartitionState::Unassigned);
+        let passed = &partitions[reached.unwrap_or(partitions.len())..];
+        let total = all - bytes_of(passed, |state| state == PartitionState::Unassigned);
+        let complete = bytes_of(&partitions, |state| state == PartitionState::Complete);
+        // Reading counts as half of the work, so that a large partition shows progress too.
+        let (read, to_read) = self.plain_bytes();
+        let read_part = u128::from(all) * u128::from(read) / u128::from(to_read.max(1));
+        let read_part = u64::try_from(read_part)
+            .unwrap_or(total)
+            .clamp(complete, total.max(complete));
+        (read_part / 2 + complete.div_ceil(2), total)
     }
 
     /// Records that another process begins to write for this restore.
@@ -141,5 +205,30 @@ impl Progress {
             self.ingested_bytes.load(Relaxed),
             self.ingested_records.load(Relaxed),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partitions_that_others_did_are_no_work_of_this_run() {
+        let progress = Progress::default();
+        let partition = Partition {
+            start: Default::default(),
+            bytes: 100,
+        };
+        progress.begin(40);
+        progress.divide(&vec![partition; 4]);
+        assert_eq!(progress.work(), (0, 400));
+        progress.assign(&[1]);
+        assert_eq!(progress.work(), (0, 200));
+        progress.read(10);
+        assert_eq!(progress.work(), (50, 200));
+        progress.complete(1);
+        assert_eq!(progress.work(), (100, 200));
+        progress.complete(0);
+        assert_eq!(progress.work(), (200, 200));
     }
 }

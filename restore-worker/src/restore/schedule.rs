@@ -5,12 +5,13 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::FusedFuture;
+use futures::future::{FusedFuture, try_join_all};
 use futures::stream::{FuturesOrdered, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use pitr_budget::Reservation;
 use pitr_format::EncodedRange;
 use pitr_format::digest::ScanDigest;
+use tokio::sync::mpsc;
 
 use super::known_files::KnownFiles;
 use super::ledger::{Ledger, RestoredPartition};
@@ -32,6 +33,8 @@ pub(super) struct Schedule<'a> {
     /// How large the regions of the target should be.
     pub region_bytes: u64,
     pub versions: Versions,
+    /// Whether the scan digest of the report needs its SHA-256.
+    pub needs_sha256: bool,
     pub ledger: &'a dyn Ledger,
     pub target: &'a dyn Target,
     pub options: &'a RestoreOptions,
@@ -59,6 +62,10 @@ impl Schedule<'_> {
             self.known_files,
             self.region_bytes,
         );
+        // A partition outlasts its share while the target fetches its files and the ledger verifies it. The limit keeps writing from
+        // running ahead of that.
+        let max_in_progress = 2 * shares.len() + self.target.parallelism();
+        let (free_shares, mut freed) = mpsc::unbounded_channel();
         // Shares that become free while the ledger is asked are for the next request.
         let mut offered = std::mem::take(&mut shares);
         let mut taking = pin!(self.ledger.take(offered.len()).fuse());
@@ -66,22 +73,33 @@ impl Schedule<'_> {
         let (mut writing, mut noting) = (FuturesUnordered::new(), FuturesUnordered::new());
         let (mut is_writing, mut is_any_left) = (false, true);
         loop {
-            if is_any_left && taking.is_terminated() && !shares.is_empty() {
+            while let Ok(share) = freed.try_recv() {
+                shares.push(share);
+            }
+            let in_progress = loading.len() + loaded.len() + writing.len() + noting.len();
+            let room = max_in_progress.saturating_sub(in_progress);
+            if is_any_left && taking.is_terminated() && !shares.is_empty() && room > 0 {
                 offered.append(&mut shares);
-                taking.set(self.ledger.take(offered.len()).fuse());
+                taking.set(self.ledger.take(offered.len().min(room)).fuse());
             }
             // What has room in memory is read and proven before the first byte is written: damage then leaves the target empty.
             if !is_writing && loading.is_empty() && !loaded.is_empty() {
                 self.prepare_target().await?;
+                try_join_all(loaded.iter().map(|loaded| self.prefetch(loaded))).await?;
                 is_writing = true;
             }
             if is_writing {
-                writing.extend(loaded.drain(..).map(|loaded| self.write(loaded)));
+                writing.extend(
+                    loaded
+                        .drain(..)
+                        .map(|loaded| self.write(loaded, &free_shares)),
+                );
             }
             tokio::select! {
                 taken = &mut taking, if !taking.is_terminated() => {
                     let taken = taken?;
                     is_any_left = !taken.is_empty();
+                    self.progress.assign(&taken);
                     // Unused shares are offered again: a worker may have to take over from another.
                     let used = offered.drain(..taken.len().min(offered.len()));
                     for (partition, memory) in taken.into_iter().zip(used) {
@@ -89,15 +107,19 @@ impl Schedule<'_> {
                     }
                 }
                 Some(read) = loading.next(), if !loading.is_empty() => loaded.push(read?),
-                Some(written) = writing.next(), if !writing.is_empty() => {
-                    let (partition, memory) = written?;
-                    shares.push(memory);
-                    noting.push(self.ledger.written(partition));
-                }
+                Some(share) = freed.recv(), if !writing.is_empty() => shares.push(share),
+                Some(written) = writing.next(), if !writing.is_empty() => noting.push(self.note(written?)),
                 Some(noted) = noting.next(), if !noting.is_empty() => noted?,
                 else => return Ok(()),
             }
         }
+    }
+
+    async fn note(&self, restored: RestoredPartition) -> Result<(), RestoreError> {
+        let partition = restored.partition;
+        self.ledger.written(restored).await?;
+        self.progress.complete(partition);
+        Ok(())
     }
 
     async fn prepare_target(&self) -> Result<(), RestoreError> {
@@ -120,7 +142,7 @@ impl Schedule<'_> {
 }
 
 /// Adds up the partitions, which have to be all there are. `progress` learns what readers of the target must see.
-pub(super) fn summarize(
+pub(super) fn add_up(
     inputs: Inputs<'_>,
     restored: Vec<RestoredPartition>,
     progress: &Progress,

@@ -3,12 +3,12 @@
 use parking_lot::Mutex;
 use pitr_encryption::MasterKey;
 use pitr_format::cipher::DataKey;
+use pitr_format::sha256::Sha256;
 use pitr_proto::backup::CipherInfo;
 use pitr_proto::encryptionpb::FileEncryptionInfo;
 use pitr_proto::encryptionpb::file_encryption_info::Mode;
 use pitr_proto::import_sstpb::ApplyRequest;
 use pitr_storage::SharedKeys;
-use sha2::{Digest, Sha256};
 
 use super::error::ImportError;
 use super::policy::ImportPolicy;
@@ -46,7 +46,7 @@ impl CipherKey {
         hash.update((self.0.method() as i32).to_le_bytes());
         hash.update(self.0.reveal());
         hash.update(iv);
-        hash.finalize().into()
+        hash.finalize()
     }
 }
 

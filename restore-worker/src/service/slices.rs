@@ -8,10 +8,10 @@ use bytes::Bytes;
 use pitr_budget::Reservation;
 use pitr_format::compress::decompress;
 use pitr_format::record::RecordIter;
+use pitr_format::sha256::Sha256;
 use pitr_proto::backup::{CipherInfo, CompressionType};
 use pitr_proto::import_sstpb::KvMeta;
 use pitr_storage::{SharedKeys, StorageError};
-use sha2::{Digest, Sha256};
 
 use super::cache::{CachedSlice, SliceCache, SliceKey};
 use super::cipher::{self, CipherKey};
@@ -195,7 +195,7 @@ fn decode(
     let (stored, stored_sha256) = match key {
         None => (stored, None),
         Some((key, iv)) => {
-            let digest: [u8; 32] = Sha256::digest(&stored).into();
+            let digest: [u8; 32] = Sha256::digest(&stored);
             let mut data = stored.to_vec();
             key.decrypt(&iv, 0, &mut data)?;
             (data.into(), Some(digest))
@@ -210,7 +210,7 @@ fn decode(
     for record in RecordIter::new(&plain) {
         record.map_err(|e| reading.damaged(e))?;
     }
-    let sha256 = Sha256::digest(&plain).into();
+    let sha256 = Sha256::digest(&plain);
     Ok((plain, sha256, stored_sha256))
 }
 

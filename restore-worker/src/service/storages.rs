@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pitr_env::Clock;
+use pitr_format::sha256::Sha256;
 use pitr_proto::backup::StorageBackend;
 use pitr_storage::SharedStorage;
 use prost::Message;
-use sha2::{Digest, Sha256};
 
 use super::error::ImportError;
 use super::policy::ImportPolicy;
@@ -66,7 +66,7 @@ impl Storages {
                 return Err(ImportError::BadFormat(what.to_owned()));
             }
         };
-        let id: StorageId = Sha256::digest(backend.encode_to_vec()).into();
+        let id: StorageId = Sha256::digest(backend.encode_to_vec());
         let open = || self.policy.open(backend).map_err(ImportError::Storage);
         if cache_id.is_empty() {
             return open().map(|storage| Opened { storage, id });

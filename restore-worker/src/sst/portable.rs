@@ -5,13 +5,15 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use pitr_format::table::block::{BlockHandle, for_each_value};
+use pitr_format::table::block::for_each_value;
 use pitr_format::table::write::TableWriter;
-use pitr_format::table::{FOOTER_LEN, TableError, TableIndex};
+use pitr_format::table::{DataBlock, FOOTER_LEN, TableError, TableIndex};
 
 use super::{SstBuilder, SstError, SstFactory, SstReader, SstTable};
 use crate::engine::Pair;
 
+/// Neighboring blocks are read together, up to this many bytes.
+const READ_AHEAD_BYTES: u64 = 256 << 10;
 /// The largest index or block that is read.
 const MAX_READ_BYTES: u64 = 256 << 20;
 
@@ -22,7 +24,7 @@ struct Builder {
     writer: TableWriter<File>,
 }
 
-struct Table {
+pub(super) struct Table {
     path: PathBuf,
     file: File,
     index: TableIndex,
@@ -52,34 +54,68 @@ impl SstBuilder for Builder {
 
 impl SstReader for PortableTables {
     fn open(&self, path: &Path, _scratch: &Path) -> Result<Box<dyn SstTable>, SstError> {
+        Ok(Box::new(Table::open(path)?))
+    }
+}
+
+impl Table {
+    /// Also reads the first block, because only blocks show whether they have a supported form.
+    pub(super) fn open(path: &Path) -> Result<Self, SstError> {
         let file = File::open(path).map_err(io_error(path, "open"))?;
         let size = file.metadata().map_err(io_error(path, "open"))?.len();
         let footer = read(&file, path, size.saturating_sub(FOOTER_LEN as u64), size)?;
         let begin = TableIndex::begin(&footer, size).map_err(damaged(path))?;
         let index =
             TableIndex::decode(&read(&file, path, begin, size)?, begin).map_err(damaged(path))?;
-        Ok(Box::new(Table {
+        let table = Table {
             path: path.to_owned(),
             file,
             index,
-        }))
-    }
-}
-
-impl Table {
-    fn pairs_of(&self, handle: BlockHandle) -> Result<Vec<Pair>, SstError> {
-        let stored = read(&self.file, &self.path, handle.offset, handle.end())?;
-        let block = self
-            .index
-            .checksum
-            .open(&stored, handle)
-            .map_err(damaged(&self.path))?;
-        let mut pairs = Vec::new();
-        let collect = |key: &[u8], value: &[u8]| {
-            pairs.push((key.into(), value.into()));
-            Ok(())
         };
-        for_each_value(&block, collect).map_err(damaged(&self.path))?;
+        table.visit_blocks(
+            table.index.blocks.get(..1).unwrap_or_default(),
+            &mut |_, _| false,
+        )?;
+        Ok(table)
+    }
+
+    /// Reads neighboring blocks at once. Returns false if `see` did.
+    fn visit_blocks(
+        &self,
+        blocks: &[DataBlock],
+        see: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<bool, SstError> {
+        let (Some(first), Some(last)) = (blocks.first(), blocks.last()) else {
+            return Ok(true);
+        };
+        let begin = first.handle.offset;
+        let stored = read(&self.file, &self.path, begin, last.handle.end())?;
+        let mut wants_more = true;
+        for DataBlock { handle, .. } in blocks {
+            let bytes = &stored[(handle.offset - begin) as usize..];
+            let block = self
+                .index
+                .checksum
+                .open(bytes, *handle)
+                .map_err(damaged(&self.path))?;
+            let visit = |key: &[u8], value: &[u8]| {
+                wants_more = wants_more && see(key, value);
+                Ok(())
+            };
+            for_each_value(&block, visit).map_err(damaged(&self.path))?;
+            if !wants_more {
+                break;
+            }
+        }
+        Ok(wants_more)
+    }
+
+    fn pairs_of(&self, block: &DataBlock) -> Result<Vec<Pair>, SstError> {
+        let mut pairs = Vec::new();
+        self.visit_blocks(std::slice::from_ref(block), &mut |key, value| {
+            pairs.push((key.into(), value.into()));
+            true
+        })?;
         Ok(pairs)
     }
 }
@@ -94,11 +130,21 @@ impl SstTable for Table {
             self.index
                 .blocks
                 .iter()
-                .flat_map(|block| match self.pairs_of(block.handle) {
+                .flat_map(|block| match self.pairs_of(block) {
                     Ok(pairs) => pairs.into_iter().map(Ok).collect(),
                     Err(error) => vec![Err(error)],
                 }),
         )
+    }
+
+    fn visit(&self, see: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), SstError> {
+        let window = |block: &DataBlock| block.handle.offset / READ_AHEAD_BYTES;
+        for blocks in self.index.blocks.chunk_by(|a, b| window(a) == window(b)) {
+            if !self.visit_blocks(blocks, see)? {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 

@@ -123,7 +123,6 @@ impl SstBuilder for RocksSst<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::SstReader;
     use super::super::rocks_reader::RocksSstReader;
     use super::*;
 
@@ -167,18 +166,15 @@ mod tests {
             // The reader links the file, and the checkout may be on another file system.
             let copy = dir.path().join(format!("copy-{name}"));
             std::fs::copy(&theirs, &copy).unwrap();
-            let table = RocksSstReader
-                .open(&copy, &dir.path().join("scratch"))
-                .unwrap();
+            let table =
+                RocksSstReader::open_in_database(&copy, &dir.path().join("scratch")).unwrap();
             table
                 .visit(&mut |key, value| builder.put(key, value).is_ok())
                 .unwrap();
             let size = builder.finish().unwrap();
             assert_eq!(size, std::fs::metadata(&ours).unwrap().len());
             assert_eq!(of_tikv(&ours), of_tikv(&theirs), "{name}");
-            let again = RocksSstReader
-                .open(&ours, &dir.path().join("again"))
-                .unwrap();
+            let again = RocksSstReader::open_in_database(&ours, &dir.path().join("again")).unwrap();
             assert_eq!(again.scan().count() as u64, table.entries());
             compared += 1;
         }

@@ -1,14 +1,13 @@
-//! Reading SST files through RocksDB, block checksums included.
+//! Reads every SST file that RocksDB can read, block checksums included.
 //!
-//! RocksDB's bindings open no single file, so the file is linked into an empty scratch database.
-//! That opens what TiKV writes, of any table format, and names damage in RocksDB's words. Filters
-//! are not read: RocksDB does without one whose checksum is wrong.
+//! The forms that TiKV writes are read directly. RocksDB's bindings open no single file, so any other one is linked into an empty scratch
+//! database, which takes some milliseconds. That also names damage in RocksDB's words. Filters are not read.
 
 use std::path::{Path, PathBuf};
 
 use rocksdb::{DB, IngestExternalFileOptions, IteratorMode, LogLevel, Options, ReadOptions};
 
-use super::{SstError, SstReader, SstTable};
+use super::{SstError, SstReader, SstTable, portable};
 use crate::engine::Pair;
 
 /// Opens block based tables.
@@ -17,6 +16,16 @@ pub struct RocksSstReader;
 
 impl SstReader for RocksSstReader {
     fn open(&self, path: &Path, scratch: &Path) -> Result<Box<dyn SstTable>, SstError> {
+        match portable::Table::open(path) {
+            Ok(table) => Ok(Box::new(table)),
+            Err(_) => Self::open_in_database(path, scratch),
+        }
+    }
+}
+
+impl RocksSstReader {
+    /// Like [`SstReader::open`], but always with RocksDB itself.
+    pub fn open_in_database(path: &Path, scratch: &Path) -> Result<Box<dyn SstTable>, SstError> {
         let mut table = RocksTable {
             path: path.to_owned(),
             scratch: scratch.to_owned(),

@@ -8,7 +8,6 @@ use pitr_format::table::block::for_each_value;
 use pitr_format::table::{TableError, TableIndex};
 use rocksdb::{BlockBasedOptions, ChecksumType, DBCompressionType, Options, SstFileWriter};
 
-use super::SstReader;
 use super::rocks_reader::RocksSstReader;
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
@@ -36,7 +35,7 @@ fn read_with_rocksdb(path: &Path) -> Pairs {
     // The reader links the file, and the checkout may be on another file system.
     let copy = scratch.path().join("copy.sst");
     std::fs::copy(path, &copy).unwrap();
-    let table = RocksSstReader.open(&copy, &scratch.path().join("scratch"));
+    let table = RocksSstReader::open_in_database(&copy, &scratch.path().join("scratch"));
     let table = table.unwrap();
     let pairs = table.scan().map(Result::unwrap);
     pairs

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use pitr_restore_worker::engine::Pair;
+use pitr_restore_worker::sst::rocks_reader::RocksSstReader;
 use pitr_restore_worker::sst::{SstError, Tables};
 
 use crate::golden::folder;
@@ -32,7 +33,11 @@ fn write(tables: &Tables, path: &Path, pairs: &[Pair]) -> Vec<u8> {
 fn recorded_files_have_the_pairs_that_rocksdb_reads() {
     for name in ["default.sst", "write.sst"] {
         let bytes = std::fs::read(folder("import-service").join(name)).unwrap();
-        let expected = read(&Tables::rocks(), &bytes).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(name);
+        std::fs::write(&path, &bytes).unwrap();
+        let table = RocksSstReader::open_in_database(&path, &dir.path().join("db")).unwrap();
+        let expected: Vec<_> = table.scan().map(Result::unwrap).collect();
         assert!(!expected.is_empty());
         assert_eq!(read(&Tables::portable(), &bytes).unwrap(), expected);
     }

@@ -17,7 +17,7 @@ use pitr_proto::import_sstpb::import_sst_server::ImportSst;
 use pitr_proto::import_sstpb::{DownloadRequest, Range, RewriteRule, SstMeta};
 use pitr_restore_worker::service::ImportLimits;
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
-use pitr_restore_worker::sst::{SstFactory, SstWriter, Tables};
+use pitr_restore_worker::sst::{SstFactory, SstWriter};
 use proptest::prelude::*;
 
 use super::desk::{Desk, rule};
@@ -458,7 +458,9 @@ fn table_of(records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Vec<u8> {
 fn records_of(desk: &Desk, file: &str) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let path = desk.dir.path().join("import").join(file);
     let scratch = desk.dir.path().join("scratch");
-    let table = Tables::rocks().reader.open(&path, &scratch).unwrap();
+    let table =
+        pitr_restore_worker::sst::rocks_reader::RocksSstReader::open_in_database(&path, &scratch)
+            .unwrap();
     let pairs = table.scan().map(Result::unwrap);
     pairs
         .map(|(key, value)| (key[1..].to_vec(), value.to_vec()))

@@ -604,6 +604,8 @@ pub enum Upkeep {
     Index,
     /// Snapshots that are made of the archive.
     Snapshots,
+    /// The summaries of snapshots.
+    Summaries,
     /// Sorted parts of the log.
     Sorting,
     /// Deletion of what is outside the retention period.
@@ -623,6 +625,7 @@ impl Upkeep {
         match self {
             Upkeep::Index => "index",
             Upkeep::Snapshots => "snapshots",
+            Upkeep::Summaries => "summaries",
             Upkeep::Sorting => "sorting",
             Upkeep::Retention => "retention",
             Upkeep::Verification => "verification",

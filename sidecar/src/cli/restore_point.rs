@@ -13,6 +13,7 @@ use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::foundation::failures::interrupted;
 use pitr_operations::restore::directory::{self, RestoredDirectory};
 use pitr_operations::restore::estimate::Estimate;
+use pitr_operations::restore::proof::Method;
 use pitr_operations::restore::report::{PlanReport, RestoreReport};
 use pitr_operations::restore::staging::Staging;
 use pitr_operations::restore::store_access::StoreAccess;
@@ -95,7 +96,7 @@ pub struct Args {
     #[arg(long)]
     dry_run: bool,
     /// Restore into a new RocksDB directory instead of a cluster: `rocksdb:DIR`. It has the column families and keys of a TiKV store.
-    #[arg(long, value_name = "TARGET", value_parser = directory, conflicts_with_all = ["volume", "dry_run", "staging"], hide_short_help = true)]
+    #[arg(long, value_name = "TARGET", value_parser = directory, conflicts_with_all = ["volume", "dry_run", "staging", "verify"], hide_short_help = true)]
     to: Option<PathBuf>,
     /// Restore only this JuiceFS volume, named by the path in its metadata URL. The target cluster may be in use and may have a running
     /// log.
@@ -163,6 +164,9 @@ pub(super) struct WriteArgs {
     /// Versions of each key to restore. With `all`, the target can also be read at earlier times.
     #[arg(long, value_enum, default_value_t = VersionsArg::Newest, hide_short_help = true)]
     versions: VersionsArg,
+    /// How the target is compared with the archive.
+    #[arg(long, value_enum, value_name = "METHOD", default_value_t = Method::ReadBack, hide_short_help = true)]
+    verify: Method,
 }
 
 /// Values of `--versions`.
@@ -182,6 +186,7 @@ impl WriteArgs {
             temp_dir: temp_dir.cloned().unwrap_or(defaults.temp_dir),
             rate_limit: self.ratelimit << 20,
             keep_counters: self.keep_counters,
+            verification: self.verify,
             versions: match self.versions {
                 VersionsArg::Newest => Versions::Newest,
                 VersionsArg::All => Versions::All,
@@ -521,6 +526,15 @@ pub(super) fn result_text(
     format!("restored to: {at}\nkeys:        {keys}{digest}\nverified:    {verified}")
 }
 
+/// Adds the method to a positive answer, unless it is the default.
+pub(super) fn with_method(answer: &str, is_verified: bool, method: Method) -> String {
+    if is_verified && method == Method::Checksum {
+        format!("{answer} (by the checksums of the stores, not read back)")
+    } else {
+        answer.to_owned()
+    }
+}
+
 fn print_directory(args: &Args, restored: RestoredDirectory) -> Outcome {
     let verified = match (restored.verified, restored.has_doubts) {
         (true, false) => "yes",
@@ -552,7 +566,8 @@ fn print(args: &Args, restored: &Restored, report: RestoreReport) -> Result<(), 
         (false, _) => "no",
     };
     let digest = args.output.verbose.then_some(report.scan_digest.as_str());
-    let mut text = result_text(&report.restored, report.keys, digest, verified);
+    let verified = with_method(verified, report.verified, report.verified_by);
+    let mut text = result_text(&report.restored, report.keys, digest, &verified);
     if args.output.verbose {
         let (counters, older) = (&restored.written.report, report.older_versions);
         text = format!("{counters}\nskipped:     {older} older versions\n{text}");

@@ -19,7 +19,7 @@ use super::args::{OutputArgs, PdArgs, StorageArgs};
 use super::interrupt::Interrupt;
 use super::key_args::SnapshotKeyArgs;
 use super::restore_display::{self, Lines};
-use super::restore_point::{WriteArgs, result_text, target_of};
+use super::restore_point::{WriteArgs, result_text, target_of, with_method};
 use crate::config::ByteSize;
 use crate::storage;
 
@@ -93,7 +93,8 @@ impl Args {
 
 fn text(restored: &SnapshotRestored, verbose: bool) -> String {
     let digest = verbose.then_some(restored.scan_digest.as_str());
-    let verified = if restored.verified { "yes" } else { "no" };
+    let answer = if restored.verified { "yes" } else { "no" };
+    let verified = with_method(answer, restored.verified, restored.verified_by);
     format!(
         "restored:    {} records, {:.1} MB/s\n{}",
         restored.records_written,
@@ -101,6 +102,6 @@ fn text(restored: &SnapshotRestored, verbose: bool) -> String {
             restored.bytes_written,
             Duration::from_secs_f64(restored.seconds)
         ),
-        result_text(&restored.at, restored.keys, digest, verified)
+        result_text(&restored.at, restored.keys, digest, &verified)
     )
 }

@@ -1,9 +1,10 @@
 //! `verify data`: every byte of an archive, or of a single snapshot, against what its metadata says. Needs the storage
 //! alone. Damage ends with code 20; objects that nothing refers to are listed and are no fault.
 
+use indicatif::ProgressBar;
 use pitr_operations::failure::Exit;
 use pitr_operations::timeline::completeness::CompletenessReport;
-use pitr_operations::verification::data::{self, DataCheck};
+use pitr_operations::verification::data::{self, DataCheck, Stage};
 use pitr_operations::verification::snapshots::SnapshotCheck;
 use pitr_restore_worker::Env;
 use schemars::JsonSchema;
@@ -75,14 +76,14 @@ pub async fn run(args: Args) -> Outcome {
         args.keys.open_existing(&args.storage.storage)?,
         args.snapshot_keys.read()?,
     );
-    let bar = progress::spinner("reading and checking every object");
+    let bar = progress::bytes();
     let temp_dir = std::env::temp_dir();
     let checking = data::check_with_key(
         storage,
         snapshot_key.as_ref(),
         Env::default(),
         &temp_dir,
-        |stage| bar.set_message(stage),
+        |stage| draw(&bar, stage),
     );
     let checked = checking.await?;
     bar.finish_and_clear();
@@ -95,6 +96,20 @@ pub async fn run(args: Args) -> Outcome {
         }
     }
     checked.judge().map(|()| Exit::Ok)
+}
+
+fn draw(bar: &ProgressBar, stage: Stage) {
+    let (message, done, total) = match stage {
+        Stage::Log(done, total) => ("log", done, total),
+        Stage::Snapshots(done, total) => ("snapshots", done, total),
+        Stage::Metadata => ("metadata", 0, 0),
+    };
+    if bar.message() != message {
+        bar.reset();
+        bar.set_message(message);
+    }
+    bar.set_length(total);
+    bar.set_position(done);
 }
 
 fn report(checked: &DataCheck) -> Report<'_> {

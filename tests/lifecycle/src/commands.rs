@@ -10,7 +10,7 @@ use pitr_format::object_name::{HOLDS_DIR, ROOT_DIR, checkpoint_path};
 use pitr_format::sorted_part::SORTED_DIR;
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_jobs::{
-    BrBackups, Completeness, DerivedSnapshots, Flushes, Index, LogSorting, RetentionJob,
+    BrBackups, Completeness, DerivedSnapshots, Flushes, Index, LogSorting, RetentionJob, Summaries,
     Verifications, VolumeSorting,
 };
 use pitr_operations::failure::Failure;
@@ -279,6 +279,11 @@ impl World {
                     self.host()
                         .run(DerivedSnapshots::new(1, 1, Duration::ZERO))
                         .await?;
+                }
+                Command::SummaryJob => {
+                    *promised_from = Some(Ts::ZERO);
+                    // One group of files in each step.
+                    self.host().run_until_idle(Summaries::new(1)).await?;
                 }
                 Command::GapsJob => self.host().run(Completeness::default()).await?,
                 Command::VerifyJob => self.host().run(Verifications::new(Duration::ZERO)).await?,

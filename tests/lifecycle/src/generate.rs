@@ -79,6 +79,9 @@ impl Sequence {
         if seed % 20 == 11 || seed % 40 == 30 {
             add_volume_sorting(rng, &mut steps);
         }
+        if seed % 3 == 1 {
+            add_summaries(rng, &mut steps);
+        }
         Sequence { setup, steps }
     }
 }
@@ -102,6 +105,13 @@ fn add_index(rng: &mut StdRng, steps: &mut Vec<Step>) {
         query(rng),
     ]);
     steps.extend(promotion);
+}
+
+fn add_summaries(rng: &mut StdRng, steps: &mut Vec<Step>) {
+    let killed = Step::Interrupt(Command::SummaryJob, rng.random_range(0..3));
+    for job in [killed, Step::Run(Command::SummaryJob)] {
+        steps.insert(rng.random_range(steps.len() / 3..=steps.len()), job);
+    }
 }
 
 /// The job waits for a pause in the writes.

@@ -47,6 +47,17 @@ impl ModelHost {
     pub async fn run(&self, mut job: impl Job<Self>) -> Result<(), Failure> {
         LocalSet::new().run_until(Box::pin(job.run(self))).await
     }
+
+    /// Repeats a job for as long as it asks for a shorter pause than at its start.
+    pub async fn run_until_idle(&self, mut job: impl Job<Self>) -> Result<(), Failure> {
+        let idle_pause = job.pause();
+        loop {
+            LocalSet::new().run_until(Box::pin(job.run(self))).await?;
+            if job.pause() >= idle_pause {
+                return Ok(());
+            }
+        }
+    }
 }
 
 impl World {

@@ -1,18 +1,12 @@
 //! Reads the archive in each way, and compares the answer with the model.
 
-use std::collections::BTreeMap;
 use std::error::Error;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use futures::future::LocalBoxFuture;
-use parking_lot::Mutex;
 use pitr_archive::Archive;
 use pitr_archive::verdict::Grade;
-use pitr_format::key::{decode_prefix, split_versioned};
-use pitr_format::write_cf::{WriteType, WriteView};
-use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
+use pitr_format::{EncodedRange, Ts};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;
 use pitr_operations::past::{self, Access, PastData};
@@ -22,12 +16,11 @@ use pitr_operations::timeline::{
 };
 use pitr_operations::{ranges, verification};
 use pitr_restore_worker::restore::Versions;
-use pitr_restore_worker::sst::{SstBuilder, SstError, SstFactory, SstFile};
-use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_restore_worker::{RestoreOptions, plan_point, restore_onto};
 
 use crate::answers::{Answer, Data, Judged, Question, UNLOGGED_WARNING, UNPROVEN_WARNING};
 use crate::copy::LogState;
+use crate::map_target::{MapTarget, assert_expected};
 use crate::model::State;
 use crate::oracle::{Quality, Selection};
 use crate::steps::{Reader, Time};
@@ -160,17 +153,27 @@ impl World {
             (source.keys, source.policy.begin) = (keys, begin);
             let mut state = source.open().await?;
             loop {
-                let target = MapTarget::default();
+                let summary = state.summary().await;
+                // It fetches files as stores do, but only where that makes a difference.
+                let target = MapTarget::new((!summary.is_empty()).then(|| self.temp_dir()));
                 let options = RestoreOptions::new(
                     self.temp_dir(),
                     Arc::new(target.clone()),
                     self.process.env(),
                 );
+                let writing = Writing {
+                    known_files: Some(&summary),
+                    ..Writing::default()
+                };
                 match state
-                    .write_to(&target, Writing::default(), options, Arc::default())
+                    .write_to(&target, writing, options, Arc::default())
                     .await
                 {
-                    Ok(_) => return Ok(answer_of(&state, visible(&target.families.lock()))),
+                    Ok(outcome) => {
+                        let found = target.visible();
+                        assert_expected(&found, &outcome.report.expected_scan);
+                        return Ok(answer_of(&state, found));
+                    }
                     Err(failure) => state = source.reopen(state, failure).await?,
                 }
             }
@@ -237,7 +240,7 @@ impl World {
                     .map_or(UNPROVEN_WARNING, |_| UNLOGGED_WARNING)
                     .to_owned()
             });
-            let data = Data::Pairs(visible(&target.families.lock()));
+            let data = Data::Pairs(target.visible());
             Ok::<_, Box<dyn Error>>(Answer {
                 at: point.plan.restored,
                 data,
@@ -331,78 +334,4 @@ pub(crate) fn part_selection() -> KeySelection {
 pub(crate) fn part_of(mut state: State) -> State {
     state.retain(|key, _| key[..] < *PART.1);
     state
-}
-
-type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
-
-/// A target whose files and column families are maps.
-#[derive(Clone, Default)]
-struct MapTarget {
-    files: Arc<Mutex<BTreeMap<PathBuf, Pairs>>>,
-    /// By versioned key: `default`, and `write`.
-    families: Arc<Mutex<[Pairs; 2]>>,
-}
-
-/// The newest version of each key in the column families `default` and `write`.
-pub(crate) fn visible([values, writes]: &[Pairs; 2]) -> State {
-    let mut newest = BTreeMap::new();
-    for (versioned, record) in writes {
-        let (key, _) = decode_prefix(split_versioned(versioned).unwrap().0).unwrap();
-        let write = WriteView::parse(record).unwrap();
-        let long = || values[&EncodedKey::encode(&key).at(write.start_ts).into_bytes()[..]].clone();
-        let value = (write.kind == WriteType::Put)
-            .then(|| write.short_value.map_or_else(long, <[u8]>::to_vec));
-        newest.entry(key).or_insert(value);
-    }
-    newest
-        .into_iter()
-        .filter_map(|(key, value)| Some((key, value?)))
-        .collect()
-}
-
-struct MapFile<'a> {
-    target: &'a MapTarget,
-    path: PathBuf,
-    pairs: Pairs,
-}
-
-impl SstFactory for MapTarget {
-    fn create<'a>(&'a self, path: &Path) -> Result<Box<dyn SstBuilder + 'a>, SstError> {
-        Ok(Box::new(MapFile {
-            target: self,
-            path: path.to_owned(),
-            pairs: Pairs::new(),
-        }))
-    }
-}
-
-impl SstBuilder for MapFile<'_> {
-    fn put(&mut self, data_key: &[u8], value: &[u8]) -> Result<(), SstError> {
-        self.pairs.insert(data_key[1..].to_vec(), value.to_vec());
-        Ok(())
-    }
-
-    fn finish(self: Box<Self>) -> Result<u64, SstError> {
-        let size = self.pairs.len() as u64;
-        self.target.files.lock().insert(self.path, self.pairs);
-        Ok(size)
-    }
-}
-
-#[async_trait]
-impl Target for MapTarget {
-    async fn regions(&self, _: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
-        Ok(vec![TargetRegion {
-            range: EncodedRange::ALL,
-            handle: Arc::new(()),
-        }])
-    }
-
-    async fn ingest(&self, _: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        for sst in ssts {
-            let pairs = self.files.lock().remove(&sst.path).unwrap();
-            self.families.lock()[usize::from(sst.cf == Cf::Write)].extend(pairs);
-        }
-        Ok(())
-    }
 }

@@ -82,6 +82,8 @@ pub enum Command {
     SortJob,
     /// The job that sorts the newest log of JuiceFS volumes. All keys count as theirs.
     VolumeSortJob,
+    /// The job that summarizes snapshots, until it has nothing left to do. Restores then fetch their files without reading them.
+    SummaryJob,
     /// The job that derives a snapshot when the log has grown.
     DeriveJob,
     /// The job that looks for gaps.

@@ -20,9 +20,10 @@ use pitr_restore_worker::engine::{Engine, EngineCf, EngineOp};
 
 use crate::answers::{Answer, Data, require_cause, state_of};
 use crate::cluster::ClusterTarget;
+use crate::map_target::visible;
 use crate::model::State;
 use crate::oracle::Selection;
-use crate::readers::{part_of, part_selection, visible};
+use crate::readers::{part_of, part_selection};
 use crate::steps::{Change, Request, RequestedTime, Time};
 use crate::storage::Kill;
 use crate::writer::records_of;

@@ -4,6 +4,7 @@
 //! transactions left. The few writes of our own are here too.
 
 mod changes;
+mod checksum;
 mod column_changes;
 mod error;
 mod leftovers;
@@ -12,6 +13,7 @@ mod locks;
 mod raw;
 mod record_page;
 mod region_call;
+mod region_cursor;
 mod resolve;
 mod scan;
 mod scan_page;

@@ -9,9 +9,13 @@ use pitr_format::EncodedKey;
 use pitr_format::key::first_user_key;
 use pitr_proto::tikvpb::tikv_client::TikvClient;
 use pitr_proto::{errorpb, kvrpcpb};
+use prost::Message;
 use tokio::time::{sleep, timeout};
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use tonic::{Code, Request, Response, Status};
+use tonic_prost::ProstCodec;
 
 use super::error::{KvError, hex, region_error_text};
 use crate::backoff::Backoff;
@@ -173,6 +177,22 @@ impl RegionCaller {
             }
         }
     }
+}
+
+/// A call whose messages are not the generated ones.
+pub(super) async fn unary<Q: Message + 'static, A: Message + Default + 'static>(
+    channel: Channel,
+    path: &'static str,
+    request: Q,
+) -> Result<Response<A>, Status> {
+    let mut client = Grpc::new(channel).max_decoding_message_size(MAX_MESSAGE);
+    let not_ready = |error| Status::unknown(format!("the connection is not ready: {error}"));
+    client.ready().await.map_err(not_ready)?;
+    let (path, codec) = (
+        PathAndQuery::from_static(path),
+        ProstCodec::<Q, A>::default(),
+    );
+    client.unary(Request::new(request), path, codec).await
 }
 
 /// The end of a request at this region, which asks for what lies before `end`: TiKV refuses a range that

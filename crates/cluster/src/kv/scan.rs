@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use super::error::{KvError, hex, refused};
 use super::locks::{Resolver, TxnLocks, Verdict};
-use super::region_call::{RegionCaller, end_at, start_behind};
+use super::region_call::{RegionCaller, end_at, start_behind, unary};
+use super::region_cursor::RegionCursor;
 use super::scan_page::ScanPage;
 use crate::backoff::Backoff;
 use crate::pd::{PdClient, Region};
@@ -56,6 +57,7 @@ impl KvClient {
         Scan {
             resolver: Resolver::new(self.caller.clone(), ts),
             caller: self.caller.clone(),
+            regions: RegionCursor::default(),
             next: Some(start.into()),
             end: end.into(),
             ts,
@@ -102,6 +104,7 @@ impl KvClient {
 pub struct Scan {
     caller: Arc<RegionCaller>,
     resolver: Resolver,
+    regions: RegionCursor,
     /// First raw key that was not scanned yet; `None` = done.
     next: Option<Bytes>,
     end: Bytes,
@@ -160,30 +163,35 @@ impl Scan {
         Ok(None)
     }
 
-    async fn ask(&self, start: &Bytes) -> Result<(ScanPage, Region), KvError> {
-        self.caller
-            .call_over("KvScan", start, |channel, context, region| {
-                let isolation = match self.keys_only {
-                    true => kvrpcpb::IsolationLevel::Rc,
-                    false => kvrpcpb::IsolationLevel::Si,
-                };
-                let request = kvrpcpb::ScanRequest {
-                    context: Some(kvrpcpb::Context {
-                        isolation_level: isolation.into(),
-                        resolved_locks: self.pushed.iter().copied().collect(),
-                        // A digest reads everything once: it must not evict what clients use.
-                        not_fill_cache: true,
-                        ..context
-                    }),
-                    start_key: start.clone(),
-                    end_key: end_at(region, &self.end),
-                    limit: self.page,
-                    key_only: self.keys_only,
-                    version: self.ts.get(),
-                    ..Default::default()
-                };
-                ScanPage::ask(channel, request)
-            })
+    async fn ask(&mut self, start: &Bytes) -> Result<(ScanPage, Region), KvError> {
+        self.regions
+            .call(
+                &self.caller,
+                "KvScan",
+                (start, &self.end),
+                |channel, context, region| {
+                    let isolation = match self.keys_only {
+                        true => kvrpcpb::IsolationLevel::Rc,
+                        false => kvrpcpb::IsolationLevel::Si,
+                    };
+                    let request = kvrpcpb::ScanRequest {
+                        context: Some(kvrpcpb::Context {
+                            isolation_level: isolation.into(),
+                            resolved_locks: self.pushed.iter().copied().collect(),
+                            // A digest reads everything once: it must not evict what clients use.
+                            not_fill_cache: true,
+                            ..context
+                        }),
+                        start_key: start.clone(),
+                        end_key: end_at(region, &self.end),
+                        limit: self.page,
+                        key_only: self.keys_only,
+                        version: self.ts.get(),
+                        ..Default::default()
+                    };
+                    unary(channel, "/tikvpb.Tikv/KvScan", request)
+                },
+            )
             .await
     }
 

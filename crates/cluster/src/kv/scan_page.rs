@@ -3,15 +3,9 @@
 
 use bytes::Bytes;
 use pitr_proto::errorpb;
-use pitr_proto::kvrpcpb::{KeyError, ScanRequest};
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
-use tonic_prost::ProstCodec;
+use pitr_proto::kvrpcpb::KeyError;
 
 use super::region_call::RegionAnswer;
-use crate::stores::MAX_MESSAGE;
 
 /// `kvrpcpb.ScanResponse`.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -38,17 +32,6 @@ pub(super) struct ScanPair {
 impl RegionAnswer for ScanPage {
     fn region_error(&self) -> Option<&errorpb::Error> {
         self.region_error.as_deref()
-    }
-}
-
-impl ScanPage {
-    pub async fn ask(channel: Channel, request: ScanRequest) -> Result<Response<Self>, Status> {
-        let mut client = Grpc::new(channel).max_decoding_message_size(MAX_MESSAGE);
-        let not_ready = |error| Status::unknown(format!("the connection is not ready: {error}"));
-        client.ready().await.map_err(not_ready)?;
-        let path = PathAndQuery::from_static("/tikvpb.Tikv/KvScan");
-        let codec = ProstCodec::<ScanRequest, ScanPage>::default();
-        client.unary(Request::new(request), path, codec).await
     }
 }
 

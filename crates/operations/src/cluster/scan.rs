@@ -5,10 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::stream::iter;
-use pitr_cluster::kv::KvError;
+use pitr_cluster::kv::{KvClient, KvError};
 use pitr_cluster::stores::StoreError;
-use pitr_format::digest::ScanDigest;
+use pitr_format::digest::{QuickDigest, ScanDigest};
 use pitr_format::{EncodedRange, Ts};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::cluster::{Cluster, code_of_cluster};
@@ -84,18 +85,58 @@ pub async fn digest(
     ts: Ts,
     mut seen: impl FnMut(&[(Bytes, Bytes)]),
 ) -> Result<ScanDigest, Failure> {
-    let client = cluster.kv();
     let mut digest = ScanDigest::default();
+    visit(&cluster.kv(), ranges, ts, |page| {
+        page.iter().for_each(|(key, value)| digest.add(key, value));
+        seen(page);
+    })
+    .await?;
+    Ok(digest)
+}
+
+/// Like [`digest`], and many times cheaper. It runs as a task of its own, so that several use several processors.
+pub async fn quick_digest<T: Default + Send + 'static>(
+    client: &KvClient,
+    ranges: Vec<RawRange>,
+    ts: Ts,
+    inspect: fn(&mut T, &[u8]),
+) -> Result<(QuickDigest, T), Failure> {
+    let client = client.clone();
+    // It aborts the task when it is dropped.
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        let (mut digest, mut found) = (QuickDigest::default(), T::default());
+        visit(&client, &ranges, ts, |page| {
+            for (key, value) in page {
+                digest.add(key, value);
+                inspect(&mut found, key);
+            }
+        })
+        .await?;
+        Ok((digest, found))
+    });
+    match task.join_next().await {
+        Some(Ok(result)) => result,
+        _ => Err(Failure::new(
+            Code::Internal,
+            "the task of a scan ended without a result",
+        )),
+    }
+}
+
+async fn visit(
+    client: &KvClient,
+    ranges: &[RawRange],
+    ts: Ts,
+    mut see: impl FnMut(&[(Bytes, Bytes)]),
+) -> Result<(), Failure> {
     for (start, end) in ranges {
         let mut scan = client.scan(start.clone(), end.clone(), ts);
         while let Some(page) = scan.next_page().await? {
-            for (key, value) in &page {
-                digest.add(key, value);
-            }
-            seen(&page);
+            see(&page);
         }
     }
-    Ok(digest)
+    Ok(())
 }
 
 impl From<KvError> for Failure {

@@ -188,6 +188,7 @@ pub async fn of_archive(
     };
     let writing = Writing {
         versions: Versions::All,
+        needs_scan_digest: false,
         ..Writing::default()
     };
     state

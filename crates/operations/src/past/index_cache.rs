@@ -15,10 +15,10 @@ use pitr_archive::open::undated_metas;
 use pitr_format::Ts;
 use pitr_format::chain::ChainLink;
 use pitr_format::object_name::{META_DIR, MetaName, log_folder};
+use pitr_format::sha256::Sha256;
 use pitr_restore_worker::Plan;
 use pitr_restore_worker::restore::PartitionIndex;
 use pitr_storage::{ObjectInfo, ObjectVersion};
-use sha2::{Digest as _, Sha256};
 
 use super::Access;
 use crate::failure::Failure;

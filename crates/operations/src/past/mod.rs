@@ -277,6 +277,7 @@ impl PastData {
             let writing = Writing {
                 ledger: Some(self.cache.as_ref()),
                 index: Some(&self.selection.index),
+                needs_scan_digest: false,
                 ..writing(self.selection.versions)
             };
             let ended = plan

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use pitr_format::EncodedRange;
 use pitr_restore_worker::Progress;
-use pitr_restore_worker::digest::scan_digest;
+use pitr_restore_worker::digest::quick_digest;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::target::EngineTarget;
 use schemars::JsonSchema;
@@ -109,11 +110,11 @@ async fn write(
     let at = plan.restored;
     let read = plan
         .env
-        .unblock(move || scan_digest(engine.as_ref(), at))
+        .unblock(move || quick_digest(engine.as_ref(), &EncodedRange::ALL, at))
         .await
         .map_err(Failure::internal)?;
     let seen = read.map_err(|error| bad(&error))?;
-    if seen != report.expected_scan {
+    if Some(seen) != report.expected_scan.quick() {
         let what = "the contents of the directory differ from the archive";
         return Err(Failure::of_path(Code::TargetDiffers, directory, what));
     }
@@ -125,7 +126,7 @@ async fn write(
         records_written: report.written,
         bytes_written: report.written_bytes,
         seconds,
-        scan_digest: seen.to_string(),
+        scan_digest: report.expected_scan.to_string(),
         keys: seen.count(),
         verified: plan.missing_changes().is_none(),
         completeness: plan.completeness(),

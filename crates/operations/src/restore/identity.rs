@@ -4,10 +4,10 @@
 use bytes::Bytes;
 use pitr_archive::lineage::{self, History, Lineage, Witness};
 use pitr_cluster::tasks::imports;
+use pitr_format::sha256::Sha256;
 use pitr_format::{EncodedRange, Ts};
 use pitr_restore_worker::restore::Versions;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use crate::failure::Failure;
 use crate::foundation::json;

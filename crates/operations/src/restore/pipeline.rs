@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 use super::archived_volumes::refuse_missing_volume;
 use super::identity::Identity;
-use super::proof::{self, Proof};
+use super::proof::{self, Method, Proof};
 use super::registration::{RegisteredRestore, Registration};
 use super::report::{RestoreReport, SnapshotRestored};
 use super::staging::Staging;
@@ -89,6 +89,8 @@ pub struct Options {
     pub keep_counters: bool,
     /// Which versions of each key are restored.
     pub versions: Versions,
+    /// How the target is compared with the archive.
+    pub verification: Method,
 }
 
 impl Default for Options {
@@ -101,6 +103,7 @@ impl Default for Options {
             workers: None,
             keep_counters: false,
             versions: Versions::Newest,
+            verification: Method::default(),
         }
     }
 }

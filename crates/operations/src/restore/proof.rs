@@ -1,27 +1,46 @@
-//! Compares what readers of a restored cluster see with what the records say that they must, part by part. Each key and value is
-//! read once and goes into a 128-bit sum.
+//! Compares what readers of a restored cluster see with what the records say that they must.
 //!
-//! The store's own checksum (request 105 of the coprocessor) would move no value, but it is an XOR of CRC-64, which is
-//! linear: over 2,000 rows of an ordinary table with regular keys it was 0, as if they were not there.
+//! The cheapest digest that the [`Method`] allows is compared first. Only a partition that differs, or whose cheaper digests are unknown, is
+//! read with SHA-256, which also locates the difference.
 
 use std::collections::BTreeSet;
+use std::num::NonZero;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread::available_parallelism;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use pitr_format::Ts;
-use pitr_format::digest::ScanDigest;
+use pitr_format::digest::{PairChecksum, QuickDigest, ScanDigest};
 use pitr_restore_worker::restore::ExpectedPart;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 
 use crate::cluster::Cluster;
 use crate::cluster::scan;
 use crate::codes::Code;
-use crate::failure::Failure;
+use crate::failure::{Failure, chain};
 use crate::foundation::plural::counted;
 use crate::juicefs;
 use crate::ranges::{self, RawRange};
 
 /// Parts of a partition that are read at a time.
-const AT_A_TIME: usize = 4;
+const CONCURRENT_PARTS: usize = 4;
+/// Partitions that are read back at a time, for each processor. Each of their parts holds a page in memory.
+const READ_BACKS_PER_PROCESSOR: usize = 2;
+
+/// How a restored cluster is compared with the archive.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
+#[serde(rename_all = "kebab-case")]
+pub enum Method {
+    /// Read every key and value, and compare a 128-bit digest.
+    #[default]
+    ReadBack,
+    /// Compare the checksum that the stores compute. It is faster, but misses swapped values, and the same change in two values.
+    Checksum,
+}
 
 /// What readers of the target see.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +57,16 @@ pub struct Proof {
 }
 
 impl Proof {
+    /// Readers see exactly what is expected.
+    pub(super) fn equal_to(expected: ScanDigest, volumes: BTreeSet<String>) -> Self {
+        Proof {
+            then: expected,
+            now: expected,
+            differs: None,
+            volumes,
+        }
+    }
+
     /// Returns whether readers see what the archive holds.
     pub fn holds(&self, expected: &ScanDigest) -> bool {
         self.then == *expected && self.now == *expected
@@ -65,22 +94,118 @@ pub struct ProvenRanges<'a> {
     pub expected: ScanDigest,
     /// The same part by part, as far as that is known, so that a difference is found where it is.
     pub parts: &'a [ExpectedPart],
+    /// The JuiceFS volumes among their records, which a checksum does not reveal.
+    pub volumes: BTreeSet<String>,
 }
 
-/// Reads everything once, as it is now. Only what differs is read a second time, to learn since when it does.
-pub async fn proof(cluster: &Cluster, restored: ProvenRanges<'_>) -> Result<Proof, Failure> {
+/// Compares the partitions of one restore.
+pub(super) struct Verifier {
+    method: Method,
+    read_backs: Semaphore,
+    has_warned: AtomicBool,
+}
+
+impl Verifier {
+    pub fn new(method: Method) -> Self {
+        let processors = available_parallelism().map_or(1, NonZero::get);
+        Verifier {
+            method,
+            read_backs: Semaphore::new(READ_BACKS_PER_PROCESSOR * processors),
+            has_warned: AtomicBool::new(false),
+        }
+    }
+
+    /// Finds what readers see now.
+    pub async fn verify(
+        &self,
+        cluster: &Cluster,
+        restored: ProvenRanges<'_>,
+    ) -> Result<Proof, Failure> {
+        let expected = restored.expected;
+        if self.method == Method::Checksum {
+            match compare_checksum(cluster, &restored).await {
+                Ok(()) => return Ok(Proof::equal_to(expected, restored.volumes)),
+                Err(reason) if !self.has_warned.swap(true, Relaxed) => {
+                    tracing::warn!(
+                        reason,
+                        "some data is read back, which takes longer than its checksum"
+                    );
+                }
+                Err(_) => {}
+            }
+        }
+        let _turn = self.read_backs.acquire().await;
+        if let Some(quick) = expected.quick() {
+            let (seen, volumes) = read_back(cluster, &restored).await?;
+            if seen == quick {
+                return Ok(Proof::equal_to(expected, volumes));
+            }
+        }
+        read_back_with_sha256(cluster, restored).await
+    }
+}
+
+/// The error is the reason why the checksum does not confirm the data.
+async fn compare_checksum(cluster: &Cluster, restored: &ProvenRanges<'_>) -> Result<(), String> {
+    let expected = restored
+        .expected
+        .checksum()
+        .ok_or("an older version has computed its digests")?;
+    let (client, now) = (
+        cluster.kv(),
+        cluster.now().await.map_err(|failure| failure.one_line())?,
+    );
+    let mut sums = stream::iter(cut(restored).concat())
+        .map(|(start, end)| client.checksum(start, end, now))
+        .buffer_unordered(CONCURRENT_PARTS);
+    let mut seen = PairChecksum::default();
+    while let Some(sum) = sums.try_next().await.map_err(|error| chain(&error))? {
+        seen.merge(&sum);
+    }
+    if seen == expected {
+        Ok(())
+    } else {
+        Err("its checksum differs from that of the archive".to_owned())
+    }
+}
+
+async fn read_back(
+    cluster: &Cluster,
+    restored: &ProvenRanges<'_>,
+) -> Result<(QuickDigest, BTreeSet<String>), Failure> {
+    let (client, now) = (cluster.kv(), cluster.now().await?);
+    let mut reads = stream::iter(cut(restored))
+        .map(|part| scan::quick_digest(&client, part, now, note_volume))
+        .buffer_unordered(CONCURRENT_PARTS);
+    let (mut seen, mut volumes) = (QuickDigest::default(), BTreeSet::new());
+    while let Some((digest, found)) = reads.try_next().await? {
+        seen.merge(&digest);
+        volumes.extend(found);
+    }
+    Ok((seen, volumes))
+}
+
+fn note_volume(volumes: &mut BTreeSet<String>, key: &[u8]) {
+    volumes.extend(juicefs::mark_of(key).map(|(path, _)| path.to_owned()));
+}
+
+/// Reads everything as it is now. What differs is read again at the restored time, to learn since when it does.
+async fn read_back_with_sha256(
+    cluster: &Cluster,
+    restored: ProvenRanges<'_>,
+) -> Result<Proof, Failure> {
     let now = cluster.now().await?;
     let read = |part: Vec<RawRange>| async move {
         let mut volumes = BTreeSet::new();
         let find_volumes = |page: &[(Bytes, Bytes)]| {
-            let marks = page.iter().filter_map(|(key, _)| juicefs::mark_of(key));
-            volumes.extend(marks.map(|(path, _)| path.to_owned()));
+            page.iter()
+                .for_each(|(key, _)| note_volume(&mut volumes, key));
         };
         let seen = scan::digest(cluster, &part, now, find_volumes).await?;
         Ok::<_, Failure>((part, seen, volumes))
     };
     let reads: Vec<_> = cut(&restored).into_iter().map(read).collect();
-    let mut reads = futures::stream::iter(reads).buffered(AT_A_TIME);
+    let mut reads = stream::iter(reads).buffered(CONCURRENT_PARTS);
     let (mut proof, mut parts) = (Proof::default(), restored.parts.iter());
     let mut is_same = true;
     while let Some((part, seen, volumes)) = reads.try_next().await? {
@@ -190,6 +315,7 @@ mod tests {
                 restored: Ts::new(1),
                 expected: ScanDigest::default(),
                 parts: &parts,
+                volumes: BTreeSet::new(),
             })
         };
         let parts = |parts: [&[(&'static str, &'static str)]; 3]| {

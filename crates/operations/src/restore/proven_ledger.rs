@@ -15,12 +15,13 @@ use tokio::time::{Instant, sleep};
 
 use super::StopSignal;
 use super::juicefs_counters;
-use super::proof::{Proof, ProvenRanges, proof};
+use super::proof::{Proof, ProvenRanges, Verifier};
 use super::stalls::{RETRY_INTERVAL, STALLED_AFTER, Stalls};
 use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::{Exit, Failure};
 use crate::foundation::failures::target_error;
+use crate::timeline::volumes_read::VolumesRead;
 
 /// How long a target is waited for that cannot be read: a store may restart, or be away for a while.
 const WAIT_FOR_TARGET: Duration = Duration::from_secs(15 * 60);
@@ -64,6 +65,9 @@ impl KeepsProofs for MemoryLedger {
 pub(super) struct ProvenLedger<'a> {
     pub ledger: &'a dyn KeepsProofs,
     pub cluster: &'a Cluster,
+    pub verifier: Verifier,
+    /// The JuiceFS volumes among the records that this process has read.
+    pub volumes: &'a VolumesRead,
     pub restored: Ts,
     /// The encoded keys of the target that the restore writes to.
     pub ranges: Vec<EncodedRange>,
@@ -196,13 +200,14 @@ impl ProvenLedger<'_> {
         let ranges: Vec<_> = ranges.collect();
         let began = Instant::now();
         loop {
-            let read = proof(
+            let read = self.verifier.verify(
                 self.cluster,
                 ProvenRanges {
                     ranges: ranges.clone(),
                     restored: self.restored,
                     expected: partition.report.expected_scan,
                     parts: &partition.parts,
+                    volumes: self.volumes.restored_in(&partition.ranges),
                 },
             );
             match read.await {
@@ -272,12 +277,7 @@ impl Ledger for ProvenLedger<'_> {
         for partition in &restored {
             // Each of the others was read back since this process began: here, or by the process that wrote it.
             if !state.written.contains(&partition.partition) {
-                let seen = partition.report.expected_scan;
-                let proof = Proof {
-                    then: seen,
-                    now: seen,
-                    ..Proof::default()
-                };
+                let proof = Proof::equal_to(partition.report.expected_scan, BTreeSet::new());
                 state.proofs.insert(partition.partition, Ok(proof));
             }
         }

@@ -4,9 +4,10 @@ use pitr_restore_worker::filter::Filtered;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::Restored;
 use super::estimate::Estimate;
+use super::proof::{Method, Proof};
 use super::workers::WorkerReport;
-use super::{Restored, proof::Proof};
 use crate::cluster::raw_keys::RawKeys;
 use crate::time;
 use crate::timeline::CheckedState;
@@ -95,6 +96,8 @@ pub struct RestoreReport {
     /// Whether the target shows, then and now, what the archive holds. False where changes are missing from the
     /// archive.
     pub verified: bool,
+    /// How that was compared. With `checksum`, `scan_digest` is that of the archive.
+    pub verified_by: Method,
     /// Whether the archive holds every change up to the restored time.
     pub completeness: Verdict,
     /// Data from before the log's start is missing.
@@ -145,6 +148,8 @@ pub struct SnapshotRestored {
     pub scan_digest: String,
     /// Whether the target shows, then and now, what the snapshot holds.
     pub verified: bool,
+    /// How that was compared. With `checksum`, `scan_digest` is that of the snapshot.
+    pub verified_by: Method,
 }
 
 impl PlanReport {
@@ -196,6 +201,7 @@ impl RestoreReport {
             scan_digest: proof.then.to_string(),
             keys: proof.then.count(),
             verified: restored.is_verified,
+            verified_by: written.verified_by,
             completeness: log.completeness.completeness,
             changes_only: log.changes_only,
             base: restored.plan.base.as_ref().map(BaseReport::of),
@@ -232,6 +238,7 @@ impl SnapshotRestored {
             keys: proof.then.count(),
             scan_digest: proof.then.to_string(),
             verified: proof.holds(&report.expected_scan),
+            verified_by: written.verified_by,
         }
     }
 }

@@ -1,12 +1,19 @@
 //! The stores of a target fetch the files of a snapshot themselves, so that this process sends only what the log adds.
 
+use std::collections::HashMap;
+
+use bytes::Bytes;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
+use pitr_archive::fetch::ATTEMPTS;
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::pd::Region;
+use pitr_env::SystemClock;
 use pitr_format::{Cf, Class, EncodedRange};
 use pitr_proto::backup::File;
 use pitr_proto::import_sstpb::{Range, SstMeta};
+use pitr_proto::metapb;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::target::TargetError;
 
@@ -16,17 +23,40 @@ use crate::cluster::Cluster;
 /// Files that the stores of a region fetch at a time.
 const FILES_AT_A_TIME: usize = 4;
 
+/// Smaller files are rewritten by the stores, which costs less than a request for their properties.
+const MIN_UNCHANGED_FILE_BYTES: u64 = 1 << 20;
+
 /// A snapshot that the stores can be asked to fetch.
 pub struct SnapshotFetch<'a> {
-    /// How they reach it.
-    pub access: StoreAccess,
-    /// The target.
-    pub cluster: &'a Cluster,
-    /// Its stores.
-    pub import: ImportClient,
+    access: StoreAccess,
+    cluster: &'a Cluster,
+    import: ImportClient,
+    /// The results of [`SnapshotFetch::prefetch`] that were not used yet, by the name of the file and the first key.
+    prefetched: Mutex<HashMap<(String, Bytes), Prefetched>>,
 }
 
-impl SnapshotFetch<'_> {
+struct Prefetched {
+    region: metapb::Region,
+    keys: EncodedRange,
+    file: Option<SstMeta>,
+}
+
+impl<'a> SnapshotFetch<'a> {
+    /// `access`: how the stores of `cluster` reach the storage of `snapshot`.
+    pub(super) fn new(
+        access: StoreAccess,
+        snapshot: &Base,
+        cluster: &'a Cluster,
+        import: ImportClient,
+    ) -> Self {
+        SnapshotFetch {
+            access: access.for_snapshot(snapshot),
+            cluster,
+            import,
+            prefetched: Mutex::default(),
+        }
+    }
+
     /// Whether every store of these ranges can read the snapshot. If one cannot, the log says why.
     pub async fn is_possible(&self, snapshot: &Base, ranges: &[EncodedRange]) -> bool {
         let of_writes = snapshot
@@ -66,13 +96,50 @@ impl SnapshotFetch<'_> {
         snapshot: &Base,
         files: &[&File],
     ) -> Result<Vec<SstMeta>, TargetError> {
-        let fetched = files
-            .iter()
-            .map(|file| self.fetch_file(region, keys, snapshot, file));
-        let fetched: Vec<_> = fetched.collect();
-        let fetched = futures::stream::iter(fetched).buffered(FILES_AT_A_TIME);
+        let mut fetching = Vec::new();
+        for file in files {
+            let prefetched = self
+                .prefetched
+                .lock()
+                .remove(&(file.name.clone(), keys.start.clone()));
+            fetching.push(async move {
+                match prefetched {
+                    Some(done) if done.region == region.meta && done.keys == *keys => Ok(done.file),
+                    _ => self.fetch_file(region, keys, snapshot, file).await,
+                }
+            });
+        }
+        let fetched = futures::stream::iter(fetching).buffered(FILES_AT_A_TIME);
         fetched
             .try_filter_map(async |meta| Ok(meta))
+            .try_collect()
+            .await
+    }
+
+    /// Does the work of the same [`SnapshotFetch::fetch`] ahead of time.
+    pub async fn prefetch(
+        &self,
+        region: &Region,
+        keys: &EncodedRange,
+        snapshot: &Base,
+        files: &[&File],
+    ) -> Result<(), TargetError> {
+        let mut fetching = Vec::new();
+        for file in files {
+            fetching.push(async move {
+                let done = Prefetched {
+                    file: self.fetch_file(region, keys, snapshot, file).await?,
+                    region: region.meta.clone(),
+                    keys: keys.clone(),
+                };
+                self.prefetched
+                    .lock()
+                    .insert((file.name.clone(), keys.start.clone()), done);
+                Ok(())
+            });
+        }
+        futures::stream::iter(fetching)
+            .buffer_unordered(FILES_AT_A_TIME)
             .try_collect()
             .await
     }
@@ -95,11 +162,14 @@ impl SnapshotFetch<'_> {
             cipher_iv: file.cipher_iv.clone(),
             ..sst_meta(&region.meta, &file.cf, file.size)
         };
-        let peers = region.meta.peers.iter().map(|peer| {
-            let request = self.access.request(&name, meta.clone(), snapshot.ts);
-            self.import.download(peer.store_id, request)
-        });
-        let taken = try_join_all(peers)
+        let request = if can_ingest_unchanged(snapshot, file).await {
+            self.access.request_as_is(&name, meta.clone())
+        } else {
+            self.access.request(&name, meta.clone(), snapshot.ts)
+        };
+        let peers = region.meta.peers.iter();
+        let downloads = peers.map(|peer| self.import.download(peer.store_id, request.clone()));
+        let taken = try_join_all(downloads)
             .await
             .map_err(|error| self.access.refused(&error))?;
         let range = taken.first().cloned().flatten();
@@ -116,4 +186,19 @@ impl SnapshotFetch<'_> {
             ..meta
         }))
     }
+}
+
+/// Rewriting a file costs a store many times as much as verifying it. But its verification does not cover the global sequence number, and
+/// it panics if it cannot ingest a file, so that part is checked here.
+async fn can_ingest_unchanged(snapshot: &Base, file: &File) -> bool {
+    if file.size < MIN_UNCHANGED_FILE_BYTES {
+        return false;
+    }
+    let (object, clock) = (snapshot.object_of(file), SystemClock::new());
+    let checked = object
+        .check_properties(snapshot.storage.as_ref(), &clock, ATTEMPTS)
+        .await;
+    checked
+        .inspect_err(|error| tracing::debug!(%error, "the stores rewrite the file"))
+        .is_ok()
 }

@@ -113,18 +113,25 @@ impl StoreAccess {
         TargetError::new(error.class(), self.describe(error)).after(error.wait())
     }
 
-    /// Asks for the records of an object up to `until`.
+    /// Asks for the records of an object up to `until`. The store writes them to a new file, with its own filters and properties.
     pub(super) fn request(&self, name: &str, meta: SstMeta, until: Ts) -> DownloadRequest {
+        DownloadRequest {
+            rewrite_rule: Some(RewriteRule {
+                ignore_after_timestamp: until.get(),
+                ..RewriteRule::default()
+            }),
+            ..self.request_as_is(name, meta)
+        }
+    }
+
+    /// Asks for an object as it is. The store verifies its blocks, and rewrites it only if it reaches beyond the range of `meta`.
+    pub(super) fn request_as_is(&self, name: &str, meta: SstMeta) -> DownloadRequest {
         DownloadRequest {
             sst: Some(meta),
             name: name.to_owned(),
             storage_backend: Some(self.backend.clone()),
             cipher_info: self.cipher.clone(),
-            // A store that has nothing to look for takes the file as it is, without the filters and properties of its own.
-            rewrite_rule: Some(RewriteRule {
-                ignore_after_timestamp: until.get(),
-                ..RewriteRule::default()
-            }),
+            rewrite_rule: Some(RewriteRule::default()),
             ..DownloadRequest::default()
         }
     }

@@ -41,6 +41,8 @@ use crate::foundation::failures::target_error;
 
 /// Files of a snapshot that are ingested together. Small regions have small ones.
 const FILES_OF_AN_INGEST: usize = 32;
+/// Partitions that keep one store busy while it fetches some and reads others back.
+const PARTITIONS_PER_STORE: usize = 4;
 /// Bytes read at a time for the checksum.
 const BLOCK: usize = 1 << 20;
 /// The restore has ended, so nobody waits long for this.
@@ -61,6 +63,7 @@ pub struct ClusterTarget<'a> {
     registration: &'a Registration,
     sources: FileSources<'a>,
     writes_transactions: bool,
+    stores: usize,
     looked_at: OnceCell<()>,
     scheduling: OnceCell<PausedScheduling>,
     refusal: OnceLock<Failure>,
@@ -82,6 +85,7 @@ impl<'a> ClusterTarget<'a> {
             registration,
             sources,
             writes_transactions: false,
+            stores: 0,
             looked_at: OnceCell::new(),
             scheduling: OnceCell::new(),
             refusal: OnceLock::new(),
@@ -93,6 +97,12 @@ impl<'a> ClusterTarget<'a> {
     /// Writes the keys of the files in transactions, and ingests nothing.
     pub(super) fn with_transactions(mut self, writes_transactions: bool) -> Self {
         self.writes_transactions = writes_transactions;
+        self
+    }
+
+    /// Lets enough partitions be in progress for so many stores.
+    pub(super) fn with_stores(mut self, stores: usize) -> Self {
+        self.stores = stores;
         self
     }
 
@@ -274,6 +284,30 @@ impl Target for ClusterTarget<'_> {
             }
             None => false,
         }
+    }
+
+    async fn prefetch(
+        &self,
+        region: &TargetRegion,
+        keys: &EncodedRange,
+        snapshot: &Base,
+        files: &[&File],
+    ) -> Result<(), TargetError> {
+        let Some(fetch) = &self.sources.snapshot else {
+            return Ok(());
+        };
+        let prefetch = || async move {
+            fetch
+                .prefetch(self.unchanged(region).await?, keys, snapshot, files)
+                .await
+        };
+        self.stalls
+            .watch(self.cluster, &region.range.start, prefetch)
+            .await
+    }
+
+    fn parallelism(&self) -> usize {
+        PARTITIONS_PER_STORE * self.stores
     }
 
     async fn fetch(

@@ -14,7 +14,7 @@ use pitr_restore_worker::{Progress, Report, RestoreOptions};
 
 use super::import_mode::ImportMode;
 use super::ledger::PdLedger;
-use super::proof::Proof;
+use super::proof::{Method, Proof, Verifier};
 use super::proven_ledger::ProvenLedger;
 use super::registration::Registration;
 use super::snapshot_fetch::SnapshotFetch;
@@ -28,8 +28,8 @@ use crate::failure::Failure;
 use crate::foundation::failures::{interrupted, stopped};
 use crate::juicefs;
 use crate::snapshot::backup::rate::{self, Limited};
-use crate::timeline::kept_files;
 use crate::timeline::plan::RestorePlan;
+use crate::timeline::summary;
 use crate::timeline::{CheckedState, Writing};
 
 /// Attempts of one request to the storage or the target, 2 s apart: about 20 minutes.
@@ -45,6 +45,8 @@ pub struct Written {
     pub superseded: u64,
     /// What readers of the target see, or why it could not be read.
     pub proof: Result<Proof, Failure>,
+    /// The weakest method by which a part was compared.
+    pub verified_by: Method,
     /// The JuiceFS volumes that the target has now, by their paths.
     pub volumes: BTreeSet<String>,
     /// The id of the volume, if one was restored next to live data.
@@ -78,7 +80,7 @@ pub async fn write(
         Some(ImportMode::enter(cluster).await)
     };
     let volumes = plan.volumes();
-    let shared = PdLedger::new(cluster, plan, options.versions, registration.lease());
+    let shared = PdLedger::new(cluster, plan, options, registration.lease());
     let alone = MemoryLedger::default();
     let ledger = ProvenLedger {
         ledger: if plan.volume.is_some() {
@@ -87,6 +89,8 @@ pub async fn write(
             &shared
         },
         cluster,
+        verifier: Verifier::new(options.verification),
+        volumes,
         restored: plan.restored,
         ranges: plan.target_ranges(),
         sets_counters: !options.keep_counters,
@@ -94,10 +98,9 @@ pub async fn write(
         stalls: Arc::default(),
         state: Mutex::default(),
     };
-    let snapshot = plan.base.as_ref();
-    let known_files = match snapshot.filter(|_| options.snapshot_access.is_some()) {
-        Some(snapshot) => kept_files::read(snapshot).await,
-        None => KnownFiles::default(),
+    let known_files = match options.snapshot_access {
+        Some(_) => plan.summary().await,
+        None => summary::empty(),
     };
     let work = Work {
         cluster,
@@ -129,15 +132,15 @@ pub async fn write(
     }
     let mut restored = volumes.restored();
     let proof = ledger.into_proof();
-    if let Some(snapshot) = snapshot {
-        let expected = &outcome.report.expected_scan;
-        if proof.as_ref().is_ok_and(|proof| proof.holds(expected)) {
-            kept_files::write(snapshot, &known_files).await;
-        } else if known_files.was_used() {
-            kept_files::remove(snapshot).await;
+    if let (Some(snapshot), Ok(proof)) = (&plan.base, &proof) {
+        let holds = proof.holds(&outcome.report.expected_scan);
+        if holds && known_files.has_more() {
+            summary::store_if_possible(snapshot, &known_files).await;
+        } else if !holds && known_files.was_used() {
+            summary::remove(snapshot).await;
         }
     }
-    // The proof reads every key, also those that the stores fetched or another process wrote.
+    // The proof covers every key, also those that the stores fetched or another process wrote.
     restored.extend(proof.iter().flat_map(|proof| proof.volumes.clone()));
     restored.extend(shared.volumes());
     if !shared.knows_all_volumes() && (shared.is_shared() || known_files.was_used()) {
@@ -147,6 +150,7 @@ pub async fn write(
         report: outcome.report,
         superseded: outcome.superseded,
         proof,
+        verified_by: shared.verified_by(),
         volumes: restored,
         workers: workers.reports(),
         elapsed: began.elapsed(),
@@ -201,11 +205,14 @@ impl Work<'_> {
             .as_ref()
             .zip(plan.base.as_ref())
             .filter(|_| !by_transactions)
-            .map(|(access, base)| SnapshotFetch {
-                access: access.clone().for_snapshot(base),
-                cluster: self.cluster,
-                import: import.clone(),
+            .map(|(access, base)| {
+                SnapshotFetch::new(access.clone(), base, self.cluster, import.clone())
             });
+        let stores = self
+            .cluster
+            .tikv_stores()
+            .await
+            .map_or(0, |stores| stores.len());
         let target = ClusterTarget::new(
             self.cluster,
             self.registration,
@@ -216,6 +223,7 @@ impl Work<'_> {
             },
         )
         .with_transactions(by_transactions)
+        .with_stores(stores)
         .with_stalls(self.ledger.stalls.clone());
         let restoring = async {
             if let Some(staged) = &staged {
@@ -247,6 +255,7 @@ impl Work<'_> {
                 index: None,
                 known_files: Some(self.known_files),
                 is_durable: true,
+                needs_scan_digest: true,
             };
             Ok::<_, Failure>(match &spread {
                 Some(spread) => Box::pin(spread.write(writing, engine, progress)).await,

@@ -95,8 +95,12 @@ async fn read(
         .at(&When::at(at), &KeySelection::Logged, &policy)
         .await?;
     let options = state.worker_options(temp_dir.to_owned());
+    let writing = Writing {
+        needs_scan_digest: false,
+        ..Writing::default()
+    };
     let outcome = state
-        .write_to(&NoTarget, Writing::default(), options, Arc::default())
+        .write_to(&NoTarget, writing, options, Arc::default())
         .await?;
     Ok((
         state.base.as_ref().map(|base| base.ts),

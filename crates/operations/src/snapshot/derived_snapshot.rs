@@ -26,12 +26,14 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_archive::encryption::write_keys;
+use pitr_archive::snapshots::FileList;
 use pitr_format::cipher::DataKey;
 use pitr_format::digest::ScanDigest;
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_proto::backup::File;
 use pitr_restore_worker::Progress;
-use pitr_restore_worker::restore::{KnownFiles, RestoreOptions};
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::restore::RestoreOptions;
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -46,7 +48,7 @@ use crate::time;
 use crate::timeline::plan::RestorePlan;
 use crate::timeline::snapshot_head::Head;
 use crate::timeline::{
-    CheckedState, LogSource, Timeline, Warning, Writing, kept_files, snapshot_folders,
+    CheckedState, LogSource, Timeline, Warning, Writing, snapshot_folders, summary,
 };
 
 /// A snapshot that was made of an archive.
@@ -169,14 +171,14 @@ async fn make_of(
         env: plan.env.clone(),
         unchanged: unchanged.files,
         written: Mutex::default(),
-        known: match &plan.base {
-            Some(base) => kept_files::read(base).await,
-            None => KnownFiles::default(),
-        },
+        known: plan.summary().await,
     };
-    let outcome = plan
-        .write_to(&target, Writing::default(), options, progress)
-        .await;
+    // The scan digest comes from the files, as they are read back.
+    let writing = Writing {
+        needs_scan_digest: false,
+        ..Writing::default()
+    };
+    let outcome = plan.write_to(&target, writing, options, progress).await;
     let unfinished = |failure: Failure| {
         failure.effect(format!(
             "no snapshot was created; `log truncate` deletes the files in {folder}"
@@ -189,8 +191,8 @@ async fn make_of(
     digests.merge(written.digests);
     // By the list that readers get: a file that is missing there, or is there twice, is noticed.
     let shown = shown_by(&files, &digests).map_err(unfinished)?;
-    held.merge(&report.expected_scan);
-    if shown != held {
+    held.merge(&written.visible);
+    if shown != held || written.visible.quick() != report.expected_scan.quick() {
         let what = "the files of the snapshot differ from the data in the archive";
         return Err(unfinished(Failure::new(Code::TargetDiffers, what)));
     }
@@ -218,23 +220,32 @@ async fn make_of(
         Warning::AvoidedSnapshot(damaged) => damaged.at.tso == at.get(),
         _ => false,
     };
+    let meta = SnapshotMeta {
+        cluster_id: logged.cluster_id,
+        cluster_version: logged.cluster_version.clone(),
+        ts: at,
+        files,
+    };
+    let list = FileList::new(meta.clone(), head.key_id.clone());
+    let published = Base::of_list(
+        &storage,
+        &folder,
+        list,
+        key.clone(),
+        timeline.tables.clone(),
+    );
     let snapshot = WrittenSnapshot {
         archive: timeline.archive().clone(),
         replaces_damaged: plan.warnings().iter().any(is_of_same_time),
         folder: folder.clone(),
         head,
-        meta: SnapshotMeta {
-            cluster_id: logged.cluster_id,
-            cluster_version: logged.cluster_version.clone(),
-            ts: at,
-            files,
-        },
+        meta,
         digests,
         key,
     };
     snapshot.publish().await.map_err(unfinished)?;
     // The first restore need not read the files.
-    kept_files::write_into(&storage, &folder, &target.known).await;
+    summary::store_if_possible(&published, &target.known).await;
     Ok(made)
 }
 

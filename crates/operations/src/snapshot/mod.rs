@@ -5,3 +5,4 @@ pub mod derived_snapshot;
 pub mod due;
 pub mod request;
 pub mod snapshot_export;
+pub mod summarizer;

@@ -21,13 +21,13 @@ use pitr_archive::scratch::Scratch;
 use pitr_archive::verdict::Grade;
 use pitr_format::cipher::DataKey;
 use pitr_format::object_name::{BACKUP_LOCK, snapshot_file};
+use pitr_format::sha256::Sha256;
 use pitr_format::{Ts, lock};
 use pitr_proto::backup::File;
 use pitr_restore_worker::Env;
 use pitr_storage::{Payload, Segment, SharedStorage, StorageErrorKind};
 use schemars::JsonSchema;
 use serde::Serialize;
-use sha2::{Digest as _, Sha256};
 
 use crate::codes::Code;
 use crate::failure::Failure;

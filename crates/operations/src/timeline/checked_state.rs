@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_archive::verdict::{Gap, Grade, Verdict};
-use pitr_format::catalog::{DamagedObject, UnloggedChange, UnloggedKind};
+use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::{EncodedRange, Ts, r_keys};
 use pitr_proto::backup::File;
 use pitr_restore_worker::base::Base;
@@ -24,7 +24,7 @@ use super::meanwhile::Watch;
 use super::plan::RestorePlan;
 use super::recovery_window::DamagedSnapshot;
 use super::volumes_read::VolumesRead;
-use super::{RequestedTime, Timeline, doubts};
+use super::{RequestedTime, Timeline, doubts, summary};
 use crate::cluster::{Cluster, scan};
 use crate::codes::Code;
 use crate::failure::Failure;
@@ -100,6 +100,8 @@ pub struct Writing<'a> {
     pub known_files: Option<&'a KnownFiles>,
     /// Whether the target outlasts a failure, which then has to state what it holds.
     pub is_durable: bool,
+    /// Whether the scan digest of the result is shown or stored. If not, only its count and its cheaper forms are computed.
+    pub needs_scan_digest: bool,
 }
 
 impl Default for Writing<'_> {
@@ -111,6 +113,7 @@ impl Default for Writing<'_> {
             index: None,
             known_files: None,
             is_durable: false,
+            needs_scan_digest: true,
         }
     }
 }
@@ -229,6 +232,14 @@ impl CheckedState {
         &self.volumes
     }
 
+    /// The summary of its snapshot. One that was found to be damaged before is read again instead.
+    pub async fn summary(&self) -> KnownFiles {
+        match self.base.as_ref().filter(|_| !self.is_snapshot_in_doubt()) {
+            Some(snapshot) => summary::read(snapshot).await,
+            None => summary::empty(),
+        }
+    }
+
     /// Whether its snapshot was found to be damaged before.
     pub fn is_snapshot_in_doubt(&self) -> bool {
         let origin = self.origin.as_ref();
@@ -307,7 +318,11 @@ impl CheckedState {
         };
         let defaults = Default::default();
         let restore = self.restore(writing, &options, &defaults);
-        let ended = restore.run(&guarded, options, progress.clone()).await;
+        let ended = if writing.needs_scan_digest {
+            Box::pin(restore.run(&guarded, options, progress.clone())).await
+        } else {
+            Box::pin(restore.run_without_sha256(&guarded, options, progress.clone())).await
+        };
         let is_touched = writing.is_durable && progress.target_touched();
         let (_, records) = progress.ingested_amount();
         if let Err(refusal) = self.refuse_replaced_volume() {
@@ -345,12 +360,7 @@ impl CheckedState {
         if failure.code != Code::ArchiveDamaged || !is_in_archive || !is_of_snapshot {
             return failure;
         }
-        let found = DamagedObject {
-            object: damage.object.clone(),
-            what: damage.what.clone(),
-            log_until: Ts::ZERO,
-        };
-        origin.timeline.record_damage(|_| false, vec![found]).await;
+        origin.timeline.record_snapshot_damage(damage).await;
         self.found_damaged_snapshot.store(true, Relaxed);
         let retry = if is_touched {
             "restore into an empty target"
@@ -431,6 +441,20 @@ impl Target for GuardedTarget<'_> {
 
     async fn can_fetch(&self, snapshot: &Base) -> bool {
         self.target.can_fetch(snapshot).await
+    }
+
+    async fn prefetch(
+        &self,
+        region: &TargetRegion,
+        keys: &EncodedRange,
+        snapshot: &Base,
+        files: &[&File],
+    ) -> Result<(), TargetError> {
+        self.target.prefetch(region, keys, snapshot, files).await
+    }
+
+    fn parallelism(&self) -> usize {
+        self.target.parallelism()
     }
 
     async fn fetch(

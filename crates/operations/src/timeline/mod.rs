@@ -25,7 +25,6 @@ pub mod doubts;
 mod found_losses;
 pub mod holds;
 pub mod ingest_notes;
-pub(crate) mod kept_files;
 pub mod last_proof;
 pub mod last_runs;
 pub mod lineage;
@@ -41,6 +40,7 @@ pub mod restore_time;
 mod rounded;
 pub mod running;
 pub mod snapshot_folders;
+pub mod summary;
 pub mod volumes_read;
 
 use std::path::PathBuf;
@@ -50,7 +50,7 @@ use parking_lot::Mutex;
 use pitr_archive::inventory::{Inventory, Query};
 use pitr_archive::open::ArchiveInfo;
 use pitr_archive::plan::KeyIndexLimits;
-use pitr_archive::{Archive, Env};
+use pitr_archive::{Archive, Damage, Env};
 use pitr_format::Ts;
 use pitr_format::catalog::DamagedObject;
 use pitr_restore_worker::base::Base;
@@ -189,6 +189,16 @@ impl Timeline {
     /// The objects that are known to be damaged.
     pub fn known_damage(&self) -> Vec<DamagedObject> {
         self.damage.lock().clone()
+    }
+
+    /// Records that a file of a snapshot is damaged.
+    pub(crate) async fn record_snapshot_damage(&self, damage: &Damage) {
+        let found = DamagedObject {
+            object: damage.object.clone(),
+            what: damage.what.clone(),
+            log_until: Ts::ZERO,
+        };
+        self.record_damage(|_| false, vec![found]).await;
     }
 
     /// Records that the objects for which `was_read` is true were read completely, and that of these only `found` are damaged.

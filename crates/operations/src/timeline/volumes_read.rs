@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use parking_lot::Mutex;
 use pitr_format::key::{decode_prefix, split_versioned};
 use pitr_format::write_cf::{WriteType, WriteView};
-use pitr_format::{Cf, Ts, r_keys};
+use pitr_format::{Cf, EncodedKey, EncodedRange, Ts, r_keys};
 use pitr_restore_worker::Progress;
 use pitr_volume::ranges::{Mark, mark_of};
 use pitr_volume::setting::Setting;
@@ -116,10 +116,20 @@ impl VolumesRead {
 
     /// The paths of the volumes that the target has after the restore.
     pub fn restored(&self) -> BTreeSet<String> {
+        self.restored_in(&[EncodedRange::ALL])
+    }
+
+    /// Those that have one of their own keys in these encoded ranges, whose records must all have been read.
+    pub(crate) fn restored_in(&self, ranges: &[EncodedRange]) -> BTreeSet<String> {
+        let is_inside = |path: &str, mark: Mark| {
+            let key = EncodedKey::encode(&mark.key_of(path));
+            ranges.iter().any(|range| range.contains(key.as_bytes()))
+        };
         let volumes = self.volumes.lock();
-        let is_there =
-            |volume: &VolumeRecords| volume.marks.values().any(|(_, is_value)| *is_value);
-        let restored = volumes.iter().filter(|(_, volume)| is_there(volume));
+        let restored = volumes.iter().filter(|(path, volume)| {
+            let mut marks = volume.marks.iter();
+            marks.any(|(mark, (_, is_value))| *is_value && is_inside(path, *mark))
+        });
         restored.map(|(path, _)| path.clone()).collect()
     }
 
@@ -161,12 +171,7 @@ struct VolumeRecord<'a> {
 impl<'a> VolumeRecord<'a> {
     /// Reads a record; `None` if it is another one.
     fn read(cf: Cf, key: &[u8], value: &'a [u8]) -> Option<Self> {
-        let (encoded, at) = split_versioned(key).ok()?;
-        if !may_be_mark(encoded) {
-            return None;
-        }
-        let (key, _) = decode_prefix(encoded).ok()?;
-        let (path, mark) = mark_of(&key)?;
+        let (path, mark, at) = read_mark(key)?;
         let (is_value, value) = match cf {
             Cf::Default => (None, Some(value)),
             Cf::Write => {
@@ -181,7 +186,7 @@ impl<'a> VolumeRecord<'a> {
             }
         };
         Some(VolumeRecord {
-            path: path.to_owned(),
+            path,
             mark,
             at,
             is_value,
@@ -193,6 +198,22 @@ impl<'a> VolumeRecord<'a> {
         let value = self.value.filter(|_| self.mark == Mark::Setting)?;
         serde_json::from_slice(value).ok()
     }
+}
+
+/// Whether only volumes have this versioned key. The summary of a snapshot has the write records of these.
+pub(crate) fn is_mark(versioned: &[u8]) -> bool {
+    read_mark(versioned).is_some()
+}
+
+/// The path of the volume, the kind of key, and its version.
+fn read_mark(versioned: &[u8]) -> Option<(String, Mark, Ts)> {
+    let (encoded, at) = split_versioned(versioned).ok()?;
+    if !may_be_mark(encoded) {
+        return None;
+    }
+    let (key, _) = decode_prefix(encoded).ok()?;
+    let (path, mark) = mark_of(&key)?;
+    Some((path.to_owned(), mark, at))
 }
 
 /// Whether an encoded key can be one that only volumes have. This runs for every record, and its last letter tells nearly
@@ -215,7 +236,6 @@ fn may_be_mark(encoded: &[u8]) -> bool {
 mod tests {
     use bytes::Bytes;
     use pitr_format::write_cf::WriteRecord;
-    use pitr_format::{EncodedKey, Ts};
 
     use super::*;
 

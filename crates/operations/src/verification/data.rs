@@ -5,7 +5,7 @@ use std::path::Path;
 use pitr_archive::inventory::checkpoint::lost_end;
 use pitr_archive::inventory::gaps::last_dependent_commit;
 use pitr_archive::open::meta_paths;
-use pitr_archive::verify::{VerifyOptions, VerifyReport, verify_objects};
+use pitr_archive::verify::{VerifyOptions, VerifyReport, verify_objects_with_progress};
 use pitr_archive::{Archive, ArchiveError, Damage, Env};
 use pitr_format::Ts;
 use pitr_format::catalog::{CATALOG_DIR, DamagedObject, MAX_DAMAGED_OBJECTS};
@@ -23,6 +23,17 @@ use crate::timeline::completeness::CompletenessReport;
 use crate::timeline::meanwhile::Watch;
 use crate::timeline::repair::{close_filled_gaps, repair};
 use crate::timeline::{Timeline, base, latest};
+
+/// What a check is reading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// The log: the bytes so far, and their total.
+    Log(u64, u64),
+    /// The same for the files of snapshots.
+    Snapshots(u64, u64),
+    /// The metadata, for gaps.
+    Metadata,
+}
 
 /// What was found.
 pub struct DataCheck {
@@ -60,14 +71,14 @@ impl DataCheck {
     }
 }
 
-/// Checks the archive, or the single snapshot, in a storage, and records the result there. `stage` hears what is being done.
+/// Checks the archive, or the single snapshot, in a storage, and records the result there.
 pub async fn check(
     storage: SharedStorage,
     env: Env,
     temp_dir: &Path,
-    stage: impl Fn(&'static str),
+    progress: impl Fn(Stage) + Sync,
 ) -> Result<DataCheck, Failure> {
-    check_with_key(storage, None, env, temp_dir, stage).await
+    check_with_key(storage, None, env, temp_dir, progress).await
 }
 
 /// Whether a storage that cannot be opened as an archive holds a snapshot. The head of an encrypted one looks like damage.
@@ -91,7 +102,7 @@ pub async fn check_with_key(
     snapshot_key: Option<&DataKey>,
     env: Env,
     temp_dir: &Path,
-    stage: impl Fn(&'static str),
+    progress: impl Fn(Stage) + Sync,
 ) -> Result<DataCheck, Failure> {
     let watch = Watch::begin(&storage).await?;
     let mut checked = DataCheck {
@@ -101,18 +112,24 @@ pub async fn check_with_key(
         completeness: None,
         lost_checkpoint: None,
     };
+    let of_snapshots = |done, total| progress(Stage::Snapshots(done, total));
     let archive = match Archive::open(storage.clone(), env.clone()).await {
         Err(error) if is_snapshot(&storage, &error).await => {
             let options = RestoreOptions::rocks(temp_dir, env);
-            let (snapshot, damage) =
-                snapshots::check_alone(base::open_alone(&storage, snapshot_key).await?, &options)
-                    .await?;
+            let (snapshot, damage) = snapshots::check_alone(
+                base::open_alone(&storage, snapshot_key).await?,
+                &options,
+                &of_snapshots,
+            )
+            .await?;
             (checked.snapshots, checked.found.problems) = (vec![snapshot], damage);
             return Ok(checked);
         }
         opened => opened?,
     };
-    checked.found = verify_objects(&archive, &VerifyOptions::default()).await?;
+    let of_log = |done, total| progress(Stage::Log(done, total));
+    checked.found =
+        verify_objects_with_progress(&archive, &VerifyOptions::default(), &of_log).await?;
     let is_empty = checked.found.metas == 0 && checked.found.is_sound();
     if is_empty && archive.info.backup_meta.is_none() && base::list(&storage).await?.is_empty() {
         return Err(
@@ -132,8 +149,8 @@ pub async fn check_with_key(
         }
         opened => opened?,
     };
-    stage("reading and checking every snapshot");
-    let (snapshots, of_snapshots) = snapshots::check_all(&timeline, temp_dir).await?;
+    let (snapshots, of_snapshots) =
+        snapshots::check_all(&timeline, temp_dir, &of_snapshots).await?;
     checked.snapshots = snapshots;
     let log_until = timeline.info().log_max;
     let mut metas = Vec::new();
@@ -171,7 +188,7 @@ pub async fn check_with_key(
             return Err(failure);
         }
     }
-    stage("reading metadata");
+    progress(Stage::Metadata);
     checked
         .found
         .warnings

@@ -1,15 +1,16 @@
-//! Compares what a running cluster shows at a moment with what the archive has, key by key.
+//! Compares what a running cluster shows at a moment with what the archive has: by a digest, and where that differs, key by key.
 
 use std::cmp::Ordering;
 
 use bytes::Bytes;
 use pitr_cluster::kv::KvClient;
+use pitr_format::digest::QuickDigest;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::browse::{BrowseError, keys_at};
 use pitr_restore_worker::engine::rocks::RocksEngine;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, scan};
 use crate::failure::Failure;
 use crate::past::scan::read_engine;
 use crate::ranges::RawRange;
@@ -40,6 +41,13 @@ impl LiveCluster {
             client: cluster.kv(),
             at,
         }
+    }
+
+    /// The digest of what the cluster shows in these ranges.
+    pub async fn digest(&self, ranges: &[EncodedRange]) -> Result<QuickDigest, Failure> {
+        let ranges = ranges.iter().filter_map(EncodedRange::user_keys).collect();
+        let (digest, ()) = scan::quick_digest(&self.client, ranges, self.at, |(), _| ()).await?;
+        Ok(digest)
     }
 
     /// Compares the keys of a range with those in `engine`.

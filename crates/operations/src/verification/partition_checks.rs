@@ -2,10 +2,11 @@
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use pitr_format::digest::ScanDigest;
+use pitr_format::digest::QuickDigest;
 use pitr_format::{Class, EncodedRange, Ts};
 use pitr_restore_worker::Env;
-use pitr_restore_worker::browse::{BrowseError, keys_at};
+use pitr_restore_worker::browse::BrowseError;
+use pitr_restore_worker::digest::quick_digest;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::restore::{Ledger, MemoryLedger, Partition, RestoredPartition};
 use pitr_restore_worker::target::TargetError;
@@ -72,10 +73,12 @@ impl PartitionChecks {
     async fn check(&self, restored: &RestoredPartition) -> Result<(), Failure> {
         let (engine, at, ranges) = (self.engine.clone(), self.at, restored.ranges.clone());
         let seen = read_engine(&self.env, move || digest(&engine, &ranges, at)).await?;
-        if seen != restored.report.expected_scan {
+        let expected = restored.report.expected_scan;
+        if Some(seen) != expected.quick() {
             let what = format!(
-                "the restored data would differ from the archive: scan digest {seen}, expected {}",
-                restored.report.expected_scan
+                "the restored data would differ from the archive: the digest of its {} is not that of the {} expected",
+                counted(seen.count(), "key"),
+                expected.count()
             );
             return Err(Failure::new(Code::TargetDiffers, what)
                 .effect("a restore to this point in time would fail its verification")
@@ -84,13 +87,14 @@ impl PartitionChecks {
                  `tikv-pitr diagnose -u PD:2379`",
                 ));
         }
-        for range in &restored.ranges {
-            if let Some(live) = &self.live
-                && let Some(difference) = live.compare(&self.engine, &self.env, range).await?
-            {
+        if let Some(live) = &self.live
+            && live.digest(&restored.ranges).await? != seen
+        {
+            for range in &restored.ranges {
+                let difference = live.compare(&self.engine, &self.env, range).await?;
                 let mut differences = self.differences.lock();
                 if differences.len() < MAX_DIFFERENCES {
-                    differences.push(difference);
+                    differences.extend(difference);
                 }
             }
         }
@@ -111,16 +115,10 @@ fn digest(
     engine: &RocksEngine,
     ranges: &[EncodedRange],
     at: Ts,
-) -> Result<ScanDigest, BrowseError> {
-    let mut digest = ScanDigest::default();
+) -> Result<QuickDigest, BrowseError> {
+    let mut digest = QuickDigest::default();
     for range in ranges {
-        for key in keys_at(engine, range, [at]) {
-            let key = key?;
-            let [version] = &key.versions;
-            if let Some(value) = key.value(engine, version.as_ref())? {
-                digest.add(&key.user_key, &value);
-            }
-        }
+        digest.merge(&quick_digest(engine, range, at)?);
     }
     Ok(digest)
 }

@@ -25,6 +25,12 @@ use crate::timeline::base::SnapshotState;
 use crate::timeline::snapshot_folders::{self, list_path};
 use crate::timeline::{Timeline, base};
 
+/// Files between two reports of the progress.
+const FILES_PER_REPORT: usize = 64;
+
+/// Gets the bytes that were checked so far, and their total.
+type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
+
 /// What a check of every byte of a snapshot found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct SnapshotCheck {
@@ -56,11 +62,16 @@ impl SnapshotCheck {
 pub(super) async fn check_all(
     timeline: &Timeline,
     temp_dir: &Path,
+    progress: Progress<'_>,
 ) -> Result<(Vec<SnapshotCheck>, Vec<Damage>), Failure> {
-    let (archive, mut read) = (timeline.archive(), FilesRead::default());
+    let archive = timeline.archive();
     let options = RestoreOptions::rocks(temp_dir, archive.env().clone());
     let (mut snapshots, mut damage) = (Vec::new(), Vec::new());
     let listed = snapshot_folders::objects(archive.storage()).await?;
+    let mut read = FilesRead::new(
+        listed.iter().map(|listed| listed.object.size).sum(),
+        progress,
+    );
     let query = timeline.query(timeline.ranges(), None);
     let examined = Inventory::load_with(archive, &query, None, &listed)
         .await?
@@ -102,9 +113,12 @@ pub(super) async fn check_all(
 pub(super) async fn check_alone(
     base: Base,
     options: &RestoreOptions,
+    progress: Progress<'_>,
 ) -> Result<(SnapshotCheck, Vec<Damage>), Failure> {
     let at = base.ts;
-    let checked = FilesRead::default().check(base, options).await?;
+    let checked = FilesRead::new(base.bytes(), progress)
+        .check(base, options)
+        .await?;
     Ok((SnapshotCheck::of(at, &checked), checked.problems))
 }
 
@@ -138,6 +152,7 @@ pub(crate) async fn check_one(
         (_, damage) = check_alone(
             timeline.open_snapshot(folder).await?,
             &RestoreOptions::rocks(temp_dir, env.clone()),
+            &|_, _| (),
         )
         .await?;
     }
@@ -157,11 +172,25 @@ pub(super) fn damaged_objects(damage: &[Damage]) -> impl Iterator<Item = Damaged
     })
 }
 
-/// Files that were checked, by path and SHA-256, with what is wrong with them.
-#[derive(Default)]
-struct FilesRead(HashMap<(String, Bytes), Option<Damage>>);
+/// The files that were checked.
+struct FilesRead<'a> {
+    /// What is wrong with each, by path and SHA-256.
+    results: HashMap<(String, Bytes), Option<Damage>>,
+    bytes: u64,
+    total_bytes: u64,
+    progress: Progress<'a>,
+}
 
-impl FilesRead {
+impl<'a> FilesRead<'a> {
+    fn new(total_bytes: u64, progress: Progress<'a>) -> Self {
+        FilesRead {
+            results: HashMap::new(),
+            bytes: 0,
+            total_bytes,
+            progress,
+        }
+    }
+
     /// Checks a snapshot, without reading these files again.
     async fn check(
         &mut self,
@@ -170,14 +199,25 @@ impl FilesRead {
     ) -> Result<BaseCheck, Failure> {
         let id = |base: &Base, file: &File| (base.path_of(file), file.sha256.clone());
         let files = std::mem::take(&mut base.files);
-        let (known, new): (Vec<_>, Vec<_>) = files
-            .into_iter()
-            .partition(|file| self.0.contains_key(&id(&base, file)));
-        base.files = new;
-        let checking = check_base(&base, options).await;
-        let mut found = checking.map_err(|error| restore_failure(&error, false, 0))?;
-        for file in known {
-            match &self.0[&id(&base, &file)] {
+        let mut unread = files.clone();
+        unread.retain(|file| !self.results.contains_key(&id(&base, file)));
+        for batch in unread.chunks(FILES_PER_REPORT) {
+            (self.progress)(self.bytes, self.total_bytes);
+            base.files = batch.to_vec();
+            let checking = check_base(&base, options).await;
+            let problems = checking
+                .map_err(|error| restore_failure(&error, false, 0))?
+                .problems;
+            for file in batch {
+                let path = base.path_of(file);
+                let damage = problems.iter().find(|damage| damage.object == path);
+                self.results.insert(id(&base, file), damage.cloned());
+            }
+            self.bytes += base.bytes();
+        }
+        let mut found = BaseCheck::default();
+        for file in &files {
+            match &self.results[&id(&base, file)] {
                 Some(damage) => found.problems.push(damage.clone()),
                 None => {
                     found.files += 1;
@@ -186,11 +226,7 @@ impl FilesRead {
                 }
             }
         }
-        for file in &base.files {
-            let path = base.path_of(file);
-            let damage = found.problems.iter().find(|damage| damage.object == path);
-            self.0.insert(id(&base, file), damage.cloned());
-        }
+        found.problems.sort();
         Ok(found)
     }
 }

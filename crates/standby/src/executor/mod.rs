@@ -275,6 +275,7 @@ pub(crate) async fn read(
     (options.attempts, options.sst) = (ATTEMPTS, standby.tables.writer.clone());
     let writing = Writing {
         versions: Versions::All,
+        needs_scan_digest: false,
         ..Writing::default()
     };
     Box::pin(state.write_to(target, writing, options, Arc::default()))

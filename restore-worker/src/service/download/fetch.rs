@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use pitr_env::back_off;
 use pitr_format::Class;
+use pitr_format::sha256::Sha256;
 use pitr_storage::StorageErrorKind;
-use sha2::{Digest, Sha256};
 
 use super::super::cache::SliceCache;
 use super::super::cipher::CipherKey;

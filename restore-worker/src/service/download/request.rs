@@ -1,9 +1,9 @@
 //! What a `DownloadRequest` asks for, checked before anything is read.
 
 use pitr_format::Cf;
+use pitr_format::sha256::Sha256;
 use pitr_proto::import_sstpb::{DownloadRequest, DownloadRequestType, Range, SstMeta};
 use prost::Message;
-use sha2::{Digest, Sha256};
 
 use super::super::cipher::CipherKey;
 use super::super::error::ImportError;
@@ -152,7 +152,7 @@ fn identity(
                 .unwrap_or_default(),
         );
     }
-    hash.finalize().into()
+    hash.finalize()
 }
 
 #[cfg(test)]

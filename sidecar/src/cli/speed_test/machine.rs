@@ -3,10 +3,10 @@
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
+use pitr_format::sha256::Sha256;
 use pitr_format::{compress, digest};
 use schemars::JsonSchema;
 use serde::Serialize;
-use sha2::{Digest, Sha256};
 
 use pitr_operations::codes::Code;
 use pitr_operations::failure::Failure;

@@ -19,7 +19,7 @@ use pitr_budget::MemoryBudget;
 use pitr_cluster::tasks::Task;
 use pitr_jobs::{
     BrBackups, Completeness, DerivedSnapshots, Flushes, Index, KeyRingJob, LogSorting,
-    RetentionJob, Snapshots, Verifications, VolumeSorting,
+    RetentionJob, Snapshots, Summaries, Verifications, VolumeSorting,
 };
 use pitr_operations::cluster::Cluster;
 use pitr_operations::log::compact;
@@ -106,6 +106,7 @@ impl JobRunner {
         tokio::join!(
             host.repeat(None, Some(snapshots)),
             host.repeat(Some(Upkeep::Snapshots), derived),
+            host.repeat(Some(Upkeep::Summaries), Some(Summaries::default())),
             host.repeat(Some(Upkeep::BrBackups), br_backups),
             host.repeat(Some(Upkeep::Retention), retention),
             host.repeat(Some(Upkeep::Verification), verifications),

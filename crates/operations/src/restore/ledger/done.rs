@@ -9,6 +9,8 @@ use pitr_restore_worker::filter::Filtered;
 use pitr_restore_worker::restore::RestoredPartition;
 use serde::{Deserialize, Serialize};
 
+use crate::restore::proof::Method;
+
 /// The value of `done/N`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::restore) struct Done {
@@ -25,6 +27,8 @@ pub(in crate::restore) struct Done {
     selected: String,
     taken: String,
     visible: String,
+    /// `visible` with its cheaper forms. Absent if they are unknown, or if an older version restored it.
+    visible_in_full: Option<String>,
     requests: u64,
     slices: u64,
     stored_bytes: u64,
@@ -39,6 +43,9 @@ pub(in crate::restore) struct Done {
     pub volumes: Option<BTreeSet<String>>,
     /// The records that the whole log had when the partition was read. Absent if an older version restored it.
     pub planned_records: Option<u64>,
+    /// How the target was compared. Older versions always read it back.
+    #[serde(default)]
+    pub verified_by: Method,
 }
 
 impl Done {
@@ -57,6 +64,7 @@ impl Done {
             selected: hex::encode(report.digest_in.to_bytes()),
             taken: hex::encode(report.digest_out.to_bytes()),
             visible: hex::encode(report.expected_scan.to_bytes()),
+            visible_in_full: report.expected_scan.to_full_bytes().map(hex::encode),
             requests: report.requests,
             slices: report.slices,
             stored_bytes: report.stored_bytes,
@@ -67,12 +75,14 @@ impl Done {
             recuts: report.recuts,
             volumes,
             planned_records: None,
+            verified_by: Method::default(),
         }
     }
 
     /// The partition with this number; `None` if a digest is damaged.
     pub fn partition(&self, partition: usize) -> Option<RestoredPartition> {
         let bytes = |text: &str| <[u8; 24]>::try_from(hex::decode(text).ok()?).ok();
+        let visible = self.visible_in_full.as_ref().unwrap_or(&self.visible);
         Some(RestoredPartition {
             partition,
             ranges: Vec::new(),
@@ -92,7 +102,7 @@ impl Done {
                 written: self.written,
                 digest_in: RecordDigest::from_bytes(&bytes(&self.selected)?),
                 digest_out: RecordDigest::from_bytes(&bytes(&self.taken)?),
-                expected_scan: ScanDigest::from_bytes(&bytes(&self.visible)?),
+                expected_scan: ScanDigest::decode(&hex::decode(visible).ok()?)?,
                 requests: self.requests,
                 slices: self.slices,
                 stored_bytes: self.stored_bytes,
@@ -121,6 +131,20 @@ mod tests {
         );
         json.as_object_mut().unwrap().remove("volumes");
         assert_eq!(Done::deserialize(&json).unwrap().volumes, None);
+    }
+
+    #[test]
+    fn a_partition_of_an_older_version_has_only_its_sha256() {
+        let mut partition = RestoredPartition::default();
+        partition.report.expected_scan.add(b"key", b"value");
+        let mut json = serde_json::to_value(Done::of(&partition, None)).unwrap();
+        for field in ["visible_in_full", "verified_by"] {
+            json.as_object_mut().unwrap().remove(field).unwrap();
+        }
+        let done = Done::deserialize(&json).unwrap();
+        let read = done.partition(0).unwrap().report.expected_scan;
+        assert_eq!((read, read.quick()), (partition.report.expected_scan, None));
+        assert_eq!(done.verified_by, Method::ReadBack);
     }
 
     #[test]

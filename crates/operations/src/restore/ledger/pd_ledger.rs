@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_cluster::etcd::{compare, op};
 use pitr_format::EncodedRange;
-use pitr_restore_worker::restore::{Ledger, Partition, RestoredPartition, Versions};
+use pitr_restore_worker::restore::{Ledger, Partition, RestoredPartition};
 use pitr_restore_worker::target::TargetError;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -23,13 +23,16 @@ use crate::failure::Failure;
 use crate::foundation::failures::target_error;
 use crate::foundation::json;
 use crate::process::ProcessName;
-use crate::restore::checks;
 use crate::restore::identity::Identity;
+use crate::restore::proof::Method;
 use crate::restore::proven_ledger::KeepsProofs;
+use crate::restore::{Options, checks};
 use crate::timeline::plan::RestorePlan;
 
 /// Bounds in one key; a key may have 1.5 MiB.
 const BOUNDS_PER_KEY: usize = 4000;
+/// Each takes two of the 128 comparisons that etcd allows in a transaction.
+const MAX_TAKEN_AT_ONCE: usize = 64;
 /// How often others are looked at that work on the last partitions.
 const HELPERS_CHECKED_EVERY: Duration = Duration::from_millis(500);
 
@@ -51,6 +54,7 @@ pub struct PdLedger<'a> {
     ranges: Vec<EncodedRange>,
     /// Ends with this process.
     lease: i64,
+    method: Method,
     state: Mutex<State>,
     failure: OnceLock<Failure>,
 }
@@ -66,17 +70,22 @@ struct State {
     volumes: BTreeMap<usize, BTreeSet<String>>,
     /// Whether others did a part of the restore, or this command when it ran before.
     is_shared: bool,
+    /// Partitions that were done before this process began, and that it has verified again.
+    verified_again: BTreeSet<usize>,
+    /// Whether only a checksum has confirmed one of the others.
+    relies_on_checksum: bool,
 }
 
 impl<'a> PdLedger<'a> {
-    pub fn new(cluster: &'a Cluster, plan: &RestorePlan, versions: Versions, lease: i64) -> Self {
+    pub fn new(cluster: &'a Cluster, plan: &RestorePlan, options: &Options, lease: i64) -> Self {
         let (write, default) = (&plan.slices.write, &plan.slices.default);
         PdLedger {
             cluster,
-            identity: Identity::of(plan, versions),
+            identity: Identity::of(plan, options.versions),
             planned_records: write.records.saturating_add(default.records),
             ranges: plan.target_ranges(),
             lease,
+            method: options.verification,
             state: Mutex::default(),
             failure: OnceLock::new(),
         }
@@ -90,6 +99,15 @@ impl<'a> PdLedger<'a> {
     /// Whether this process did not do everything.
     pub fn is_shared(&self) -> bool {
         self.state.lock().is_shared
+    }
+
+    /// The weakest method by which a process has verified a partition, once the restore is done.
+    pub fn verified_by(&self) -> Method {
+        if self.state.lock().relies_on_checksum {
+            Method::Checksum
+        } else {
+            self.method
+        }
     }
 
     /// The JuiceFS volumes that all processes found, once the restore is done.
@@ -238,7 +256,7 @@ impl<'a> PdLedger<'a> {
                     .iter()
                     .copied()
                     .filter(|number| !taken.contains(number));
-                let count = most(free.clone().count());
+                let count = most(free.clone().count()).min(MAX_TAKEN_AT_ONCE);
                 (free.take(count).collect::<Vec<_>>(), left.len())
             };
             if free.is_empty() {
@@ -322,6 +340,7 @@ impl<'a> PdLedger<'a> {
         let volumes = self.state.lock().volumes.get(&number).cloned();
         let mut done = Done::of(partition, volumes);
         done.planned_records = Some(self.planned_records);
+        done.verified_by = self.method;
         let operations = vec![
             op::put(key, json::encode(&done)),
             op::delete(taken_key(number)),
@@ -358,6 +377,7 @@ impl<'a> PdLedger<'a> {
         let mut reusable = Vec::new();
         for (partition, done) in self.read("done/").await? {
             if done.planned_records == Some(self.planned_records) {
+                self.state.lock().verified_again.insert(partition.partition);
                 reusable.push(partition);
             } else {
                 let partition = partition.partition;
@@ -373,6 +393,7 @@ impl<'a> PdLedger<'a> {
 
     /// Fails if another process has completed the restore: its target may be in use, so nothing is written there any more.
     async fn forget_done(&self, partition: usize) -> Result<(), Failure> {
+        self.state.lock().verified_again.remove(&partition);
         let etcd = &self.cluster.etcd;
         let same = compare::unchanged(PLAN, self.plan_revision().await?);
         let forget = op::delete(done_key(partition));
@@ -397,6 +418,9 @@ impl<'a> PdLedger<'a> {
             if let Some(volumes) = &done.volumes {
                 self.set_volumes(partition.partition, volumes);
             }
+            let mut state = self.state.lock();
+            state.relies_on_checksum |= done.verified_by == Method::Checksum
+                && !state.verified_again.contains(&partition.partition);
             all.insert(partition.partition, partition);
         }
         if all.len() != self.state.lock().partitions {

@@ -76,6 +76,7 @@ impl<'a> SpreadLedger<'a> {
             accept_gaps: workers.accept_gaps,
             accept_destroyed: workers.accept_destroyed,
             keep_counters: options.keep_counters,
+            verification: options.verification,
             region_bytes,
             rate_limit: options.rate_limit,
         };
@@ -173,6 +174,10 @@ enum Phase {
     Reading,
     /// It has read its first partitions, and waits for [`Step::Prepare`].
     Waiting,
+    /// The stores check those files of its first partitions that it has not read.
+    Prefetching,
+    /// It waits for [`Step::Ingest`].
+    Ready,
     Writing,
 }
 
@@ -290,6 +295,7 @@ impl Dispatcher<'_> {
             assigned += taken.len();
             link.wanted = 0;
             link.restoring.extend(&taken);
+            self.restore.progress.assign(&taken);
             link.send(ToWorker::Partitions(taken));
         }
         Ok(())
@@ -302,7 +308,7 @@ impl Dispatcher<'_> {
             let is_reading = |link: &Link| match link.phase {
                 Phase::Planning => self.unassigned != Some(0),
                 Phase::Reading => !link.restoring.is_empty(),
-                Phase::Waiting | Phase::Writing => false,
+                Phase::Waiting | Phase::Prefetching | Phase::Ready | Phase::Writing => false,
             };
             if self.assigned() == 0 || self.links.values().any(is_reading) {
                 return Ok(());
@@ -317,8 +323,21 @@ impl Dispatcher<'_> {
         }
         for link in self.links.values_mut() {
             if link.phase == Phase::Waiting {
-                link.phase = Phase::Writing;
+                link.phase = Phase::Prefetching;
                 link.send(ToWorker::Allow(Step::Prepare));
+            }
+        }
+        let is_prefetching =
+            |link: &Link| link.phase == Phase::Prefetching && !link.restoring.is_empty();
+        if !self.restore.progress.target_touched() && self.links.values().any(is_prefetching) {
+            return Ok(());
+        }
+        for link in self.links.values_mut() {
+            if link.phase == Phase::Ready {
+                self.restore.progress.begin_remote_writes();
+                self.restore.target.may_write().await?;
+                link.phase = Phase::Writing;
+                link.send(ToWorker::Allow(Step::Ingest));
             }
         }
         Ok(())
@@ -381,11 +400,7 @@ impl Dispatcher<'_> {
                 link.wanted = wanted;
             }
             FromWorker::Ask(Step::Prepare) => link.phase = Phase::Waiting,
-            FromWorker::Ask(Step::Ingest) => {
-                restore.progress.begin_remote_writes();
-                restore.target.may_write().await?;
-                link.send(ToWorker::Allow(Step::Ingest));
-            }
+            FromWorker::Ask(Step::Ingest) => link.phase = Phase::Ready,
             FromWorker::Proven {
                 partition,
                 done,
@@ -403,6 +418,7 @@ impl Dispatcher<'_> {
                     restore.plan.volumes().note_r_key();
                 }
                 restore.progress.add_remote(&restored.report);
+                restore.progress.complete(partition);
                 if let Some(report) = restore.workers.0.lock().get_mut(worker) {
                     report.partitions += 1;
                     report.bytes_written += restored.report.written_bytes;

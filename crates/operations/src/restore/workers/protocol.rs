@@ -24,6 +24,7 @@ use tonic::{Request, Status, Streaming};
 
 use crate::failure::chain;
 use crate::restore::ledger::Done;
+use crate::restore::proof::Method;
 use crate::timeline::plan::RestorePlan;
 
 pub(super) const SERVICE: &str = "tikv_pitr.RestoreWorker";
@@ -52,6 +53,9 @@ pub(super) struct Start {
     pub accept_gaps: bool,
     pub accept_destroyed: bool,
     pub keep_counters: bool,
+    /// Older workers ignore it, and read everything back.
+    #[serde(default)]
+    pub verification: Method,
     pub region_bytes: Option<u64>,
     /// The limit of the whole restore when it began, which determines the size of batches.
     pub rate_limit: u64,

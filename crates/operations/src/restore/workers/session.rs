@@ -12,7 +12,7 @@ use pitr_cluster::stores::StoreChannels;
 use pitr_format::Ts;
 use pitr_proto::backup::StorageBackend;
 use pitr_restore_worker::Env;
-use pitr_restore_worker::restore::{KnownFiles, Partition, RestoredPartition, Versions};
+use pitr_restore_worker::restore::{Partition, RestoredPartition, Versions};
 use pitr_storage::SharedStorage;
 use tokio::sync::{OnceCell, mpsc, watch};
 use tonic::Streaming;
@@ -26,6 +26,7 @@ use crate::cluster::Cluster;
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::restore::identity::Identity;
+use crate::restore::proof::Verifier;
 use crate::restore::proven_ledger::ProvenLedger;
 use crate::restore::registration::Registration;
 use crate::restore::snapshot_fetch::SnapshotFetch;
@@ -34,9 +35,7 @@ use crate::restore::store_access::StoreAccess;
 use crate::restore::target::{ClusterTarget, FileSources};
 use crate::restore::write::engine_options;
 use crate::restore::{checks, ledger};
-use crate::timeline::{
-    Begin, CheckedState, KeySelection, Policy, Timeline, When, Writing, kept_files,
-};
+use crate::timeline::{Begin, CheckedState, KeySelection, Policy, Timeline, When, Writing};
 
 /// Opens the archive that a caller names, with its keys, if the access policy of the worker allows it.
 pub type OpenArchive = Arc<dyn Fn(&StorageBackend) -> Result<SharedStorage, Failure> + Send + Sync>;
@@ -211,11 +210,10 @@ impl Session<'_> {
         let import =
             ImportClient::new(StoreChannels::new(cluster.pd.clone())).with_rate(self.rate.clone());
         // The stores get the credentials of the command, never those of the worker.
-        let snapshot = plan.base.as_ref().map(|base| SnapshotFetch {
-            access: access.for_snapshot(base),
-            cluster,
-            import: import.clone(),
-        });
+        let snapshot = plan
+            .base
+            .as_ref()
+            .map(|base| SnapshotFetch::new(access, base, cluster, import.clone()));
         let sources = FileSources {
             staged: None,
             snapshot,
@@ -238,6 +236,8 @@ impl Session<'_> {
         let ledger = ProvenLedger {
             ledger: &remote,
             cluster,
+            verifier: Verifier::new(start.verification),
+            volumes: plan.volumes(),
             restored: plan.restored,
             ranges: plan.target_ranges(),
             sets_counters: !start.keep_counters,
@@ -245,10 +245,7 @@ impl Session<'_> {
             stalls: self.stalls.clone(),
             state: Mutex::default(),
         };
-        let known_files = match &plan.base {
-            Some(snapshot) => kept_files::read(snapshot).await,
-            None => KnownFiles::default(),
-        };
+        let known_files = plan.summary().await;
         let writing = Writing {
             versions,
             ledger: Some(&ledger),

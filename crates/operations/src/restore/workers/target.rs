@@ -56,6 +56,20 @@ impl Target for WorkerTarget<'_> {
         self.stores_fetch
     }
 
+    async fn prefetch(
+        &self,
+        region: &TargetRegion,
+        keys: &EncodedRange,
+        snapshot: &Base,
+        files: &[&File],
+    ) -> Result<(), TargetError> {
+        self.target.prefetch(region, keys, snapshot, files).await
+    }
+
+    fn parallelism(&self) -> usize {
+        self.target.parallelism()
+    }
+
     async fn fetch(
         &self,
         region: &TargetRegion,

@@ -9,18 +9,20 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_format::cipher::{DataKey, IV_LEN, derive_iv};
-use pitr_format::digest::{RecordDigest, ScanDigest};
+use pitr_format::digest::ScanDigest;
 use pitr_format::file_digests::FileDigests;
 use pitr_format::key::{decode_prefix, split_versioned};
+use pitr_format::sha256::Sha256;
 use pitr_format::{Cf, Class, EncodedRange, Ts};
 use pitr_proto::backup::File;
 use pitr_restore_worker::Env;
-use pitr_restore_worker::restore::{KnownFiles, TableSums, UnchangedFiles, sum_up};
+use pitr_restore_worker::restore::{KnownFiles, TableSummary, UnchangedFiles, summarize_table};
 use pitr_restore_worker::sst::{SstFile, Tables};
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_storage::{Payload, Segment, SharedStorage};
-use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
+
+use crate::timeline::volumes_read::is_mark;
 
 /// Bytes that are hashed at a time.
 const HASHED: usize = 1 << 20;
@@ -47,11 +49,13 @@ pub(super) struct Written {
     pub files: Vec<File>,
     /// What they show.
     pub digests: FileDigests,
+    /// The same for all of them together.
+    pub visible: ScanDigest,
 }
 
 /// A file that waits to be uploaded, as it was read back.
 struct Described {
-    sums: TableSums,
+    summary: TableSummary,
     sha256: Bytes,
     content: Payload,
 }
@@ -70,8 +74,7 @@ impl Target for SnapshotFolder {
     async fn ingest(&self, _: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
         let (start, end) =
             user_keys(ssts).map_err(|error| TargetError::new(Class::Permanent, error))?;
-        let (mut files, mut scans) = (Vec::new(), Vec::new());
-        let (mut records, mut visible) = (RecordDigest::default(), ScanDigest::default());
+        let (mut files, mut summaries) = (Vec::new(), Vec::new());
         for sst in ssts {
             let (path, cf) = (sst.path.clone(), sst.cf);
             let iv = derive_iv(self.env.random.uuid().as_bytes());
@@ -82,7 +85,7 @@ impl Target for SnapshotFolder {
                 .await;
             let described = ended.map_err(|lost| lost.to_string()).and_then(|it| it);
             let Described {
-                sums,
+                summary,
                 sha256,
                 content,
             } = described.map_err(|error| TargetError::new(Class::Permanent, error))?;
@@ -93,9 +96,8 @@ impl Target for SnapshotFolder {
             let path = format!("{}{name}", self.folder);
             let written = self.storage.put(&path, content).await;
             written.map_err(|error| TargetError::new(error.class(), error))?;
-            scans.push((sha256.clone(), sums.scan));
-            records.merge(&sums.records);
-            visible.merge(&sums.scan);
+            let sums = summary.sums;
+            summaries.push(summary);
             files.push(File {
                 name,
                 sha256,
@@ -111,12 +113,13 @@ impl Target for SnapshotFolder {
                 ..File::default()
             });
         }
-        self.known.add_written(&files, records, visible);
+        self.known.add_summarized(&files, &summaries);
         let mut written = self.written.lock();
-        written.files.extend(files);
-        for (sha256, scan) in scans {
-            written.digests.add(&sha256, scan);
+        for (file, summary) in files.iter().zip(&summaries) {
+            written.digests.add(&file.sha256, summary.sums.scan);
+            written.visible.merge(&summary.sums.scan);
         }
+        written.files.extend(files);
         Ok(())
     }
 }
@@ -148,7 +151,7 @@ fn describe(
         .reader
         .open(path, &path.with_extension("open"))
         .map_err(|error| error.to_string())?;
-    let sums = sum_up(table.as_ref(), cf)?;
+    let summary = summarize_table(table.as_ref(), cf, is_mark)?;
     drop(table);
     let prepare = || -> std::io::Result<(TempFile, Bytes, u64)> {
         let mut file = TempFile::open(path)?;
@@ -178,7 +181,7 @@ fn describe(
     };
     let (file, sha256, size) = prepare().map_err(|error| error.to_string())?;
     Ok(Described {
-        sums,
+        summary,
         sha256,
         content: Payload::new(vec![Segment::File {
             file: Arc::new(file),

@@ -15,7 +15,7 @@ use crate::codes::Code;
 use crate::failure::Failure;
 use crate::foundation::failures::restore_failure;
 use crate::timeline::snapshot_folders::folder_of;
-use crate::timeline::{CheckedState, Timeline, kept_files};
+use crate::timeline::{CheckedState, Timeline, summary};
 
 /// See the module.
 #[derive(Default)]
@@ -67,7 +67,7 @@ pub(super) async fn read_digests(
     let mut digests = if state.is_snapshot_in_doubt() {
         FileDigests::default()
     } else {
-        kept_files::read_digests(base).await?
+        summary::read_digests(base).await?
     };
     let is_unread = |file: &&File| digest_of(&digests, file).is_none();
     let unread = Base {

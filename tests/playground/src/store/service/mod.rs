@@ -1,13 +1,15 @@
 //! Executes the commands of clients on a store, after counting them and checking their timestamps.
 
+mod checksum;
 mod time;
 
 use std::sync::Arc;
 
-use pitr_endpoint::store::service::{AllServers, Commands};
+use pitr_endpoint::store::service::Commands;
 use pitr_proto::kvrpcpb::*;
 use tonic::Status;
 
+use self::checksum::WithChecksum;
 use self::time::{Raised, Timed};
 pub use self::time::{TimeGuard, TimeSource};
 use super::kernel::Store;
@@ -24,13 +26,13 @@ pub struct StoreService {
 
 impl StoreService {
     /// Serves a store and counts its commands.
-    pub fn server(store: Arc<Store>, requests: Arc<KvRequests>, time: TimeGuard) -> AllServers {
+    pub fn server(store: Arc<Store>, requests: Arc<KvRequests>, time: TimeGuard) -> WithChecksum {
         let service = StoreService {
             store,
             requests,
             time,
         };
-        AllServers::new(Arc::new(service))
+        WithChecksum::new(Arc::new(service))
     }
 
     /// Runs a blocking command outside of the async threads.

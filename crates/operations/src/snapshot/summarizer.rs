@@ -1,0 +1,187 @@
+//! Completes the [summaries](summary) of the snapshots of an archive, newest first, in steps that survive a restart.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::Bytes;
+use pitr_archive::Archive;
+use pitr_format::catalog::Catalog;
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::restore::{summarize, unsummarized};
+use pitr_restore_worker::{RestoreError, RestoreOptions};
+use pitr_storage::SharedStorage;
+
+use crate::codes::Code;
+use crate::failure::Failure;
+use crate::foundation::failures::restore_failure;
+use crate::timeline::meanwhile::Watch;
+use crate::timeline::snapshot_folders::list_path;
+use crate::timeline::{Timeline, summary};
+
+/// What one process has done so far.
+#[derive(Clone, Debug, Default)]
+pub struct Summarizer {
+    /// The folders in which nothing is left to do.
+    finished: BTreeMap<String, State>,
+    /// The folder of the last step, and the first key of the files that it did not reach. Files that get no entry are thus not read in
+    /// every step.
+    position: Option<(String, Bytes)>,
+}
+
+/// A snapshot whose summary may be incomplete.
+#[derive(Debug)]
+pub struct Pending {
+    folder: String,
+    state: State,
+}
+
+/// What would have to change for a snapshot to need more work.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct State {
+    list_digest: Option<String>,
+    damaged_objects: usize,
+    summary_size: Option<u64>,
+}
+
+impl Summarizer {
+    /// The newest snapshot that needs a [step](Summarizer::step).
+    pub async fn next(
+        &mut self,
+        storage: &SharedStorage,
+        catalog: &Catalog,
+    ) -> Result<Option<Pending>, Failure> {
+        let folders = folders(catalog);
+        self.finished.retain(|folder, _| folders.contains(folder));
+        for (age, folder) in folders.into_iter().enumerate() {
+            let finished = self.finished.get(&folder);
+            // A restore may have removed or replaced the summary. Only the newest one is worth a request each time.
+            let summary_size = match finished {
+                Some(_) if age == 0 => summary_size(storage, &folder).await?,
+                _ => finished.and_then(|state| state.summary_size),
+            };
+            let state = State {
+                list_digest: catalog
+                    .snapshot(&folder)
+                    .and_then(|entry| entry.list_digest.clone()),
+                damaged_objects: catalog.damage.len(),
+                summary_size,
+            };
+            if finished != Some(&state) {
+                return Ok(Some(Pending { folder, state }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads about `max_bytes` of the files that the summary of a snapshot lacks, and stores it. Damage is recorded in the catalog.
+    pub async fn step(
+        &mut self,
+        timeline: &Timeline,
+        Pending { folder, mut state }: Pending,
+        max_bytes: u64,
+        temp_dir: &Path,
+    ) -> Result<(), Failure> {
+        let position = self.position.take().filter(|(known, _)| *known == folder);
+        let from = position.map(|(_, key)| key).unwrap_or_default();
+        let next = match timeline.open_snapshot(&folder).await {
+            Ok(snapshot) => extend(timeline, &snapshot, &from, max_bytes, temp_dir).await?,
+            // It was deleted meanwhile, or its list is damaged, which `status` reports.
+            Err(failure) if matches!(failure.code, Code::NoBackupMeta | Code::NotASnapshot) => None,
+            Err(failure) => return Err(failure),
+        };
+        if let Some(next) = next {
+            self.position = Some((folder, next));
+        } else {
+            state.summary_size = summary_size(timeline.storage(), &folder).await?;
+            self.finished.insert(folder, state);
+        }
+        Ok(())
+    }
+}
+
+/// The finished snapshots that restores may use, newest first.
+fn folders(catalog: &Catalog) -> Vec<String> {
+    let mut entries: Vec<_> = catalog.snapshots.iter().collect();
+    entries.retain(|entry| entry.list_digest.is_some() && !catalog.is_foreign(&entry.folder));
+    entries.sort_by_key(|entry| std::cmp::Reverse(entry.at));
+    entries.iter().map(|entry| entry.folder.clone()).collect()
+}
+
+async fn summary_size(storage: &SharedStorage, folder: &str) -> Result<Option<u64>, Failure> {
+    let found = storage.head(&summary::path(folder)).await?;
+    Ok(found.map(|object| object.size))
+}
+
+/// Summarizes files from a key on. Returns the key at which the next step begins, if one is needed.
+async fn extend(
+    timeline: &Timeline,
+    snapshot: &Base,
+    from: &Bytes,
+    max_bytes: u64,
+    temp_dir: &Path,
+) -> Result<Option<Bytes>, Failure> {
+    let archive = timeline.archive();
+    let known = summary::load(snapshot, &snapshot.folder).await?;
+    if from.is_empty() && !unsummarized(&snapshot.files, &known).is_empty() {
+        for other in sharing_files(archive, &snapshot.folder) {
+            known.adopt(&summary::load(snapshot, &other).await?, &snapshot.files);
+        }
+    }
+    let mut groups = unsummarized(&snapshot.files, &known);
+    groups.retain(|group| {
+        let is_damaged = |file| archive.catalog().is_damaged(&snapshot.path_of(file));
+        group[0].start_key >= from && !group.iter().any(is_damaged)
+    });
+    let (options, watch) = (
+        RestoreOptions::rocks(temp_dir, archive.env().clone()),
+        Watch::of(archive).await?,
+    );
+    let (mut bytes, mut result) = (0, Ok(None));
+    for group in groups {
+        if bytes >= max_bytes {
+            result = Ok(Some(group[0].start_key.clone()));
+            break;
+        }
+        bytes += group.iter().map(|file| file.size).sum::<u64>();
+        if let Err(error) = summarize(snapshot, &group, &known, &options).await {
+            result = Err(report(timeline, &watch, error).await);
+            break;
+        }
+    }
+    // Retention may have deleted the snapshot meanwhile.
+    if known.has_more()
+        && snapshot
+            .storage
+            .head(&list_path(&snapshot.folder))
+            .await?
+            .is_some()
+    {
+        summary::store(snapshot, &known).await?;
+        if result == Ok(None) {
+            tracing::info!(folder = snapshot.folder, "a snapshot was summarized");
+        }
+    }
+    result
+}
+
+/// The other snapshots that have some of the same files.
+fn sharing_files(archive: &Archive, folder: &str) -> Vec<String> {
+    let catalog = archive.catalog();
+    let homes = |folder: &str| {
+        let uses = catalog.snapshot(folder).map(|entry| entry.uses.clone());
+        [uses.unwrap_or_default(), vec![folder.to_owned()]].concat()
+    };
+    let own = homes(folder);
+    let mut others = folders(catalog);
+    others.retain(|other| other != folder && homes(other).iter().any(|home| own.contains(home)));
+    others
+}
+
+/// Records damage, so that restores avoid the snapshot and `serve` replaces it. What a truncation has deleted is not damage.
+async fn report(timeline: &Timeline, watch: &Watch, error: RestoreError) -> Failure {
+    let failure = watch.explain(restore_failure(&error, false, 0)).await;
+    if let (RestoreError::Damage(damage), Code::ArchiveDamaged) = (&error, failure.code) {
+        timeline.record_snapshot_damage(damage).await;
+    }
+    failure
+}

@@ -1,0 +1,146 @@
+//! Reads files of a snapshot once, and adds them to its [summary](KnownFiles).
+
+use pitr_format::Cf;
+use pitr_format::digest::{RecordDigest, ScanDigest};
+use pitr_format::key::split_versioned;
+use pitr_format::write_cf::{WriteType, WriteView};
+use pitr_proto::backup::File;
+
+use super::base_files::{TableSums, compare, read_file, scratch_of, sums_of};
+use super::changed_keys::encoded;
+use super::file_groups::FileGroup;
+use super::known_files::{Content, KeyFilter, KnownFiles, WatchedRecords};
+use super::{RestoreError, RestoreOptions};
+use crate::base::Base;
+use crate::partition::keys_of;
+use crate::sst::{SstError, SstTable};
+
+/// What one file contributes to a summary.
+#[derive(Clone, Debug)]
+pub struct TableSummary {
+    /// Its digests and counts.
+    pub sums: TableSums,
+    watched: WatchedRecords,
+    /// The versioned keys of the values that its write records refer to.
+    referenced: RecordDigest,
+    /// The versioned keys of the values that it has.
+    values: RecordDigest,
+    /// Whether it has nothing but one plain put for each key. Otherwise readers may not see all of its values.
+    is_plain: bool,
+}
+
+impl TableSummary {
+    /// The content of a group with these files; `None` if only a restore can determine it.
+    pub(super) fn join(tables: &[TableSummary]) -> Option<Content> {
+        let mut content = Content {
+            records: RecordDigest::default(),
+            visible: ScanDigest::default(),
+            watched: WatchedRecords::EMPTY,
+        };
+        let (mut referenced, mut values) = (RecordDigest::default(), RecordDigest::default());
+        for table in tables {
+            content.records.merge(&table.sums.records);
+            content.visible.merge(&table.sums.scan);
+            content.watched.append(&table.watched);
+            referenced.merge(&table.referenced);
+            values.merge(&table.values);
+        }
+        (referenced == values && tables.iter().all(|table| table.is_plain)).then_some(content)
+    }
+}
+
+/// Reads a file of a new snapshot, for [`KnownFiles::add_summarized`].
+pub fn summarize_table(
+    table: &dyn SstTable,
+    cf: Cf,
+    watched_keys: KeyFilter,
+) -> Result<TableSummary, String> {
+    read_table(table, cf, Some(watched_keys), |_| true).map_err(|error| error.to_string())?
+}
+
+/// The inner error is damage.
+fn read_table(
+    table: &dyn SstTable,
+    cf: Cf,
+    watched_keys: Option<KeyFilter>,
+    is_in_bounds: impl Fn(&[u8]) -> bool,
+) -> Result<Result<TableSummary, String>, SstError> {
+    let mut watched = watched_keys.map_or(WatchedRecords::UNKNOWN, |_| WatchedRecords::EMPTY);
+    let [mut records, mut referenced, mut values] = [RecordDigest::default(); 3];
+    let (mut is_plain, mut previous) = (true, Vec::new());
+    let sums = sums_of(table, cf, |key, value| {
+        records.add(cf, key, value);
+        is_plain &= is_in_bounds(key) && encoded(key) != previous;
+        encoded(key).clone_into(&mut previous);
+        if cf == Cf::Default {
+            return values.add(Cf::Default, encoded(key), &key[previous.len()..]);
+        }
+        let Ok(write) = WriteView::parse(value) else {
+            return;
+        };
+        is_plain &= write.kind == WriteType::Put && write.gc_fence.is_none();
+        if write.short_value.is_none() {
+            let version = (!write.start_ts.get()).to_be_bytes();
+            referenced.add(Cf::Default, encoded(key), &version);
+        }
+        if watched_keys.is_some_and(|is_watched| is_watched(key)) {
+            watched.push(key, value);
+        }
+    })?;
+    Ok(sums.map(|sums| TableSummary {
+        sums: TableSums { records, ..sums },
+        watched,
+        referenced,
+        values,
+        is_plain,
+    }))
+}
+
+/// The files for which `known` has no complete entry, in groups that [`summarize`] takes.
+pub fn unsummarized(files: &[File], known: &KnownFiles) -> Vec<Vec<File>> {
+    let files: Vec<_> = files.iter().collect();
+    let groups = FileGroup::of(&files).into_iter();
+    groups
+        .filter(|group| !known.is_complete(group))
+        .map(|group| group.files().cloned().collect())
+        .collect()
+}
+
+/// Checks a group of files as [`check_base`](super::check_base) does, one at a time, and adds it to `known`. A group with unusual records
+/// is not added, so restores continue to read it.
+pub async fn summarize(
+    base: &Base,
+    group: &[File],
+    known: &KnownFiles,
+    options: &RestoreOptions,
+) -> Result<(), RestoreError> {
+    let scratch = scratch_of(options)?;
+    let mut tables = Vec::new();
+    for file in group {
+        let expected = (file.total_kvs, file.total_bytes, file.crc64xor);
+        let (watched_keys, keys, ts) = (known.watched_keys(), keys_of(file), base.ts);
+        let read = move |table: &dyn SstTable, cf| {
+            let is_in_bounds = |key: &[u8]| {
+                keys.contains(key) && split_versioned(key).is_ok_and(|(_, version)| version <= ts)
+            };
+            Ok(
+                read_table(table, cf, watched_keys, is_in_bounds)?.and_then(|summary| {
+                    let sums = &summary.sums;
+                    compare((sums.values, sums.bytes, sums.crc64xor), expected)?;
+                    Ok(summary)
+                }),
+            )
+        };
+        tables.push(read_file(base, file, options, scratch.path(), read).await?);
+    }
+    // Two files of one column family may have versions of the same key.
+    if group
+        .iter()
+        .filter(|file| Cf::parse(&file.cf) == Some(Cf::Write))
+        .count()
+        == 1
+    {
+        known.add_summarized(group, &tables);
+    }
+    Ok(())
+}
