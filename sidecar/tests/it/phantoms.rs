@@ -267,9 +267,6 @@ fn a_phantom_lock_that_another_change_stream_keeps_is_named_until_the_region_spl
     let after = client.now();
     // Registering anew did not help, and is not tried again.
     sidecar.wait_status("phantom lock");
-    let told =
-        "the checkpoint waits: the store waits for a lock that does not exist (phantom lock)";
-    assert!(sidecar.said().contains(told), "{}", sidecar.said());
     // On a busy machine a store may stand still for as long without a phantom; that was at another timestamp.
     let repaired = repaired_at(&sidecar, &client, key);
     let last = repaired.last().expect("a repair");

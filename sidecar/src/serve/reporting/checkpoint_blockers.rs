@@ -20,6 +20,9 @@ const MAX_ENDED: usize = 256;
 /// A region that is retried is without a subscription for this long at most.
 const RESUBSCRIBE_LIMIT: Duration = Duration::from_secs(60);
 
+/// Locks of running transactions, a busy store and most phantom locks pass by themselves in less than this.
+const WARN_AFTER: Duration = Duration::from_secs(60);
+
 /// The regions of one session, and what holds them back.
 #[derive(Clone, Debug, Default)]
 pub(in crate::serve) struct CheckpointBlockers(Arc<Mutex<Known>>);
@@ -32,6 +35,8 @@ struct Known {
     ended: VecDeque<Ended>,
     /// Store → subscription → what holds its resolved ts back.
     held: BTreeMap<u64, BTreeMap<u64, Holder>>,
+    /// Store → subscription → since when the same cause holds it back; `None` once that was reported.
+    held_since: BTreeMap<u64, BTreeMap<u64, Option<Instant>>>,
     located: Option<Located>,
 }
 
@@ -99,6 +104,7 @@ impl CheckpointBlockers {
     pub fn forget(&self, store_id: u64, why: &str) -> Vec<u64> {
         let mut known = self.0.lock();
         known.held.remove(&store_id);
+        known.held_since.remove(&store_id);
         let of_store = known
             .tailed
             .iter()
@@ -113,13 +119,14 @@ impl CheckpointBlockers {
     /// What holds back which subscriptions of a store.
     pub fn held(&self, store_id: u64, holders: BTreeMap<u64, Holder>) {
         let mut known = self.0.lock();
-        if let Some(new) = holders.iter().find(|(sub, holder)| {
-            let old = known.held.get(&store_id).and_then(|old| old.get(sub));
-            let beside = matches!(holder, Holder::Neighbour(_));
-            !beside && old.is_none_or(|old| differs(old, holder))
-        }) {
-            let region = known.tailed.get(new.0).map(|tailed| tailed.region_id);
-            tracing::warn!(store = store_id, region, "the checkpoint waits: {}", new.1);
+        if let Some(sub) = known.lasting_hold(store_id, &holders, Instant::now()) {
+            let region = known.tailed.get(&sub).map(|tailed| tailed.region_id);
+            tracing::warn!(
+                store = store_id,
+                region,
+                "the checkpoint waits: {}",
+                holders[&sub]
+            );
         }
         known.held.insert(store_id, holders);
     }
@@ -172,6 +179,31 @@ fn differs(old: &Holder, new: &Holder) -> bool {
 }
 
 impl Known {
+    /// Returns a subscription that the same cause has now held back for [`WARN_AFTER`], once for all that reach it together.
+    fn lasting_hold(
+        &mut self,
+        store_id: u64,
+        holders: &BTreeMap<u64, Holder>,
+        now: Instant,
+    ) -> Option<u64> {
+        let before = self.held.get(&store_id);
+        let since = self.held_since.entry(store_id).or_default();
+        since.retain(|sub, _| {
+            let old = before.and_then(|before| before.get(sub));
+            old.zip(holders.get(sub))
+                .is_some_and(|(old, new)| !differs(old, new))
+        });
+        let mut lasting = None;
+        for (sub, holder) in holders {
+            let began = since.entry(*sub).or_insert(Some(now));
+            let is_due = began.take_if(|began| now - *began >= WARN_AFTER).is_some();
+            if is_due && !matches!(holder, Holder::Neighbour(_)) {
+                lasting = lasting.or(Some(*sub));
+            }
+        }
+        lasting
+    }
+
     fn end(&mut self, sub: u64, why: String) {
         if let Some(was) = self.tailed.remove(&sub) {
             if self.ended.len() == MAX_ENDED {
@@ -361,6 +393,33 @@ mod tests {
         let blocker = regions.held_by(lowest, now, Duration::from_secs(5), Some("x"));
         assert!(blocker.is_none());
         assert!(held(&regions, None).is_some());
+    }
+
+    #[test]
+    fn only_a_cause_that_lasts_is_reported_and_only_once() {
+        let (mut known, start) = (Known::default(), Instant::now());
+        let lock = |start_ts| {
+            Holder::Lock(HeldLock {
+                key: Bytes::from_static(b"k"),
+                primary: Bytes::from_static(b"p"),
+                start_ts: Ts::new(start_ts),
+                age: Duration::ZERO,
+            })
+        };
+        let mut is_reported = |seconds, holder: Option<Holder>| {
+            let holders: BTreeMap<_, _> = holder.map(|holder| (1, holder)).into_iter().collect();
+            let lasting = known.lasting_hold(7, &holders, start + Duration::from_secs(seconds));
+            known.held.insert(7, holders);
+            lasting.is_some()
+        };
+        assert!(!is_reported(0, Some(Holder::Store)));
+        assert!(!is_reported(50, None));
+        assert!(!is_reported(70, Some(Holder::Store)));
+        assert!(!is_reported(100, Some(lock(1))));
+        assert!(!is_reported(150, Some(lock(2))));
+        assert!(!is_reported(209, Some(lock(2))));
+        assert!(is_reported(210, Some(lock(2))));
+        assert!(!is_reported(900, Some(lock(2))));
     }
 
     #[test]
