@@ -42,6 +42,7 @@ mod operator;
 pub(crate) mod output;
 mod past_args;
 mod progress;
+mod progress_log;
 #[cfg(test)]
 mod quoted_command_tests;
 mod reading;

@@ -1,5 +1,5 @@
 //! Bars and spinners for verbs that take long: drawn on stderr if that is a terminal and `NO_COLOR`
-//! is not set, else not at all. A bar that is dropped leaves nothing behind.
+//! is not set, else [reported line by line](super::progress_log). A bar that is dropped leaves nothing behind.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use pitr_restore_worker::Progress;
 use pitr_restore_worker::restore::Stage;
 
 use super::output;
+use super::progress_log::{self, Unit};
 
 /// How often a spinner turns.
 const TURN: Duration = Duration::from_millis(200);
@@ -20,12 +21,12 @@ const SPINNER: &str = "{spinner} {msg} {elapsed}";
 
 /// Bytes done of bytes to do, with a message.
 pub fn bytes() -> ProgressBar {
-    styled(ProgressBar::no_length(), BYTES)
+    logged(styled(BYTES), Unit::Bytes)
 }
 
 /// Steps done of steps to do.
 pub fn steps(what: &'static str) -> ProgressBar {
-    styled(ProgressBar::no_length(), STEPS).with_message(what)
+    logged(styled(STEPS), Unit::Items).with_message(what)
 }
 
 /// Draws a bar while `work` runs; `draw` brings it up to date.
@@ -58,13 +59,11 @@ pub async fn restoring<T>(work: impl Future<Output = T>, progress: &Progress) ->
 
 /// Brings a bar of [`bytes`] up to date with a restore.
 pub fn draw_restore(bar: &ProgressBar, progress: &Progress) {
-    let (read, total) = progress.plain_bytes();
-    let (ingested, _) = progress.ingested_amount();
+    let (done, total) = progress.work();
     // A bar of length zero is drawn as full.
     if total > 0 {
         bar.set_length(total);
-        // Reading and writing overlap, and each counts as half of the work.
-        bar.set_position(read.min(total).midpoint(ingested.min(total)));
+        bar.set_position(done);
     }
     bar.set_message(match progress.stage() {
         Stage::Waiting => "waiting",
@@ -75,17 +74,22 @@ pub fn draw_restore(bar: &ProgressBar, progress: &Progress) {
 
 /// Things counted without knowing how many there are.
 pub fn counter(what: &'static str) -> ProgressBar {
-    turning(styled(ProgressBar::no_length(), COUNTER), what)
+    turning(logged(styled(COUNTER), Unit::Items), what)
 }
 
 /// Bytes counted without knowing how many there are.
 pub fn byte_counter() -> ProgressBar {
-    turning(styled(ProgressBar::no_length(), BYTE_COUNTER), "")
+    logged(endless_byte_counter(), Unit::Bytes)
+}
+
+/// The same for a command that runs until it is stopped, and logs its own reports.
+pub fn endless_byte_counter() -> ProgressBar {
+    turning(styled(BYTE_COUNTER), "")
 }
 
 /// Something that only takes its time.
 pub fn spinner(what: &'static str) -> ProgressBar {
-    turning(styled(ProgressBar::no_length(), SPINNER), what)
+    turning(logged(styled(SPINNER), Unit::None), what)
 }
 
 fn turning(bar: ProgressBar, what: &'static str) -> ProgressBar {
@@ -95,8 +99,15 @@ fn turning(bar: ProgressBar, what: &'static str) -> ProgressBar {
     bar.with_message(what)
 }
 
-fn styled(bar: ProgressBar, template: &str) -> ProgressBar {
-    let bar = bar.with_finish(ProgressFinish::AndClear);
+fn logged(bar: ProgressBar, unit: Unit) -> ProgressBar {
+    if !output::lively_stderr() {
+        progress_log::start(&bar, unit, progress_log::INTERVAL, output::say);
+    }
+    bar
+}
+
+fn styled(template: &str) -> ProgressBar {
+    let bar = ProgressBar::no_length().with_finish(ProgressFinish::AndClear);
     if !output::lively_stderr() {
         bar.set_draw_target(ProgressDrawTarget::hidden());
     }

@@ -153,7 +153,8 @@ pub(super) async fn follow(args: Args) -> Outcome {
             interval: args.interval,
             retention: args.retention,
         };
-        match with_progress(copier.follow(schedule, report), copier.progress()).await {}
+        let bar = progress::endless_byte_counter();
+        match draw_on(bar, copier.follow(schedule, report), copier.progress()).await {}
     };
     tokio::select! {
         biased;
@@ -165,6 +166,10 @@ pub(super) async fn follow(args: Args) -> Outcome {
 
 /// Shows the bytes that were read while `work` runs.
 pub(super) async fn with_progress<T>(work: impl Future<Output = T>, totals: &Progress) -> T {
+    draw_on(progress::byte_counter(), work, totals).await
+}
+
+async fn draw_on<T>(bar: ProgressBar, work: impl Future<Output = T>, totals: &Progress) -> T {
     let draw = |bar: &ProgressBar| {
         bar.set_position(totals.bytes_read.load(Relaxed));
         bar.set_message(format!(
@@ -172,7 +177,7 @@ pub(super) async fn with_progress<T>(work: impl Future<Output = T>, totals: &Pro
             totals.objects.load(Relaxed)
         ));
     };
-    progress::drawn(work, progress::byte_counter(), draw).await
+    progress::drawn(work, bar, draw).await
 }
 
 fn line(report: &CopyReport) -> String {
