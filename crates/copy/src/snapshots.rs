@@ -10,7 +10,7 @@ use pitr_archive::stored::StoredObject;
 use pitr_format::Ts;
 use pitr_format::catalog::{self, Catalog, SnapshotEntry};
 use pitr_format::object_name::{BACKUP_LOCK, FILE_DIGESTS, SNAPSHOT_HEAD};
-use pitr_operations::failure::Failure;
+use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::timeline::catalog::describe_snapshot;
 use pitr_operations::timeline::snapshot_folders::{self, is_referring, list_path};
 use pitr_operations::timeline::snapshot_head::Head;
@@ -229,7 +229,11 @@ async fn copy_summary(
         Some(size) if *size < bytes.len() as u64 => Write::Replace,
         Some(_) => Write::Never,
     };
-    unless_refused(transfer.put(&path, bytes.into(), write).await).map(drop)
+    match transfer.put(&path, bytes.into(), write).await {
+        // Under a retention policy, the shorter one stays. It is valid, and a restore reads the files that it lacks.
+        Err(failure) if write == Write::Replace && failure.exit() != Exit::TryAgain => Ok(()),
+        result => unless_refused(result).map(drop),
+    }
 }
 
 /// Without its head, a snapshot of some keys would be taken for one of all keys.

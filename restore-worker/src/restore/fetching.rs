@@ -8,13 +8,14 @@ use std::sync::Arc;
 use pitr_env::back_off_as_asked;
 use pitr_format::{Class, EncodedRange};
 use pitr_proto::backup::File;
+use tokio::sync::Mutex;
 
 use super::base_files::check_file;
 use super::{Progress, RestoreError, RestoreOptions};
 use crate::base::Base;
 use crate::partition::keys_of;
 use crate::regions;
-use crate::target::{Target, TargetRegion};
+use crate::target::{Target, TargetError, TargetRegion};
 
 /// The files of one partition.
 pub(super) struct Fetching<'a> {
@@ -25,6 +26,8 @@ pub(super) struct Fetching<'a> {
     pub files: &'a [&'a File],
     /// Whether they were not read here, because an earlier restore has read them.
     pub is_unread: bool,
+    /// Held while a file is downloaded for a check. When a store is down, every partition in progress wants to.
+    pub checking: &'a Mutex<()>,
     /// For temporary files.
     pub dir: &'a Path,
 }
@@ -39,7 +42,14 @@ struct RegionFiles<'a> {
 impl<'a> Fetching<'a> {
     /// Has the target check the files without writing them. Only damage is an error: [`Fetching::run`] retries everything else.
     pub async fn prefetch(&self, ranges: &[EncodedRange]) -> Result<(), RestoreError> {
-        let mut checked = BTreeSet::new();
+        self.prefetch_unchecked(ranges, &mut BTreeSet::new()).await
+    }
+
+    async fn prefetch_unchecked(
+        &self,
+        ranges: &[EncodedRange],
+        checked: &mut BTreeSet<&'a str>,
+    ) -> Result<(), RestoreError> {
         for range in ranges {
             for RegionFiles {
                 region,
@@ -48,8 +58,8 @@ impl<'a> Fetching<'a> {
             } in self.by_region(range).await?
             {
                 let fetched = self.target.prefetch(&region, &keys, self.snapshot, &files);
-                if fetched.await.is_err() {
-                    self.check_unread(&files, &mut checked).await?;
+                if let Err(error) = fetched.await {
+                    self.check_unread(&error, &files, checked).await?;
                 }
             }
         }
@@ -62,6 +72,10 @@ impl<'a> Fetching<'a> {
         let mut pending = ranges.to_vec();
         let mut attempt = 0;
         let mut checked = BTreeSet::new();
+        // A target may retry a fetch for as long as an outage can last, and cannot distinguish that from damage.
+        if self.is_unread {
+            self.prefetch_unchecked(ranges, &mut checked).await?;
+        }
         while let Some(range) = pending.pop() {
             for RegionFiles {
                 region,
@@ -75,7 +89,7 @@ impl<'a> Fetching<'a> {
                     attempt = 0;
                     continue;
                 };
-                self.check_unread(&files, &mut checked).await?;
+                self.check_unread(&error, &files, &mut checked).await?;
                 attempt += 1;
                 if attempt >= self.options.attempts || error.class() == Class::Permanent {
                     return Err(error.into());
@@ -110,11 +124,16 @@ impl<'a> Fetching<'a> {
     /// Finds out whether the target has refused files because they were damaged after they were summarized.
     async fn check_unread(
         &self,
+        refusal: &TargetError,
         files: &[&'a File],
         checked: &mut BTreeSet<&'a str>,
     ) -> Result<(), RestoreError> {
+        if !self.is_unread || refusal.class() == Class::Refresh {
+            return Ok(());
+        }
         for file in files {
-            if self.is_unread && checked.insert(&file.name) {
+            if checked.insert(&file.name) {
+                let _turn = self.checking.lock().await;
                 check_file(self.snapshot, file, self.options, self.dir).await?;
             }
         }

@@ -417,6 +417,7 @@ impl SharedRestore<'_> {
             target,
             options: &options,
             progress: &progress,
+            checking: tokio::sync::Mutex::default(),
             scratch: dir.path(),
         };
         let shares = division.reserve(&options).await?;

@@ -174,6 +174,7 @@ impl Schedule<'_> {
             snapshot,
             files,
             is_unread,
+            checking: &self.checking,
             dir,
         }
     }

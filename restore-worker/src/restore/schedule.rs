@@ -39,6 +39,8 @@ pub(super) struct Schedule<'a> {
     pub target: &'a dyn Target,
     pub options: &'a RestoreOptions,
     pub progress: &'a Arc<Progress>,
+    /// Lets one file at a time be downloaded because the target has refused it.
+    pub checking: tokio::sync::Mutex<()>,
     /// For temporary files.
     pub scratch: &'a Path,
 }

@@ -78,7 +78,8 @@ fn read_table(
         let Ok(write) = WriteView::parse(value) else {
             return;
         };
-        is_plain &= write.kind == WriteType::Put && write.gc_fence.is_none();
+        is_plain &=
+            write.kind == WriteType::Put && write.gc_fence.is_none() && !write.overlapped_rollback;
         if write.short_value.is_none() {
             let version = (!write.start_ts.get()).to_be_bytes();
             referenced.add(Cf::Default, encoded(key), &version);

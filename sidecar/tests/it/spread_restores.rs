@@ -322,6 +322,46 @@ fn damage_that_any_worker_finds_leaves_the_target_empty_for_another_attempt() {
 }
 
 #[test]
+fn a_worker_does_not_retry_a_summarized_file_that_is_damaged_as_if_the_store_were_down() {
+    let source =
+        Source::with(|cluster, _| drop(cluster.run(&["snapshot", "create", "--json"]).json()));
+    let url = source.archive.url();
+    // This restore summarizes the snapshot.
+    Cluster::start()
+        .run(&["restore", "point", "--json", "-s", &url])
+        .json();
+    let mut files = files_below(&source.archive.dir().join("bases"));
+    files.retain(|file| file.to_str().unwrap().ends_with("default.sst"));
+    assert_eq!(files.len(), REGIONS);
+    for file in files {
+        let (target, archive) = (Cluster::start(), image_of(&source.archive));
+        flip_bit(
+            &archive
+                .dir()
+                .join(file.strip_prefix(source.archive.dir()).unwrap()),
+        );
+        // With so little memory, most partitions begin after the first write.
+        let flags = [
+            "--restore-addr",
+            "127.0.0.1:0",
+            "--restore-from",
+            &archive.url(),
+        ];
+        let worker = Sidecar::start_with_args(&target, "memory-budget = \"128MiB\"\n", &flags);
+        wait_until("the worker is announced", || {
+            worker.said().contains("is announced in PD")
+        });
+        let ran = end_of(start_restore(&target, &["point", "-s", &archive.url()]));
+        let name = file.file_name().unwrap().to_str().unwrap();
+        assert!(ran.stderr.contains(name), "{}", ran.stderr);
+        assert!(!ran.stderr.contains("keeps failing"), "{}", ran.stderr);
+        if ran.code == 0 {
+            source.assert_restored(&target, &ran.json());
+        }
+    }
+}
+
+#[test]
 fn the_command_takes_over_if_only_the_copy_that_a_worker_reads_is_damaged() {
     let (source, target, temp) = (Source::new(), Cluster::start(), Storage::new());
     let damaged = image_of(&source.archive);

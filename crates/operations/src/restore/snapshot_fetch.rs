@@ -31,6 +31,7 @@ pub struct SnapshotFetch<'a> {
     access: StoreAccess,
     cluster: &'a Cluster,
     import: ImportClient,
+    rewrites_files: bool,
     /// The results of [`SnapshotFetch::prefetch`] that were not used yet, by the name of the file and the first key.
     prefetched: Mutex<HashMap<(String, Bytes), Prefetched>>,
 }
@@ -39,6 +40,12 @@ struct Prefetched {
     region: metapb::Region,
     keys: EncodedRange,
     file: Option<SstMeta>,
+}
+
+impl Prefetched {
+    fn is_for(&self, region: &Region, keys: &EncodedRange) -> bool {
+        self.region == region.meta && self.keys == *keys
+    }
 }
 
 impl<'a> SnapshotFetch<'a> {
@@ -53,8 +60,15 @@ impl<'a> SnapshotFetch<'a> {
             access: access.for_snapshot(snapshot),
             cluster,
             import,
+            rewrites_files: false,
             prefetched: Mutex::default(),
         }
+    }
+
+    /// Makes the stores rewrite every file, which adds the bloom filters that a snapshot from the archive lacks.
+    pub(super) fn rewriting_files(mut self, rewrites_files: bool) -> Self {
+        self.rewrites_files = rewrites_files;
+        self
     }
 
     /// Whether every store of these ranges can read the snapshot. If one cannot, the log says why.
@@ -104,7 +118,7 @@ impl<'a> SnapshotFetch<'a> {
                 .remove(&(file.name.clone(), keys.start.clone()));
             fetching.push(async move {
                 match prefetched {
-                    Some(done) if done.region == region.meta && done.keys == *keys => Ok(done.file),
+                    Some(done) if done.is_for(region, keys) => Ok(done.file),
                     _ => self.fetch_file(region, keys, snapshot, file).await,
                 }
             });
@@ -116,7 +130,7 @@ impl<'a> SnapshotFetch<'a> {
             .await
     }
 
-    /// Does the work of the same [`SnapshotFetch::fetch`] ahead of time.
+    /// Does the work of the same [`SnapshotFetch::fetch`] ahead of time, unless it is done.
     pub async fn prefetch(
         &self,
         region: &Region,
@@ -126,15 +140,22 @@ impl<'a> SnapshotFetch<'a> {
     ) -> Result<(), TargetError> {
         let mut fetching = Vec::new();
         for file in files {
+            let id = (file.name.clone(), keys.start.clone());
+            if self
+                .prefetched
+                .lock()
+                .get(&id)
+                .is_some_and(|done| done.is_for(region, keys))
+            {
+                continue;
+            }
             fetching.push(async move {
                 let done = Prefetched {
                     file: self.fetch_file(region, keys, snapshot, file).await?,
                     region: region.meta.clone(),
                     keys: keys.clone(),
                 };
-                self.prefetched
-                    .lock()
-                    .insert((file.name.clone(), keys.start.clone()), done);
+                self.prefetched.lock().insert(id, done);
                 Ok(())
             });
         }
@@ -162,7 +183,7 @@ impl<'a> SnapshotFetch<'a> {
             cipher_iv: file.cipher_iv.clone(),
             ..sst_meta(&region.meta, &file.cf, file.size)
         };
-        let request = if can_ingest_unchanged(snapshot, file).await {
+        let request = if !self.rewrites_files && can_ingest_unchanged(snapshot, file).await {
             self.access.request_as_is(&name, meta.clone())
         } else {
             self.access.request(&name, meta.clone(), snapshot.ts)

@@ -207,6 +207,7 @@ impl Work<'_> {
             .filter(|_| !by_transactions)
             .map(|(access, base)| {
                 SnapshotFetch::new(access.clone(), base, self.cluster, import.clone())
+                    .rewriting_files(staging.is_some())
             });
         let stores = self
             .cluster

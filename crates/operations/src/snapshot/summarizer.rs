@@ -121,6 +121,11 @@ async fn extend(
     temp_dir: &Path,
 ) -> Result<Option<Bytes>, Failure> {
     let archive = timeline.archive();
+    // Restores avoid it, so the older snapshots matter more. A repair makes it pending again.
+    let is_damaged = |file| archive.catalog().is_damaged(&snapshot.path_of(file));
+    if snapshot.files.iter().any(is_damaged) {
+        return Ok(None);
+    }
     let known = summary::load(snapshot, &snapshot.folder).await?;
     if from.is_empty() && !unsummarized(&snapshot.files, &known).is_empty() {
         for other in sharing_files(archive, &snapshot.folder) {
@@ -128,10 +133,7 @@ async fn extend(
         }
     }
     let mut groups = unsummarized(&snapshot.files, &known);
-    groups.retain(|group| {
-        let is_damaged = |file| archive.catalog().is_damaged(&snapshot.path_of(file));
-        group[0].start_key >= from && !group.iter().any(is_damaged)
-    });
+    groups.retain(|group| group[0].start_key >= from);
     let (options, watch) = (
         RestoreOptions::rocks(temp_dir, archive.env().clone()),
         Watch::of(archive).await?,
