@@ -1,10 +1,12 @@
 //! `verify scan`: the digest over what a running cluster shows at one ts. Two clusters that show
 //! the same have the same digest: that is how a restore is compared with its source.
 
-use pitr_format::Ts;
+use bytes::Bytes;
+use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_operations::cluster::{Cluster, scan};
 use pitr_operations::codes::Code;
 use pitr_operations::failure::{Exit, Failure};
+use pitr_operations::ranges::RawRange;
 use pitr_operations::time::{self, Point};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -55,8 +57,18 @@ pub async fn run(args: Args) -> Outcome {
     let cluster = args.pd.connect().await?;
     let at = resolve_in_cluster(&cluster, point.unwrap_or(Point::Latest)).await?;
     let digest = {
-        let bar = progress::counter("keys read");
-        scan::digest(&cluster, &wanted, at, |page| bar.inc(page.len() as u64)).await?
+        let (bar, ends) = (
+            progress::steps("regions"),
+            region_ends(&cluster, &wanted).await?,
+        );
+        bar.set_length(ends.len() as u64 + 1);
+        let advance = |page: &[(Bytes, Bytes)]| {
+            if let Some((last, _)) = page.last() {
+                let last = EncodedKey::encode(last);
+                bar.set_position(ends.partition_point(|end| end[..] <= *last.as_bytes()) as u64);
+            }
+        };
+        scan::digest(&cluster, &wanted, at, advance).await?
     };
     let report = Report {
         cluster_id: cluster.pd.cluster_id(),
@@ -73,6 +85,21 @@ pub async fn run(args: Args) -> Outcome {
         )
     })?;
     Ok(Exit::Ok)
+}
+
+/// The encoded keys at which a scan of the ranges enters another region, in order.
+async fn region_ends(cluster: &Cluster, ranges: &[RawRange]) -> Result<Vec<Bytes>, Failure> {
+    let mut ends = Vec::new();
+    for range in EncodedRange::of_user_keys(ranges) {
+        let (regions, _) = cluster.pd.regions_in(&range).await?;
+        ends.extend(
+            regions
+                .into_iter()
+                .skip(1)
+                .map(|region| region.meta.start_key),
+        );
+    }
+    Ok(ends)
 }
 
 /// Resolves a point in time by the clock of PD, and refuses one in the future. `latest` means now.
