@@ -58,6 +58,7 @@ pub(crate) async fn copy_all(transfer: &Transfer) -> Result<Vec<Damage>, Failure
             damage.push(found);
         }
     }
+    adopt_truncation_point(transfer, source, copy).await?;
     let is_forgotten = |folder: &String| {
         copy.snapshot(folder).is_none() && finished.iter().all(|(_, listed)| listed != folder)
     };
@@ -78,6 +79,46 @@ pub(crate) async fn copy_all(transfer: &Transfer) -> Result<Vec<Damage>, Failure
         .await?;
     }
     Ok(damage)
+}
+
+/// A truncation can overtake the pass that copies the snapshot on which it relies, and delete the predecessors of that snapshot. The
+/// copy then treats it as [`copy_one`] would have done a little later.
+async fn adopt_truncation_point(
+    transfer: &Transfer,
+    source: &Catalog,
+    copy: &Catalog,
+) -> Result<(), Failure> {
+    let at = source.truncated_to;
+    let missed = copy.copy.iter().flat_map(|state| &state.missed);
+    let Some(missed_until) = missed
+        .map(|(_, to)| Ts::new(*to))
+        .filter(|to| *to <= at)
+        .max()
+    else {
+        return Ok(());
+    };
+    let is_origin = |entry: &SnapshotEntry| {
+        (missed_until..=at).contains(&entry.at) && !entry.read_until.is_zero()
+    };
+    let is_relied_on = |entry: &SnapshotEntry| {
+        let of_source = source
+            .snapshot(&entry.folder)
+            .and_then(|other| other.list_digest.as_ref());
+        entry.at == at && of_source.is_some() && of_source == entry.list_digest.as_ref()
+    };
+    if copy.snapshots.iter().any(is_origin) || !copy.snapshots.iter().any(is_relied_on) {
+        return Ok(());
+    }
+    update_catalog(transfer, |catalog| {
+        for entry in catalog
+            .snapshots
+            .iter_mut()
+            .filter(|entry| is_relied_on(entry))
+        {
+            entry.read_until = entry.read_until.max(at);
+        }
+    })
+    .await
 }
 
 /// Copies again what is missing or truncated in the snapshots that were copied. What stays damaged shows when the copy is examined.
