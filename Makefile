@@ -2,7 +2,7 @@
 include scripts/env.mk
 SHELL := bash
 
-.PHONY: setup build package test test-slow embedded libraries lint demo screenshot playground soak bench bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
+.PHONY: setup build package test test-slow embedded libraries lint demo screenshot playground soak bench bench-cluster bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
 
 setup:
 	@scripts/setup
@@ -64,7 +64,7 @@ lint: setup
 	@$(PITR_VENV)/bin/pip install --quiet --disable-pip-version-check --only-binary :all: ruff==0.17.7 mypy==2.4.1
 	$(PITR_VENV)/bin/ruff check --no-cache
 	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/rocksdb scripts/tests tests/runner \
-	tests/chaos --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers
+	tests/chaos tests/interop/benchmarks/{bare_restore,cluster,cost}.py --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers
 
 # `make demo PD=real` runs it on a real PD; `make demo SHOW=failover` promotes a standby instead of restoring.
 demo: build
@@ -89,6 +89,13 @@ soak: build
 	PITR_JUICEFS_SEEDS=$${PITR_JUICEFS_SEEDS:-0..200} $(TESTS) interop --only RandomTrees --time-factor 50
 	PITR_FILES=$${PITR_FILES:-10000} $(TESTS) interop --only LargeFolder --time-factor 20
 	PITR_MEMORY=full cargo test --locked --workspace --test it -- memory:: --skip memory::costs --nocapture --test-threads=1
+
+# The release build on the tikv-server in TIKV_SERVER, against a baseline. GB is the size of the data, REGIONS the number of its regions;
+# FLAGS=--help lists the other options.
+bench-cluster: setup
+	scripts/interop build pd client-go $(if $(BR),pdfront)
+	cargo build --locked --release -p pitr-sidecar --bin tikv-pitr
+	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.cluster $(if $(GB),--gb $(GB)) $(if $(REGIONS),--regions $(REGIONS)) $(FLAGS)
 
 # Restores behind 1, 10 and 100 days of changes; PITR_HISTORY_MB is the size of the data.
 bench-history: build

@@ -7,8 +7,8 @@ import subprocess
 import sys
 import unittest
 
-from harness.workplace import ROOT
-from interop.benchmarks import large_volume, operator_scale
+from harness.workplace import ROOT, TARGET
+from interop.benchmarks import cluster, large_volume, operator_scale
 from interop.launchers.programs import program
 
 
@@ -20,6 +20,16 @@ class LongHistory(unittest.TestCase):
         command = [sys.executable, "-m", "interop.benchmarks.long_history", "--megabytes", "1", "--runs", "1", "--days", "1", "3"]
         printed = subprocess.run(command, cwd=ROOT / "tests", check=True, stdout=subprocess.PIPE, text=True).stdout
         self.assertEqual(re.findall(r"^history (.+): ", printed, re.M), ["days=3, log only", "days=3, sorted log only", "days=1", "days=3"])
+
+
+class RealCluster(unittest.TestCase):
+    peer = "tikv"
+    limit_seconds = 3600
+
+    def test_every_restore_is_compared_with_the_baseline(self) -> None:
+        with contextlib.redirect_stdout(io.StringIO()) as printed:
+            cluster.main(["--gb", "0.005", "--regions", "20", "--row-bytes", "1000", "--program", str(TARGET / "tikv-pitr")])
+        self.assertEqual(printed.getvalue().count("times the baseline"), 4 * printed.getvalue().count("SHA instructions"))
 
 
 class OperatorScale(unittest.TestCase):

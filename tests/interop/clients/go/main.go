@@ -15,6 +15,9 @@ var commands = map[string]func(*txnkv.Client, []string) error{
 	"workload":     runWorkload,
 	"dump":         dump,
 	"commit-times": commitTimes,
+	"load":         load,
+	"split":        split,
+	"digest":       digest,
 }
 
 func exitOnError(err error) {
@@ -26,7 +29,7 @@ func exitOnError(err error) {
 
 func main() {
 	if len(os.Args) < 3 || commands[os.Args[1]] == nil {
-		fmt.Fprintln(os.Stderr, "usage: client-go read|workload|dump|commit-times PD [ARGUMENTS]")
+		fmt.Fprintln(os.Stderr, "usage: client-go read|workload|dump|commit-times|load|split|digest PD [ARGUMENTS]")
 		os.Exit(2)
 	}
 	log.ReplaceGlobals(zap.NewNop(), &log.ZapProperties{Level: zap.NewAtomicLevel()})

@@ -1,0 +1,232 @@
+"""Measures snapshots, capture, verifications and restores on a real tikv-server, and compares the restores with the least that any tool must do.
+
+Four fifths of the rows are loaded before the first snapshot, and one fifth is appended. After a second snapshot, every fifth row is overwritten.
+PITR_RELEASED names an earlier tikv-pitr to compare with, and BR a `br` for a second baseline."""
+
+import argparse
+import contextlib
+import json
+import os
+import pathlib
+import shutil
+import tempfile
+from collections.abc import Iterator
+from typing import Any
+
+from harness.parts import Sidecar
+from harness.txn_client import TxnClient
+from harness.workplace import START_SECONDS, TARGET, Failure, Workplace, wait_until
+from interop.benchmarks.bare_restore import BareRestore
+from interop.benchmarks.cost import HEADER, Cost, measured, run
+from interop.launchers.programs import program
+from interop.launchers.tidb import TidbCluster
+from interop.launchers.tikv_stores import LOG_START_FLAGS, TikvCluster, version
+
+SUMMARY = "tikv-pitr/restored-files"
+STEP_SECONDS = 4 * 3600
+# Hides the SHA instructions from AWS-LC and from the OpenSSL of TiKV.
+WITHOUT_SHA = {"OPENSSL_ia32cap": ":~0x20000000"}
+
+
+class Bench:
+    def __init__(self, place: Workplace, args: argparse.Namespace, row_bytes: int, released: str | None) -> None:
+        self.place, self.program, self.released, self.row_bytes = place, args.program, released, row_bytes
+        self.fifth = max(int(args.gb * 1e9 / row_bytes / 5), 2)
+        self.archive: pathlib.Path = place.path("archive")
+        self.url = f"local://{self.archive}"
+        self.targets = 0
+        self.source = self.start(TikvCluster(place, "source"))
+        if args.regions:
+            self.client_go("split", self.source, "-rows", 5 * self.fifth, "-regions", args.regions)
+        self.client = TxnClient(self.source.pd)
+        self.sidecar = Sidecar(place, self.source, self.url)
+        self.sidecar.config.write_text(self.sidecar.config.read_text().replace('"2s"', '"10s"'))
+
+    @staticmethod
+    def start(cluster: Any) -> Any:
+        cluster.tikv.config.write_text(cluster.tikv.config.read_text().replace('capacity = "20GB"', ""))
+        started = cluster.start_storage() if isinstance(cluster, TidbCluster) else cluster.start()
+        client = TxnClient(started.pd)
+        # PD makes a few regions when the first store has registered.
+        wait_until("the first regions", START_SECONDS, lambda: client.ask_pd("GetRegion", region_key=b"z").region.start_key.startswith(b"x\0\0\1"))
+        return started
+
+    def client_go(self, command: str, cluster: Any, *args: object) -> Cost:
+        return run(program("client-go"), command, cluster.pd, *args, store=cluster.tikv.process)
+
+    def load(self, first: int, count: int, *flags: object) -> None:
+        self.client_go("load", self.source, "-first", first, "-count", count, "-row-bytes", self.row_bytes, *flags)
+
+    def wait_logged(self) -> int:
+        now = int(self.client.now())
+        checkpoints = self.archive / "v1" / "global_checkpoint"
+        wait_until("the checkpoint", STEP_SECONDS, lambda: any(int.from_bytes(file.read_bytes(), "little") >= now for file in checkpoints.glob("*.ts")))
+        return now
+
+    def serve(self, sidecar_program: object) -> None:
+        self.sidecar.program = sidecar_program  # type: ignore[assignment]
+        self.sidecar.start()
+        self.wait_logged()
+
+    def snapshot(self, name: str) -> pathlib.Path:
+        before = set(self.archive.glob("bases/*"))
+        cost = run(self.program, "snapshot", "create", "-u", self.source.pd, store=self.source.process)
+        (folder,) = set(self.archive.glob("bases/*")) - before
+        cost.show(name, f"{size_of(folder) / 1e6:.0f} MB stored")
+        with measured(own=self.sidecar.process) as cost:
+            log = self.place.path("sidecar.log")
+            wait_until("the summary", STEP_SECONDS, lambda: any("summarized" in line and folder.name in line for line in log.read_text().splitlines()))
+        cost.show("  its summary, by `serve`", "with the wait for the job")
+        return folder
+
+    def capture(self, name: str, first: int, count: int, *flags: object) -> float:
+        with measured(self.source.process, self.sidecar.process) as cost:
+            self.load(first, count, *flags)
+            self.wait_logged()
+        rate = count * self.row_bytes / 1e6 / max(cost.own_cpu, 0.01)
+        cost.show(name, f"{rate:.1f} MB per CPU second")
+        return rate
+
+    def append(self) -> None:
+        first, count = 4 * self.fifth, self.fifth
+        if not self.released:
+            self.capture("capture, appended", first, count)
+            return
+        rate = self.capture("capture, appended", first, count // 2)
+        self.sidecar.stop()
+        self.serve(self.released)
+        released_rate = self.capture("  released", first + count // 2, count - count // 2)
+        print(f"  ratio of the rates: {rate / released_rate:.2f}")
+        self.sidecar.stop()
+        self.serve(self.program)
+
+    def verify(self, name: str, *command: object, store: Any = None) -> None:
+        own = run(self.program, *command, "-s", self.url, store=store)
+        own.show(name)
+        if self.released:
+            show_released(run(self.released, *command, "-s", self.url, store=store), own)
+
+    @contextlib.contextmanager
+    def target(self, expected: str, kind: Any = TikvCluster) -> Iterator[Any]:
+        """An empty cluster, which an independent client compares with the source afterwards."""
+        self.targets += 1
+        cluster = self.start(kind(self.place, f"target-{self.targets}"))
+        yield cluster
+        self.last_scan = self.client_go("digest", cluster, "now")
+        if self.last_scan.output != expected:
+            raise Failure(f"the restored data has the digest {self.last_scan.output.strip()}, and the source {expected.strip()}")
+        cluster.destroy()
+
+    @contextlib.contextmanager
+    def summaries(self, are_present: bool) -> Iterator[None]:
+        """Undoes what a restore leaves for the next one, as if the archive were read-only."""
+        saved = {path: path.read_bytes() for path in self.archive.glob(f"bases/*/{SUMMARY}")}
+        if not are_present:
+            for path in saved:
+                path.unlink()
+        yield
+        for path, content in saved.items():
+            path.write_bytes(content)
+
+    def restore(self, at: int, expected: str, *flags: object, by: object = None, has_summaries: bool = True) -> Cost:
+        with self.target(expected) as target, self.summaries(has_summaries):
+            cost = run(by or self.program, "restore", "point", "-u", target.pd, "-s", self.url, "--at", at, "--json", *flags, store=target.process)
+        if not json.loads(cost.output)["verified"]:
+            raise Failure(f"the restore is not verified: {cost.output}")
+        return cost
+
+    def baseline(self, snapshot: pathlib.Path, expected: str) -> Cost:
+        with self.target(expected) as target:
+            driver = BareRestore(target.pd, snapshot)
+            with measured(target.process) as cost:
+                driver.restore()
+                driver.compare_checksums()
+        cost.show("baseline: Download, ingest and checksum")
+        self.last_scan.show("  for comparison, one scan of the result by client-go")
+        if not os.environ.get("BR"):
+            return cost
+        with self.target(expected, TidbCluster) as target, measured(target.tikv.process) as of_br:
+            flags = "--check-requirements=false", "--log-file", self.place.path("br.log")
+            of_br.own_cpu = run(program("br"), "restore", "txn", "-u", target.pd, "-s", f"local://{snapshot}", *flags).own_cpu
+            BareRestore(target.pd, snapshot).compare_checksums()
+        of_br.show("baseline: `br restore txn` and checksum")
+        return min(cost, of_br, key=lambda cost: cost.seconds)
+
+    def run(self) -> None:
+        self.load(0, 4 * self.fifth, "-one-phase")
+        run(self.program, "log", "start", "-u", self.source.pd, "--task-name", "bench", "-s", self.url, *LOG_START_FLAGS)
+        self.serve(self.program)
+        self.snapshot("snapshot of four fifths")
+        self.append()
+        appended = self.wait_logged()
+        whole = self.snapshot("snapshot of everything")
+        self.capture("capture, scattered", 0, self.fifth, "-step", 5, "-seed", 1)
+        scattered = self.wait_logged()
+        self.sidecar.stop()
+        before, after = (self.client_go("digest", self.source, at).output for at in (appended, scattered))
+        self.verify("verify live", "verify", "live", "-u", self.source.pd, "--at", appended, store=self.source.process)
+        self.source.destroy()
+        self.verify("verify data", "verify", "data")
+        self.verify("verify restore", "verify", "restore", "--at", appended)
+
+        baseline = self.baseline(whole, before)
+        show_restore("restore point, a fifth appended", self.restore(appended, before), baseline)
+        show_restore("restore point, a fifth scattered", self.restore(scattered, after), baseline)
+        by_checksum = self.restore(int(whole.name), before, "--verify", "checksum")
+        show_restore("restore point, all in the snapshot, --verify checksum", by_checksum, baseline, f"; read {by_checksum.bytes_read / size_of(whole):.2%}")
+        unsummarized = self.restore(appended, before, has_summaries=False)
+        show_restore("restore point, a fifth appended, without summaries", unsummarized, baseline)
+        if self.released:
+            show_released(self.restore(appended, before, by=self.released, has_summaries=False), unsummarized)
+        run(self.program, "snapshot", "create", "--from-archive", "-s", self.url, "--at", scattered).show("snapshot from the archive")
+
+
+def size_of(snapshot: pathlib.Path) -> int:
+    return sum(file.stat().st_size for file in snapshot.rglob("*.sst"))
+
+
+def show_restore(name: str, cost: Cost, baseline: Cost, remark: str = "") -> None:
+    cost.show(name, f"{cost.seconds / baseline.seconds:.2f} times the baseline; own CPU time {cost.own_cpu / cost.store_cpu:.2f} of the store's{remark}")
+
+
+def show_released(cost: Cost, own: Cost) -> None:
+    cost.show("  released", f"{cost.seconds / own.seconds:.1f} times as long, {cost.own_cpu / own.own_cpu:.1f} times the CPU time")
+
+
+def measure(args: argparse.Namespace, row_bytes: int, released: str | None) -> None:
+    place = Workplace(tempfile.mkdtemp(prefix="tikv-pitr-bench-"))
+    print(HEADER, flush=True)
+    try:
+        Bench(place, args, row_bytes, released).run()
+    except BaseException:
+        print(f"the logs are in {place.folder}")
+        raise
+    finally:
+        place.stop_all()
+    if args.keep:
+        print(f"the archive and the logs are in {place.folder}")
+    else:
+        shutil.rmtree(place.folder)
+
+
+def main(argv: list[str] | None = None) -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--gb", type=float, default=1, help="the size of all rows; the temporary directory needs five times as much")
+    parser.add_argument("--regions", type=int, default=0, help="by default, TiKV divides the source by size")
+    parser.add_argument("--row-bytes", type=int, nargs="+", default=[1000, 139])
+    parser.add_argument("--program", default=TARGET.parent / "release" / "tikv-pitr")
+    parser.add_argument("--keep", action="store_true", help="do not delete the archive")
+    args = parser.parse_args(argv)
+    has_sha = "sha_ni" in pathlib.Path("/proc/cpuinfo").read_text().split()
+    for is_masked in [False, True] if has_sha else [False]:
+        if is_masked:
+            os.environ.update(WITHOUT_SHA)
+        for row_bytes in args.row_bytes:
+            sha = "with" if has_sha and not is_masked else "without"
+            print(f"\n{args.gb} GB in rows of {row_bytes} bytes, {sha} SHA instructions; {version()}")
+            # Released versions use the instructions whatever the mask is.
+            measure(args, row_bytes, None if is_masked else os.environ.get("PITR_RELEASED"))
+
+
+if __name__ == "__main__":
+    main()
