@@ -143,6 +143,7 @@ pub struct KnownFiles {
     has_more: AtomicBool,
     was_used: AtomicBool,
     watched_keys: Option<KeyFilter>,
+    is_exclusive: bool,
 }
 
 impl KnownFiles {
@@ -173,6 +174,19 @@ impl KnownFiles {
             watched_keys: Some(keys),
             ..self
         }
+    }
+
+    /// Lets the target fetch only files that have an entry. The others are merged and sent, because reading them twice would cost more.
+    #[must_use]
+    pub fn exclusive(self) -> Self {
+        KnownFiles {
+            is_exclusive: true,
+            ..self
+        }
+    }
+
+    pub(super) fn is_exclusive(&self) -> bool {
+        self.is_exclusive
     }
 
     pub(super) fn watched_keys(&self) -> Option<KeyFilter> {

@@ -182,7 +182,9 @@ impl<'a> Loader<'a> {
                 known = None;
                 continue;
             };
-            let is_fetchable = may_fetch && !selection.has_fences;
+            let is_excluded =
+                known.is_none() && self.known_files.is_some_and(KnownFiles::is_exclusive);
+            let is_fetchable = may_fetch && !is_excluded && !selection.has_fences;
             let watched = std::mem::replace(&mut selection.watched, WatchedRecords::UNKNOWN);
             if let Some(observer) = &selection.observer {
                 let contents = known.iter().flatten();

@@ -196,7 +196,7 @@ pub const KEYS: &[KeyDoc] = &[
         key: "verify-restore-interval",
         unit: "duration",
         default: Some("0s"),
-        doc: "How often the coordinator test-restores a random point in time of each task, like `verify restore`; 0s: never. For the task in `storage.url`, the default is 1 day, and its archive is also checked for gaps twice a day. It reads one snapshot and the log after it, and uses one processor and a few hundred MiB in `temp-path`.",
+        doc: "How often the coordinator test-restores a random point in time of each task, like `verify restore`; 0s: never. For the task in `storage.url`, the default is 1 day, and its archive is also checked for gaps twice a day. It reads one snapshot and the log after it, and uses one processor and the space of a few regions in `temp-path`.",
     },
     KeyDoc {
         key: "restore-time-limit",

@@ -12,7 +12,7 @@ use pitr_restore_worker::sst::Tables;
 use serde_json::Value;
 
 use crate::bucket::Bucket;
-use crate::command::{Ran, tikv_pitr};
+use crate::command::{Ran, cache_home, tikv_pitr};
 use crate::encryption::{KeyFile, files_below, noise};
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
@@ -61,6 +61,11 @@ fn serve_summarizes_an_encrypted_snapshot_with_its_volumes() {
     let summary = fs::read(&files_ending(archive.dir(), SNAPSHOT_SUMMARY)[0]).unwrap();
     assert!(KnownFiles::from_bytes(&summary).is_none());
     assert!(!summary.windows(6).any(|window| window == b"photos"));
+
+    let time = at.get().to_string();
+    let verify = ["verify", "restore", "-s", &url, "--at", &time, "--json"];
+    let verified = tikv_pitr(&[&verify[..], &master_key].concat()).json();
+    assert_eq!(verified["scan_digest"], source.scan_digest(at).0);
 
     for method in ["read-back", "checksum"] {
         let target = Cluster::start();
@@ -136,41 +141,95 @@ impl Summarized {
             method,
         ])
     }
+}
 
-    /// Replaces the summary with that of other values. A target then differs from it as if a restore had written wrong ones.
-    fn expect_instead(&self, values: &[&'static str]) {
-        let storage = pitr_storage::open_existing_url(&self.snapshot.url()).unwrap();
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let files = runtime.block_on(base::open(&storage, "")).unwrap().files;
-        let (dir, tables) = (tempfile::tempdir().unwrap(), Tables::portable());
-        let path = dir.path().join("other.sst");
-        let mut table = tables.writer.create(&path).unwrap();
-        for (name, value) in (b'a'..).zip(values) {
-            let key = pitr_format::EncodedKey::encode(&[name]).at(Ts::new(2));
-            let record = WriteRecord::put(Ts::new(1), Some((*value).into()));
-            table
-                .put(
-                    &pitr_format::key::data_key(key.as_bytes()),
-                    &record.to_bytes(),
-                )
-                .unwrap();
-        }
-        table.finish().unwrap();
-        let table = tables.reader.open(&path, dir.path()).unwrap();
-        let known = KnownFiles::default();
-        known.add_summarized(
-            &files,
-            &[summarize_table(table.as_ref(), Cf::Write, |_| false).unwrap()],
-        );
-        fs::write(self.summary(), known.to_bytes()).unwrap();
+/// Replaces the summary in a folder with that of other values. A target then differs from it as if a restore had written wrong ones.
+fn expect_instead(snapshot: &Storage, folder: &str, values: &[&'static str]) {
+    let storage = pitr_storage::open_existing_url(&snapshot.url()).unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let files = runtime
+        .block_on(base::open(&storage, folder))
+        .unwrap()
+        .files;
+    let (dir, tables) = (tempfile::tempdir().unwrap(), Tables::portable());
+    let path = dir.path().join("other.sst");
+    let mut table = tables.writer.create(&path).unwrap();
+    for (name, value) in (b'a'..).zip(values) {
+        let key = pitr_format::EncodedKey::encode(&[name]).at(Ts::new(2));
+        let record = WriteRecord::put(Ts::new(1), Some((*value).into()));
+        table
+            .put(
+                &pitr_format::key::data_key(key.as_bytes()),
+                &record.to_bytes(),
+            )
+            .unwrap();
     }
+    table.finish().unwrap();
+    let table = tables.reader.open(&path, dir.path()).unwrap();
+    let known = KnownFiles::default();
+    known.add_summarized(
+        &files,
+        &[summarize_table(table.as_ref(), Cf::Write, |_| false).unwrap()],
+    );
+    let summary = snapshot.dir().join(folder).join(SNAPSHOT_SUMMARY);
+    fs::write(summary, known.to_bytes()).unwrap();
+}
+
+#[test]
+fn verifications_check_the_summary_and_the_files_that_it_describes() {
+    let (source, archive) = (Cluster::start(), Storage::new());
+    let (client, url) = (Client::of(&source), archive.url());
+    client.put(b"a", b"10");
+    client.put(b"b", b"20");
+    let serve = Sidecar::start_with_args(&source, "", &["-s", &url]);
+    wait_until("the summary", || {
+        serve.said().contains("a snapshot was summarized")
+    });
+    client.put(b"c", b"30");
+    let at = client.now();
+    source.wait_checkpoint(at);
+    serve.stop();
+    let summary = files_ending(archive.dir(), SNAPSHOT_SUMMARY).remove(0);
+    let path = summary
+        .strip_prefix(archive.dir())
+        .unwrap()
+        .to_str()
+        .unwrap();
+    let folder = path.strip_suffix(SNAPSHOT_SUMMARY).unwrap();
+    let (intact, time) = (fs::read(&summary).unwrap(), at.get().to_string());
+    let flags = ["-s", &url, "--at", &time, "--json"];
+    let verify = |command| match command {
+        "live" => source.run(&[&["verify", "live"], &flags[..]].concat()),
+        _ => tikv_pitr(&[&["verify", "restore"], &flags[..]].concat()),
+    };
+    let (digest, _) = source.scan_digest(at);
+
+    for command in ["restore", "live"] {
+        fs::write(&summary, &intact).unwrap();
+        assert_eq!(verify(command).json()["scan_digest"], digest);
+        for wrong in [&["20", "10"][..], &["10"]] {
+            expect_instead(&archive, folder, wrong);
+            let error = verify(command).error().to_string();
+            assert!(error.contains("PITR1507"), "{error}");
+            assert!(!summary.exists());
+            assert_eq!(verify(command).json()["scan_digest"], digest);
+        }
+    }
+
+    fs::write(&summary, &intact).unwrap();
+    let file = &files_ending(archive.dir(), "_write.sst")[0];
+    let mut damaged = fs::read(file).unwrap();
+    damaged[0] ^= 1;
+    fs::write(file, damaged).unwrap();
+    let error = verify("restore").error().to_string();
+    assert!(error.contains("SHA-256"), "{error}");
 }
 
 #[test]
 fn swapped_values_and_a_dropped_key_are_detected_by_default() {
     let summarized = Summarized::new([(b"a".into(), b"10".into()), (b"b".into(), b"20".into())]);
     let outcome = |expected: &[&'static str], method| {
-        summarized.expect_instead(expected);
+        expect_instead(&summarized.snapshot, "", expected);
         let ran = summarized.restore(&Cluster::start(), method);
         let report: Value = serde_json::from_str(&ran.stdout).unwrap();
         assert_eq!(report["verified_by"], method);
@@ -242,4 +301,37 @@ fn many_small_files_are_merged_instead_of_fetched_one_by_one() {
     assert_eq!(restored["keys"], 40);
     // Each once, and one to find out whether the store could fetch them.
     assert_eq!(bucket.count("GET", ".sst"), 41);
+}
+
+#[test]
+fn a_verification_does_not_hold_many_small_files_open() {
+    let (source, archive) = (Cluster::start(), Storage::new());
+    let (client, url) = (Client::of(&source), archive.url());
+    let keys: Vec<_> = (0..100)
+        .map(|n| bytes::Bytes::from(format!("k{n:02}")))
+        .collect();
+    // Large enough for a store to fetch them.
+    keys.iter().for_each(|key| client.put(key, &[7; 300_000]));
+    client.ask(async |pd| {
+        let split = pitr_cluster::kv::KvClient::new(pd).split(&keys).await;
+        split.unwrap()
+    });
+    let serve = Sidecar::start_with_args(&source, "", &["-s", &url]);
+    wait_until("the summary", || {
+        serve.said().contains("a snapshot was summarized")
+    });
+    source.wait_checkpoint(client.now());
+    serve.stop();
+    assert_eq!(files_ending(archive.dir(), ".sst").len(), 200);
+
+    let verified = std::process::Command::new("bash")
+        .args(["-c", "ulimit -n 160; exec \"$@\"", "bash"])
+        .arg(env!("CARGO_BIN_EXE_tikv-pitr"))
+        .args(["verify", "restore", "-s", &url, "--at", "latest", "--json"])
+        .env("XDG_CACHE_HOME", cache_home())
+        .output()
+        .unwrap();
+    assert!(verified.status.success(), "{verified:?}");
+    let report: Value = serde_json::from_slice(&verified.stdout).unwrap();
+    assert_eq!(report["keys"], 100);
 }

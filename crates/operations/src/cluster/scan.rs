@@ -28,25 +28,11 @@ const PATIENCE: Duration = Duration::from_secs(3);
 pub async fn is_empty(cluster: &Cluster, ranges: &[RawRange], ts: Ts) -> Result<bool, Failure> {
     let client = cluster.kv();
     for range in EncodedRange::of_user_keys(ranges) {
-        let mut next = Some(range.start.clone());
-        while let Some(start) = next {
-            let regions = cluster.pd.scan_regions(&start, &range.end, PAGE).await?;
-            // Bounds cut the range only: a region that has split or merged since is asked all the same.
-            let mut bounds: Vec<Bytes> = regions.into_iter().map(|it| it.meta.end_key).collect();
-            bounds.retain(|bound| *bound > start && (range.end.is_empty() || *bound < range.end));
-            next = (bounds.len() >= PAGE)
-                .then(|| bounds.last().cloned())
-                .flatten();
-            if next.is_none() {
-                bounds.push(range.end.clone());
-            }
-            let starts = std::iter::once(start).chain(bounds.clone());
-            let parts = starts
-                .zip(bounds)
-                .map(|(from, to)| EncodedRange::new(from, to));
-            let parts = parts
-                .filter_map(|part| part.user_keys())
-                .map(Ok::<_, Failure>);
+        let mut rest = Some(range);
+        while let Some(range) = rest {
+            let parts;
+            (parts, rest) = divide(cluster, &range, 1).await?;
+            let parts = parts.into_iter().map(Ok::<_, Failure>);
             let client = &client;
             let asked = iter(parts)
                 .map_ok(|(from, to)| async move { Ok(client.is_empty(from, to, ts).await?) })
@@ -58,6 +44,32 @@ pub async fn is_empty(cluster: &Cluster, ranges: &[RawRange], ts: Ts) -> Result<
         }
     }
     Ok(true)
+}
+
+/// Divides the beginning of a range into parts of so many regions, and returns the rest. The bounds only divide the range: a region
+/// that has split or merged since is read all the same.
+pub(crate) async fn divide(
+    cluster: &Cluster,
+    range: &EncodedRange,
+    regions_per_part: usize,
+) -> Result<(Vec<RawRange>, Option<EncodedRange>), Failure> {
+    let regions = cluster
+        .pd
+        .scan_regions(&range.start, &range.end, PAGE)
+        .await?;
+    let mut bounds: Vec<Bytes> = regions.into_iter().map(|it| it.meta.end_key).collect();
+    bounds.retain(|bound| *bound > range.start && (range.end.is_empty() || *bound < range.end));
+    let rest = bounds.last().filter(|_| bounds.len() >= PAGE);
+    let rest = rest.map(|last| EncodedRange::new(last.clone(), range.end.clone()));
+    if rest.is_none() {
+        bounds.push(range.end.clone());
+    }
+    let ends = bounds.chunks(regions_per_part).filter_map(<[_]>::last);
+    let starts = std::iter::once(&range.start).chain(ends.clone());
+    let parts = starts
+        .zip(ends)
+        .filter_map(|(from, to)| EncodedRange::new(from.clone(), to.clone()).user_keys());
+    Ok((parts.collect(), rest))
 }
 
 /// Refuses a TiKV that does not know these keys as those of transactions: its answer to a backup would be an empty one.

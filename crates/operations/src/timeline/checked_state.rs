@@ -240,6 +240,11 @@ impl CheckedState {
         }
     }
 
+    /// Whether its verdict depends on keys that no summary describes, so that a verification has to read all records.
+    pub(crate) fn needs_all_records(&self) -> bool {
+        self.why_uncaptured().is_some()
+    }
+
     /// Whether its snapshot was found to be damaged before.
     pub fn is_snapshot_in_doubt(&self) -> bool {
         let origin = self.origin.as_ref();

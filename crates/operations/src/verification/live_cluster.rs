@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
 use pitr_cluster::kv::KvClient;
 use pitr_format::digest::QuickDigest;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
@@ -15,8 +16,14 @@ use crate::failure::Failure;
 use crate::past::scan::read_engine;
 use crate::ranges::RawRange;
 
+/// A partition with more regions than this has small ones, whose scans mostly wait for answers.
+const REGIONS_PER_SCAN: usize = 128;
+/// For each partition.
+const SCANS_AT_A_TIME: usize = 8;
+
 /// See the module.
 pub(super) struct LiveCluster {
+    cluster: Cluster,
     client: KvClient,
     at: Ts,
 }
@@ -38,6 +45,7 @@ type Found = Option<(Bytes, u64)>;
 impl LiveCluster {
     pub fn new(cluster: &Cluster, at: Ts) -> Self {
         LiveCluster {
+            cluster: cluster.clone(),
             client: cluster.kv(),
             at,
         }
@@ -45,8 +53,20 @@ impl LiveCluster {
 
     /// The digest of what the cluster shows in these ranges.
     pub async fn digest(&self, ranges: &[EncodedRange]) -> Result<QuickDigest, Failure> {
-        let ranges = ranges.iter().filter_map(EncodedRange::user_keys).collect();
-        let (digest, ()) = scan::quick_digest(&self.client, ranges, self.at, |(), _| ()).await?;
+        let mut digest = QuickDigest::default();
+        for range in ranges {
+            let mut rest = Some(range.clone());
+            while let Some(range) = rest {
+                let parts;
+                (parts, rest) = scan::divide(&self.cluster, &range, REGIONS_PER_SCAN).await?;
+                let mut scans = futures::stream::iter(parts)
+                    .map(|part| scan::quick_digest(&self.client, vec![part], self.at, |(), _| ()))
+                    .buffer_unordered(SCANS_AT_A_TIME);
+                while let Some((part, ())) = scans.try_next().await? {
+                    digest.merge(&part);
+                }
+            }
+        }
         Ok(digest)
     }
 

@@ -4,7 +4,7 @@
 //! ```text
 //! run
 //! ├─ Timeline::at               what a restore to that moment would read
-//! ├─ CheckedState::write_to     sorts and writes a partition into a scratch RocksDB
+//! ├─ ScratchRestore             writes a partition into a scratch RocksDB, which ingests summarized files unchanged
 //! │  └─ PartitionChecks         what a reader sees there is what the records say, and what the cluster shows; then it is removed
 //! └─ last_runs::keep            leaves the result in the archive, for `status`, the metrics and the admin page
 //! ```
@@ -13,6 +13,7 @@ pub mod data;
 pub mod difference;
 mod live_cluster;
 mod partition_checks;
+mod scratch_restore;
 pub mod snapshots;
 
 use std::convert::Infallible;
@@ -21,11 +22,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pitr_archive::Archive;
-use pitr_archive::scratch::Scratch;
 use pitr_format::Ts;
 use pitr_restore_worker::Progress;
-use pitr_restore_worker::engine::rocks::RocksEngine;
-use pitr_restore_worker::target::EngineTarget;
 use schemars::JsonSchema;
 use serde::Serialize;
 use uuid::Uuid;
@@ -40,9 +38,8 @@ use crate::timeline::completeness::Verdict;
 use crate::timeline::last_runs::{Kind, LastRun};
 use crate::timeline::recovery_window::ArchiveFacts;
 use crate::timeline::restore_time::ReadAmounts;
-use crate::timeline::{Begin, CheckedState, KeySelection, LogSource, Timeline, Writing, last_runs};
-use live_cluster::LiveCluster;
-use partition_checks::PartitionChecks;
+use crate::timeline::{Begin, CheckedState, KeySelection, LogSource, Timeline, last_runs};
+use scratch_restore::ScratchRestore;
 
 /// How long GC is held after the last renewal.
 const GC_TTL: Duration = Duration::from_secs(3600);
@@ -154,32 +151,17 @@ async fn check(
         return Err(plan.explain(missing).await);
     }
     let uri = &plan.slices.uri;
-    let scratch = Scratch::open(&temp_dir, plan.env.random.as_ref())
-        .map_err(|error| Failure::of_path(Code::BadTempDir, &temp_dir, error))?;
-    let engine = RocksEngine::open(&scratch.path().join("data"))
-        .map_err(|error| Failure::of_path(Code::BadTempDir, &temp_dir, error))?;
-    let target = EngineTarget::new(Arc::new(engine.clone()), plan.env.spawner.clone());
-    let worker = plan.worker_options(temp_dir.clone());
-    let live_cluster = live.map(|cluster| LiveCluster::new(cluster, plan.restored));
-    let checks = PartitionChecks::new(engine, plan.restored, plan.env.clone(), live_cluster);
-    let writing = Writing {
-        ledger: Some(&checks),
-        ..Writing::default()
+    let restore = ScratchRestore {
+        state: plan,
+        temp_dir: &temp_dir,
+        live,
+        progress: &progress,
     };
-    let running = plan.write_to(&target, writing, worker, progress);
-    let outcome = match live {
-        Some(cluster) => while_gc_is_held(cluster, plan.restored, running).await?,
-        None => running.await,
+    let running = Box::pin(restore.run());
+    let report = match live {
+        Some(cluster) => while_gc_is_held(cluster, plan.restored, running).await??,
+        None => running.await?,
     };
-    let report = match outcome {
-        Ok(outcome) => outcome.report,
-        Err(failure) => {
-            let found = checks.failure();
-            let other = || failure.effect("nothing was proven");
-            return Err(found.unwrap_or_else(other).at(uri));
-        }
-    };
-    checks.judge(uri)?;
     if live.is_none()
         && let Some(missing) = plan.missing_changes()
     {
