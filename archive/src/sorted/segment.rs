@@ -90,6 +90,11 @@ impl Unsorted {
         Ok(Unsorted { stores, parts })
     }
 
+    /// The number of flushes that are left.
+    pub fn flushes(&self) -> u64 {
+        self.stores.values().map(|metas| metas.len() as u64).sum()
+    }
+
     /// Takes the oldest flushes of a store that are worth a part. Smaller rests are left out.
     pub(super) async fn take(
         &mut self,

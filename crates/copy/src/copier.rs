@@ -24,7 +24,7 @@ use crate::destination::{self, open_copy};
 use crate::losses::{self, RecentObjects};
 use crate::report::{CopyReport, MAX_NAMED};
 use crate::transfer::{Options, Progress, Transfer};
-use crate::{checkpoint, log, other_tools, snapshots};
+use crate::{checkpoint, log, other_tools, remaining, snapshots};
 
 /// How often a running copy compares the names of all metas instead of the recent ones, and proves the whole copy.
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(3600);
@@ -94,6 +94,12 @@ impl Copier {
     /// What it has done so far.
     pub fn progress(&self) -> &Progress {
         &self.transfer.progress
+    }
+
+    /// Estimates the value of [`Progress::bytes_read`] at the end of the running pass. Lists both archives.
+    pub async fn estimate_total(&self) -> Result<u64, Failure> {
+        let left = remaining::bytes(&self.transfer.from, &self.transfer.to).await?;
+        Ok(self.progress().bytes.load(Relaxed) + left)
     }
 
     /// Checks both storages, and turns an empty one into a copy. The first pass does this too.

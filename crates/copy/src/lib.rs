@@ -19,6 +19,7 @@ mod forks;
 mod log;
 mod losses;
 mod other_tools;
+mod remaining;
 pub mod repair;
 mod report;
 mod snapshots;

@@ -50,9 +50,10 @@ pub async fn run(args: Args) -> Outcome {
         bytes_per_second: args.rate_limit.map_or(0, ByteSize::get),
         requests_per_second: args.max_requests.unwrap_or_default(),
     };
-    let bar = progress::counter("bytes of the log sorted");
-    let sorting = compact::compact(&archive, args.room.temp_dir(), limits, |part| {
-        bar.inc(part.read_bytes);
+    let bar = progress::steps("flushes");
+    let sorting = compact::compact(&archive, args.room.temp_dir(), limits, |(done, total)| {
+        bar.set_length(total);
+        bar.set_position(done);
     });
     let sorted = sorting.await;
     bar.finish_and_clear();

@@ -82,7 +82,15 @@ pub fn byte_counter() -> ProgressBar {
     logged(endless_byte_counter(), Unit::Bytes)
 }
 
-/// The same for a command that runs until it is stopped, and logs its own reports.
+/// Turns a [`byte_counter`] into a bar.
+pub fn set_total_bytes(bar: &ProgressBar, total: u64) {
+    bar.set_length(total);
+    if let Ok(style) = ProgressStyle::with_template(BYTES) {
+        bar.set_style(style);
+    }
+}
+
+/// A [`byte_counter`] for a command that runs until it is stopped, and logs its own reports.
 pub fn endless_byte_counter() -> ProgressBar {
     turning(styled(BYTE_COUNTER), "")
 }

@@ -57,12 +57,12 @@ impl CompactReport {
     }
 }
 
-/// Sorts everything up to the checkpoint that is not sorted yet. `made` hears of each part.
+/// Sorts everything up to the checkpoint that is not sorted yet. `progress` receives the number of flushes that are done, and of all.
 pub async fn compact(
     archive: &Archive,
     temp_dir: PathBuf,
     limits: Limits,
-    made: impl Fn(&SortedReport),
+    progress: impl Fn((u64, u64)),
 ) -> Result<CompactReport, Failure> {
     let Some(checkpoint) = archive.info.log_max else {
         let what =
@@ -84,10 +84,16 @@ pub async fn compact(
         removed_parts: remove_useless(archive.storage()).await?,
         ..CompactReport::default()
     };
-    let sorting = sort_all(archive, &request, |part| {
-        made(part);
-        report.add(part);
-    });
+    let sorting = async {
+        let mut backlog = Backlog::find(archive, &request).await?;
+        let total = backlog.unsorted.flushes();
+        progress((0, total));
+        while let Some(part) = backlog.sort_next(archive, &request).await? {
+            report.add(&part);
+            progress((total - backlog.unsorted.flushes(), total));
+        }
+        Ok::<_, Failure>(())
+    };
     // What a truncation removed meanwhile is no damage.
     watch.explained(sorting.await).await?;
     Ok(report)

@@ -1,5 +1,6 @@
 //! `archive copy`: a second copy of an archive, once or continuously.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -18,6 +19,9 @@ use crate::cli::verify_restore::RoomArgs;
 use crate::cli::{Outcome, metrics_page, output, progress};
 use crate::config::{ByteSize, RETENTION_RULE};
 use crate::storage;
+
+/// A shorter copy is not worth the listings that its remaining time needs.
+const ESTIMATE_AFTER: Duration = Duration::from_secs(20);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -116,7 +120,19 @@ impl Args {
 /// Copies once.
 pub(super) async fn run(args: Args) -> Outcome {
     let (copier, _) = args.open()?;
-    let mut report = with_progress(copier.run(), copier.progress()).await?;
+    let bar = progress::byte_counter();
+    let estimating = async {
+        tokio::time::sleep(ESTIMATE_AFTER).await;
+        // The copy itself reports a failing storage.
+        if let Ok(total) = copier.estimate_total().await {
+            progress::set_total_bytes(&bar, total);
+        }
+        std::future::pending::<Infallible>().await
+    };
+    let mut report = tokio::select! {
+        report = draw_on(bar.clone(), copier.run(), copier.progress()) => report?,
+        never = estimating => match never {},
+    };
     if let Some(period) = args.retention {
         copier.apply_retention(period).await?;
         report.restorable = copier.restorable().await?;

@@ -1,5 +1,7 @@
 //! The second copy at every point of its work, and the repair of every object from it.
 
+use pitr_archive::Env;
+use pitr_copy::{Copier, Options};
 use pitr_lifecycle::steps::{Command, CopyPass, Reader, Time};
 use pitr_lifecycle::{Setup, Step, World};
 
@@ -32,6 +34,28 @@ fn worlds() -> impl Iterator<Item = World> {
         world.run(&HISTORY).unwrap();
         world
     })
+}
+
+#[test]
+fn the_estimate_for_the_progress_display_is_close_to_what_a_pass_writes() {
+    let mut world = worlds().next().unwrap();
+    for _ in 0..2 {
+        let temp = tempfile::tempdir().unwrap();
+        let options = Options {
+            env: Env::default(),
+            temp_dir: temp.path().to_owned(),
+            concurrency: 2,
+            bytes_per_second: 0,
+        };
+        let copier = Copier::new(world.shared(), world.second_copy.clone(), options);
+        let estimate = world.block_on(copier.estimate_total()).unwrap();
+        let written = world.block_on(copier.run()).unwrap().bytes;
+        assert!(
+            (written / 2..=2 * written).contains(&estimate),
+            "estimated {estimate}, wrote {written}"
+        );
+        world.run(&[Step::Write(65), Step::Flush]).unwrap();
+    }
 }
 
 #[test]
