@@ -11,6 +11,7 @@ import pathlib
 import shutil
 import tempfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from harness.parts import Sidecar
@@ -24,6 +25,7 @@ from interop.launchers.tikv_stores import LOG_START_FLAGS, TikvCluster, version
 
 SUMMARY = "tikv-pitr/restored-files"
 STEP_SECONDS = 4 * 3600
+CASES = ["verify-live", "verify-data", "verify-restore", "appended", "scattered", "checksum", "unsummarized", "derived"]
 # Hides the SHA instructions from AWS-LC and from the OpenSSL of TiKV.
 WITHOUT_SHA = {"OPENSSL_ia32cap": ":~0x20000000"}
 
@@ -34,7 +36,7 @@ class Bench:
         self.fifth = max(int(args.gb * 1e9 / row_bytes / 5), 2)
         self.archive: pathlib.Path = place.path("archive")
         self.url = f"local://{self.archive}"
-        self.targets = 0
+        self.targets, self.cases = 0, args.only
         self.source = self.start(TikvCluster(place, "source"))
         if args.regions:
             self.client_go("split", self.source, "-rows", 5 * self.fifth, "-regions", args.regions)
@@ -107,14 +109,10 @@ class Bench:
             show_released(run(self.released, *command, "-s", self.url, store=store), own)
 
     @contextlib.contextmanager
-    def target(self, expected: str, kind: Any = TikvCluster) -> Iterator[Any]:
-        """An empty cluster, which an independent client compares with the source afterwards."""
+    def target(self, kind: Any = TikvCluster) -> Iterator[Any]:
         self.targets += 1
         cluster = self.start(kind(self.place, f"target-{self.targets}"))
         yield cluster
-        self.last_scan = self.client_go("digest", cluster, "now")
-        if self.last_scan.output != expected:
-            raise Failure(f"the restored data has the digest {self.last_scan.output.strip()}, and the source {expected.strip()}")
         cluster.destroy()
 
     @contextlib.contextmanager
@@ -128,24 +126,32 @@ class Bench:
         for path, content in saved.items():
             path.write_bytes(content)
 
-    def restore(self, at: int, expected: str, *flags: object, by: object = None, has_summaries: bool = True) -> Cost:
-        with self.target(expected) as target, self.summaries(has_summaries):
-            cost = run(by or self.program, "restore", "point", "-u", target.pd, "-s", self.url, "--at", at, "--json", *flags, store=target.process)
+    def restore(self, by: object, target: Any, at: int, *flags: object, has_summaries: bool) -> Cost:
+        with self.summaries(has_summaries):
+            cost = run(by, "restore", "point", "-u", target.pd, "-s", self.url, "--at", at, "--json", *flags, store=target.process)
         if not json.loads(cost.output)["verified"]:
             raise Failure(f"the restore is not verified: {cost.output}")
         return cost
 
-    def baseline(self, snapshot: pathlib.Path, expected: str) -> Cost:
-        with self.target(expected) as target:
+    def compared_restore(self, at: int, expected: str, *flags: object, has_summaries: bool = True) -> Cost:
+        """Restores, and has an independent client compare the result with the source."""
+        with self.target() as target:
+            cost = self.restore(self.program, target, at, *flags, has_summaries=has_summaries)
+            self.last_scan = self.client_go("digest", target, "now")
+        if self.last_scan.output != expected:
+            raise Failure(f"the restored data has the digest {self.last_scan.output.strip()}, and the source {expected.strip()}")
+        return cost
+
+    def baseline(self, snapshot: pathlib.Path) -> Cost:
+        with self.target() as target:
             driver = BareRestore(target.pd, snapshot)
             with measured(target.process) as cost:
                 driver.restore()
                 driver.compare_checksums()
         cost.show("baseline: Download, ingest and checksum")
-        self.last_scan.show("  for comparison, one scan of the result by client-go")
         if not os.environ.get("BR"):
             return cost
-        with self.target(expected, TidbCluster) as target, measured(target.tikv.process) as of_br:
+        with self.target(TidbCluster) as target, measured(target.tikv.process) as of_br:
             flags = "--check-requirements=false", "--log-file", self.place.path("br.log")
             of_br.own_cpu = run(program("br"), "restore", "txn", "-u", target.pd, "-s", f"local://{snapshot}", *flags).own_cpu
             BareRestore(target.pd, snapshot).compare_checksums()
@@ -160,25 +166,37 @@ class Bench:
         self.append()
         appended = self.wait_logged()
         whole = self.snapshot("snapshot of everything")
-        self.capture("capture, scattered", 0, self.fifth, "-step", 5, "-seed", 1)
+        if {"scattered", "derived"} & set(self.cases):
+            self.capture("capture, scattered", 0, self.fifth, "-step", 5, "-seed", 1)
         scattered = self.wait_logged()
         self.sidecar.stop()
-        before, after = (self.client_go("digest", self.source, at).output for at in (appended, scattered))
-        self.verify("verify live", "verify", "live", "-u", self.source.pd, "--at", appended, store=self.source.process)
+        with ThreadPoolExecutor() as pool:
+            before, after = pool.map(lambda at: self.client_go("digest", self.source, at).output, (appended, scattered))
+        if "verify-live" in self.cases:
+            self.verify("verify live", "verify", "live", "-u", self.source.pd, "--at", appended, store=self.source.process)
         self.source.destroy()
-        self.verify("verify data", "verify", "data")
-        self.verify("verify restore", "verify", "restore", "--at", appended)
+        if "verify-data" in self.cases:
+            self.verify("verify data", "verify", "data")
+        if "verify-restore" in self.cases:
+            self.verify("verify restore", "verify", "restore", "--at", appended)
 
-        baseline = self.baseline(whole, before)
-        show_restore("restore point, a fifth appended", self.restore(appended, before), baseline)
-        show_restore("restore point, a fifth scattered", self.restore(scattered, after), baseline)
-        by_checksum = self.restore(int(whole.name), before, "--verify", "checksum")
-        show_restore("restore point, all in the snapshot, --verify checksum", by_checksum, baseline, f"; read {by_checksum.bytes_read / size_of(whole):.2%}")
-        unsummarized = self.restore(appended, before, has_summaries=False)
-        show_restore("restore point, a fifth appended, without summaries", unsummarized, baseline)
-        if self.released:
-            show_released(self.restore(appended, before, by=self.released, has_summaries=False), unsummarized)
-        run(self.program, "snapshot", "create", "--from-archive", "-s", self.url, "--at", scattered).show("snapshot from the archive")
+        baseline = self.baseline(whole)
+        if "appended" in self.cases:
+            show_restore("restore point, a fifth appended", self.compared_restore(appended, before), baseline)
+            self.last_scan.show("  for comparison, one scan of the result by client-go")
+        if "scattered" in self.cases:
+            show_restore("restore point, a fifth scattered", self.compared_restore(scattered, after), baseline)
+        if "checksum" in self.cases:
+            cost = self.compared_restore(int(whole.name), before, "--verify", "checksum")
+            show_restore("restore point, all in the snapshot, --verify checksum", cost, baseline, f"; read {cost.bytes_read / size_of(whole):.2%}")
+        if "unsummarized" in self.cases:
+            cost = self.compared_restore(appended, before, has_summaries=False)
+            show_restore("restore point, a fifth appended, without summaries", cost, baseline)
+            if self.released:
+                with self.target() as target:
+                    show_released(self.restore(self.released, target, appended, has_summaries=False), cost)
+        if "derived" in self.cases:
+            run(self.program, "snapshot", "create", "--from-archive", "-s", self.url, "--at", scattered).show("snapshot from the archive")
 
 
 def size_of(snapshot: pathlib.Path) -> int:
@@ -214,6 +232,7 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--gb", type=float, default=1, help="the size of all rows; the temporary directory needs five times as much")
     parser.add_argument("--regions", type=int, default=0, help="by default, TiKV divides the source by size")
     parser.add_argument("--row-bytes", type=int, nargs="+", default=[1000, 139])
+    parser.add_argument("--only", nargs="+", choices=CASES, default=CASES, metavar="CASE", help=f"some of: {', '.join(CASES)}")
     parser.add_argument("--program", default=TARGET.parent / "release" / "tikv-pitr")
     parser.add_argument("--keep", action="store_true", help="do not delete the archive")
     args = parser.parse_args(argv)
