@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use pitr_format::Ts;
 use pitr_format::digest::ScanDigest;
+use pitr_operations::cluster::Cluster as Connection;
+use pitr_operations::codes::Code;
+use pitr_operations::snapshot::backup::{Progress, Request};
+use pitr_operations::snapshot::due;
 
 use crate::command::{Ran, tikv_pitr};
 use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
@@ -136,6 +140,48 @@ fn an_interrupted_snapshot_for_which_gc_cannot_be_held_any_more_is_not_resumed()
     let taken = source.log_start_with(&url, &["--with-base"]).json();
     assert_eq!(taken["base"]["resumed"], false, "{taken}");
     assert!(taken["base"]["at"]["tso"].as_u64().unwrap() > interrupted);
+}
+
+#[test]
+fn a_snapshot_that_another_process_finishes_first_is_no_failure() {
+    let (source, archive) = (Cluster::start(), Storage::new());
+    let client = Client::of(&source);
+    client.write(&load(1));
+    let url = archive.url();
+    let started = source.log_start_with(&url, &["--with-base"]).json();
+    let at = started["base"]["at"]["tso"].as_u64().unwrap();
+    // The snapshot is unfinished when this process decides to resume it.
+    let list = archive.dir().join(format!("bases/{at}/backupmeta"));
+    std::fs::remove_file(&list).unwrap();
+    let request = || Request {
+        storage: pitr_storage::backend_of_url(&url).unwrap(),
+        clouds: Default::default(),
+        ranges: Vec::new(),
+        at: None,
+        archive: None,
+        keys: Default::default(),
+        rate_limit: Default::default(),
+        written_by: "test".to_owned(),
+    };
+    let (pds, security) = (source.pds(), source.security());
+    let cluster = client
+        .ask(|_| Connection::connect(&pds, &security))
+        .unwrap();
+    let [first, second] = [request(), request()].map(|request| {
+        let found = client.ask(|_| due::find_due(&cluster, &request, None));
+        found.unwrap().unwrap()
+    });
+    let finished = source.log_start_with(&url, &["--with-base"]).json();
+    assert_eq!(finished["base"]["at"]["tso"], at);
+
+    let progress = Progress::default();
+    let take = |found| client.ask(|_| due::take(&cluster, request(), found, &progress));
+    let report = take(first).unwrap();
+    assert_eq!((report.at.ts(), report.resumed), (Ts::new(at), true));
+    assert_eq!(report.keys, source.scan_digest(Ts::new(at)).1);
+
+    std::fs::write(&list, b"not a list").unwrap();
+    assert_eq!(take(second).unwrap_err().code, Code::SnapshotInTheWay);
 }
 
 #[test]

@@ -9,9 +9,11 @@ use pitr_authority::claim::terms;
 use pitr_cluster::pd::is_history_lost;
 use pitr_format::Ts;
 use pitr_format::object_name::{SNAPSHOT_HEAD, SNAPSHOTS_DIR};
+use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{AzureBlobStorage, Gcs, Local, S3, StorageBackend};
 use pitr_storage::{Location, SharedStorage};
+use tokio::time::Instant;
 
 use super::backup::{self, Progress, Request, SnapshotReport, folders};
 use super::request::REPEATED_SNAPSHOT_INTERVAL;
@@ -119,19 +121,44 @@ pub async fn needs_replacement(timeline: &Timeline) -> Result<bool, Failure> {
         })
 }
 
-/// Takes a snapshot that is due.
+/// Takes a snapshot that is due. One that was begun earlier may still be in progress in another process, such as `serve`. If that
+/// finishes first, its result is reported.
 pub async fn take(
     cluster: &Cluster,
     mut request: Request,
     due: DueSnapshot,
     progress: &Progress,
 ) -> Result<SnapshotReport, Failure> {
-    let DueSnapshot { archive, at } = due;
+    let (DueSnapshot { archive, at }, began) = (due, Instant::now());
     request.at = Some(at);
-    request.archive = Some(archive);
+    request.archive = Some(archive.clone());
     request.storage = below(request.storage, &format!("{SNAPSHOTS_DIR}{at}"));
     folders::create(cluster, &request.storage).await?;
-    backup::take(cluster, request, progress).await
+    let folder = request
+        .clouds
+        .open(&Location::from_backend(&request.storage)?)?;
+    let failure = match backup::take(cluster, request, progress).await {
+        Ok(report) => return Ok(report),
+        Err(failure) => failure,
+    };
+    // The other process can cause a failure at any step: it publishes the list, deletes the progress records, and releases GC.
+    match published(cluster, &archive, at).await {
+        Ok(Some(meta)) => backup::accept_published(cluster, &folder, &meta, began).await,
+        Ok(None) | Err(_) => Err(failure),
+    }
+}
+
+/// The list of files of this cluster's snapshot at `at`, if restores can begin with it.
+async fn published(
+    cluster: &Cluster,
+    archive: &SharedStorage,
+    at: Ts,
+) -> Result<Option<SnapshotMeta>, Failure> {
+    let meta = snapshot_folders::read_list(archive, &snapshot_folders::of_whole(at)).await?;
+    let timeline = Timeline::open(archive.clone(), Env::default()).await?;
+    let inventory = timeline.inventory(None).await?;
+    let is_usable = inventory.usable().any(|snapshot| snapshot.at == at);
+    Ok((is_usable && meta.cluster_id == cluster.pd.cluster_id()).then_some(meta))
 }
 
 /// The moment of the newest snapshot that was begun and not finished.

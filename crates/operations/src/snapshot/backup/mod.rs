@@ -189,19 +189,9 @@ pub async fn take(
             "make sure that every store writes to the same storage; a directory must be shared by all machines",
         ));
     }
-    let used: BTreeSet<_> = files.iter().map(|file| file.name.as_str()).collect();
-    let is_unused = |path: &str| path.ends_with(".sst") && !used.contains(path);
-    let unused = listed.iter().filter(|object| is_unused(&object.path));
     let report = SnapshotReport {
-        archive: storage.uri(),
-        at: time::show(taking.ts),
-        keys: files.iter().map(|file| file.total_kvs).sum(),
-        bytes: files.iter().map(|file| file.total_bytes).sum(),
-        files: files.len() as u64,
-        stored_bytes: files.iter().map(|file| file.size).sum(),
-        unused_bytes: unused.map(|object| object.size).sum(),
         resumed,
-        seconds: began.elapsed().as_secs_f64(),
+        ..report_of(&storage, taking.ts, &files, &listed, began)
     };
     // GC drops versions without a word; asked after the last read.
     check_gc(cluster, &head).await?;
@@ -235,11 +225,54 @@ pub async fn take(
     } else {
         snapshot_folders::publish(&storage, "", &meta, &request.written_by, key.as_ref()).await?;
     }
-    Keeper::remove(&storage).await;
-    if let Err(error) = cluster.pd.release_gc(&hold).await {
+    clean_up(cluster, &storage, taking.ts).await;
+    Ok(report)
+}
+
+/// Ends an attempt at a snapshot that another process has published with this list of files.
+pub(super) async fn accept_published(
+    cluster: &Cluster,
+    storage: &SharedStorage,
+    meta: &SnapshotMeta,
+    began: Instant,
+) -> Result<SnapshotReport, Failure> {
+    let listed = storage.list("").await?;
+    clean_up(cluster, storage, meta.ts).await;
+    Ok(SnapshotReport {
+        resumed: true,
+        ..report_of(storage, meta.ts, &meta.files, &listed, began)
+    })
+}
+
+fn report_of(
+    storage: &SharedStorage,
+    ts: Ts,
+    files: &[File],
+    listed: &[ObjectInfo],
+    began: Instant,
+) -> SnapshotReport {
+    let used: BTreeSet<_> = files.iter().map(|file| file.name.as_str()).collect();
+    let is_unused = |path: &str| path.ends_with(".sst") && !used.contains(path);
+    let unused = listed.iter().filter(|object| is_unused(&object.path));
+    SnapshotReport {
+        archive: storage.uri(),
+        at: time::show(ts),
+        keys: files.iter().map(|file| file.total_kvs).sum(),
+        bytes: files.iter().map(|file| file.total_bytes).sum(),
+        files: files.len() as u64,
+        stored_bytes: files.iter().map(|file| file.size).sum(),
+        unused_bytes: unused.map(|object| object.size).sum(),
+        resumed: false,
+        seconds: began.elapsed().as_secs_f64(),
+    }
+}
+
+/// Removes the progress records and the safepoint of a published snapshot.
+async fn clean_up(cluster: &Cluster, storage: &SharedStorage, ts: Ts) {
+    Keeper::remove(storage).await;
+    if let Err(error) = cluster.pd.release_gc(&hold_name(ts)).await {
         tracing::info!(%error, "GC is blocked until the safepoint expires");
     }
-    Ok(report)
 }
 
 /// The first file of the snapshot in `folder` that the storage does not have in its size.
