@@ -99,7 +99,7 @@ pub struct TableSums {
 /// Reads a file of a new snapshot, whose entries are the newest version of each key.
 pub fn sum_up(table: &dyn SstTable, cf: Cf) -> Result<TableSums, String> {
     let mut records = RecordDigest::default();
-    let read = sums_of(table, cf, |key, value| records.add(cf, key, value));
+    let read = sums_of(table, cf, |key, value, _| records.add(cf, key, value));
     let sums = read.map_err(|error| error.to_string())??;
     Ok(TableSums { records, ..sums })
 }
@@ -132,7 +132,7 @@ async fn scan_file(
 ) -> Result<ScanDigest, RestoreError> {
     let expected = (file.total_kvs, file.total_bytes, file.crc64xor);
     read_file(base, file, options, dir, move |table, cf| {
-        let sums = sums_of(table, cf, |_, _| ())?;
+        let sums = sums_of(table, cf, |_, _, _| ())?;
         Ok(sums.and_then(|sums| {
             compare((sums.values, sums.bytes, sums.crc64xor), expected)?;
             Ok(sums.scan)
@@ -141,19 +141,21 @@ async fn scan_file(
     .await
 }
 
-/// Sums of a table, whose versioned keys and values are shown.
+/// Sums of a table, whose versioned keys and values are shown, each with the digest of the pair that it holds.
 pub(super) fn sums_of(
     table: &dyn SstTable,
     cf: Cf,
-    mut see: impl FnMut(&[u8], &[u8]),
+    mut see: impl FnMut(&[u8], &[u8], &ScanDigest),
 ) -> Result<Result<TableSums, String>, SstError> {
     let (mut scan, mut user_key, mut added) = (ScanDigest::default(), Vec::new(), Ok(()));
     table.visit(&mut |key, value| {
         added = Entry::parse(cf, key, value, &mut user_key).map(|entry| {
+            let mut pair = ScanDigest::default();
             if let Some(inline) = entry.inline {
-                scan.add(&user_key, inline);
+                pair.add(&user_key, inline);
             }
-            see(entry.key, value);
+            scan.merge(&pair);
+            see(entry.key, value, &pair);
         });
         added.is_ok()
     })?;
@@ -216,6 +218,10 @@ pub(super) async fn read_file<T: Send + 'static>(
     Err(Damage::new(object, what).into())
 }
 
+pub(super) fn unreadable(object: &str, error: &SstError) -> Damage {
+    Damage::new(object, format!("{} (or encrypted)", error.message))
+}
+
 pub(super) fn cf_of(file: &File, object: &str) -> Result<Cf, Damage> {
     let unknown = || Damage::new(object, format!("unknown column family {:?}", file.cf));
     Cf::parse(&file.cf).ok_or_else(unknown)
@@ -233,12 +239,10 @@ impl Selection {
         let (tables, object, file) = (base.tables.clone(), base.path_of(file), file.clone());
         let filter = self.filter_of(base);
         let added = options.env.unblock(move || {
-            let damaged =
-                |error: SstError| Damage::new(&object, format!("{} (or encrypted)", error.message));
             let table = tables
                 .reader
                 .open(&path, &path.with_extension("open"))
-                .map_err(damaged)?;
+                .map_err(|error| unreadable(&object, &error))?;
             let selection = self.add_table(table.as_ref(), &file, &object, filter);
             // The directory goes with the partition.
             let _ = std::fs::remove_file(&path);
@@ -278,13 +282,18 @@ impl Selection {
         }
         self.report.requests += 1;
         self.report.stored_bytes += file.size;
+        if let Some(mut first_read) = self.first_read.take() {
+            first_read.add_table(&mut self, table, cf, file, object)?;
+            self.first_read = Some(first_read);
+            return Ok(self);
+        }
         let of_log = std::mem::replace(&mut self.filter, filter);
         let (mut sums, mut added) = (Sums::default(), Ok(()));
         let seen = table.visit(&mut |key, value| {
             added = self.add_entry(cf, (key, value), &keys, object, &mut sums);
             added.is_ok()
         });
-        seen.map_err(|error| Damage::new(object, format!("{} (or encrypted)", error.message)))?;
+        seen.map_err(|error| unreadable(object, &error))?;
         added?;
         sums.compare(file)
             .map_err(|what| Damage::new(object, what))?;

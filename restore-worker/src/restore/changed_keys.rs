@@ -18,6 +18,7 @@ use crate::fetch::FetchError;
 const BITS: usize = 1 << 23;
 
 /// The keys that the log has changed in some files of a snapshot, and the blocks that may have old versions of them.
+#[derive(Default)]
 pub(super) struct ChangedKeys {
     pub hashes: KeyHashes,
     /// In the order of their keys.

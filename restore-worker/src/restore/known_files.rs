@@ -97,6 +97,15 @@ impl Content {
         report.expected_scan.merge(&self.visible);
     }
 
+    /// Whether they differ in something that both have.
+    fn contradicts(&self, other: &Self) -> bool {
+        let full = |content: &Self| content.visible.to_full_bytes();
+        let watched = self.watched.0.as_ref().zip(other.watched.0.as_ref());
+        (self.records, self.visible) != (other.records, other.visible)
+            || full(self).zip(full(other)).is_some_and(|(a, b)| a != b)
+            || watched.is_some_and(|(a, b)| a != b)
+    }
+
     fn encode(&self, bytes: &mut Vec<u8>) {
         bytes.extend(self.records.to_bytes());
         if let (Some(visible), Some(watched)) = (self.visible.to_full_bytes(), &self.watched.0) {
@@ -244,6 +253,13 @@ impl KnownFiles {
         }
     }
 
+    /// Whether another summary describes the same files differently.
+    pub fn contradicts(&self, other: &KnownFiles) -> bool {
+        let (own, other) = (self.known.lock().clone(), other.known.lock());
+        own.iter()
+            .any(|(id, own)| other.get(id).is_some_and(|other| own.contradicts(other)))
+    }
+
     /// Whether the group has the longer kind of entry.
     pub(super) fn is_complete(&self, group: &FileGroup<'_>) -> bool {
         let known = self.known.lock();
@@ -297,7 +313,7 @@ impl KnownFiles {
         }
     }
 
-    fn add(&self, group: &FileGroup<'_>, mut content: Content) {
+    pub(super) fn add(&self, group: &FileGroup<'_>, mut content: Content) {
         // Without the cheaper forms the target is read back, which reveals the watched keys.
         if content.watched.0.is_none() {
             content.visible = ScanDigest::from_bytes(&content.visible.to_bytes());

@@ -18,6 +18,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use super::base_files::download;
 use super::changed_keys::{ChangedKeys, encoded};
 use super::file_groups::FileGroup;
+use super::first_read::FirstRead;
 use super::known_files::{Content, KeyFilter, KnownFiles, WatchedRecords};
 use super::progress::Observer;
 use super::{Progress, Report, RestoreError, RestoreOptions, lost, target_ranges};
@@ -85,9 +86,11 @@ pub(super) struct Loaded {
     pub log_records: u64,
     /// Whether the target takes the files of the snapshot by itself.
     pub is_fetchable: bool,
-    /// What each group of these files holds, if that is known and was not read. Old versions of what the log has changed are among the
+    /// What each group of these files holds, unless their records were sorted. Old versions of what the log has changed are among the
     /// records then, as references.
     pub known: Option<Vec<Content>>,
+    /// Whether that comes from a stored summary, so that the files were not checked.
+    pub is_unread: bool,
     /// What was read of the keys that the summary of the snapshot watches.
     pub watched: WatchedRecords,
     /// What was read for it.
@@ -120,6 +123,16 @@ impl Drop for PartitionDirectory {
         // What stays goes with the directory of the restore.
         let _ = std::fs::remove_dir_all(&self.0);
     }
+}
+
+/// How the snapshot's files of a partition are read.
+enum Method {
+    /// Only the blocks with old versions; the summary has this content.
+    Changes(Vec<Content>),
+    /// Completely, to summarize them.
+    Summarize,
+    /// Completely, and their records are sorted with those of the log.
+    Sort,
 }
 
 /// What a request asked for.
@@ -167,26 +180,40 @@ impl<'a> Loader<'a> {
         let files = self.inputs.files_of(self.partitions, partition);
         let groups = FileGroup::of(&files);
         let may_fetch = self.may_fetch(partition, &groups);
-        let mut known = may_fetch
-            .then(|| self.known_content(partition, &groups))
-            .flatten();
+        let mut method = if may_fetch {
+            self.method(partition, &groups)
+        } else {
+            Method::Sort
+        };
         loop {
             let directory = PartitionDirectory::create(scratch, partition)?;
             let sorters = Sorters::new(directory.path(), sort_bytes, &memory);
             let selection = self.select(partition, sorters);
-            let read = match &known {
-                Some(_) => self.read_changes(partition, &groups, selection).await?,
-                None => Some(self.read_all(partition, selection, &directory).await?),
+            let is_unread = matches!(method, Method::Changes(_));
+            // Sorting is the fallback of the other methods.
+            let read = match std::mem::replace(&mut method, Method::Sort) {
+                Method::Changes(contents) => self
+                    .read_changes(partition, &groups, selection)
+                    .await?
+                    .map(|(selection, log_records)| (selection, log_records, Some(contents))),
+                Method::Summarize => self
+                    .read_and_summarize(partition, &groups, selection, directory.path())
+                    .await?
+                    .map(|(selection, log_records, found)| (selection, log_records, Some(found))),
+                Method::Sort => {
+                    let (selection, log_records) =
+                        self.read_all(partition, selection, &directory).await?;
+                    Some((selection, log_records, None))
+                }
             };
-            let Some((mut selection, log_records)) = read else {
-                known = None;
+            let Some((mut selection, log_records, known)) = read else {
                 continue;
             };
             let is_excluded =
                 known.is_none() && self.known_files.is_some_and(KnownFiles::is_exclusive);
             let is_fetchable = may_fetch && !is_excluded && !selection.has_fences;
             let watched = std::mem::replace(&mut selection.watched, WatchedRecords::UNKNOWN);
-            if let Some(observer) = &selection.observer {
+            if let Some(observer) = selection.observer.as_ref().filter(|_| is_unread) {
                 let contents = known.iter().flatten();
                 contents.for_each(|content| content.watched.replay(observer));
             }
@@ -198,6 +225,7 @@ impl<'a> Loader<'a> {
                 log_records,
                 is_fetchable,
                 known,
+                is_unread,
                 watched,
                 report,
                 directory,
@@ -223,6 +251,7 @@ impl<'a> Loader<'a> {
             observer: self.progress.observer(),
             has_fences: false,
             changed: None,
+            first_read: None,
             watched_keys,
             watched: watched_keys.map_or(WatchedRecords::UNKNOWN, |_| WatchedRecords::EMPTY),
             report: Report::default(),
@@ -286,7 +315,7 @@ impl<'a> Loader<'a> {
     }
 
     /// Downloads the next files while one is added.
-    async fn add_files(
+    pub(super) async fn add_files(
         &self,
         mut selection: Selection,
         base: &Base,
@@ -319,7 +348,7 @@ impl<'a> Loader<'a> {
         Ok(selection)
     }
 
-    async fn read_log(
+    pub(super) async fn read_log(
         &self,
         partition: usize,
         selection: Selection,
@@ -344,13 +373,19 @@ impl<'a> Loader<'a> {
             && self.partitions.bytes(partition) <= most.max(2 * bytes)
     }
 
-    /// What the snapshot has of each group, if an earlier restore has read them.
-    fn known_content(&self, partition: usize, groups: &[FileGroup<'_>]) -> Option<Vec<Content>> {
+    /// The cheapest way to read files that the target fetches.
+    fn method(&self, partition: usize, groups: &[FileGroup<'_>]) -> Method {
         let keys = self.partitions.range(partition);
         let ranges = target_ranges(self.inputs.plan, &self.options.rewrite);
         let is_whole = |group: &FileGroup<'_>| group.is_within(&keys, &ranges);
-        let known_files = self.known_files.filter(|_| groups.iter().all(is_whole))?;
-        known_files.contents(groups)
+        let Some(known_files) = self.known_files.filter(|_| groups.iter().all(is_whole)) else {
+            return Method::Sort;
+        };
+        match known_files.contents(groups) {
+            Some(contents) => Method::Changes(contents),
+            None if known_files.is_exclusive() => Method::Sort,
+            None => Method::Summarize,
+        }
     }
 
     /// Whether the log has anything of a partition.
@@ -490,7 +525,9 @@ pub(super) struct Selection {
     /// Whether a record of a snapshot has a GC fence, which would hide it once the target's clock has passed that.
     pub has_fences: bool,
     /// Collects the keys of write records.
-    changed: Option<ChangedKeys>,
+    pub changed: Option<ChangedKeys>,
+    /// Takes the files of the snapshot instead of the sorters.
+    pub first_read: Option<FirstRead>,
     /// Selects the records of the snapshot that are collected in `watched`.
     pub watched_keys: Option<KeyFilter>,
     pub watched: WatchedRecords,

@@ -11,6 +11,7 @@ mod changed_keys;
 mod fetching;
 mod fetching_engine;
 mod file_groups;
+mod first_read;
 mod ingest;
 mod known_files;
 mod ledger;

@@ -109,6 +109,16 @@ impl From<SortError> for AddError {
 }
 
 impl Selection {
+    /// Adds an old value by the digest of its pair, which is all that is needed to subtract it.
+    pub(super) fn push_old_value(
+        &mut self,
+        key: &[u8],
+        pair: &ScanDigest,
+    ) -> Result<(), SortError> {
+        let digest = pair.to_full_bytes().unwrap_or([0; ScanDigest::FULL_LEN]);
+        self.sorters.default.push(key, Tag::Reference, &digest)
+    }
+
     /// Adds what a part of a table has of the changed keys.
     fn add_changed(
         &mut self,
@@ -138,8 +148,7 @@ impl Selection {
                         .map_err(|_| TableError::Damaged("it has a key that no store writes"))?;
                     let mut digest = ScanDigest::default();
                     digest.add(&user_key, value);
-                    let digest = digest.to_full_bytes().unwrap_or([0; ScanDigest::FULL_LEN]);
-                    self.sorters.default.push(key, Tag::Reference, &digest)?;
+                    self.push_old_value(key, &digest)?;
                 }
             }
             Ok(())

@@ -29,7 +29,7 @@ use crate::regions::RegionTable;
 impl Schedule<'_> {
     /// Has the target check the files of a partition that were not read here, before anything is written.
     pub async fn prefetch(&self, loaded: &Loaded) -> Result<(), RestoreError> {
-        let (Some(snapshot), Some(_)) = (self.inputs.base, &loaded.known) else {
+        let Some(snapshot) = self.inputs.base.filter(|_| loaded.is_unread) else {
             return Ok(());
         };
         let files = self.inputs.files_of(self.partitions, loaded.partition);
@@ -53,6 +53,7 @@ impl Schedule<'_> {
             log_records,
             is_fetchable,
             known,
+            is_unread,
             watched,
             mut report,
             directory,
@@ -83,8 +84,7 @@ impl Schedule<'_> {
         let fetch = async {
             match self.inputs.base.filter(|_| !files.is_empty()) {
                 Some(snapshot) => {
-                    let fetching =
-                        self.fetching(snapshot, &files, known.is_some(), directory.path());
+                    let fetching = self.fetching(snapshot, &files, is_unread, directory.path());
                     fetching.run(&ranges).await
                 }
                 None => Ok(()),
@@ -99,6 +99,10 @@ impl Schedule<'_> {
         if let Some(known) = known {
             parts = parts_of(&groups, &known, &marked);
             known.iter().for_each(|known| known.report(&mut report));
+            if let Some(known_files) = self.known_files.filter(|_| !is_unread) {
+                let read = groups.iter().zip(known);
+                read.for_each(|(group, content)| known_files.add(group, content));
+            }
         } else if let Some(known_files) = self.known_files.filter(|_| log_records == 0) {
             let keys = self.partitions.range(partition);
             let is_whole = |group: &FileGroup<'_>| group.is_within(&keys, &ranges);

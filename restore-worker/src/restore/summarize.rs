@@ -1,9 +1,9 @@
 //! Reads files of a snapshot once, and adds them to its [summary](KnownFiles).
 
-use pitr_format::Cf;
 use pitr_format::digest::{RecordDigest, ScanDigest};
 use pitr_format::key::split_versioned;
 use pitr_format::write_cf::{WriteType, WriteView};
+use pitr_format::{Cf, Ts};
 use pitr_proto::backup::File;
 
 use super::base_files::{TableSums, compare, read_file, scratch_of, sums_of};
@@ -55,7 +55,37 @@ pub fn summarize_table(
     cf: Cf,
     watched_keys: KeyFilter,
 ) -> Result<TableSummary, String> {
-    read_table(table, cf, Some(watched_keys), |_| true).map_err(|error| error.to_string())?
+    read_table(table, cf, Some(watched_keys), |_| true, |_, _, _| ())
+        .map_err(|error| error.to_string())?
+}
+
+/// Reads a file of the snapshot at `ts`, shows its entries as [`sums_of`] does, and compares it with its metadata. The inner error is
+/// damage.
+pub(super) fn read_checked(
+    table: &dyn SstTable,
+    cf: Cf,
+    file: &File,
+    ts: Ts,
+    watched_keys: Option<KeyFilter>,
+    see: impl FnMut(&[u8], &[u8], &ScanDigest),
+) -> Result<Result<TableSummary, String>, SstError> {
+    let keys = keys_of(file);
+    let is_in_bounds = |key: &[u8]| {
+        keys.contains(key) && split_versioned(key).is_ok_and(|(_, version)| version <= ts)
+    };
+    let read = read_table(table, cf, watched_keys, is_in_bounds, see)?;
+    Ok(read.and_then(|summary| {
+        let sums = &summary.sums;
+        let expected = (file.total_kvs, file.total_bytes, file.crc64xor);
+        compare((sums.values, sums.bytes, sums.crc64xor), expected)?;
+        Ok(summary)
+    }))
+}
+
+/// Two files of one column family may have versions of the same key, so only such a group can be summarized.
+pub(super) fn has_one_write_file<'a>(group: impl Iterator<Item = &'a File>) -> bool {
+    let is_write = |file: &&File| Cf::parse(&file.cf) == Some(Cf::Write);
+    group.filter(is_write).count() == 1
 }
 
 /// The inner error is damage.
@@ -64,11 +94,13 @@ fn read_table(
     cf: Cf,
     watched_keys: Option<KeyFilter>,
     is_in_bounds: impl Fn(&[u8]) -> bool,
+    mut see: impl FnMut(&[u8], &[u8], &ScanDigest),
 ) -> Result<Result<TableSummary, String>, SstError> {
     let mut watched = watched_keys.map_or(WatchedRecords::UNKNOWN, |_| WatchedRecords::EMPTY);
     let [mut records, mut referenced, mut values] = [RecordDigest::default(); 3];
     let (mut is_plain, mut previous) = (true, Vec::new());
-    let sums = sums_of(table, cf, |key, value| {
+    let sums = sums_of(table, cf, |key, value, pair| {
+        see(key, value, pair);
         records.add(cf, key, value);
         is_plain &= is_in_bounds(key) && encoded(key) != previous;
         encoded(key).clone_into(&mut previous);
@@ -118,29 +150,13 @@ pub async fn summarize(
     let scratch = scratch_of(options)?;
     let mut tables = Vec::new();
     for file in group {
-        let expected = (file.total_kvs, file.total_bytes, file.crc64xor);
-        let (watched_keys, keys, ts) = (known.watched_keys(), keys_of(file), base.ts);
+        let (watched_keys, metadata, ts) = (known.watched_keys(), file.clone(), base.ts);
         let read = move |table: &dyn SstTable, cf| {
-            let is_in_bounds = |key: &[u8]| {
-                keys.contains(key) && split_versioned(key).is_ok_and(|(_, version)| version <= ts)
-            };
-            Ok(
-                read_table(table, cf, watched_keys, is_in_bounds)?.and_then(|summary| {
-                    let sums = &summary.sums;
-                    compare((sums.values, sums.bytes, sums.crc64xor), expected)?;
-                    Ok(summary)
-                }),
-            )
+            read_checked(table, cf, &metadata, ts, watched_keys, |_, _, _| ())
         };
         tables.push(read_file(base, file, options, scratch.path(), read).await?);
     }
-    // Two files of one column family may have versions of the same key.
-    if group
-        .iter()
-        .filter(|file| Cf::parse(&file.cf) == Some(Cf::Write))
-        .count()
-        == 1
-    {
+    if has_one_write_file(group.iter()) {
         known.add_summarized(group, &tables);
     }
     Ok(())

@@ -207,6 +207,33 @@ async fn only_the_blocks_of_changed_keys_are_read_and_the_result_is_the_same() {
 }
 
 #[tokio::test]
+async fn a_first_restore_summarizes_files_that_the_log_has_changed() {
+    let (archive, snapshot) = changed(&table_options(false)).await;
+    let size: u64 = snapshot.base.files.iter().map(|file| file.size).sum();
+    for versions in [Versions::Newest, Versions::All] {
+        let (merged, expected) = restore(
+            &archive,
+            &snapshot,
+            &KnownFiles::default().exclusive(),
+            versions,
+        )
+        .await
+        .unwrap();
+        let summary = KnownFiles::default();
+        for reads_everything in [true, false] {
+            let (outcome, seen) = restore(&archive, &snapshot, &summary, versions)
+                .await
+                .unwrap();
+            assert_eq!(seen, expected);
+            assert_eq!(outcome.report.expected_scan, merged.report.expected_scan);
+            assert_eq!(outcome.report.stored_bytes > size, reads_everything);
+            assert_eq!(summary.was_used(), !reads_everything);
+        }
+        assert!(!summary.contradicts(&snapshot.known));
+    }
+}
+
+#[tokio::test]
 async fn damage_where_the_log_has_changed_a_known_file_is_reported() {
     let (archive, snapshot) = changed(&table_options(false)).await;
     let name = &snapshot.base.files[1].name;

@@ -1,0 +1,96 @@
+//! Reads files of a snapshot that have no summary yet, and that the target fetches by itself.
+//!
+//! One pass checks and summarizes each file, and selects the old versions of the keys that the log has changed. The other records are
+//! not sorted, so the restore continues exactly as if the summary had been stored.
+
+use std::path::Path;
+
+use pitr_format::digest::ScanDigest;
+use pitr_format::{Cf, Ts};
+use pitr_proto::backup::File;
+
+use super::RestoreError;
+use super::base_files::unreadable;
+use super::changed_keys::{ChangedKeys, KeyHashes, encoded};
+use super::file_groups::FileGroup;
+use super::known_files::Content;
+use super::load::{Loader, Selection};
+use super::summarize::{TableSummary, has_one_write_file, read_checked};
+use crate::damage::Damage;
+use crate::merge::Tag;
+use crate::sst::SstTable;
+
+/// The state of the pass over the files of one partition.
+pub(super) struct FirstRead {
+    changed: KeyHashes,
+    /// The time of the snapshot.
+    ts: Ts,
+    /// One for each file that was read.
+    tables: Vec<TableSummary>,
+}
+
+impl Loader<'_> {
+    /// Reads the log and the files. Returns how many records the log had, and the content of each group; `None` if a group has unusual
+    /// records, which have to be sorted.
+    pub(super) async fn read_and_summarize(
+        &self,
+        partition: usize,
+        groups: &[FileGroup<'_>],
+        mut selection: Selection,
+        dir: &Path,
+    ) -> Result<Option<(Selection, u64, Vec<Content>)>, RestoreError> {
+        let is_plain = groups.iter().all(|group| has_one_write_file(group.files()));
+        let Some(base) = self.inputs.base.filter(|_| is_plain) else {
+            return Ok(None);
+        };
+        selection.changed = Some(ChangedKeys::default());
+        selection = self.read_log(partition, selection).await?;
+        let log_records = selection.report.read;
+        selection.first_read = selection.changed.take().map(|changed| FirstRead {
+            changed: changed.hashes,
+            ts: base.ts,
+            tables: Vec::new(),
+        });
+        let files: Vec<_> = groups.iter().flat_map(FileGroup::files).collect();
+        selection = self.add_files(selection, base, &files, dir).await?;
+        let tables = selection.first_read.take().map(|read| read.tables);
+        let mut tables = tables.into_iter().flatten();
+        let content_of = |group: &FileGroup<'_>| {
+            let own: Vec<_> = tables.by_ref().take(group.files().count()).collect();
+            TableSummary::join(&own)
+        };
+        let contents: Option<Vec<_>> = groups.iter().map(content_of).collect();
+        Ok(contents.map(|contents| (selection, log_records, contents)))
+    }
+}
+
+impl FirstRead {
+    /// Summarizes the next file, and adds its old versions to `selection`.
+    pub fn add_table(
+        &mut self,
+        selection: &mut Selection,
+        table: &dyn SstTable,
+        cf: Cf,
+        file: &File,
+        object: &str,
+    ) -> Result<(), RestoreError> {
+        let (watched_keys, mut pushed) = (selection.watched_keys, Ok(()));
+        let select = |key: &[u8], value: &[u8], pair: &ScanDigest| {
+            if let Some(observer) = &selection.observer {
+                observer(cf, key, value);
+            }
+            if pushed.is_ok() && self.changed.contains(encoded(key)) {
+                pushed = match cf {
+                    Cf::Write => selection.sorters.write.push(key, Tag::Reference, value),
+                    Cf::Default => selection.push_old_value(key, pair),
+                };
+            }
+        };
+        let summary = read_checked(table, cf, file, self.ts, watched_keys, select)
+            .map_err(|error| unreadable(object, &error))?
+            .map_err(|what| Damage::new(object, what))?;
+        pushed?;
+        self.tables.push(summary);
+        Ok(())
+    }
+}
