@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use pitr_format::object_name::SNAPSHOT_SUMMARY;
+use pitr_format::sha256::Sha256;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{Cf, Ts};
 use pitr_operations::timeline::base;
@@ -185,6 +186,7 @@ fn verifications_check_the_summary_and_the_files_that_it_describes() {
     wait_until("the summary", || {
         serve.said().contains("a snapshot was summarized")
     });
+    let snapshot_at = client.now();
     client.put(b"c", b"30");
     let at = client.now();
     source.wait_checkpoint(at);
@@ -216,6 +218,22 @@ fn verifications_check_the_summary_and_the_files_that_it_describes() {
         }
     }
 
+    // Only the SHA-256 sum of the pairs is wrong, which no restore compares.
+    let mut wrong = intact[..intact.len() - 32].to_vec();
+    let sum = hex::decode(source.scan_digest(snapshot_at).0).unwrap();
+    let position = wrong.windows(16).position(|bytes| bytes == sum).unwrap();
+    wrong[position] ^= 1;
+    wrong.extend(Sha256::digest(&wrong));
+    let verify_data = || tikv_pitr(&["verify", "data", "-s", &url, "--json"]);
+    fs::write(&summary, &intact).unwrap();
+    verify_data().json();
+    assert!(summary.exists());
+    fs::write(&summary, wrong).unwrap();
+    let error = verify_data().error().to_string();
+    assert!(error.contains("differs from its files"), "{error}");
+    assert!(!summary.exists());
+    verify_data().json();
+
     fs::write(&summary, &intact).unwrap();
     let file = &files_ending(archive.dir(), "_write.sst")[0];
     let mut damaged = fs::read(file).unwrap();
@@ -223,6 +241,9 @@ fn verifications_check_the_summary_and_the_files_that_it_describes() {
     fs::write(file, damaged).unwrap();
     let error = verify("restore").error().to_string();
     assert!(error.contains("SHA-256"), "{error}");
+    let checked = verify_data();
+    assert!(checked.code != 0 && checked.stdout.contains("SHA-256"));
+    assert!(summary.exists());
 }
 
 #[test]

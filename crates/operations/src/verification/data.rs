@@ -14,7 +14,7 @@ use pitr_format::object_name::{BACKUP_META, CHECKPOINT_DIR, MetaName, START_PROB
 use pitr_restore_worker::RestoreOptions;
 use pitr_storage::SharedStorage;
 
-use super::snapshots::{self, SnapshotCheck};
+use super::snapshots::{self, Findings, SnapshotCheck};
 use crate::codes::Code;
 use crate::failure::Failure;
 use crate::storage::if_exists;
@@ -50,6 +50,14 @@ pub struct DataCheck {
 }
 
 impl DataCheck {
+    /// Fails because of a wrong summary, but does not let that hide damage to the data.
+    fn unless(self, wrong_summary: Option<Failure>) -> Result<Self, Failure> {
+        match wrong_summary {
+            Some(failure) if self.judge().is_ok() => Err(failure),
+            _ => Ok(self),
+        }
+    }
+
     /// Fails if something is damaged or missing.
     pub fn judge(&self) -> Result<(), Failure> {
         let Some(first) = self.found.problems.first() else {
@@ -116,14 +124,14 @@ pub async fn check_with_key(
     let archive = match Archive::open(storage.clone(), env.clone()).await {
         Err(error) if is_snapshot(&storage, &error).await => {
             let options = RestoreOptions::rocks(temp_dir, env);
-            let (snapshot, damage) = snapshots::check_alone(
+            let found = snapshots::check_alone(
                 base::open_alone(&storage, snapshot_key).await?,
                 &options,
                 &of_snapshots,
             )
             .await?;
-            (checked.snapshots, checked.found.problems) = (vec![snapshot], damage);
-            return Ok(checked);
+            (checked.snapshots, checked.found.problems) = (found.snapshots, found.damage);
+            return checked.unless(found.wrong_summary);
         }
         opened => opened?,
     };
@@ -149,8 +157,11 @@ pub async fn check_with_key(
         }
         opened => opened?,
     };
-    let (snapshots, of_snapshots) =
-        snapshots::check_all(&timeline, temp_dir, &of_snapshots).await?;
+    let Findings {
+        snapshots,
+        damage: of_snapshots,
+        wrong_summary,
+    } = snapshots::check_all(&timeline, temp_dir, &of_snapshots).await?;
     checked.snapshots = snapshots;
     let log_until = timeline.info().log_max;
     let mut metas = Vec::new();
@@ -210,7 +221,7 @@ pub async fn check_with_key(
         )
         .err();
     }
-    Ok(checked)
+    checked.unless(wrong_summary)
 }
 
 /// Proves a log whose objects have all just been read, and leaves the result for `status`.

@@ -1,9 +1,10 @@
-//! Reads snapshots completely, and compares each file with its SHA-256, its counts and its checksum.
+//! Reads snapshots completely, and compares each file with its SHA-256, its counts, its checksum and its summary.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use bytes::Bytes;
+use futures::StreamExt;
 use pitr_archive::Damage;
 use pitr_archive::fetch::FetchError;
 use pitr_archive::inventory::Inventory;
@@ -11,9 +12,9 @@ use pitr_archive::stored::{Discard, StoredObject};
 use pitr_format::Ts;
 use pitr_format::catalog::DamagedObject;
 use pitr_proto::backup::File;
-use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::base::Base;
-use pitr_restore_worker::restore::{BaseCheck, check_base};
+use pitr_restore_worker::restore::{BaseCheck, KnownFiles, check_base, summarize, unsummarized};
+use pitr_restore_worker::{RestoreError, RestoreOptions};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -23,10 +24,13 @@ use crate::foundation::failures::restore_failure;
 use crate::time;
 use crate::timeline::base::SnapshotState;
 use crate::timeline::snapshot_folders::{self, list_path};
-use crate::timeline::{Timeline, base};
+use crate::timeline::{Timeline, base, summary};
 
-/// Files between two reports of the progress.
-const FILES_PER_REPORT: usize = 64;
+/// The files of so many regions are read between two reports of the progress.
+const REGIONS_PER_REPORT: usize = 32;
+/// Regions that are summarized at the same time, each with one file on the disk.
+const SUMMARIZED_AT_ONCE: usize = 4;
+const WRONG_SUMMARY: &str = "the summary of a snapshot differs from its files";
 
 /// Gets the bytes that were checked so far, and their total.
 type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
@@ -58,12 +62,20 @@ impl SnapshotCheck {
     }
 }
 
+/// What the check of some snapshots found.
+pub(super) struct Findings {
+    pub snapshots: Vec<SnapshotCheck>,
+    pub damage: Vec<Damage>,
+    /// A summary that differs from its files. It was removed if the storage allows that.
+    pub wrong_summary: Option<Failure>,
+}
+
 /// Checks every snapshot that an archive should have. A file to which several refer is read once.
 pub(super) async fn check_all(
     timeline: &Timeline,
     temp_dir: &Path,
     progress: Progress<'_>,
-) -> Result<(Vec<SnapshotCheck>, Vec<Damage>), Failure> {
+) -> Result<Findings, Failure> {
     let archive = timeline.archive();
     let options = RestoreOptions::rocks(temp_dir, archive.env().clone());
     let (mut snapshots, mut damage) = (Vec::new(), Vec::new());
@@ -106,7 +118,11 @@ pub(super) async fn check_all(
     }
     damage.sort();
     damage.dedup();
-    Ok((snapshots, damage))
+    Ok(Findings {
+        snapshots,
+        damage,
+        wrong_summary: read.wrong_summary,
+    })
 }
 
 /// Checks a snapshot that lies in a storage of its own.
@@ -114,12 +130,14 @@ pub(super) async fn check_alone(
     base: Base,
     options: &RestoreOptions,
     progress: Progress<'_>,
-) -> Result<(SnapshotCheck, Vec<Damage>), Failure> {
-    let at = base.ts;
-    let checked = FilesRead::new(base.bytes(), progress)
-        .check(base, options)
-        .await?;
-    Ok((SnapshotCheck::of(at, &checked), checked.problems))
+) -> Result<Findings, Failure> {
+    let (at, mut read) = (base.ts, FilesRead::new(base.bytes(), progress));
+    let checked = read.check(base, options).await?;
+    Ok(Findings {
+        snapshots: vec![SnapshotCheck::of(at, &checked)],
+        damage: checked.problems,
+        wrong_summary: read.wrong_summary,
+    })
 }
 
 /// Checks one snapshot of an archive, and records the result. Returns the first damage. Without the key of an encrypted one, as in the
@@ -149,12 +167,13 @@ pub(crate) async fn check_one(
         }
     } else {
         drop(listed);
-        (_, damage) = check_alone(
+        damage = check_alone(
             timeline.open_snapshot(folder).await?,
             &RestoreOptions::rocks(temp_dir, env.clone()),
             &|_, _| (),
         )
-        .await?;
+        .await?
+        .damage;
     }
     let found = damaged_objects(&damage).collect();
     timeline
@@ -176,6 +195,9 @@ pub(super) fn damaged_objects(damage: &[Damage]) -> impl Iterator<Item = Damaged
 struct FilesRead<'a> {
     /// What is wrong with each, by path and SHA-256.
     results: HashMap<(String, Bytes), Option<Damage>>,
+    /// The summary of those that were read for a snapshot with a stored one.
+    recomputed: KnownFiles,
+    wrong_summary: Option<Failure>,
     bytes: u64,
     total_bytes: u64,
     progress: Progress<'a>,
@@ -185,6 +207,8 @@ impl<'a> FilesRead<'a> {
     fn new(total_bytes: u64, progress: Progress<'a>) -> Self {
         FilesRead {
             results: HashMap::new(),
+            recomputed: summary::empty(),
+            wrong_summary: None,
             bytes: 0,
             total_bytes,
             progress,
@@ -201,19 +225,30 @@ impl<'a> FilesRead<'a> {
         let files = std::mem::take(&mut base.files);
         let mut unread = files.clone();
         unread.retain(|file| !self.results.contains_key(&id(&base, file)));
-        for batch in unread.chunks(FILES_PER_REPORT) {
+        let stored = summary::read(&base).await;
+        for regions in unsummarized(&unread, &summary::empty()).chunks(REGIONS_PER_REPORT) {
             (self.progress)(self.bytes, self.total_bytes);
-            base.files = batch.to_vec();
+            let batch = regions.concat();
+            base.files = if stored.is_empty() {
+                batch.clone()
+            } else {
+                self.recompute(&base, regions, options).await?
+            };
             let checking = check_base(&base, options).await;
             let problems = checking
                 .map_err(|error| restore_failure(&error, false, 0))?
                 .problems;
-            for file in batch {
+            for file in &batch {
                 let path = base.path_of(file);
                 let damage = problems.iter().find(|damage| damage.object == path);
                 self.results.insert(id(&base, file), damage.cloned());
             }
-            self.bytes += base.bytes();
+            self.bytes += batch.iter().map(|file| file.size).sum::<u64>();
+        }
+        if stored.contradicts(&self.recomputed) {
+            tracing::warn!(folder = base.folder, "{WRONG_SUMMARY}");
+            summary::remove(&base).await;
+            self.wrong_summary = Some(wrong_summary(&base));
         }
         let mut found = BaseCheck::default();
         for file in &files {
@@ -229,4 +264,35 @@ impl<'a> FilesRead<'a> {
         found.problems.sort();
         Ok(found)
     }
+
+    /// Checks and summarizes the files of regions. Returns those of the regions with damage, which have to be checked one by one.
+    async fn recompute(
+        &self,
+        base: &Base,
+        regions: &[Vec<File>],
+        options: &RestoreOptions,
+    ) -> Result<Vec<File>, Failure> {
+        let checks: Vec<_> = regions
+            .iter()
+            .map(|files| summarize(base, files, &self.recomputed, options))
+            .collect();
+        let mut checks = futures::stream::iter(checks).buffered(SUMMARIZED_AT_ONCE);
+        let mut suspects = Vec::new();
+        for files in regions {
+            match checks.next().await {
+                Some(Ok(())) => {}
+                Some(Err(RestoreError::Damage(_))) | None => suspects.extend_from_slice(files),
+                Some(Err(error)) => return Err(restore_failure(&error, false, 0)),
+            }
+        }
+        Ok(suspects)
+    }
+}
+
+fn wrong_summary(snapshot: &Base) -> Failure {
+    let path = summary::path(&snapshot.folder);
+    Failure::new(Code::ArchiveDamaged, WRONG_SUMMARY)
+        .at(format!("{path} in {}", snapshot.storage.uri()))
+        .effect("the data is intact, but a restore that uses the summary may fail or print a wrong `scan_digest`")
+        .action("delete the object if it still exists, and run the command again")
 }
