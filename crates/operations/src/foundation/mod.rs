@@ -5,6 +5,7 @@ pub mod codes;
 pub mod failure;
 pub mod failures;
 pub mod json;
+pub mod listing;
 pub mod plural;
 pub mod ranges;
 pub mod size;

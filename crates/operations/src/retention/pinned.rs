@@ -14,14 +14,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::foundation::json;
+use crate::foundation::listing::Listing;
 use crate::foundation::plural::counted;
 use crate::foundation::size;
 use crate::time;
 use crate::timeline::snapshot_folders::folder_of;
 
 const PATH: &str = "tikv-pitr/pinned.json";
-/// The number of objects that are listed at a time.
-const PAGE: usize = 10_000;
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
@@ -111,18 +110,12 @@ pub(super) async fn record(storage: &SharedStorage, until: Option<Ts>) {
 }
 
 async fn bytes_before(storage: &SharedStorage, until: Ts) -> Result<u64, StorageError> {
-    let (mut bytes, mut last) = (0, String::new());
-    loop {
-        let page = storage.list_after("", &last, PAGE).await?;
-        for object in page.iter().map(|listed| &listed.object) {
-            let time = oldest_change(&object.path).or_else(|| Some(folder_of(&object.path)?.0));
-            if time.is_some_and(|time| time < until) {
-                bytes += object.size;
-            }
-        }
-        match page.last() {
-            Some(end) if page.len() >= PAGE => last.clone_from(&end.object.path),
-            _ => return Ok(bytes),
+    let (mut listing, mut bytes) = (Listing::new(storage, ""), 0);
+    while let Some(object) = listing.next().await? {
+        let time = oldest_change(&object.path).or_else(|| Some(folder_of(&object.path)?.0));
+        if time.is_some_and(|time| time < until) {
+            bytes += object.size;
         }
     }
+    Ok(bytes)
 }

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::Timeline;
 use crate::failure::Failure;
 use crate::foundation::json;
+use crate::foundation::listing::Listing;
 use crate::time;
 use crate::timeline::archive;
 use crate::timeline::archive::oldest_change;
@@ -26,8 +27,6 @@ use crate::timeline::recovery_window::ArchiveFacts;
 /// How much of the log is measured.
 const MEASURED: Duration = Duration::from_secs(24 * 3600);
 const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Objects that are listed at a time: an archive may have more than fit into the memory of a sidecar.
-const PAGE: usize = 10_000;
 /// Folder of what only this program writes.
 const OWN_DIR: &str = "tikv-pitr/";
 /// The last measurement.
@@ -170,17 +169,10 @@ impl Measured {
     async fn now(storage: &SharedStorage, info: &ArchiveInfo) -> Result<Self, StorageError> {
         let (since, measured) = measured_time(info);
         let (mut stored_bytes, mut written) = (StoredBytes::default(), Written::default());
-        let mut last = String::new();
-        loop {
-            let page = storage.list_after("", &last, PAGE).await?;
-            for listed in &page {
-                stored_bytes.add(&listed.object);
-                written.add(&listed.object, since);
-            }
-            match page.last() {
-                Some(end) if page.len() >= PAGE => last.clone_from(&end.object.path),
-                _ => break,
-            }
+        let mut listing = Listing::new(storage, "");
+        while let Some(object) = listing.next().await? {
+            stored_bytes.add(&object);
+            written.add(&object, since);
         }
         Ok(Measured {
             at: time::local_now().get(),
