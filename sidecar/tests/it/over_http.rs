@@ -288,7 +288,13 @@ fn a_task_with_credentials_shows_them_nowhere_while_it_works_and_while_it_fails(
     });
     look("while it is refused");
     bucket.mend();
-    cluster.wait_checkpoint(client.now());
+    // The task may be paused by now, or only later. By itself it would resume after minutes.
+    let now = client.now().get();
+    wait_until("the checkpoint passes", || {
+        let resumed = cluster.run(&["log", "resume", "--task-name", "t"]);
+        shows_no_secret("log resume", &(resumed.stderr + &resumed.stdout));
+        cluster.log_status()["tasks"][0]["checkpoint"].as_u64() >= Some(now)
+    });
     sidecar.signal("-TERM");
     let (code, said) = sidecar.wait();
     assert_eq!(code, 0, "the last flush is made");
