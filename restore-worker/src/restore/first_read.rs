@@ -53,8 +53,8 @@ impl Loader<'_> {
         });
         let files: Vec<_> = groups.iter().flat_map(FileGroup::files).collect();
         selection = self.add_files(selection, base, &files, dir).await?;
-        let tables = selection.first_read.take().map(|read| read.tables);
-        let mut tables = tables.into_iter().flatten();
+        let finished = selection.first_read.take();
+        let mut tables = finished.into_iter().flat_map(|read| read.tables);
         let content_of = |group: &FileGroup<'_>| {
             let own: Vec<_> = tables.by_ref().take(group.files().count()).collect();
             TableSummary::join(&own)
