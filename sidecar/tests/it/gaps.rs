@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use pitr_format::object_name::META_INDEX_DIR;
+
 use crate::archives::copy;
 use crate::command::{Ran, tikv_pitr};
 use crate::system::{Client, Cluster, Sidecar, Storage, load};
@@ -161,6 +163,11 @@ fn a_restore_refuses_an_archive_with_a_gap_unless_it_is_told_to() {
 #[test]
 fn what_an_earlier_look_kept_never_stands_for_an_object_that_is_gone() {
     let archive = written();
+    // On a slow machine, there are enough flushes for an index. Readers would use its copy of the damaged meta.
+    let index = archive.dir().join(META_INDEX_DIR);
+    if index.exists() {
+        fs::remove_dir_all(index).unwrap();
+    }
     let first = gaps(&archive).json();
     assert_eq!(first, gaps(&archive).json());
     // Damage leaves the size as it was.
