@@ -1,36 +1,24 @@
 //! Tells the binary its commit, in every way of building it: `make`, cargo, `cargo install --git`.
 
+use std::fs;
 use std::process::Command;
 
-/// Crates whose sources are in the binary. A commit alone compiles nothing anew: a binary that was built just before it says
-/// `-dirty`.
-const SOURCES: [&str; 18] = [
-    "archive",
-    "budget",
-    "crates/allocator",
-    "crates/authority",
-    "crates/cluster",
-    "crates/coordinator",
-    "crates/endpoint",
-    "crates/juicefs",
-    "crates/operations",
-    "crates/operator",
-    "crates/time",
-    "env",
-    "format",
-    "observer",
-    "proto",
-    "restore-worker",
-    "sidecar",
-    "storage",
-];
+/// Crates beside this one that are not in the binary.
+const OTHER_CRATES: [&str; 2] = ["benches", "fuzz"];
 
 fn main() {
     // A packager who builds without git names it.
     println!("cargo:rerun-if-env-changed=PITR_COMMIT");
-    for folder in SOURCES {
-        println!("cargo:rerun-if-changed=../{folder}/src");
+
+    // A commit alone recompiles nothing, so a binary that was built just before it reports `-dirty`.
+    let folders = ["..", "../crates"].into_iter().flat_map(fs::read_dir);
+    for entry in folders.flatten().flatten() {
+        let sources = entry.path().join("src");
+        if sources.is_dir() && !OTHER_CRATES.iter().any(|name| entry.file_name() == *name) {
+            println!("cargo:rerun-if-changed={}", sources.display());
+        }
     }
+
     let named = std::env::var("PITR_COMMIT").unwrap_or_default();
     let commit = if named.is_empty() { head() } else { named };
     println!("cargo:rustc-env=PITR_COMMIT={commit}");
