@@ -1,5 +1,5 @@
-//! The binary `tikv-pitr`: the daemon and the command line, thin faces of `pitr-operations`, and the adapters between the
-//! libraries (`observer`, `restore-worker`) and a cluster. A library only so that tests can call what the verbs call.
+//! The program `tikv-pitr`: the command line, and the daemon that connects the libraries (`observer`, `restore-worker`) to a cluster.
+//! It is a library only so that tests can call its modules.
 
 pub mod admin;
 mod advice;

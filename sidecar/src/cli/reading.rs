@@ -37,7 +37,7 @@ pub(super) async fn reading_until(
         () = stop => None,
     };
     match (verb.await, watch) {
-        // A restore has read everything before it writes, so a truncation is not why it stopped halfway.
+        // That the target holds a part of the data matters more than the cause.
         (Err(failure), Some(watch)) if failure.code != Code::RestoredInPart => {
             Err(watch.explain(failure).await)
         }

@@ -262,13 +262,13 @@ pub const KEYS: &[KeyDoc] = &[
         key: "log-sorting.enable",
         unit: "boolean",
         default: Some("false"),
-        doc: "Sort the log in the background once it is an hour old, like `log compact`. Restores and `view` read a long sorted log faster, and it takes up to twice the space. Each sidecar sorts the log of its store; if TiKV writes the log, the coordinator sorts all of it. It uses up to 1GiB in `temp-path`.",
+        doc: "Sort the log in the background once it is an hour old, like `log compact`. Restores and `view` read a long sorted log faster, and it takes up to twice the space. Each sidecar sorts the log of its store; if TiKV writes the log, the coordinator sorts all of it. It uses up to 1GiB in `temp-path`. An explicit `false` differs from the default: it also turns off `log-sorting.volumes`, unless you set that.",
     },
     KeyDoc {
         key: "log-sorting.volumes",
         unit: "boolean",
         default: Some("true"),
-        doc: "Sort the log in `storage.url` even without `log-sorting.enable`, if most of its changes belong to JuiceFS volumes. Otherwise `volumes ls` and `volumes history` read all changes to a volume. If you set `log-sorting.enable = false`, the default is false.",
+        doc: "Sort the log in `storage.url` even without `log-sorting.enable`, if most of its changes belong to JuiceFS volumes. Otherwise `volumes ls` and `volumes history` read all changes to a volume.",
     },
     KeyDoc {
         key: "log-sorting.cpu-limit",
