@@ -176,6 +176,43 @@ fn expect_instead(snapshot: &Storage, folder: &str, values: &[&'static str]) {
     fs::write(summary, known.to_bytes()).unwrap();
 }
 
+/// Changes only the SHA-256 sum of some pairs, which no restore compares, and leaves the summary well-formed.
+fn flip_sha256_sum(summary: &Path, scan_digest: &str) {
+    let mut bytes = fs::read(summary).unwrap();
+    bytes.truncate(bytes.len() - 32);
+    let sum = hex::decode(scan_digest).unwrap();
+    let position = bytes.windows(16).position(|found| found == sum).unwrap();
+    bytes[position] ^= 1;
+    bytes.extend(Sha256::digest(&bytes));
+    fs::write(summary, bytes).unwrap();
+}
+
+#[test]
+fn a_summary_is_checked_if_its_files_are_shared_with_a_snapshot_without_one() {
+    let (source, archive) = (Cluster::start(), Storage::new());
+    let (client, url) = (Client::of(&source), archive.url());
+    client.put(b"a", b"10");
+    source.log_start_with(&url, &["--with-snapshot"]).json();
+    let sidecar = Sidecar::start(&source);
+    let at = client.now();
+    source.wait_checkpoint(at);
+    sidecar.stop();
+    tikv_pitr(&["snapshot", "create", "--from-archive", "-s", &url, "--json"]).json();
+    assert_eq!(files_ending(archive.dir(), ".sst").len(), 1);
+    for summary in files_ending(archive.dir(), SNAPSHOT_SUMMARY) {
+        fs::remove_file(summary).unwrap();
+    }
+    Cluster::start()
+        .run(&["restore", "point", "-s", &url, "--json"])
+        .json();
+
+    let [summary] = &files_ending(archive.dir(), SNAPSHOT_SUMMARY)[..] else {
+        panic!("the restore stores the summary of the derived snapshot");
+    };
+    flip_sha256_sum(summary, &source.scan_digest(at).0);
+    tikv_pitr(&["verify", "data", "-s", &url]).fails_with(20, &["differs from its files"]);
+}
+
 #[test]
 fn verifications_check_the_summary_and_the_files_that_it_describes() {
     let (source, archive) = (Cluster::start(), Storage::new());
@@ -218,17 +255,11 @@ fn verifications_check_the_summary_and_the_files_that_it_describes() {
         }
     }
 
-    // Only the SHA-256 sum of the pairs is wrong, which no restore compares.
-    let mut wrong = intact[..intact.len() - 32].to_vec();
-    let sum = hex::decode(source.scan_digest(snapshot_at).0).unwrap();
-    let position = wrong.windows(16).position(|bytes| bytes == sum).unwrap();
-    wrong[position] ^= 1;
-    wrong.extend(Sha256::digest(&wrong));
     let verify_data = || tikv_pitr(&["verify", "data", "-s", &url, "--json"]);
     fs::write(&summary, &intact).unwrap();
     verify_data().json();
     assert!(summary.exists());
-    fs::write(&summary, wrong).unwrap();
+    flip_sha256_sum(&summary, &source.scan_digest(snapshot_at).0);
     let error = verify_data().error().to_string();
     assert!(error.contains("differs from its files"), "{error}");
     assert!(!summary.exists());

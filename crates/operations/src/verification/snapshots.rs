@@ -195,7 +195,7 @@ pub(super) fn damaged_objects(damage: &[Damage]) -> impl Iterator<Item = Damaged
 struct FilesRead<'a> {
     /// What is wrong with each, by path and SHA-256.
     results: HashMap<(String, Bytes), Option<Damage>>,
-    /// The summary of those that were read for a snapshot with a stored one.
+    /// The summary of the intact ones. A snapshot without a stored summary may share its files with one that has it.
     recomputed: KnownFiles,
     wrong_summary: Option<Failure>,
     bytes: u64,
@@ -229,11 +229,7 @@ impl<'a> FilesRead<'a> {
         for regions in unsummarized(&unread, &summary::empty()).chunks(REGIONS_PER_REPORT) {
             (self.progress)(self.bytes, self.total_bytes);
             let batch = regions.concat();
-            base.files = if stored.is_empty() {
-                batch.clone()
-            } else {
-                self.recompute(&base, regions, options).await?
-            };
+            base.files = self.recompute(&base, regions, options).await?;
             let checking = check_base(&base, options).await;
             let problems = checking
                 .map_err(|error| restore_failure(&error, false, 0))?
