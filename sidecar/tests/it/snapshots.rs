@@ -1,5 +1,8 @@
 //! Snapshots of a cluster that has been living for long, and restores that begin with one.
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
@@ -142,6 +145,19 @@ fn an_interrupted_snapshot_for_which_gc_cannot_be_held_any_more_is_not_resumed()
     assert!(taken["base"]["at"]["tso"].as_u64().unwrap() > interrupted);
 }
 
+fn request_for(archive: &str) -> Request {
+    Request {
+        storage: pitr_storage::backend_of_url(archive).unwrap(),
+        clouds: Default::default(),
+        ranges: Vec::new(),
+        at: None,
+        archive: None,
+        keys: Default::default(),
+        rate_limit: Default::default(),
+        written_by: "test".to_owned(),
+    }
+}
+
 #[test]
 fn a_snapshot_that_another_process_finishes_first_is_no_failure() {
     let (source, archive) = (Cluster::start(), Storage::new());
@@ -153,16 +169,7 @@ fn a_snapshot_that_another_process_finishes_first_is_no_failure() {
     // The snapshot is unfinished when this process decides to resume it.
     let list = archive.dir().join(format!("bases/{at}/backupmeta"));
     std::fs::remove_file(&list).unwrap();
-    let request = || Request {
-        storage: pitr_storage::backend_of_url(&url).unwrap(),
-        clouds: Default::default(),
-        ranges: Vec::new(),
-        at: None,
-        archive: None,
-        keys: Default::default(),
-        rate_limit: Default::default(),
-        written_by: "test".to_owned(),
-    };
+    let request = || request_for(&url);
     let (pds, security) = (source.pds(), source.security());
     let cluster = client
         .ask(|_| Connection::connect(&pds, &security))
@@ -182,6 +189,45 @@ fn a_snapshot_that_another_process_finishes_first_is_no_failure() {
 
     std::fs::write(&list, b"not a list").unwrap();
     assert_eq!(take(second).unwrap_err().code, Code::SnapshotInTheWay);
+}
+
+#[test]
+fn a_damaged_snapshot_that_another_process_published_first_is_no_success() {
+    let (source, archive) = (Cluster::start(), Storage::new());
+    let client = Client::of(&source);
+    client.write(&load(1));
+    let url = archive.url();
+    let started = source.log_start_with(&url, &["--with-base"]).json();
+    let folder = archive
+        .dir()
+        .join(format!("bases/{}", started["base"]["at"]["tso"]));
+    let list = std::fs::read(folder.join("backupmeta")).unwrap();
+    let mut files = crate::encryption::files_below(&folder);
+    files.retain(|file| file.extension().is_some_and(|kind| kind == "sst"));
+    for file in files.iter().chain([&folder.join("backupmeta")]) {
+        std::fs::remove_file(file).unwrap();
+    }
+    let request = || request_for(&url);
+    let (pds, security) = (source.pds(), source.security());
+    let cluster = client
+        .ask(|_| Connection::connect(&pds, &security))
+        .unwrap();
+
+    let progress = Progress::default();
+    let failure = client.ask(|_| async {
+        let found = due::find_due(&cluster, &request(), None).await.unwrap();
+        let mut taking = pin!(due::take(&cluster, request(), found.unwrap(), &progress));
+        // The other list appears between two steps of this process, after it has begun to copy.
+        poll_fn(|context| {
+            if progress.regions.load(Relaxed) > 0 && !folder.join("backupmeta").exists() {
+                std::fs::write(folder.join("backupmeta"), &list).unwrap();
+            }
+            taking.as_mut().poll(context)
+        })
+        .await
+        .unwrap_err()
+    });
+    assert!(failure.what.contains("another process"), "{failure:?}");
 }
 
 #[test]

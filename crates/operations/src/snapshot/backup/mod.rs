@@ -213,7 +213,7 @@ pub async fn take(
             snapshot_folders::of_whole(meta.ts),
         );
         let read_until = cluster.now().await?;
-        catalog::publish_snapshot(
+        let is_own = catalog::publish_snapshot(
             &archive,
             &folder,
             &meta,
@@ -222,6 +222,14 @@ pub async fn take(
             key.as_ref(),
         )
         .await?;
+        if !is_own {
+            // That list names other files, which were not checked here.
+            let what = "another process has published this snapshot first, and it was not found to be restorable";
+            return Err(Failure::new(Code::SnapshotNotTaken, what)
+                .at(storage.uri())
+                .effect("the files that this process wrote are not used")
+                .action("run the command again"));
+        }
     } else {
         snapshot_folders::publish(&storage, "", &meta, &request.written_by, key.as_ref()).await?;
     }
