@@ -149,7 +149,7 @@ fn request_for(archive: &str) -> Request {
     Request {
         storage: pitr_storage::backend_of_url(archive).unwrap(),
         clouds: Default::default(),
-        ranges: Vec::new(),
+        ranges: vec![pitr_operations::ranges::everything()],
         at: None,
         archive: None,
         keys: Default::default(),
