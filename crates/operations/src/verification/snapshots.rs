@@ -167,13 +167,13 @@ pub(crate) async fn check_one(
         }
     } else {
         drop(listed);
-        damage = check_alone(
-            timeline.open_snapshot(folder).await?,
-            &RestoreOptions::rocks(temp_dir, env.clone()),
-            &|_, _| (),
-        )
-        .await?
-        .damage;
+        // Summaries are left to `verify data`: comparing one means hashing every record.
+        let snapshot = timeline.open_snapshot(folder).await?;
+        let options = RestoreOptions::rocks(temp_dir, env.clone());
+        damage = check_base(&snapshot, &options)
+            .await
+            .map_err(|error| restore_failure(&error, false, 0))?
+            .problems;
     }
     let found = damaged_objects(&damage).collect();
     timeline
