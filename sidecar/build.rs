@@ -11,7 +11,9 @@ fn main() {
     println!("cargo:rerun-if-env-changed=PITR_COMMIT");
 
     // A commit alone recompiles nothing, so a binary that was built just before it reports `-dirty`.
-    let folders = ["..", "../crates"].into_iter().flat_map(fs::read_dir);
+    let folders = ["..", "../app", "../crates"]
+        .into_iter()
+        .flat_map(fs::read_dir);
     for entry in folders.flatten().flatten() {
         let sources = entry.path().join("src");
         if sources.is_dir() && !OTHER_CRATES.iter().any(|name| entry.file_name() == *name) {

@@ -121,7 +121,7 @@ class Tidy(unittest.TestCase):
         self.assertEqual(found, [])
 
     def test_each_module_of_a_layered_crate_imports_only_earlier_layers(self) -> None:
-        for crate in map(pathlib.Path, ("archive/src", "crates/operations/src")):
+        for crate in map(pathlib.Path, ("archive/src", "app/operations/src")):
             with self.subTest(crate=str(crate)):
                 layers = re.findall(r"^//! \| \[?`(\w+)`", (ROOT / crate / "lib.rs").read_text(), re.MULTILINE)
                 graph = imports(crate)

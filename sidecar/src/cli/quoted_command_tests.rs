@@ -18,6 +18,7 @@ const SEARCHED: &[&str] = &[
     "monitoring",
     "packaging",
     "sidecar/src",
+    "app",
     "crates",
     "archive/src",
     "storage/src",

@@ -873,7 +873,7 @@ pub fn reference() -> String {
     let mut out = String::from(
         "# Error codes\n\n\
          `tikv-pitr explain CODE` prints the entry for one code. This page is generated from\n\
-         `crates/operations/src/foundation/codes.rs`.\n",
+         `app/operations/src/foundation/codes.rs`.\n",
     );
     for code in ALL {
         let page = code.page();
