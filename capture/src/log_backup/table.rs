@@ -286,5 +286,4 @@ fn other_version(id: u64, version: u64, known: &Known) -> RegionCheckpoint {
 }
 
 #[cfg(test)]
-#[path = "table_tests.rs"]
 mod tests;

@@ -148,5 +148,4 @@ fn decode(bytes: &[u8]) -> Option<RecordBatch> {
 }
 
 #[cfg(test)]
-#[path = "parking_tests.rs"]
 mod tests;

@@ -99,5 +99,4 @@ mod tests {
 }
 
 #[cfg(test)]
-#[path = "region_tests.rs"]
 mod list_tests;

@@ -733,21 +733,16 @@ impl Core {
 }
 
 #[cfg(test)]
-#[path = "core_tests.rs"]
 mod tests;
 
 #[cfg(test)]
-#[path = "model_tests.rs"]
 mod model_tests;
 
 #[cfg(test)]
-#[path = "stall_tests.rs"]
 mod stall_tests;
 
 #[cfg(test)]
-#[path = "error_tests.rs"]
 mod error_tests;
 
 #[cfg(test)]
-#[path = "poll_tests.rs"]
 mod poll_tests;

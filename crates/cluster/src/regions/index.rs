@@ -82,5 +82,4 @@ mod tests {
 }
 
 #[cfg(test)]
-#[path = "index_tests.rs"]
 mod model_tests;

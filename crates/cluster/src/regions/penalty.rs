@@ -140,5 +140,4 @@ mod tests {
 }
 
 #[cfg(test)]
-#[path = "penalty_tests.rs"]
 mod wait_tests;

@@ -16,9 +16,9 @@ use pitr_proto::pdpb::*;
 use serde_json::{Value, json};
 use tonic::{Code, Response, Status};
 
-use crate::it::pd_servers::PdServers;
-use crate::it::real_pd::answer::Asked;
-use crate::it::real_pd::assert_same;
+use crate::pd_servers::PdServers;
+use crate::real_pd::answer::Asked;
+use crate::real_pd::assert_same;
 
 /// The keyspace of a cluster that has none.
 const NULL_KEYSPACE: u32 = u32::MAX;

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use pitr_playground::{Playground, PlaygroundConfig};
 use serde_json::Value;
 
-use crate::it::pd_servers::PdServers;
+use crate::pd_servers::PdServers;
 use answer::Asked;
 
 fn file() -> PathBuf {

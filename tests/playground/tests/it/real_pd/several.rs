@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use pitr_proto::metapb::Region;
 use serde_json::json;
 
-use crate::it::cluster::Stores;
-use crate::it::feed::{Feed, MULTIPLEXED, register};
-use crate::it::pd_servers::PdServers;
-use crate::it::system::encode;
+use crate::cluster::Stores;
+use crate::feed::{Feed, MULTIPLEXED, register};
+use crate::pd_servers::PdServers;
+use crate::system::encode;
 
 /// Nothing PD has to learn or to do takes longer.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -15,8 +15,8 @@ use serde_json::Value;
 use tonic::Code;
 
 use super::dial::{self, Speech, knock};
-use crate::it::pd_servers::tls_client;
-use crate::it::raw::unary;
+use crate::pd_servers::tls_client;
+use crate::raw::unary;
 
 const NAMES: [&str; 3] = ["ca.pem", "cert.pem", "key.pem"];
 

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::dial::{self, in_the_clear, knock};
 use super::{Triple, World};
-use crate::it::system::{context, regions};
+use crate::system::{context, regions};
 
 /// Nobody who shows this gets in anywhere, in any version of TLS; somebody with a good one does.
 async fn assert_cut_off(world: &World, shown: Option<&Issued>) {

@@ -20,8 +20,8 @@ use rustls::{ALL_VERSIONS, ClientConfig, SupportedProtocolVersion};
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-use crate::it::pd_servers::tls_client;
-use crate::it::system::OFTEN;
+use crate::pd_servers::tls_client;
+use crate::system::OFTEN;
 use dial::Speech;
 
 /// An authority, and a directory with a triple of it.

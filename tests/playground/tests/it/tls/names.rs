@@ -17,9 +17,9 @@ use tonic_health::pb::health_client::HealthClient;
 
 use super::World;
 use super::dial;
-use crate::it::feed::{Feed, MULTIPLEXED, Protocol, register};
-use crate::it::raw::unary;
-use crate::it::system::regions;
+use crate::feed::{Feed, MULTIPLEXED, Protocol, register};
+use crate::raw::unary;
+use crate::system::regions;
 
 /// One call of each service, and of each kind; what came of it.
 async fn calls(world: &World, client: &ClientConfig) -> Vec<(&'static str, Result<(), Status>)> {

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::dial::{self, Speech, in_the_clear, knock};
 use super::{Triple, World};
-use crate::it::pd_servers::PdServers;
+use crate::pd_servers::PdServers;
 
 /// What a PD whose only allowed name is `server` makes of its clients.
 async fn treats(triple: &Triple, pd: SocketAddr) -> Vec<(&'static str, bool)> {

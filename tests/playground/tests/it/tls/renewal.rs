@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep};
 
 use super::World;
 use super::dial::{self, knock, shown};
-use crate::it::etcd_rules::Watching;
-use crate::it::feed::{Feed, MULTIPLEXED, register};
-use crate::it::pd_servers::tls_client;
-use crate::it::system::regions;
+use crate::etcd_rules::Watching;
+use crate::feed::{Feed, MULTIPLEXED, register};
+use crate::pd_servers::tls_client;
+use crate::system::regions;
 
 /// Changed files are in use by then.
 const SOON: Duration = Duration::from_secs(5);

@@ -5,19 +5,11 @@
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-#[path = "it/embedded.rs"]
 mod embedded;
-#[path = "it/flush.rs"]
 mod flush;
-#[path = "it/golden.rs"]
 mod golden;
-#[path = "it/hot.rs"]
 mod hot;
-#[path = "it/memory.rs"]
 mod memory;
-#[path = "it/publish.rs"]
 mod publish;
-#[path = "it/support.rs"]
 mod support;
-#[path = "it/threads.rs"]
 mod threads;

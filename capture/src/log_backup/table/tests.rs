@@ -8,7 +8,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage};
 use super::*;
 
 /// What a real TiKV answered.
-const TRANSCRIPT: &str = include_str!("../../../tests/golden/log-backup-transcript.json");
+const TRANSCRIPT: &str = include_str!("../../../../tests/golden/log-backup-transcript.json");
 
 fn line(id: u64, version: u64, start: &[u8], end: &[u8], ts: u64) -> RegionProgress {
     let region = RegionMeta {

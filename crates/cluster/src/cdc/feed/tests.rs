@@ -31,7 +31,7 @@ fn parse<T: Message + Default>(name: &str, text: &str) -> T {
 
 /// Requests and answers of a recorded step.
 fn step(name: &str) -> (Vec<ChangeDataRequest>, Vec<ChangeDataEvent>) {
-    let all = include_str!("../../../../tests/golden/change-data-transcript.json");
+    let all = include_str!("../../../../../tests/golden/change-data-transcript.json");
     let all: serde_json::Value = serde_json::from_str(all).unwrap();
     let steps = all.as_array().unwrap();
     let step = steps.iter().find(|s| s["step"] == name).unwrap();

@@ -1,0 +1,108 @@
+//! What the verbs promise: exit codes, messages, and the whole way from a store to an archive and
+//! back, against the playground.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
+
+/// That of the binary, for the server that runs inside of this one.
+#[global_allocator]
+static ALLOCATOR: pitr_allocator::Jemalloc = pitr_allocator::Jemalloc;
+
+mod agreement;
+mod alarms;
+mod archive_verbs;
+mod archives;
+mod beside;
+mod broken_archives;
+mod bucket;
+mod builtin;
+mod checks;
+mod command;
+mod coordination;
+mod derived_snapshots;
+mod embedded_log;
+mod embedded_stores;
+mod encryption;
+mod faults;
+mod fence;
+mod fetched_snapshots;
+mod first_use;
+mod foreign_restores;
+mod found_losses;
+mod fronts;
+mod gaps;
+mod gc;
+mod histories;
+mod interrupted_upkeep;
+mod juicefs;
+mod kms;
+mod lineage;
+mod locks;
+mod memory;
+mod misuse;
+mod modelled;
+mod moving_regions;
+mod new_credentials;
+mod one_command;
+mod other_tools;
+mod outputs;
+mod over_http;
+mod parsing;
+mod past_queries;
+mod pasting;
+mod pauses;
+#[path = "../../../tests/interop/launchers/pd_servers.rs"]
+mod pd_servers;
+mod phantoms;
+#[path = "../../../tests/harness/ports.rs"]
+mod ports;
+mod r_keys;
+mod raw_keys;
+mod reader_hazards;
+mod real_pd;
+mod recorder;
+mod recovery;
+mod recovery_window;
+mod refusals;
+mod restore_identity;
+mod restored_volumes;
+mod restores;
+mod resumed_restores;
+mod retained_buckets;
+mod retention;
+mod rounds;
+mod seats;
+mod second_copies;
+mod serve_refusals;
+mod servers;
+mod shared_snapshots;
+mod signals;
+mod sizes;
+mod snapshots;
+mod sorted_logs;
+mod speed_test;
+mod spread_restores;
+mod staging;
+mod stalled_restores;
+mod standby;
+mod starts;
+mod status;
+mod stores;
+mod summaries;
+mod surfaces;
+mod system;
+mod tasks;
+mod tidb;
+mod tikv_versions;
+mod timeline;
+mod times;
+mod tls;
+mod troubles;
+mod truncations;
+mod unlogged_changes;
+mod unmounted;
+mod unread_log;
+mod unsafe_keys;
+mod verifications;
+mod views;
+mod whole_way;
+mod without_cluster;
+mod writes;
