@@ -20,11 +20,11 @@ use pitr_format::sha256::Sha256;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_operations::past::{Access, Options, PastData};
-use pitr_operations::timeline::{KeySelection, LogSource, Timeline, When};
 use pitr_proto::backup::{CompressionType, DataFileGroup, DataFileInfo, FileType};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::restore::Versions;
 use pitr_storage::{ObjectInfo, SharedStorage, open_url};
+use pitr_timeline::{KeySelection, LogSource, Timeline, When};
 
 use crate::Result;
 use crate::capture::runtime;

@@ -11,9 +11,9 @@ use pitr_format::sorted_part::SORTED_DIR;
 use pitr_format::{RecordBatch, Ts};
 use pitr_operations::log::compact::{self, LEAST_BYTES, PART_BYTES};
 use pitr_operations::snapshot::derived_snapshot;
-use pitr_operations::timeline::LogSource;
-use pitr_operations::timeline::Timeline;
 use pitr_storage::{SharedStorage, open_url};
+use pitr_timeline::LogSource;
+use pitr_timeline::Timeline;
 
 use crate::Result;
 use crate::capture::runtime;

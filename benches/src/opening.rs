@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use async_trait::async_trait;
 use pitr_archive::Env;
 use pitr_operations::snapshot::derived_snapshot;
-use pitr_operations::timeline::LogSource;
-use pitr_operations::timeline::Timeline;
-use pitr_operations::timeline::completeness::Verdict;
 use pitr_storage::{SharedStorage, open_url};
+use pitr_timeline::LogSource;
+use pitr_timeline::Timeline;
+use pitr_timeline::completeness::Verdict;
 
 use crate::Result;
 use crate::capture::runtime;

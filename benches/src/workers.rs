@@ -12,15 +12,15 @@ use futures::FutureExt;
 use pitr_budget::MemoryBudget;
 use pitr_cluster::tls::Security;
 use pitr_format::Ts;
-use pitr_operations::cluster::Cluster;
-use pitr_operations::restore::store_access::StoreAccess;
-use pitr_operations::restore::workers::{self, Host, WorkerService, WorkerSource};
-use pitr_operations::restore::{self, Job, Options, Source, TargetCluster};
-use pitr_operations::timeline::{Begin, LogSource, Timeline, When};
+use pitr_foundation::cluster::Cluster;
 use pitr_playground::{Playground, PlaygroundConfig};
+use pitr_restore::store_access::StoreAccess;
+use pitr_restore::workers::{self, Host, WorkerService, WorkerSource};
+use pitr_restore::{Job, Options, Source, TargetCluster};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::restore::{MIN_MEMORY, Versions};
 use pitr_storage::{SharedStorage, backend_of_url};
+use pitr_timeline::{Begin, LogSource, Timeline, When};
 use tokio::runtime::Runtime;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
@@ -71,7 +71,7 @@ fn measure(data: &Data, count: usize, line: u64) -> Result<f64> {
         }
         let began = Instant::now();
         let job = job(data, cluster.now().await?, endpoints, dir.path()).await?;
-        let restored = Box::pin(restore::run(job, &|_| ())).await?;
+        let restored = Box::pin(pitr_restore::run(job, &|_| ())).await?;
         let seconds = began.elapsed().as_secs_f64();
         if let Some(problem) = restored.problem {
             return Err(problem.into());

@@ -8,13 +8,13 @@ use pitr_archive::open::{CHECKPOINT_TWIN_SUFFIX, truncated_to};
 use pitr_archive::plan::plan_with_scope;
 use pitr_archive::verdict::{Cause, Gap};
 use pitr_archive::{Archive, Damage, PlanError, Window};
+use pitr_failure::Failure;
 use pitr_format::object_name::{COPY_CHECKPOINT_PREFIX, copy_checkpoint_path};
 use pitr_format::seal::SEALS_DIR;
 use pitr_format::ts::joined;
 use pitr_format::{Ts, checkpoint_ts, ts};
-use pitr_operations::failure::Failure;
-use pitr_operations::timeline::Timeline;
-use pitr_operations::timeline::repair::is_filled;
+use pitr_timeline::Timeline;
+use pitr_timeline::repair::is_filled;
 
 use crate::destination::{Pair, open_copy, update_catalog};
 use crate::log::LogPass;

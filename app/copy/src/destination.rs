@@ -7,6 +7,8 @@ use pitr_archive::lineage::evidence::Depth;
 use pitr_archive::lineage::{self, History, Lineage, Witness};
 use pitr_archive::open::StandingClaim;
 use pitr_archive::{Archive, ArchiveError};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::catalog::{Catalog, CopyState, LogStart, UnloggedChange};
 use pitr_format::claim::{self, Claim};
 use pitr_format::ingested::Ingested;
@@ -16,11 +18,9 @@ use pitr_format::object_name::{
     TRUNCATE_SAFEPOINT,
 };
 use pitr_format::{backup_meta, start_probe, truncate_safepoint};
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::storage::is_inside;
-use pitr_operations::time;
-use pitr_operations::timeline::archive::refuse_lost_ranges;
+use pitr_foundation::storage::is_inside;
+use pitr_foundation::time;
+use pitr_timeline::archive::refuse_lost_ranges;
 
 use crate::forks;
 use crate::transfer::{Transfer, Write};

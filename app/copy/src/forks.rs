@@ -6,8 +6,8 @@
 use pitr_archive::Archive;
 use pitr_archive::lineage::evidence::{self, Depth};
 use pitr_archive::lineage::{History, Lineage};
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::failure::Failure;
 
 use crate::transfer::Transfer;
 

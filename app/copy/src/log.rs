@@ -7,10 +7,10 @@ use pitr_archive::Damage;
 use pitr_archive::compacted::CompactedLog;
 use pitr_archive::open::{MetaNames, MetaObject, truncated_to};
 use pitr_archive::stored::StoredObject;
+use pitr_failure::Failure;
 use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::object_name::{Generation, META_DIR, MetaName};
 use pitr_format::{Ts, meta, seal};
-use pitr_operations::failure::Failure;
 use pitr_storage::{SharedStorage, StorageError};
 
 use crate::destination::Pair;

@@ -8,13 +8,13 @@ use futures::{StreamExt, TryStreamExt};
 use pitr_archive::Damage;
 use pitr_archive::coverage::PastLog;
 use pitr_archive::stored::StoredObject;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::ingested::{INGESTED_DIR, is_our_migration};
 use pitr_format::ingested_ssts::{INGESTED_SSTS_DIR, is_of_br};
 use pitr_format::migration::{self, BASE};
 use pitr_format::object_name::MIGRATION_DIR;
 use pitr_format::table_blocklist::BLOCKLIST_DIR;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
 use pitr_storage::ObjectInfo;
 
 use crate::destination::Pair;

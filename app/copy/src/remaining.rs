@@ -1,7 +1,7 @@
 //! Estimates how much a copy still has to write, for its progress display.
 
 use pitr_format::object_name::{REFERRING_SNAPSHOTS_DIR, ROOT_DIR, SNAPSHOTS_DIR};
-use pitr_operations::foundation::listing::Listing;
+use pitr_foundation::listing::Listing;
 use pitr_storage::{SharedStorage, StorageError};
 
 /// The size of the log and the snapshots of `source`, as far as `copy` lacks them. Objects that the copy's own retention has deleted

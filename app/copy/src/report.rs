@@ -1,11 +1,11 @@
 //! What a copy has reached.
 
 use pitr_archive::Damage;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::time::Shown;
-use pitr_operations::timeline::recovery_window::Stretch;
+use pitr_foundation::time::Shown;
+use pitr_timeline::recovery_window::Stretch;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use pitr_operations::failure::Failure;
-use pitr_operations::timeline::br::{self, Update};
+use pitr_failure::Failure;
 use pitr_storage::SharedStorage;
+use pitr_timeline::br::{self, Update};
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use pitr_operations::failure::Failure;
-use pitr_operations::timeline::{When, assessment};
+use pitr_failure::Failure;
+use pitr_timeline::{When, assessment};
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 

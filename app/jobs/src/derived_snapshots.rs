@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_operations::failure::Failure;
+use pitr_failure::Failure;
 use pitr_operations::snapshot::derived_snapshot;
 use pitr_operations::snapshot::derived_snapshot::growth::Growth;
-use pitr_operations::timeline::LogSource;
+use pitr_timeline::LogSource;
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 

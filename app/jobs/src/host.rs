@@ -7,15 +7,15 @@ use async_trait::async_trait;
 use pitr_archive::Env;
 use pitr_archive::sorted::SortedReport;
 use pitr_encryption::Keys;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::failure::Failure;
-use pitr_operations::ranges::RawRange;
+use pitr_foundation::ranges::RawRange;
 use pitr_operations::snapshot::backup::SnapshotReport;
 use pitr_operations::snapshot::request::SnapshotDue;
-use pitr_operations::timeline::Timeline;
-use pitr_operations::timeline::last_runs::LastRun;
 use pitr_restore_worker::sst::Tables;
 use pitr_storage::SharedStorage;
+use pitr_timeline::Timeline;
+use pitr_timeline::last_runs::LastRun;
 
 /// The cluster that a task backs up.
 #[async_trait]

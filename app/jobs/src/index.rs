@@ -4,10 +4,10 @@
 use std::time::{Duration, Instant};
 
 use pitr_archive::{Env, meta_index};
-use pitr_operations::failure::Failure;
-use pitr_operations::timeline::archive_cost::measure_daily;
-use pitr_operations::timeline::catalog;
+use pitr_failure::Failure;
 use pitr_storage::SharedStorage;
+use pitr_timeline::archive_cost::measure_daily;
+use pitr_timeline::catalog;
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 

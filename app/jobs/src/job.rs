@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pitr_operations::failure::Failure;
+use pitr_failure::Failure;
 
 /// Each failure in a row doubles the pause, up to this.
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(6 * 3600);

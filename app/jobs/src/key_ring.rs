@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use pitr_encryption::{rotation, sharing};
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::Source;
-use pitr_operations::failure::Failure;
+use pitr_foundation::Source;
 
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 

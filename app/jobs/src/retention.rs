@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use pitr_authority::{AuthorityError, archive_identity};
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::failure::Failure;
 use pitr_operations::retention::period::delete_expired;
-use pitr_operations::timeline::br;
+use pitr_timeline::br;
 
 use crate::{Host, Job, Load};
 

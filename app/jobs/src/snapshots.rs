@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::failure::Failure;
+use pitr_foundation::time;
+use pitr_foundation::time::Schedule;
 use pitr_operations::snapshot::due;
 use pitr_operations::snapshot::request;
-use pitr_operations::time;
-use pitr_operations::time::Schedule;
-use pitr_operations::timeline::Timeline;
+use pitr_timeline::Timeline;
 
 use crate::{CHECK_INTERVAL, Host, Job, backoff};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pitr_env::SystemClock;
-use pitr_operations::failure::Failure;
+use pitr_failure::Failure;
 use pitr_operations::snapshot::summarizer::Summarizer;
 
 use crate::{Host, Job, Load};

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::failure::Failure;
-use pitr_operations::timeline::last_runs::{self, Kind};
-use pitr_operations::timeline::{LogSource, When};
-use pitr_operations::{time, verification};
+use pitr_foundation::time;
+use pitr_operations::verification;
 use pitr_storage::SharedStorage;
+use pitr_timeline::last_runs::{self, Kind};
+use pitr_timeline::{LogSource, When};
 
 use crate::{CHECK_INTERVAL, Host, Job, Load, Workspace};
 

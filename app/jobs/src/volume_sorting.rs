@@ -8,13 +8,13 @@ use pitr_archive::Env;
 use pitr_archive::open::{ArchiveInfo, MetaWalk, flushed_since};
 use pitr_archive::plan::Slice;
 use pitr_archive::sorted::pace::Limits;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::key::decode_prefix;
 use pitr_format::object_name::MetaName;
-use pitr_operations::failure::Failure;
-use pitr_operations::juicefs::volume_of;
+use pitr_foundation::juicefs::volume_of;
+use pitr_foundation::time;
 use pitr_operations::log::compact::PART_BYTES;
-use pitr_operations::time;
 use pitr_storage::SharedStorage;
 
 use crate::{Flushes, Host, Job, Load, LogSorting};

@@ -7,10 +7,10 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::time;
+use pitr_foundation::time;
 use pitr_volume::path::VolumePath;
 
 use crate::diff::Differences;

@@ -1,13 +1,13 @@
 //! Finds paths and their versions in the whole time that an archive covers.
 
 use glob::{MatchOptions, Pattern};
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_foundation::time::{self, Point};
 use pitr_operations::past::Options;
-use pitr_operations::time::{self, Point};
-use pitr_operations::timeline::recovery_window::ArchiveFacts;
-use pitr_operations::timeline::{LogSource, When};
+use pitr_timeline::recovery_window::ArchiveFacts;
+use pitr_timeline::{LogSource, When};
 use pitr_volume::path::VolumePath;
 
 use crate::diff::Differences;

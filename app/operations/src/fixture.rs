@@ -3,11 +3,10 @@
 use pitr_format::Ts;
 use pitr_format::object_name::checkpoint_path;
 use pitr_format::start_probe::StartProbe;
+use pitr_foundation::cluster::task_state::{StateOnStore, TaskOnStore};
+use pitr_foundation::ranges::RawRange;
 use pitr_storage::SharedStorage;
-
-use crate::cluster::task_state::{StateOnStore, TaskOnStore};
-use crate::ranges::RawRange;
-use crate::timeline::{Timeline, archive};
+use pitr_timeline::{Timeline, archive};
 
 /// An empty storage.
 pub fn storage() -> SharedStorage {

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::Secret;
 use pitr_cluster::tls::{Security, TlsConfig};
-use pitr_operations::failure::Failure;
+use pitr_failure::Failure;
 use pitr_storage::cloud::CloudAccess;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};

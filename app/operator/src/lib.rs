@@ -45,7 +45,7 @@ pub mod standby;
 pub mod storage_location;
 pub mod verification;
 
-use pitr_operations::time::utc_second;
+use pitr_foundation::time::utc_second;
 
 /// The second of a TSO, as statuses show it (RFC 3339, UTC).
 fn second_of(tso: u64) -> String {

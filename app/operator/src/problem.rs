@@ -1,6 +1,6 @@
 //! What keeps something from working, and what helps: two fields of every status.
 
-use pitr_operations::failure::Failure;
+use pitr_failure::Failure;
 
 /// A problem in the words of a status.
 #[derive(Clone, Debug, PartialEq, Eq)]

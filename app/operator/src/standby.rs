@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::runtime::controller::Action;
-use pitr_operations::codes::Code;
+use pitr_failure::Code;
 use pitr_standby::status::{self, MAX_LAG, Phase};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};

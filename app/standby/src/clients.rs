@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::ranges::RawRange;
-use pitr_operations::time;
+use pitr_foundation::ranges::RawRange;
+use pitr_foundation::time;
 use tokio::time::sleep;
 
 use crate::cluster::{Change, StandbyCluster};

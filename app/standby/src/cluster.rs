@@ -11,13 +11,13 @@ use pitr_archive::Archive;
 use pitr_archive::lineage::Lineage;
 pub use pitr_cluster::kv::Change;
 pub use pitr_coordinator::store_counts::Readings;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::key_version::KeyVersion;
-use pitr_operations::failure::Failure;
-use pitr_operations::ranges::RawRange;
-use pitr_operations::restore::store_access::StoreAccess;
-use pitr_operations::timeline::{CheckedState, Timeline};
+use pitr_foundation::ranges::RawRange;
+use pitr_restore::store_access::StoreAccess;
 use pitr_restore_worker::target::Target;
+use pitr_timeline::{CheckedState, Timeline};
 
 /// Pages of keys and values in ascending order.
 pub type Pages = BoxStream<'static, Result<Vec<(Bytes, Bytes)>, Failure>>;

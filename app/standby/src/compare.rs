@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::failure::Failure;
+use pitr_foundation::ranges::{self, RawRange};
+use pitr_foundation::time;
 use pitr_operations::past::{self, Access, PastData, scan};
-use pitr_operations::ranges::{self, RawRange};
-use pitr_operations::time;
-use pitr_operations::timeline::{Begin, CheckedState, LogSource, Timeline, When};
 use pitr_restore_worker::restore::Versions;
+use pitr_timeline::{Begin, CheckedState, LogSource, Timeline, When};
 use pitr_volume::ranges::{Mark, mark_of};
 use pitr_volume::setting::Setting;
 

@@ -4,11 +4,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::time;
-use pitr_operations::timeline::Timeline;
+use pitr_foundation::time;
+use pitr_timeline::Timeline;
 use tokio::time::sleep;
 
 use crate::cluster::StandbyCluster;

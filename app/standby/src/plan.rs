@@ -5,13 +5,11 @@ use std::time::Duration;
 use pitr_archive::inventory::gaps;
 use pitr_archive::lineage::Lineage;
 use pitr_archive::verdict::Origin;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::time;
-use pitr_operations::timeline::{
-    Begin, CheckedState, KeySelection, Policy, Timeline, Warning, When, doubts,
-};
+use pitr_foundation::time;
+use pitr_timeline::{Begin, CheckedState, KeySelection, Policy, Timeline, Warning, When, doubts};
 
 use crate::seat::Seat;
 use crate::state::{Cause, Content, Data, Position, StepKind};

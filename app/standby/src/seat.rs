@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use tokio::time::sleep;
 
 use crate::cluster::{Lease, StandbyCluster};

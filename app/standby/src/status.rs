@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::time::{self, Shown};
+use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pitr_archive::Archive;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::time;
-use pitr_operations::timeline::{Begin, holds};
+use pitr_foundation::time;
+use pitr_timeline::{Begin, holds};
 use tokio::time::{Instant, sleep};
 
 use crate::compare::{self, Pairs};

@@ -1,12 +1,14 @@
-//! Parses points in time, durations, time zones and schedules as people write them.
+//! Parses points in time, durations, time zones and schedules as people write them, and shows timestamps.
 
 mod abbreviations;
+mod display;
 mod duration;
 mod point;
 mod schedule;
 mod wall_clock;
 mod zone;
 
+pub use display::{line, show};
 pub use duration::{DurationError, DurationScale, duration_warning, parse_duration};
 pub use point::{Point, TimeError};
 pub use schedule::{Schedule, ScheduleError};

@@ -1,7 +1,7 @@
 //! `backup ratelimit`: slows down the snapshots that are being taken, or lets them go on faster.
 
-use pitr_operations::failure::Exit;
-use pitr_operations::snapshot::backup::rate::{self, Limited};
+use pitr_failure::Exit;
+use pitr_foundation::cluster::rate::{self, Limited};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -4,21 +4,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use indicatif::ProgressBar;
+use pitr_daemon::storage;
 use pitr_encryption::Keys;
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::Ts;
-use pitr_operations::cluster::Cluster;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::time::{self, Point};
 use pitr_operations::snapshot::backup::estimate::Estimate;
 use pitr_operations::snapshot::backup::{self, Progress, Request, SnapshotReport, folders};
-use pitr_operations::time::{self, Point};
-use pitr_operations::timeline::snapshot_head::wanted;
+use pitr_timeline::snapshot_head::wanted;
 
 use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_point};
 use super::key_args::SnapshotKeyArgs;
 use super::verify_scan::resolve_in_cluster;
 use super::{Outcome, output, progress};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

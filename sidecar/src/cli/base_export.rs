@@ -4,18 +4,18 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use indicatif::ProgressBar;
 use pitr_archive::Archive;
-use pitr_operations::failure::Exit;
+use pitr_daemon::storage;
+use pitr_failure::Exit;
+use pitr_foundation::time;
 use pitr_operations::snapshot::snapshot_export::{
     Copied, Export, ExportEncryption, ExportedSnapshot,
 };
-use pitr_operations::time;
-use pitr_operations::timeline::checkpoint_or;
+use pitr_timeline::checkpoint_or;
 
 use super::args::{OutputArgs, StorageArgs, optional_point};
 use super::key_args::{KeyArgs, SnapshotKeyArgs};
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

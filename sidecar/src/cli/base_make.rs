@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use pitr_operations::failure::Exit;
+use pitr_daemon::storage;
+use pitr_failure::Exit;
 use pitr_operations::snapshot::derived_snapshot::{self, MadeSnapshot};
-use pitr_operations::timeline::LogSource;
-use pitr_operations::timeline::When;
 use pitr_restore_worker::Progress;
 use pitr_storage::SharedStorage;
+use pitr_timeline::LogSource;
+use pitr_timeline::When;
 
 use super::args::{OutputArgs, StorageArgs, optional_point};
 use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

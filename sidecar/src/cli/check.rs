@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use pitr_cluster::tls::Security;
-use pitr_operations::Source;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_daemon::config::{Config, findings};
+use pitr_daemon::storage::{environment, environment_of};
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::Source;
 use pitr_operations::preflight::report::{Report, Verdict};
 use pitr_operations::status::check::{self, ConfiguredKey, Request};
 use pitr_storage::Location;
 
 use super::Outcome;
 use super::args::{OutputArgs, PdArgs};
-use crate::config::{Config, findings};
-use crate::storage::{environment, environment_of};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -91,7 +91,9 @@ fn configured_key(config: &Config) -> Result<Option<ConfiguredKey>, Failure> {
 fn read(file: &Path) -> Result<(Config, Security), Failure> {
     let config = Config::load(file).map_err(|error| super::config::bad(file, &error))?;
     let security = config.security.load()?;
-    config.encryption.load(crate::storage::environment())?;
+    config
+        .encryption
+        .load(pitr_daemon::storage::environment())?;
     Ok((config, security))
 }
 

@@ -2,7 +2,7 @@
 
 use clap::CommandFactory;
 use clap_complete::Shell;
-use pitr_operations::failure::Exit;
+use pitr_failure::Exit;
 use schemars::JsonSchema;
 use serde::Serialize;
 

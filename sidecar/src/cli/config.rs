@@ -3,15 +3,15 @@
 
 use std::path::{Path, PathBuf};
 
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_daemon::config::effective::{self, Setting, Source};
+use pitr_daemon::config::{self, Config, ConfigError, findings};
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Outcome;
 use super::args::OutputArgs;
-use crate::config::effective::{self, Setting, Source};
-use crate::config::{self, Config, ConfigError, findings};
 
 const FILE_EXAMPLES: &str = "\
 Examples:
@@ -59,7 +59,9 @@ pub(super) struct Shown {
 pub fn check(args: FileArgs) -> Outcome {
     let config = Config::load(&args.config).map_err(|error| bad(&args.config, &error))?;
     let security = config.security.load()?;
-    config.encryption.load(crate::storage::environment())?;
+    config
+        .encryption
+        .load(pitr_daemon::storage::environment())?;
     let report = Checked {
         file: args.config.display().to_string(),
         warnings: findings::warnings(&config, &security),

@@ -2,18 +2,18 @@
 
 use std::path::PathBuf;
 
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_daemon::json;
+use pitr_daemon::storage::environment;
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::time;
 use pitr_operations::status::check::Request;
 use pitr_operations::status::diagnose::collect;
-use pitr_operations::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Outcome;
 use super::args::{OutputArgs, PdArgs};
-use crate::json;
-use crate::storage::environment;
 
 const EXAMPLES: &str = "\
 Examples:

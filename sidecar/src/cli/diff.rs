@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::time;
 use pitr_juicefs::deleted_folder;
 use pitr_juicefs::diff::{Change, Detail, Difference, Differences};
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::time;
-use pitr_operations::timeline::KeySelection;
+use pitr_timeline::KeySelection;
 use pitr_volume::keys::{Attributes, Kind, Part};
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;

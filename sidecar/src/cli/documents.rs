@@ -5,17 +5,18 @@
 //! To add a verb with `--json`: derive `JsonSchema` for its report, add a line to [`schemas`], and run
 //! `PITR_UPDATE_DOCS=1 cargo test -p pitr-sidecar documents`.
 
-use pitr_operations::failure::FailureDocument;
+use pitr_daemon::json::schema::AddStrings;
+use pitr_failure::FailureDocument;
 use pitr_operations::log::compact::CompactReport;
 use pitr_operations::preflight::report::Report as CheckReport;
-use pitr_operations::restore::ledger::progress::RestoreProgress;
-use pitr_operations::restore::report::SnapshotRestored;
 use pitr_operations::retention::RetentionReport;
 use pitr_operations::snapshot::backup::SnapshotReport;
 use pitr_operations::status::diagnose::Bundle;
-use pitr_operations::timeline::archive_cost::ArchiveCost;
-use pitr_operations::timeline::completeness::CompletenessReport;
 use pitr_operations::verification::Verified;
+use pitr_restore::ledger::progress::RestoreProgress;
+use pitr_restore::report::SnapshotRestored;
+use pitr_timeline::archive_cost::ArchiveCost;
+use pitr_timeline::completeness::CompletenessReport;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
 use serde_json::{Map, Value};
@@ -30,7 +31,6 @@ use super::{
     volumes_check, volumes_find, volumes_hide, volumes_history, volumes_ls, volumes_recover,
     volumes_undelete,
 };
-use crate::json::schema::AddStrings;
 use pitr_operations::snapshot::derived_snapshot::MadeSnapshot;
 use pitr_operations::snapshot::snapshot_export::ExportedSnapshot;
 use pitr_operations::status::sidecar_status::SidecarStatus;
@@ -154,7 +154,7 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-    use pitr_operations::codes;
+    use pitr_failure::codes;
 
     fn docs() -> PathBuf {
         PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs")
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn the_schema_of_the_configuration_in_docs_is_that_of_the_struct() {
-        let text = format!("{:#}\n", crate::config::schema());
+        let text = format!("{:#}\n", pitr_daemon::config::schema());
         let file = ("config.schema.json".to_owned(), text);
         same_in_docs("", ".schema.json", BTreeMap::from([file]));
     }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use indicatif::HumanCount;
-use pitr_operations::failure::Exit;
-use pitr_operations::storage::quoted;
-use pitr_operations::timeline::archive_cost::{ArchiveCost, Confidence, Price, Rates};
+use pitr_daemon::storage;
+use pitr_failure::Exit;
+use pitr_foundation::storage::quoted;
+use pitr_timeline::archive_cost::{ArchiveCost, Confidence, Price, Rates};
 
 use super::args::{OutputArgs, StorageArgs};
 use super::{Outcome, output, progress};
-use crate::storage;
 
 /// Above any real rate in any currency, and low enough that no price overflows.
 const MAX_RATE: f64 = 1e9;
@@ -165,7 +165,7 @@ fn text(cost: &ArchiveCost) -> String {
 
 #[cfg(test)]
 mod tests {
-    use pitr_operations::timeline::archive_cost::{Monthly, StoredBytes};
+    use pitr_timeline::archive_cost::{Monthly, StoredBytes};
 
     use super::*;
 

@@ -1,7 +1,8 @@
 //! `explain`: the page of an error code, or the list of all codes.
 
-use pitr_operations::codes::{self, Code};
-use pitr_operations::failure::{Exit, Failure};
+use pitr_failure::Code;
+use pitr_failure::codes;
+use pitr_failure::{Exit, Failure};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -1,13 +1,13 @@
 //! `gaps`: whether an archive holds every change, by its metadata alone. Needs the storage alone.
 
 use pitr_archive::Env;
-use pitr_operations::failure::Exit;
-use pitr_operations::timeline::When;
-use pitr_operations::timeline::assessment;
+use pitr_daemon::storage;
+use pitr_failure::Exit;
+use pitr_timeline::When;
+use pitr_timeline::assessment;
 
 use super::args::{OutputArgs, StorageArgs, optional_point};
 use super::{Outcome, output, progress};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -2,13 +2,13 @@
 
 use std::io::{self, Write};
 
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::time;
 use pitr_operations::past::Access;
 use pitr_operations::past::PastData;
-use pitr_operations::time;
-use pitr_operations::timeline::KeySelection;
 use pitr_restore_worker::restore::Versions;
+use pitr_timeline::KeySelection;
 use schemars::JsonSchema;
 use serde::Serialize;
 

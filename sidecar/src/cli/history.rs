@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_operations::past;
 
 use super::args::{OutputArgs, optional_point};

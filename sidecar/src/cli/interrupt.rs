@@ -5,9 +5,9 @@ use std::fs;
 use futures::FutureExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::restore::StopSignal;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_restore::StopSignal;
 
 /// All three, from [`Interrupt::listen`] on: they no longer end the process by themselves.
 pub struct Interrupt {

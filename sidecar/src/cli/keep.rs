@@ -1,16 +1,16 @@
 //! `keep` and `release`: hold a moment of an archive against `log truncate`, and let go of it.
 
 use pitr_archive::{Archive, Env};
+use pitr_daemon::storage;
+use pitr_failure::Exit;
 use pitr_format::Ts;
-use pitr_operations::failure::Exit;
-use pitr_operations::timeline::holds::{self, Hold};
-use pitr_operations::timeline::{Timeline, When, resolve};
+use pitr_timeline::holds::{self, Hold};
+use pitr_timeline::{Timeline, When, resolve};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Outcome;
 use super::args::{OutputArgs, StorageArgs, optional_point};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

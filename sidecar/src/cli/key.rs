@@ -2,22 +2,22 @@
 
 use pitr_archive::encryption::key_rings;
 use pitr_authority::{AuthorityError, archive_identity};
+use pitr_daemon::storage;
 use pitr_encryption::{Keys, MasterKey, rotation};
 use pitr_env::SystemClock;
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::key_ring::KeyRing;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::storage::{keys_of_task, uri_of_task};
-use pitr_operations::timeline::archive;
+use pitr_foundation::storage::{keys_of_task, uri_of_task};
 use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_storage::SharedStorage;
+use pitr_timeline::archive;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Outcome;
 use super::args::{OutputArgs, PdArgs, StorageArgs};
 use super::key_args::KeyArgs;
-use crate::storage;
 
 /// The commands.
 #[derive(Debug, clap::Subcommand)]

@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use pitr_daemon::config::EncryptionConfig;
+use pitr_daemon::storage;
 use pitr_encryption::{Keys, read_data_key};
+use pitr_failure::Failure;
 use pitr_format::cipher::DataKey;
-use pitr_operations::failure::Failure;
 use pitr_storage::SharedStorage;
-
-use crate::config::EncryptionConfig;
-use crate::storage;
 
 /// Replaces `--master-key` if no key is specified.
 const MASTER_KEY_VARIABLE: &str = "TIKV_PITR_MASTER_KEY";

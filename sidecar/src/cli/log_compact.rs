@@ -2,14 +2,14 @@
 
 use pitr_archive::Archive;
 use pitr_archive::sorted::pace::Limits;
-use pitr_operations::failure::Exit;
+use pitr_daemon::config::{ByteSize, Percent};
+use pitr_failure::Exit;
 use pitr_operations::log::compact::{self, CompactReport};
 
 use super::args::{OutputArgs, StorageArgs};
 use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
-use crate::config::{ByteSize, Percent};
 
 const EXAMPLES: &str = "\
 Examples:

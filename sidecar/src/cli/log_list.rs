@@ -1,15 +1,15 @@
 //! `log list`: the registered tasks, one line each.
 
+use pitr_daemon::storage::environment;
+use pitr_failure::Exit;
 use pitr_format::Ts;
-use pitr_operations::failure::Exit;
+use pitr_foundation::time;
 use pitr_operations::log::status::{self, TaskReport};
-use pitr_operations::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Outcome;
 use super::args::{OutputArgs, PdArgs};
-use crate::storage::environment;
 
 const EXAMPLES: &str = "\
 Examples:

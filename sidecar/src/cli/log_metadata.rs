@@ -1,18 +1,18 @@
 //! `log metadata`: the window that an archive covers. Needs the storage alone.
 
+use pitr_daemon::storage;
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::storage::quoted;
-use pitr_operations::time;
-use pitr_operations::timeline::Timeline;
-use pitr_operations::timeline::recovery_window::{ArchiveFacts, Stretch};
+use pitr_foundation::storage::quoted;
+use pitr_foundation::time;
+use pitr_timeline::Timeline;
+use pitr_timeline::recovery_window::{ArchiveFacts, Stretch};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, StorageArgs};
 use super::{Outcome, output};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use pitr_operations::cluster::pause_key::Pause;
-use pitr_operations::failure::Exit;
-use pitr_operations::{log, time};
+use pitr_failure::Exit;
+use pitr_foundation::cluster::pause_key::Pause;
+use pitr_foundation::time;
+use pitr_operations::log;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -1,16 +1,17 @@
 //! `log resume`: the sidecars read on from the checkpoint, as `br log resume` does. Refused when
 //! GC has removed what they would have to read.
 
-use pitr_operations::cluster::pause_key::Pause;
-use pitr_operations::failure::Exit;
-use pitr_operations::{log, time};
+use pitr_daemon::storage::environment;
+use pitr_failure::Exit;
+use pitr_foundation::cluster::pause_key::Pause;
+use pitr_foundation::time;
+use pitr_operations::log;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Outcome;
 use super::args::{OutputArgs, TaskArgs};
 use super::unsafe_version_args::UnsafeVersionArgs;
-use crate::storage::environment;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -3,21 +3,21 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use pitr_operations::Source;
-use pitr_operations::cluster::Cluster;
-use pitr_operations::cluster::raw_keys::RawKeys;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::Source;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::raw_keys::RawKeys;
+use pitr_foundation::ranges;
+use pitr_foundation::storage::keys_of_task;
+use pitr_foundation::time;
 use pitr_operations::log::notes::Note;
 use pitr_operations::log::start::{self, Request, Started};
 use pitr_operations::log::{self, already_running};
 use pitr_operations::preflight::{Exception, own_log_backup, prefix_overlap};
-use pitr_operations::ranges;
 use pitr_operations::snapshot::backup::{self, Progress, SnapshotReport};
 use pitr_operations::snapshot::due;
 use pitr_operations::status::check;
-use pitr_operations::storage::keys_of_task;
-use pitr_operations::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -159,7 +159,7 @@ pub async fn run(args: Args) -> Outcome {
     let request = Request {
         task: args.task_name.clone(),
         storage_url: args.storage.storage.clone(),
-        clouds: crate::storage::environment(),
+        clouds: pitr_daemon::storage::environment(),
         start,
         end,
         ranges: wanted,
@@ -209,7 +209,7 @@ async fn snapshot(
     request: Request,
 ) -> Result<Option<SnapshotReport>, Failure> {
     let how_far = Progress::default();
-    let (mut storage, clouds) = crate::storage::for_stores(&request.storage_url).await?;
+    let (mut storage, clouds) = pitr_daemon::storage::for_stores(&request.storage_url).await?;
     if request.sends_credentials {
         start::send_credentials(&clouds, &mut storage)?;
     }

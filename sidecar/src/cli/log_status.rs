@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
+use pitr_daemon::storage::environment;
+use pitr_failure::Exit;
 use pitr_format::Ts;
-use pitr_operations::cluster::raw_keys::RawKeys;
-use pitr_operations::cluster::{advancer, gc_holds, members, task_state};
-use pitr_operations::failure::Exit;
+use pitr_foundation::cluster::raw_keys::RawKeys;
+use pitr_foundation::cluster::{advancer, gc_holds, members, task_state};
+use pitr_foundation::time;
 use pitr_operations::log::lost_history;
 use pitr_operations::log::status::{self, TaskReport};
-use pitr_operations::restore::last;
 use pitr_operations::status::protection::Protection;
-use pitr_operations::time;
+use pitr_restore::last;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Outcome;
 use super::args::{OutputArgs, PdArgs};
-use crate::storage::environment;
 
 const EXAMPLES: &str = "\
 Examples:

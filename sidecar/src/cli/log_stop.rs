@@ -1,6 +1,6 @@
 //! `log stop`: removes a task and the safepoints that held GC for it.
 
-use pitr_operations::failure::Exit;
+use pitr_failure::Exit;
 use pitr_operations::log;
 use schemars::JsonSchema;
 use serde::Serialize;

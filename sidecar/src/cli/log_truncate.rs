@@ -1,16 +1,16 @@
 //! `log truncate`: removes what of an archive no kept moment needs. Needs the storage alone.
 
-use pitr_operations::failure::Exit;
+use pitr_daemon::storage;
+use pitr_failure::Exit;
+use pitr_foundation::time;
+use pitr_foundation::time::local_now;
 use pitr_operations::retention::{Keep, Retention, RetentionReport};
-use pitr_operations::time;
-use pitr_operations::time::local_now;
-use pitr_operations::timeline::checkpoint_or;
+use pitr_timeline::checkpoint_or;
 
 use super::args::{OutputArgs, StorageArgs, retention_point};
 use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
 use super::{Outcome, output, progress};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

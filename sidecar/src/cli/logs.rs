@@ -1,12 +1,16 @@
 //! The log of the process, on stderr: lines for people, or one JSON object a line (`--json`).
 //! Filter: the environment variable `TIKV_PITR_LOG`, default `info`. No event waits for the reader
-//! ([`crate::stderr`]), and panics are events too.
+//! ([`pitr_daemon::stderr`]), and panics are events too.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt;
 use std::panic;
 
-use pitr_operations::time;
+use pitr_daemon::admin::log_level;
+use pitr_daemon::admin::recent_log::RecentLog;
+use pitr_daemon::json;
+use pitr_daemon::stderr::{self, LogLine};
+use pitr_foundation::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -21,10 +25,6 @@ use tracing_subscriber::{EnvFilter, reload};
 
 use super::output;
 use super::repeated_warnings::{self, RepeatedWarnings};
-use crate::admin::log_level;
-use crate::admin::recent_log::RecentLog;
-use crate::json;
-use crate::stderr::{self, LogLine};
 
 /// The field with the number of warnings like this one that were left out before it.
 const LEFT_OUT: &str = "left_out";

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Command, CommandFactory};
 use clap_mangen::Man;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use schemars::JsonSchema;
 use serde::Serialize;
 

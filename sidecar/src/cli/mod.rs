@@ -86,13 +86,13 @@ use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use help::WithOverview;
+use pitr_daemon::stderr::FlushAtEnd;
 
 use self::interrupt::Interrupt;
 use self::reading::reading;
-use crate::stderr::FlushAtEnd;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::time;
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::time;
 
 /// How long a verb may take to notice a signal.
 const STUCK_OUTPUT: Duration = Duration::from_secs(5);

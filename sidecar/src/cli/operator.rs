@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::text;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
 use pitr_operator::chart::ChartError;
 use pitr_operator::import::ImportError;
 use pitr_operator::run::Options;

@@ -9,14 +9,14 @@ use std::sync::OnceLock;
 
 use serde::Serialize;
 
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-pub use pitr_operations::foundation::size::bytes;
+use pitr_daemon::advice::KnownArguments;
+use pitr_daemon::json;
+use pitr_daemon::stderr;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+pub use pitr_foundation::size::bytes;
 
 use super::{Outcome, result_file};
-use crate::advice::KnownArguments;
-use crate::json;
-use crate::stderr;
 
 /// Why stdout took no more: one for the process, as stdout is.
 static REFUSED: OnceLock<io::Error> = OnceLock::new();

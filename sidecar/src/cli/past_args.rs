@@ -5,19 +5,19 @@ use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use pitr_budget::MemoryBudget;
-use pitr_operations::failure::Failure;
+use pitr_daemon::config::ByteSize;
+use pitr_daemon::storage;
+use pitr_failure::Failure;
+use pitr_foundation::time::Point;
 use pitr_operations::past::Access;
 use pitr_operations::past::Options;
-use pitr_operations::time::Point;
-use pitr_operations::timeline::LogSource;
-use pitr_operations::timeline::{Begin, Policy, When};
 use pitr_restore_worker::Env;
+use pitr_timeline::LogSource;
+use pitr_timeline::{Begin, Policy, When};
 use pitr_volume::path::VolumePath;
 
 use super::args::StorageArgs;
 use super::key_args::{KeyArgs, SnapshotKeyArgs};
-use crate::config::ByteSize;
-use crate::storage;
 
 /// Where the past is read from, and with what.
 #[derive(Clone, Debug, clap::Args)]

@@ -4,13 +4,13 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures::FutureExt;
-use pitr_operations::codes::Code;
-use pitr_operations::restore::StopSignal;
-use pitr_operations::timeline::meanwhile::Watch;
+use pitr_daemon::storage;
+use pitr_failure::Code;
+use pitr_restore::StopSignal;
+use pitr_timeline::meanwhile::Watch;
 use tokio::time::timeout;
 
 use super::Outcome;
-use crate::storage;
 
 /// How long a verb is delayed by a storage that does not answer. The verb itself waits longer, and reports the reason.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(5);

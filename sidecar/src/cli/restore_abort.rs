@@ -1,11 +1,12 @@
 //! `restore point --abort`: removes a volume that was restored next to live data.
 
+use pitr_daemon::storage;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::storage::quoted;
 use pitr_juicefs::contents::hide::hide;
-use pitr_operations::cluster::Cluster;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::restore::volume_removal::{self, RemovalPlan};
-use pitr_operations::storage::quoted;
+use pitr_restore::volume_removal::{self, RemovalPlan};
 use pitr_storage::cloud::CloudAccess;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -13,7 +14,6 @@ use serde::Serialize;
 use super::args::OutputArgs;
 use super::output;
 use super::restore_point::Printed;
-use crate::storage;
 
 /// The result of `--abort --yes`.
 #[derive(Debug, Serialize, JsonSchema)]

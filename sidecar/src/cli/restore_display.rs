@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::restore::workers::{WorkerProgress, WorkerReport};
-use pitr_operations::restore::{self, Event, Job, Restored};
-use pitr_operations::time;
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::time;
+use pitr_restore::workers::{WorkerProgress, WorkerReport};
+use pitr_restore::{Event, Job, Restored};
 use pitr_restore_worker::Progress;
 
 use super::{Outcome, output, progress};
@@ -50,7 +50,7 @@ pub(super) async fn run(job: Job, lines: Lines) -> Result<Restored, Failure> {
         reported_at: Cell::new(Instant::now()),
     };
     let show = |event: Event<'_>| display.show(event);
-    let restored = progress::ticked(restore::run(job, &show), || display.draw()).await;
+    let restored = progress::ticked(pitr_restore::run(job, &show), || display.draw()).await;
     display.bar.borrow().finish_and_clear();
     restored
 }

@@ -1,7 +1,7 @@
 //! `restore ratelimit`: slows down restores that run, or lets them send more.
 
-use pitr_operations::failure::Exit;
-use pitr_operations::snapshot::backup::rate::{self, Limited};
+use pitr_failure::Exit;
+use pitr_foundation::cluster::rate::{self, Limited};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -1,7 +1,7 @@
 //! `restore status` and `restore abort`: how far a restore is, and the end of one that is not wanted any more.
 
-use pitr_operations::failure::Exit;
-use pitr_operations::restore::ledger::progress::{self, RestoreProgress};
+use pitr_failure::Exit;
+use pitr_restore::ledger::progress::{self, RestoreProgress};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -4,15 +4,17 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pitr_budget::MemoryBudget;
-use pitr_operations::failure::Failure;
-use pitr_operations::foundation::failures::interrupted;
-use pitr_operations::restore::report::SnapshotRestored;
-use pitr_operations::restore::store_access::StoreAccess;
-use pitr_operations::restore::{Job, Options, Source};
-use pitr_operations::time;
-use pitr_operations::timeline::base;
+use pitr_daemon::config::ByteSize;
+use pitr_daemon::storage;
+use pitr_failure::Failure;
+use pitr_failure::restore::interrupted;
+use pitr_foundation::time;
+use pitr_restore::report::SnapshotRestored;
+use pitr_restore::store_access::StoreAccess;
+use pitr_restore::{Job, Options, Source};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::base::Base;
+use pitr_timeline::base;
 
 use super::Outcome;
 use super::args::{OutputArgs, PdArgs, StorageArgs};
@@ -20,8 +22,6 @@ use super::interrupt::Interrupt;
 use super::key_args::SnapshotKeyArgs;
 use super::restore_display::{self, Lines};
 use super::restore_point::{WriteArgs, result_text, target_of, with_method};
-use crate::config::ByteSize;
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use pitr_operations::failure::{Exit, Failure};
+use pitr_failure::{Exit, Failure};
 use pitr_operations::past::PastData;
-use pitr_operations::timeline::KeySelection;
 use pitr_restore_worker::restore::Versions;
+use pitr_timeline::KeySelection;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -68,7 +68,7 @@ pub async fn run(args: Args) -> Outcome {
     let data = PastData::open(source, Versions::Newest, args.past.options()).await?;
     output::warn_of(data.plan().warnings());
     let ranges = match wanted {
-        none if none.is_empty() => vec![pitr_operations::ranges::everything()],
+        none if none.is_empty() => vec![pitr_foundation::ranges::everything()],
         ranges => ranges,
     };
     let limit = args.limit.unwrap_or(u64::MAX);

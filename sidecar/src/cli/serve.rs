@@ -3,15 +3,15 @@
 
 use std::path::PathBuf;
 
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_daemon::config::{self, Config, EncryptionConfig, Overrides};
+use pitr_daemon::serve;
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use tokio::sync::watch;
 
 use super::Outcome;
 use super::interrupt::Interrupt;
 use super::key_args::{KeyArgs, or_environment};
-use crate::config::{self, Config, EncryptionConfig, Overrides};
-use crate::serve;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -5,21 +5,21 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use pitr_cluster::tasks::Task;
+use pitr_daemon::storage;
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::place::is_same_place;
-use pitr_operations::cluster::Cluster;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::storage::keys_of_task;
 use pitr_operations::log;
 use pitr_operations::snapshot::backup::{Progress, Request};
 use pitr_operations::snapshot::due;
-use pitr_operations::storage::keys_of_task;
 use pitr_storage::Location;
 
 use super::args::{OutputArgs, PdArgs};
 use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
 use super::{Outcome, backup_txn, base_make};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

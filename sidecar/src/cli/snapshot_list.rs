@@ -2,16 +2,16 @@
 
 use pitr_archive::verdict::{Cause, Facts};
 use pitr_archive::{Archive, Env};
-use pitr_operations::failure::Exit;
-use pitr_operations::time;
-use pitr_operations::timeline::base::{Snapshot, SnapshotState};
-use pitr_operations::timeline::doubts;
+use pitr_daemon::storage;
+use pitr_failure::Exit;
+use pitr_foundation::time;
+use pitr_timeline::base::{Snapshot, SnapshotState};
+use pitr_timeline::doubts;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, StorageArgs};
 use super::{Outcome, output};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

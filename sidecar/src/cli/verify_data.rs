@@ -2,11 +2,11 @@
 //! alone. Damage ends with code 20; objects that nothing refers to are listed and are no fault.
 
 use indicatif::ProgressBar;
-use pitr_operations::failure::Exit;
-use pitr_operations::timeline::completeness::CompletenessReport;
+use pitr_failure::Exit;
 use pitr_operations::verification::data::{self, DataCheck, Stage};
 use pitr_operations::verification::snapshots::SnapshotCheck;
 use pitr_restore_worker::Env;
+use pitr_timeline::completeness::CompletenessReport;
 use schemars::JsonSchema;
 use serde::Serialize;
 

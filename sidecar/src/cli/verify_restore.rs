@@ -4,20 +4,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use pitr_budget::MemoryBudget;
-use pitr_operations::cluster::Cluster;
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::ranges::RawRange;
-use pitr_operations::time::Point;
-use pitr_operations::timeline::LogSource;
-use pitr_operations::timeline::{KeySelection, Timeline, When};
+use pitr_daemon::config::ByteSize;
+use pitr_daemon::storage;
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::ranges::RawRange;
+use pitr_foundation::time::Point;
 use pitr_operations::verification::{self, Verified};
 use pitr_restore_worker::{Env, Progress};
+use pitr_timeline::LogSource;
+use pitr_timeline::{KeySelection, Timeline, When};
 
 use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_point};
 use super::key_args::KeyArgs;
 use super::{Outcome, output, progress};
-use crate::config::ByteSize;
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -2,12 +2,12 @@
 //! the same have the same digest: that is how a restore is compared with its source.
 
 use bytes::Bytes;
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
-use pitr_operations::cluster::{Cluster, scan};
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::ranges::RawRange;
-use pitr_operations::time::{self, Point};
+use pitr_foundation::cluster::{Cluster, scan};
+use pitr_foundation::ranges::RawRange;
+use pitr_foundation::time::{self, Point};
 use schemars::JsonSchema;
 use serde::Serialize;
 

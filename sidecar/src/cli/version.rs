@@ -1,7 +1,7 @@
 //! `version`: what this binary is and which forms of data it reads and writes.
 
+use pitr_failure::Exit;
 use pitr_format::backup_meta::SCHEMA_VERSION;
-use pitr_operations::failure::Exit;
 use schemars::JsonSchema;
 use serde::Serialize;
 

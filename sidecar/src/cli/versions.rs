@@ -1,14 +1,14 @@
 //! Versions of keys as `get`, `scan` and `history` print them.
 
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::failure::Failure;
+use pitr_foundation::time;
 use pitr_operations::past::scan::Found;
-use pitr_operations::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::archive::key;
-use pitr_operations::codes::Code;
+use pitr_failure::Code;
 
 /// Bytes of a value that lists show.
 const SHOWN_BYTES: usize = 64;

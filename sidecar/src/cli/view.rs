@@ -4,14 +4,14 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 
 use pitr_cluster::tls::{Security, TlsConfig};
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::Ts;
+use pitr_foundation::time::{self, Point, Shown};
 use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::tree::Tree;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::past::view::View;
-use pitr_operations::time::{self, Point, Shown};
-use pitr_operations::timeline::KeySelection;
+use pitr_timeline::KeySelection;
 use pitr_volume::ranges::setting_key;
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -1,13 +1,13 @@
 //! Flags and output that `volumes ls`, `find` and `history` share.
 
+use pitr_failure::Failure;
+use pitr_foundation::juicefs::range_of;
+use pitr_foundation::time;
 use pitr_juicefs::diff::Differences;
 use pitr_juicefs::model::volumes;
 use pitr_juicefs::search::Archived;
-use pitr_operations::failure::Failure;
-use pitr_operations::juicefs::range_of;
 use pitr_operations::past::Access;
-use pitr_operations::time;
-use pitr_operations::timeline::{KeySelection, LogSource, Warning};
+use pitr_timeline::{KeySelection, LogSource, Warning};
 
 use super::args::{OutputArgs, optional_point, start_point};
 use super::diff::{FileType, shell_word};

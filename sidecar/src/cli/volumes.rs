@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use pitr_archive::Env;
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::juicefs::volumes::{self, Volume};
-use pitr_operations::timeline::LogSource;
-use pitr_operations::timeline::recovery_window::ArchiveFacts;
-use pitr_operations::timeline::{Begin, Policy};
+use pitr_daemon::storage;
+use pitr_failure::{Exit, Failure};
+use pitr_operations::volumes::{self, Volume};
 use pitr_restore_worker::Progress;
+use pitr_timeline::LogSource;
+use pitr_timeline::recovery_window::ArchiveFacts;
+use pitr_timeline::{Begin, Policy};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -19,7 +20,6 @@ use super::{
     Outcome, interruptible, output, progress, volumes_check, volumes_find, volumes_hide,
     volumes_history, volumes_ls, volumes_recover, volumes_undelete,
 };
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use pitr_daemon::storage;
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::juicefs;
+use pitr_foundation::plural::counted;
+use pitr_foundation::time;
 use pitr_juicefs::contents::check::{BucketOptions, CheckedFile, Contents, State};
 use pitr_juicefs::diff::Differences;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::juicefs;
-use pitr_operations::plural::counted;
-use pitr_operations::time;
-use pitr_operations::timeline::KeySelection;
 use pitr_storage::cloud::Retention;
+use pitr_timeline::KeySelection;
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -20,7 +21,6 @@ use super::args::{OutputArgs, point};
 use super::output::Lines;
 use super::past_args::{PastArgs, volume_path};
 use super::{Outcome, output};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::time;
 use pitr_juicefs::model::lifetimes::Lifetime;
 use pitr_juicefs::search::PathPattern;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::past::Access;
-use pitr_operations::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 

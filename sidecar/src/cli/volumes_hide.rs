@@ -1,13 +1,13 @@
 //! `volumes hide`: hides contents again that `volumes undelete` showed.
 
+use pitr_daemon::storage;
+use pitr_failure::Exit;
 use pitr_juicefs::contents::hide::{HiddenAgain, hide};
-use pitr_operations::failure::Exit;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::Outcome;
 use super::args::{OutputArgs, PdArgs};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::time;
 use pitr_juicefs::contents::check::Contents;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::past::Access;
-use pitr_operations::time;
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::time;
 use pitr_juicefs::model::tree::{Node, Tree};
-use pitr_operations::failure::{Exit, Failure};
 use pitr_operations::past::Access;
 use pitr_operations::past::PastData;
-use pitr_operations::time;
 use pitr_restore_worker::restore::Versions;
 use pitr_volume::keys::Attributes;
 use pitr_volume::path::VolumePath;

@@ -6,9 +6,9 @@ use std::fmt;
 use std::path::PathBuf;
 
 use indicatif::ProgressBar;
+use pitr_failure::Exit;
+use pitr_foundation::time;
 use pitr_juicefs::recover::{self, Event, Problem, Recovered, Request};
-use pitr_operations::failure::Exit;
-use pitr_operations::time;
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;

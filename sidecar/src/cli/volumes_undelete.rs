@@ -1,17 +1,17 @@
 //! `volumes undelete`: shows contents again that were deleted, in a bucket that keeps them.
 
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::Ts;
+use pitr_foundation::time::Point;
 use pitr_juicefs::contents::check::State;
 use pitr_juicefs::contents::undelete::{Undeleted, adopt_from_recoveries, undelete};
 use pitr_juicefs::diff::Differences;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::restore::volume_restore::VolumeOrigin;
-use pitr_operations::restore::{Job, Options, Source};
-use pitr_operations::time::Point;
-use pitr_operations::timeline::KeySelection;
-use pitr_operations::timeline::LogSource;
-use pitr_operations::timeline::VolumeRename;
+use pitr_restore::volume_restore::VolumeOrigin;
+use pitr_restore::{Job, Options, Source};
+use pitr_timeline::KeySelection;
+use pitr_timeline::LogSource;
+use pitr_timeline::VolumeRename;
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;

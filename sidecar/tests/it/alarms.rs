@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pitr_cluster::tasks::keys;
 use pitr_format::Ts;
-use pitr_operations::cluster::pause_key::Pause;
+use pitr_foundation::cluster::pause_key::Pause;
 
 use crate::bucket::nobody;
 use crate::command::tikv_pitr;

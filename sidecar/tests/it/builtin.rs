@@ -384,7 +384,7 @@ fn a_log_that_begins_in_the_past_is_refused_while_a_stranger_raises_checkpoints(
     // The operator asks this before it stops a log.
     let checked = Client::of(&cluster).ask(async |_| {
         let connected =
-            pitr_operations::cluster::Cluster::connect(&cluster.pds(), &cluster.security()).await?;
+            pitr_foundation::cluster::Cluster::connect(&cluster.pds(), &cluster.security()).await?;
         pitr_operations::log::restart::check(
             &connected,
             "t",

@@ -7,9 +7,9 @@ use std::sync::{Arc, OnceLock};
 use std::thread::sleep;
 use std::time::Duration;
 
-use pitr_sidecar::config::Config;
-use pitr_sidecar::serve;
-use pitr_sidecar::storage;
+use pitr_daemon::config::Config;
+use pitr_daemon::serve;
+use pitr_daemon::storage;
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;

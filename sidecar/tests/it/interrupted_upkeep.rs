@@ -6,18 +6,18 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use pitr_archive::sorted::pace::Limits;
 use pitr_archive::{Archive, Env};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::lock::TRUNCATING;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
 use pitr_operations::log::compact::compact;
 use pitr_operations::retention::{Keep, Retention};
 use pitr_operations::snapshot::derived_snapshot;
-use pitr_operations::timeline::LogSource;
-use pitr_operations::timeline::{self, Timeline};
 use pitr_operations::verification;
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 use pitr_storage::{SharedStorage, StorageErrorKind, open_url};
+use pitr_timeline::LogSource;
+use pitr_timeline::Timeline;
 use tempfile::TempDir;
 
 use crate::shared_snapshots::Regions;
@@ -56,7 +56,7 @@ impl Upkeep {
 async fn moment(archive: Archive, at: Ts) -> Result<LogSource, Failure> {
     Ok(LogSource::at(
         Timeline::of(archive).await?,
-        timeline::When::at(at),
+        pitr_timeline::When::at(at),
     ))
 }
 

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use pitr_cluster::kv::KvClient;
 use pitr_cluster::pd::PdClient;
 use pitr_format::Ts;
-use pitr_operations::cluster::Cluster as Connected;
-use pitr_operations::juicefs;
+use pitr_foundation::cluster::Cluster as Connected;
+use pitr_foundation::juicefs;
 use serde_json::Value;
 
 use crate::command::tikv_pitr;

@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use jsonschema::Validator;
-use pitr_sidecar::config::effective::{self, Source};
-use pitr_sidecar::config::{ByteSize, Config, ConfigError, KEYS, Span, schema};
+use pitr_daemon::config::effective::{self, Source};
+use pitr_daemon::config::{ByteSize, Config, ConfigError, KEYS, Span, schema};
 use pitr_storage::redact::redact_url;
 use proptest::prelude::*;
 

@@ -8,10 +8,10 @@ use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_operations::past::history::History;
 use pitr_operations::past::scan::Found;
 use pitr_operations::past::{Access, Options, PastData};
-use pitr_operations::timeline::LogSource;
-use pitr_operations::timeline::{Timeline, When};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::restore::Versions;
+use pitr_timeline::LogSource;
+use pitr_timeline::{Timeline, When};
 use serde_json::Value;
 
 use crate::archive_verbs::rows;

@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pitr_cluster::tasks::keys;
 use pitr_format::Ts;
-use pitr_operations::cluster::pause_key::Pause;
+use pitr_foundation::cluster::pause_key::Pause;
 use pitr_proto::backup::StreamBackupError;
 use pitr_proto::pdpb::pd_client::PdClient as PdStub;
 use pitr_proto::pdpb::{RequestHeader, UpdateServiceGcSafePointRequest};

@@ -1,11 +1,11 @@
 //! What a restore ingests is in no log, and two restores into one cluster mix. So restores and logs know of each other,
 //! from whatever machine they are started, and a target that only looks empty is none.
 
+use pitr_failure::Code;
 use pitr_format::{EncodedRange, Ts, object_name, start_probe};
-use pitr_operations::cluster::Cluster as Clients;
-use pitr_operations::codes::Code;
-use pitr_operations::restore::last;
-use pitr_operations::restore::registration::{RegisteredRestore, Registration};
+use pitr_foundation::cluster::Cluster as Clients;
+use pitr_restore::last;
+use pitr_restore::registration::{RegisteredRestore, Registration};
 use tokio::runtime::Runtime;
 
 use crate::archives::GoldenArchive;

@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
+use pitr_failure::Code;
 use pitr_format::Ts;
 use pitr_format::digest::ScanDigest;
-use pitr_operations::cluster::Cluster as Connection;
-use pitr_operations::codes::Code;
+use pitr_foundation::cluster::Cluster as Connection;
 use pitr_operations::snapshot::backup::{Progress, Request};
 use pitr_operations::snapshot::due;
 
@@ -149,7 +149,7 @@ fn request_for(archive: &str) -> Request {
     Request {
         storage: pitr_storage::backend_of_url(archive).unwrap(),
         clouds: Default::default(),
-        ranges: vec![pitr_operations::ranges::everything()],
+        ranges: vec![pitr_foundation::ranges::everything()],
         at: None,
         archive: None,
         keys: Default::default(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pitr_cluster::kv::KvClient;
 use pitr_format::Ts;
-use pitr_operations::restore::workers::{self, Host, WorkerService};
+use pitr_restore::workers::{self, Host, WorkerService};
 use pitr_storage::SharedStorage;
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule};
 use serde_json::{Value, json};
@@ -108,7 +108,7 @@ fn start_second_worker_on(
 ) -> Runtime {
     let runtime = Runtime::new().unwrap();
     let cluster = runtime.block_on(async {
-        let cluster = pitr_operations::cluster::Cluster::connect(&target.pds(), &target.security())
+        let cluster = pitr_foundation::cluster::Cluster::connect(&target.pds(), &target.security())
             .await
             .unwrap();
         let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -291,7 +291,7 @@ fn a_replaced_volume_and_damage_are_refused_as_without_workers() {
         let path = source.archive.dir().join(&object.path);
         fs::write(&path, vec![0; fs::read(&path).unwrap().len()]).unwrap();
     }
-    let damaged = pitr_operations::codes::Code::ArchiveDamaged;
+    let damaged = pitr_failure::Code::ArchiveDamaged;
     assert_eq!(refusal(&["--accept-destroyed"]), damaged.to_string());
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use pitr_operations::process::ProcessName;
+use pitr_authority::process::ProcessName;
 use serde_json::json;
 
 use crate::archives::GoldenArchive;

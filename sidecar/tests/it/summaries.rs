@@ -7,9 +7,9 @@ use pitr_format::object_name::SNAPSHOT_SUMMARY;
 use pitr_format::sha256::Sha256;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{Cf, Ts};
-use pitr_operations::timeline::base;
 use pitr_restore_worker::restore::{KnownFiles, summarize_table};
 use pitr_restore_worker::sst::Tables;
+use pitr_timeline::base;
 use serde_json::Value;
 
 use crate::bucket::Bucket;

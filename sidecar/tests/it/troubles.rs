@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use pitr_cluster::tasks::keys;
+use pitr_daemon::config::Config;
+use pitr_daemon::serve;
+use pitr_daemon::storage;
 use pitr_format::{EncodedKey, Ts, object_name};
 use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_proto::pdpb::pd_client::PdClient as PdStub;
 use pitr_proto::pdpb::{RequestHeader, SplitRegionsRequest, UpdateGcSafePointRequest};
-use pitr_sidecar::config::Config;
-use pitr_sidecar::serve;
-use pitr_sidecar::storage;
 use pitr_storage::fault::{FaultPlan, FaultyStorage, When};
 use prost::Message;
 use tokio::runtime::Runtime;

@@ -4,8 +4,8 @@ use std::fs;
 
 use pitr_format::Ts;
 use pitr_format::ingested::Ingested;
+use pitr_foundation::ranges::prefix_range;
 use pitr_lifecycle::{Step, World};
-use pitr_operations::ranges::prefix_range;
 
 use crate::modelled::{CATALOG, Modelled, flip_bit};
 use crate::system::{Storage, copy_dir};

@@ -1,10 +1,10 @@
 //! Judges the answer of a reader: its time, its data, and whether its warning or refusal has a cause.
 
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::digest::ScanDigest;
 use pitr_format::object_name::{CHECKPOINT_DIR, MetaName};
 use pitr_format::{Ts, checkpoint_ts};
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
 
 use crate::copy::LogState;
 use crate::damage_scope::Faults;

@@ -9,13 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use pitr_cluster::kv::KvClient;
 use pitr_cluster::tls::Security;
-use pitr_operations::cluster::Cluster;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::restore::{self, Event, Job, Options, Source, TargetCluster};
-use pitr_operations::timeline::LogSource;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_foundation::cluster::Cluster;
 use pitr_playground::{Playground, PlaygroundConfig};
+use pitr_restore::{Event, Job, Options, Source, TargetCluster};
 use pitr_restore_worker::Progress;
+use pitr_timeline::LogSource;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
@@ -91,7 +91,7 @@ impl ClusterTarget {
             pending().await
         };
         let restored = tokio::select! {
-            restored = Box::pin(restore::run(job, &watch)) => restored?,
+            restored = Box::pin(pitr_restore::run(job, &watch)) => restored?,
             never = signalling => never,
         };
         self.has_used_worker.set(

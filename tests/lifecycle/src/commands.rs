@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use pitr_archive::sorted::pace::Limits;
+use pitr_failure::Failure;
 use pitr_format::lock::TRUNCATING;
 use pitr_format::object_name::{HOLDS_DIR, ROOT_DIR, checkpoint_path};
 use pitr_format::sorted_part::SORTED_DIR;
 use pitr_format::{Ts, checkpoint_ts};
+use pitr_foundation::time::lag;
 use pitr_jobs::{
     BrBackups, Completeness, DerivedSnapshots, Flushes, Index, LogSorting, RetentionJob, Summaries,
     Verifications, VolumeSorting,
 };
-use pitr_operations::failure::Failure;
 use pitr_operations::log::compact::compact;
 use pitr_operations::retention::{Keep, Retention};
 use pitr_operations::snapshot::derived_snapshot;
-use pitr_operations::time::lag;
-use pitr_operations::timeline::{Begin, LogSource, When, base, catalog, holds, snapshot_folders};
 use pitr_operations::verification::data;
 use pitr_proto::backup::BackupMeta;
 use pitr_storage::SharedStorage;
+use pitr_timeline::{Begin, LogSource, When, base, catalog, holds, snapshot_folders};
 use prost::Message;
 use serde_json::{Value, json};
 

@@ -1,13 +1,13 @@
 //! A copy of the cluster writes into the archive, until the original takes the archive back with `log start --take-over`.
 
 use pitr_authority::claim::object;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::claim::{Claim, short_name};
 use pitr_format::object_name::META_DIR;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
 use pitr_operations::log::move_out::move_out_or_close;
-use pitr_operations::timeline::archive;
+use pitr_timeline::archive;
 
 use crate::answers::require_cause;
 use crate::oracle::Interval;

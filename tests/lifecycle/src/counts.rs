@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
-use pitr_operations::failure::Failure;
+use pitr_failure::Failure;
 
 use crate::faults::files_below;
 use crate::oracle::Quality;

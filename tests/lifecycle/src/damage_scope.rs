@@ -9,7 +9,7 @@ use pitr_format::object_name::{
     TRUNCATE_SAFEPOINT,
 };
 use pitr_format::seal::SEALS_DIR;
-use pitr_operations::timeline::snapshot_folders::folder_of;
+use pitr_timeline::snapshot_folders::folder_of;
 use serde_json::Value;
 
 use crate::World;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::meta_index::key_section::Directory;
 use pitr_format::object_name::{META_INDEX_DIR, checkpoint_path};
-use pitr_operations::timeline::catalog;
+use pitr_timeline::catalog;
 
 use crate::World;
 use crate::steps::Harm;

@@ -6,17 +6,16 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use pitr_archive::Archive;
 use pitr_archive::verdict::Grade;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
+use pitr_foundation::ranges;
 use pitr_operations::past::{self, Access, PastData};
-use pitr_operations::timeline::recovery_window::ArchiveFacts;
-use pitr_operations::timeline::{
-    Begin, CheckedState, KeySelection, LogSource, When, Writing, assessment,
-};
-use pitr_operations::{ranges, verification};
+use pitr_operations::verification;
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{RestoreOptions, plan_point, restore_onto};
+use pitr_timeline::recovery_window::ArchiveFacts;
+use pitr_timeline::{Begin, CheckedState, KeySelection, LogSource, When, Writing, assessment};
 
 use crate::answers::{Answer, Data, Judged, Question, UNLOGGED_WARNING, UNPROVEN_WARNING};
 use crate::copy::LogState;

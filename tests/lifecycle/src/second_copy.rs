@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use pitr_copy::{Copier, CopyReport, Options, Schedule, repair};
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::failure::Failure;
-use pitr_operations::time;
-use pitr_operations::timeline::Begin;
-use pitr_operations::timeline::recovery_window::ArchiveFacts;
+use pitr_foundation::time;
+use pitr_timeline::Begin;
+use pitr_timeline::recovery_window::ArchiveFacts;
 
 use crate::answers::{Answer, require_cause};
 use crate::model::Model;

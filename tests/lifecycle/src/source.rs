@@ -6,10 +6,10 @@ use pitr_format::cipher::SliceCipher;
 use pitr_format::ingested::Ingested;
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR, SNAPSHOT_HEAD};
 use pitr_format::{EncodedRange, KvRecord, Ts, r_keys};
-use pitr_operations::ranges;
-use pitr_operations::timeline::{LogSource, When, catalog, ingest_notes, snapshot_folders};
+use pitr_foundation::ranges;
 use pitr_operations::verification::difference;
 use pitr_storage::SharedStorage;
+use pitr_timeline::{LogSource, When, catalog, ingest_notes, snapshot_folders};
 
 use crate::oracle::{Base, Bypass, Interval, Quality};
 use crate::snapshot::{Version, write_files, write_head};

@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::key::DATA_PREFIX;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::restore::{self, directory};
-use pitr_operations::time::Point;
-use pitr_operations::timeline::{LogSource, When};
+use pitr_foundation::time::Point;
+use pitr_restore::directory;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::engine::{Engine, EngineCf, EngineOp};
+use pitr_timeline::{LogSource, When};
 
 use crate::answers::{Answer, Data, require_cause, state_of};
 use crate::cluster::ClusterTarget;
@@ -238,9 +238,9 @@ impl World {
             if attempt.request.is_part {
                 source.keys = part_selection();
             }
-            let mut options = restore::Options {
+            let mut options = pitr_restore::Options {
                 temp_dir: self.temp_dir(),
-                ..restore::Options::default()
+                ..pitr_restore::Options::default()
             };
             world.storage.contents().kill = reads.map(Kill::AfterRangeReads);
             let killed = async {
@@ -286,7 +286,7 @@ impl World {
 async fn restore_directory(
     source: LogSource,
     directory: &Path,
-    options: &restore::Options,
+    options: &pitr_restore::Options,
     killed: impl Future<Output = ()>,
     stops_at_end: bool,
 ) -> Result<Answer, Failure> {

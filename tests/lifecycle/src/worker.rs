@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pitr_operations::cluster::Cluster;
-use pitr_operations::restore::store_access::StoreAccess;
-use pitr_operations::restore::workers::{self, Host, WorkerService, WorkerSource};
+use pitr_foundation::cluster::Cluster;
+use pitr_restore::store_access::StoreAccess;
+use pitr_restore::workers::{self, Host, WorkerService, WorkerSource};
 use pitr_storage::{Location, SharedStorage};
 use tokio::runtime::{Builder, Runtime};
 use tonic::transport::Server;

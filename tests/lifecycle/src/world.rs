@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use pitr_encryption::{Keys, rotation};
+use pitr_failure::Failure;
 use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::start_probe::StartProbe;
 use pitr_format::{Ts, claim};
-use pitr_operations::failure::Failure;
-use pitr_operations::ranges;
-use pitr_operations::timeline::{Timeline, archive};
+use pitr_foundation::ranges;
 use pitr_restore_worker::sst::Tables;
 use pitr_storage::SharedStorage;
+use pitr_timeline::{Timeline, archive};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 

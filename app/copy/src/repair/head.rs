@@ -5,12 +5,12 @@ use pitr_archive::encryption::key_rings;
 use pitr_archive::fetch::FetchError;
 use pitr_archive::lineage::History;
 use pitr_archive::{ArchiveError, Damage, catalog};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::backup_meta;
 use pitr_format::catalog::Catalog;
 use pitr_format::object_name::{BACKUP_META, START_PROBE, TRUNCATE_SAFEPOINT};
 use pitr_format::{Ts, start_probe, truncate_safepoint};
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
 
 use super::Repair;
 use crate::destination::{adopt_gaps, is_same_log, update_catalog};

@@ -6,9 +6,9 @@ use futures::{StreamExt, TryStreamExt};
 use pitr_archive::compacted::CompactedLog;
 use pitr_archive::open::meta_paths;
 use pitr_archive::{Archive, Damage, coverage};
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::object_name::{MetaName, copy_checkpoint_path};
-use pitr_operations::failure::Failure;
 use pitr_storage::SharedStorage;
 
 use super::{Repair, with_state_in_copy};

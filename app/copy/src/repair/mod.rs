@@ -15,15 +15,15 @@ use pitr_archive::lineage::Lineage;
 use pitr_archive::lineage::evidence::Depth;
 use pitr_archive::stored::StoredObject;
 use pitr_archive::{Archive, Damage};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::time;
-use pitr_operations::timeline::assessment::{self, Content};
-use pitr_operations::timeline::meanwhile::Watch;
-use pitr_operations::timeline::{self, Timeline, running};
+use pitr_foundation::time;
 use pitr_operations::verification::data;
 use pitr_storage::SharedStorage;
+use pitr_timeline::assessment::{self, Content};
+use pitr_timeline::meanwhile::Watch;
+use pitr_timeline::{Timeline, running};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -235,9 +235,9 @@ impl Repair {
     async fn record_result(&self) -> Result<(), Failure> {
         let archive =
             Archive::open(self.transfer.to.clone(), self.transfer.options.env.clone()).await?;
-        timeline::repair::repair(&archive).await?;
+        pitr_timeline::repair::repair(&archive).await?;
         let (timeline, report) = (
-            Timeline::of(timeline::repair::close_filled_gaps(archive).await?).await?,
+            Timeline::of(pitr_timeline::repair::close_filled_gaps(archive).await?).await?,
             self.report.lock().clone(),
         );
         timeline

@@ -5,13 +5,13 @@ use std::collections::HashSet;
 use futures::{StreamExt, TryStreamExt};
 use pitr_archive::stored::StoredObject;
 use pitr_archive::{Archive, Damage};
+use pitr_failure::Failure;
 use pitr_format::catalog::digest;
 use pitr_format::object_name::SNAPSHOT_HEAD;
 use pitr_format::snapshot_meta::SnapshotMeta;
-use pitr_operations::failure::Failure;
-use pitr_operations::timeline::base;
-use pitr_operations::timeline::snapshot_folders::{self, list_path};
-use pitr_operations::timeline::snapshot_head::Head;
+use pitr_timeline::base;
+use pitr_timeline::snapshot_folders::{self, list_path};
+use pitr_timeline::snapshot_head::Head;
 
 use super::Repair;
 use crate::transfer::tolerate;

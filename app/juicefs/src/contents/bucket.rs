@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use pitr_operations::failure::Failure;
-use pitr_operations::juicefs::bucket::{history, location, parse_setting};
+use pitr_failure::Failure;
+use pitr_foundation::juicefs::bucket::{history, location, parse_setting};
 use pitr_storage::cloud::{CloudAccess, ObjectHistory, Retention, Visibility};
 use pitr_storage::{Location, SharedStorage};
 use pitr_volume::setting::Setting;

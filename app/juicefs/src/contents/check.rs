@@ -7,9 +7,9 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::failure::Failure;
-use pitr_operations::juicefs::bucket::{location, parse_setting};
+use pitr_foundation::juicefs::bucket::{location, parse_setting};
 use pitr_storage::cloud::{CloudAccess, Visibility};
 use pitr_volume::keys::Kind;
 use pitr_volume::path::VolumePath;

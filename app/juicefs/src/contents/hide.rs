@@ -11,10 +11,10 @@ use pitr_storage::cloud::CloudAccess;
 use super::bucket::Bucket;
 use super::{records, trial};
 use crate::model::objects::slices_of;
-use pitr_operations::cluster::Cluster;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::juicefs;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::juicefs;
 use pitr_volume::slices::Block;
 
 /// Objects that are hidden at a time.

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::bucket::Bucket;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::foundation::json;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_foundation::json;
 
 /// Where they are, below the folder of the volume. JuiceFS lists the contents of files elsewhere.
 const FOLDER: &str = "tikv-pitr/shown/";

@@ -5,7 +5,7 @@ use pitr_storage::cloud::Visibility;
 use uuid::Uuid;
 
 use super::bucket::Bucket;
-use pitr_operations::failure::Failure;
+use pitr_failure::Failure;
 
 /// Where the object is written.
 const FOLDER: &str = "tikv-pitr/trial/";

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use futures::TryStreamExt as _;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 
 use super::bucket::Bucket;
 use super::check::{Contents, HiddenObject};

@@ -6,8 +6,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::failure::Failure;
 use pitr_operations::past::PastData;
 use pitr_operations::past::scan::{Entry, Scan};
 use pitr_volume::keys::{self, Attributes, Key, Kind, Part, TRASH_INODE};

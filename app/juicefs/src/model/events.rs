@@ -5,11 +5,11 @@
 
 use std::cmp::Ordering;
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
+use pitr_foundation::ranges::of_key;
 use pitr_operations::past::scan::Found;
-use pitr_operations::ranges::of_key;
 use pitr_volume::keys::{self, Kind, ROOT_INODE};
 use pitr_volume::path::VolumePath;
 

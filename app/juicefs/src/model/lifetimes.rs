@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
+use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
-use pitr_operations::failure::Failure;
+use pitr_foundation::ranges::of_key;
 use pitr_operations::past::scan::{Entry, Scan};
-use pitr_operations::ranges::of_key;
 use pitr_volume::keys::{self, Key, Kind, ROOT_INODE};
 use pitr_volume::path::VolumePath;
 

@@ -19,8 +19,8 @@ pub mod saves;
 pub mod tree;
 pub mod volumes;
 
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_volume::path::VolumePath;
 
 /// Deeper folders are taken for a loop.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use pitr_operations::failure::Failure;
+use pitr_failure::Failure;
 use pitr_volume::keys::{Attributes, ROOT_INODE};
 use pitr_volume::path::VolumePath;
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::failure::Failure;
 use pitr_volume::keys::{self, Key, Part};
 use pitr_volume::ranges::inode_range;
 use pitr_volume::slices::{self, Extent, Slice};

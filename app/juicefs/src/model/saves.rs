@@ -4,9 +4,9 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
-use pitr_operations::failure::Failure;
-use pitr_operations::time;
+use pitr_foundation::time;
 use pitr_volume::keys::{self, Attributes, Kind};
 use pitr_volume::slices;
 

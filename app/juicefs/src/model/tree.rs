@@ -2,12 +2,12 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
+use pitr_foundation::time;
 use pitr_operations::past::PastData;
 use pitr_operations::past::scan::{Entry, Scan};
-use pitr_operations::time;
 use pitr_volume::acl;
 use pitr_volume::keys::{self, Attributes, Key, Kind, ROOT_INODE, TRASH_INODE};
 use pitr_volume::path::VolumePath;

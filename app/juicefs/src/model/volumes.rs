@@ -1,11 +1,11 @@
 //! Finds the JuiceFS volumes of an archive.
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
 use pitr_operations::past::{Access, Options, PastData};
-use pitr_operations::timeline::LogSource;
 use pitr_restore_worker::restore::Versions;
+use pitr_timeline::LogSource;
 use pitr_volume::ranges::{range_of, volume_of};
 
 use super::tree::Tree;

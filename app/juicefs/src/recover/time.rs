@@ -1,11 +1,11 @@
 //! Finds the volume and the point in time of a recovery.
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::juicefs::range_of;
-use pitr_operations::time::{self, Point};
-use pitr_operations::timeline::{KeySelection, LogSource, When};
+use pitr_foundation::juicefs::range_of;
+use pitr_foundation::time::{self, Point};
+use pitr_timeline::{KeySelection, LogSource, When};
 
 use super::work_dir::Identity;
 use super::{Event, Request};

@@ -15,11 +15,11 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::foundation::json;
-use pitr_operations::time;
+use pitr_foundation::json;
+use pitr_foundation::time;
 use serde::{Deserialize, Serialize};
 
 use super::Request;

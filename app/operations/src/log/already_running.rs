@@ -4,20 +4,20 @@
 //! Flags that only matter while a log begins are not compared, such as `--allow-r`.
 
 use pitr_cluster::tasks::Task;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::place::is_same_place;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::source::Source;
+use pitr_foundation::{ranges, storage, time};
 use pitr_proto::backup::StorageBackend;
 use pitr_storage::cloud::with_write_checksums;
 use pitr_storage::{Location, SharedStorage};
+use pitr_timeline::archive;
 
 use super::notes::Note;
 use super::start::{NO_END, Request, Started};
-use crate::cluster::Cluster;
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::source::Source;
-use crate::timeline::archive;
-use crate::{ranges, storage, time};
 
 /// Returns the task that is asked for if it is registered under this name with the same arguments; fails if they differ.
 pub(super) async fn find(

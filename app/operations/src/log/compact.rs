@@ -7,14 +7,13 @@ use pitr_archive::sorted::pace::Limits;
 use pitr_archive::sorted::{
     SortError, SortRequest, SortedReport, Unsorted, remove_useless, sort_next,
 };
+use pitr_failure::Code;
+use pitr_failure::code_of_storage;
+use pitr_failure::{Failure, code_of};
+use pitr_foundation::time;
+use pitr_timeline::meanwhile::Watch;
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::codes::Code;
-use crate::failure::{Failure, code_of};
-use crate::storage::code_of_storage;
-use crate::time;
-use crate::timeline::meanwhile::Watch;
 
 /// Plaintext of a part. Its records and the part itself wait in the temporary directory.
 pub const PART_BYTES: u64 = 256 << 20;

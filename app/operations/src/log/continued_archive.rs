@@ -2,19 +2,19 @@
 
 use pitr_archive::open::ArchiveInfo;
 use pitr_authority::{AuthorityError, history};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::{ranges, time};
+use pitr_restore::last::LastRestore;
 use pitr_storage::SharedStorage;
+use pitr_timeline::{archive, catalog, ingest_notes};
 
 use super::notes::Note;
 use super::start::{Inspection, Request, Started, hold_gc};
 use super::take_over;
-use crate::cluster::Cluster;
-use crate::codes::Code;
-use crate::failure::Failure;
 use crate::preflight::storage_rights;
-use crate::restore::last::LastRestore;
-use crate::timeline::{archive, catalog, ingest_notes};
-use crate::{ranges, time};
 
 /// Makes sure that the archive can be continued, and moves the begin of the task to its end.
 pub(super) async fn resume(

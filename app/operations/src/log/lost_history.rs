@@ -8,15 +8,15 @@ use pitr_authority::claim::terms;
 use pitr_authority::history;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::gc_holds;
+use pitr_foundation::{storage, time};
 use pitr_storage::SharedStorage;
 
-use crate::cluster::Cluster;
-use crate::cluster::gc_holds;
-use crate::codes::Code;
-use crate::failure::Failure;
 use crate::snapshot::request::{read, require_snapshot};
-use crate::{storage, time};
 
 /// How long GC is held at the new begin, until the sidecars hold it.
 const HOLD_TTL: Duration = Duration::from_secs(1800);

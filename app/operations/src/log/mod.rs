@@ -19,13 +19,13 @@ mod take_over;
 pub mod uncaptured_keys;
 
 use pitr_cluster::tasks::Task;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::pause_key::Pause;
 use pitr_storage::SharedStorage;
 
-use crate::cluster::Cluster;
-use crate::cluster::pause_key::Pause;
-use crate::codes::Code;
-use crate::failure::Failure;
 use crate::preflight::{Exception, hazards, storage_rights};
 
 /// Returns whether a log can be written into an archive now.

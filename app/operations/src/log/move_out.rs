@@ -12,18 +12,17 @@ use pitr_archive::{ArchiveError, catalog, meta_index};
 use pitr_authority::AuthorityError;
 use pitr_authority::claim::object;
 use pitr_env::SystemClock;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::catalog::Catalog;
 use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::claim::Term;
 use pitr_format::object_name::{self, META_DIR, MOVED_OUT_DIR, MetaName, SNAPSHOT_HEAD};
 use pitr_format::{Class, Ts, checkpoint_ts};
+use pitr_foundation::storage::if_exists;
+use pitr_foundation::time;
 use pitr_storage::{ObjectVersion, SharedStorage, StorageError};
-
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::storage::if_exists;
-use crate::timeline::snapshot_folders::{self, folder_of, list_path};
-use crate::{time, timeline};
+use pitr_timeline::snapshot_folders::{self, folder_of, list_path};
 
 /// Metas that are read at a time.
 const AT_A_TIME: usize = 16;
@@ -37,7 +36,7 @@ pub async fn move_out_or_close(
     proved: Ts,
 ) -> Result<usize, Failure> {
     let begin = others.first().map_or(Ts::ZERO, |term| term.from);
-    let log_min = timeline::archive::info(archive.as_ref())
+    let log_min = pitr_timeline::archive::info(archive.as_ref())
         .await?
         .truncate_safepoint;
     if log_min > proved {

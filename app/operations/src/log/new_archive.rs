@@ -1,16 +1,16 @@
 //! `log start` into an empty storage. Called by [`super::start`].
 
 use pitr_authority::history;
+use pitr_failure::Failure;
 use pitr_format::start_probe::StartProbe;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::scan;
 use pitr_storage::SharedStorage;
+use pitr_timeline::archive;
 
 use super::notes::Note;
 use super::start::{Inspection, Request, Started, hold_gc};
-use crate::cluster::Cluster;
-use crate::cluster::scan;
-use crate::failure::Failure;
 use crate::preflight::storage_rights;
-use crate::timeline::archive;
 
 /// Writes the head of a new archive. `is_locked`: an interrupted start has left its lock.
 pub(super) async fn begin(

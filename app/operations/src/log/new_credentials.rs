@@ -7,17 +7,17 @@
 use pitr_authority::{AuthorityError, archive_identity};
 use pitr_cluster::tasks::Task;
 use pitr_encryption::{Keys, rotation};
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::source::Source;
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
 use pitr_storage::SharedStorage;
 
 use super::notes::Note;
 use super::start::{Request, Started, hold_gc};
 use super::{already_running, require_safe_change};
-use crate::cluster::Cluster;
-use crate::failure::Failure;
 use crate::preflight::{Command, Preflight, STABLE_TIKV, hazards, storage_rights};
-use crate::source::Source;
 
 /// The task as it will be, if that is all that is asked for.
 pub(super) async fn asked_for(

@@ -4,12 +4,12 @@ use std::fmt;
 use std::time::UNIX_EPOCH;
 
 use pitr_format::Ts;
+use pitr_foundation::cluster::raw_keys::RawKeys;
+use pitr_foundation::source::Source;
+use pitr_foundation::time;
 use pitr_storage::cloud::CloudLocation;
 
-use crate::cluster::raw_keys::RawKeys;
 use crate::preflight::Shortfall;
-use crate::source::Source;
-use crate::time;
 
 /// Something that whoever starts a log should know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,7 +135,7 @@ impl fmt::Display for Note {
                      and `serve` needs `storage.ca-path`"
                 }
             }),
-            Note::Tidb => f.write_str(crate::cluster::tidb::COVERAGE),
+            Note::Tidb => f.write_str(pitr_foundation::cluster::tidb::COVERAGE),
             Note::RawKeys(raw_keys) => f.write_str(&raw_keys.note().unwrap_or_default()),
             Note::JuiceFs(text)
             | Note::Advancer(text)

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::keys;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::gc_holds;
+use pitr_foundation::cluster::pause_key::Pause;
 
 use super::{Standing, find_task, require_safe_change};
-use crate::cluster::Cluster;
-use crate::cluster::gc_holds;
-use crate::cluster::pause_key::Pause;
-use crate::codes::Code;
-use crate::failure::Failure;
 use crate::preflight::Exception;
 
 /// A task that is paused.

@@ -7,19 +7,19 @@ use pitr_archive::encryption::key_rings;
 use pitr_archive::plaintext::Scanner;
 use pitr_authority::archive_identity;
 use pitr_cluster::tasks::Task;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::seal::UPLOAD_MS;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::json;
+use pitr_foundation::storage::uri_of_task;
+use pitr_foundation::time;
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
 use pitr_storage::SharedStorage;
+use pitr_timeline::archive;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::Cluster;
-use crate::failure::Failure;
-use crate::foundation::json;
 use crate::preflight::hazards::Hazard;
-use crate::storage::uri_of_task;
-use crate::time;
-use crate::timeline::archive;
 
 const KEY_PREFIX: &str = "/tikv-pitr/v1/plaintext/";
 /// How far a scan reaches back from the checkpoint at most. `verify data` covers the whole log.

@@ -2,18 +2,18 @@
 //! change of the storage needs a restart, and nothing holds back GC for a log that stays stopped.
 
 use pitr_encryption::{Keys, rotation};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::place::is_same_place;
+use pitr_foundation::cluster::{Cluster, advancer};
+use pitr_foundation::ranges;
+use pitr_foundation::source::Source;
 use pitr_storage::cloud::CloudAccess;
+use pitr_timeline::archive::{self, Found};
 
 use super::continued_archive;
 use super::start::{self, Destination, Request};
-use crate::cluster::{Cluster, advancer};
-use crate::codes::Code;
-use crate::failure::Failure;
 use crate::preflight::storage_rights;
-use crate::ranges;
-use crate::source::Source;
-use crate::timeline::archive::{self, Found};
 
 /// Fails if `log start --source builtin` of all keys into this storage might be refused once the running task has stopped.
 pub async fn check(

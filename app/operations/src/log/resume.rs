@@ -6,18 +6,18 @@ use std::time::Duration;
 use pitr_authority::CheckpointPermit;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::keys;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::gc_holds;
+use pitr_foundation::cluster::pause_key::Pause;
+use pitr_foundation::{storage, time};
 use pitr_storage::cloud::CloudAccess;
 
 use super::{Standing, find_task, not_registered, require_safe_change};
-use crate::cluster::Cluster;
-use crate::cluster::gc_holds;
-use crate::cluster::pause_key::Pause;
-use crate::codes::Code;
-use crate::failure::Failure;
 use crate::log::lost_history;
 use crate::preflight::{Exception, own_log_backup};
-use crate::{storage, time};
 
 /// GC stays held for so long, until the sidecars hold it themselves.
 const RESUME_TTL: Duration = Duration::from_secs(1800);

@@ -7,46 +7,47 @@
 //!
 //! Sidecars see nothing before the last step, one transaction in PD's etcd. Before it, the head of the archive is written,
 //! `backupmeta` last, so that an interrupted start can be repeated. The transaction fails if an import or a restore began since
-//! [`inspect`] ([`crate::restore::registration`]).
+//! [`inspect`] ([`pitr_restore::registration`]).
 
 use std::time::Duration;
 
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::{MAX_RANGES, Task, TaskError, keys};
 use pitr_encryption::{Keys, rotation};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::start_probe::StartProbe;
+use pitr_foundation::cluster::raw_keys::{self, RawKeys};
+use pitr_foundation::cluster::reachability;
+use pitr_foundation::cluster::{Cluster, tidb};
+use pitr_foundation::cluster::{advancer, gc_holds};
+use pitr_foundation::juicefs::{self, MetadataUrls};
+use pitr_foundation::ranges::RawRange;
+use pitr_foundation::source::Source;
+use pitr_foundation::storage::refuse_archive_tiers;
+use pitr_foundation::tikv_version;
+use pitr_foundation::time::{self, Point};
 use pitr_proto::backup::{
     CompressionType, StorageBackend, StreamBackupTaskInfo, StreamBackupTaskSecurityConfig,
 };
 use pitr_proto::metapb;
+use pitr_restore::last::LastRestore;
+use pitr_restore::registration;
 use pitr_storage::cloud::{CloudAccess, with_write_checksums};
 use pitr_storage::{Location, SharedStorage};
+use pitr_timeline::archive::{self, Found};
+use pitr_timeline::catalog;
 
 use super::notes::Note;
 use super::status::{holds_keys, note_of_no_keys};
 use super::uncaptured_keys;
 use super::{already_running, continued_archive, new_archive, new_credentials, plaintext};
-use crate::cluster::raw_keys::{self, RawKeys};
-use crate::cluster::reachability;
-use crate::cluster::{Cluster, tidb};
-use crate::cluster::{advancer, gc_holds};
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::juicefs::{self, MetadataUrls};
 use crate::preflight::{
     CAPTURED_KEYS, Command, Exception, HARMLESS_RAW_KEYS, KEPT_HISTORY, ONE_WRITER_PER_STORE,
-    Preflight, STABLE_TIKV, SUPPORTED_TIKV, tikv_version,
+    Preflight, STABLE_TIKV, SUPPORTED_TIKV,
 };
 use crate::preflight::{hazards, own_log_backup};
-use crate::ranges::RawRange;
-use crate::restore::last::LastRestore;
-use crate::restore::registration;
-use crate::source::Source;
-use crate::storage::refuse_archive_tiers;
-use crate::time::{self, Point};
-use crate::timeline::archive::{self, Found};
-use crate::timeline::catalog;
 
 /// BR's "no end".
 pub(super) const NO_END: u64 = 999_999_999_999_999_999;

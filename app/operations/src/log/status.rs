@@ -12,30 +12,30 @@ pub use pitr_capture::broken_task::GAP_CODE;
 use pitr_cluster::kv::KvError;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::members::{self, StoreStatus};
+use pitr_foundation::cluster::pause_key::Pause;
+use pitr_foundation::cluster::raw_keys::{self, RawKeys};
+use pitr_foundation::cluster::reachability;
+use pitr_foundation::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
+use pitr_foundation::ranges::{self, RawRange};
+use pitr_foundation::{storage, time};
 use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{SharedStorage, StorageError};
+use pitr_timeline::Timeline;
+use pitr_timeline::recovery_window::{
+    ArchiveFacts, ArchiveState, RecoverableReport, RecoveryWindow, Stretch,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::cluster::Cluster;
-use crate::cluster::members::{self, StoreStatus};
-use crate::cluster::pause_key::Pause;
-use crate::cluster::raw_keys::{self, RawKeys};
-use crate::cluster::reachability;
-use crate::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
-use crate::codes::Code;
-use crate::failure::Failure;
 use crate::preflight::hazards::{self, Hazard};
 use crate::preflight::own_log_backup::OwnLogs;
-use crate::ranges::{self, RawRange};
 use crate::retention::pinned::PinnedData;
-use crate::timeline::Timeline;
-use crate::timeline::recovery_window::{
-    ArchiveFacts, ArchiveState, RecoverableReport, RecoveryWindow, Stretch,
-};
-use crate::{storage, time};
 
 /// How long a store is waited for.
 const STORE_PATIENCE: Duration = Duration::from_secs(2);

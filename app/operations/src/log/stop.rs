@@ -2,12 +2,12 @@
 
 use pitr_authority::history;
 use pitr_coordinator::coordinator::SERVICE as COORDINATOR_SERVICE;
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::gc_holds;
 
 use super::require_safe_change;
-use crate::cluster::Cluster;
-use crate::cluster::gc_holds;
-use crate::failure::Failure;
 use crate::preflight::Exception;
 
 /// Removes a task; the service safepoints that do not hold GC any more.

@@ -7,18 +7,18 @@ use pitr_archive::open::StandingClaim;
 use pitr_authority::claim::{ClaimObserver, ClaimState, object, terms};
 use pitr_authority::{AuthorityError, history};
 use pitr_cluster::pd::is_history_lost;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::claim::{Claim, Term};
 use pitr_format::object_name::MOVED_OUT_DIR;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::time;
 use pitr_storage::SharedStorage;
+use pitr_timeline::catalog;
 use tokio::time::{Instant, sleep};
 
 use super::move_out::move_out_or_close;
-use crate::cluster::Cluster;
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::time;
-use crate::timeline::catalog;
 
 /// How often the claim is read while nobody may renew it.
 const CLAIM_READS: u32 = 24;

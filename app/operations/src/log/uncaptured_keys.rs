@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use pitr_cluster::tasks::Task;
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::{Ts, r_keys};
+use pitr_foundation::cluster::members::{self, StoreStatus};
+use pitr_foundation::cluster::{Cluster, scan};
+use pitr_foundation::ranges::{self, RawRange};
+use pitr_foundation::storage;
 use pitr_storage::SharedStorage;
+use pitr_timeline::{base, catalog};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::members::{self, StoreStatus};
-use crate::cluster::{Cluster, scan};
-use crate::codes::Code;
-use crate::failure::{Exit, Failure};
-use crate::ranges::{self, RawRange};
 use crate::snapshot::request::{self, SnapshotDue};
-use crate::storage;
-use crate::timeline::{base, catalog};
 
 /// Longer than an election, because the store is often restarted together with its sidecar.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,16 +1,16 @@
 //! Every version of a key that an archive knows, the newest first.
 
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::time::Shown;
 use pitr_restore_worker::browse::{BrowseError, versions_of};
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::restore::Versions;
+use pitr_timeline::recovery_window::ArchiveFacts;
+use pitr_timeline::{Begin, KeySelection, LogSource, Timeline, Warning, When};
 
 use super::scan::{Found, read_engine};
 use super::{Options, PastData};
-use crate::failure::Failure;
-use crate::time::Shown;
-use crate::timeline::recovery_window::ArchiveFacts;
-use crate::timeline::{Begin, KeySelection, LogSource, Timeline, Warning, When};
 
 /// Versions that are read at a time,
 const VERSIONS: usize = 1_000;

@@ -12,6 +12,7 @@ use std::time::SystemTime;
 use pitr_archive::coverage::PastLog;
 use pitr_archive::lineage::{History, evidence};
 use pitr_archive::open::undated_metas;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::chain::ChainLink;
 use pitr_format::object_name::{META_DIR, MetaName, log_folder};
@@ -19,13 +20,12 @@ use pitr_format::sha256::Sha256;
 use pitr_restore_worker::Plan;
 use pitr_restore_worker::restore::PartitionIndex;
 use pitr_storage::{ObjectInfo, ObjectVersion};
+use pitr_timeline::CheckedState;
+use pitr_timeline::archive::oldest_change;
+use pitr_timeline::chosen_log::ChosenLog;
+use pitr_timeline::completeness::Verdict;
 
 use super::Access;
-use crate::failure::Failure;
-use crate::timeline::CheckedState;
-use crate::timeline::archive::oldest_change;
-use crate::timeline::chosen_log::ChosenLog;
-use crate::timeline::completeness::Verdict;
 
 /// Entries for each archive.
 const MAX_ENTRIES: usize = 4;

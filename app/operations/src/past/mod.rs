@@ -30,13 +30,13 @@ use pitr_restore_worker::restore::{PartitionIndex, Versions};
 use pitr_restore_worker::target::EngineTarget;
 use pitr_volume::ranges::{setting_key, volume_of};
 
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::ranges;
-use crate::timeline::{CheckedState, KeySelection, LogSource, Writing, base};
 use index_cache::IndexCache;
 use partition_cache::PartitionCache;
 pub(crate) use partition_cache::remove_keys;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_foundation::ranges;
+use pitr_timeline::{CheckedState, KeySelection, LogSource, Writing, base};
 
 /// What is fetched at once: small, because somebody waits for it.
 const PARTITION_BYTES: u64 = 16 << 20;

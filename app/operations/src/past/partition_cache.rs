@@ -9,6 +9,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use pitr_failure::Failure;
 use pitr_format::EncodedRange;
 use pitr_format::key::{DATA_PREFIX, data_key};
 use pitr_restore_worker::Env;
@@ -19,7 +20,6 @@ use pitr_restore_worker::target::TargetError;
 use tokio::sync::Notify;
 
 use super::partition_states::PartitionStates;
-use crate::failure::Failure;
 
 /// See the module.
 pub(super) struct PartitionCache {

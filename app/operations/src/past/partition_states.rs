@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::failure::Failure;
+use pitr_failure::Failure;
 
 /// Partitions by number, in the order of their keys.
 pub(super) struct PartitionStates {
@@ -206,7 +206,7 @@ impl PartitionStates {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codes::Code;
+    use pitr_failure::Code;
 
     const PRESENT: Access = Access {
         is_present: true,

@@ -2,15 +2,15 @@
 
 use std::collections::VecDeque;
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
+use pitr_foundation::ranges::RawRange;
 use pitr_restore_worker::Env;
 use pitr_restore_worker::browse::{BrowseError, KeyAt, Version, keys_at, value_of, versions_of};
 use pitr_restore_worker::engine::rocks::RocksEngine;
 
 use super::PastData;
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::ranges::RawRange;
 
 /// Keys that are read at a time,
 const KEYS: usize = 1_000;

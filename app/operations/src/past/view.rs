@@ -8,17 +8,17 @@ use pitr_cluster::tls::Security;
 use pitr_endpoint::past_cluster::PastCluster;
 use pitr_endpoint::store::PastStore;
 use pitr_endpoint::store::service::{Held, Past};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::key::data_key;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_restore_worker::engine::{Engine, EngineCf, EngineError, EngineOp};
 use pitr_restore_worker::restore::Versions;
+use pitr_timeline::{CheckedState, LogSource};
 
 use super::partition_cache::PartitionCache;
 use super::{Options, PastData, Selection};
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::timeline::{CheckedState, LogSource};
 
 /// An archive that can be served.
 pub struct View {

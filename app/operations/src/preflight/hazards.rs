@@ -4,6 +4,10 @@
 use std::fmt;
 
 use pitr_cluster::tasks::Task;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_foundation::cluster::{Cluster, members};
+use pitr_foundation::source::Source;
 use pitr_proto::backup::StreamBackupTaskSecurityConfig;
 use pitr_proto::backup::stream_backup_task_security_config::Encryption;
 use pitr_proto::encryptionpb::master_key::Backend;
@@ -12,12 +16,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::own_log_backup;
-use super::tikv_version::refuse;
-use super::tikv_version::table::{CAPTURE_ABORTS, IGNORES_LOG_KEY, KMS_ABORTS, Limitation};
-use crate::cluster::{Cluster, members};
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::source::Source;
+use pitr_foundation::tikv_version::refuse;
+use pitr_foundation::tikv_version::table::{
+    CAPTURE_ABORTS, IGNORES_LOG_KEY, KMS_ABORTS, Limitation,
+};
 
 const USE_SIDECARS: &str = "let sidecars write the log (`log-backup.enable = false` in every TiKV, and `serve --store-address` next to each)";
 const LEAVE_RUNNING_KMS_TASK: &str = "Restart the TiKVs one at a time with `log-backup.enable = false`. Then the task can be paused or stopped \

@@ -13,12 +13,8 @@ pub mod own_log_backup;
 pub mod prefix_overlap;
 pub mod report;
 pub mod storage_rights;
-pub mod tikv_version;
 
 use std::fmt;
-
-use crate::codes::Code;
-use crate::failure::Failure;
 
 /// Who asks whether a requirement is met.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +83,8 @@ pub struct Requirement {
 }
 
 use Consequence::{Ignore, Refuse, RefuseNewLog, Warn};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 
 /// Versions whose changes can be captured at all.
 pub static SUPPORTED_TIKV: Requirement = Requirement {

@@ -11,21 +11,21 @@ use pitr_cluster::net::status_address;
 use pitr_cluster::tls::Security;
 use pitr_coordinator::advancers::{foreign_advancer, is_coordinated};
 use pitr_coordinator::own_log::{OwnLog, read_metrics};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::members::{self, StoreStatus};
+use pitr_foundation::cluster::pages;
+use pitr_foundation::cluster::store_metrics::of_log_backup;
+use pitr_foundation::cluster::task_state::{StateOnStore, TaskOnStore};
+use pitr_foundation::juicefs;
+use pitr_foundation::ranges::RawRange;
+use pitr_foundation::source::Source;
 use pitr_proto::metapb::Store;
 use serde_json::Value;
 
-use crate::cluster::Cluster;
-use crate::cluster::members::{self, StoreStatus};
-use crate::cluster::pages;
-use crate::cluster::store_metrics::of_log_backup;
-use crate::cluster::task_state::{StateOnStore, TaskOnStore};
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::juicefs;
 use crate::preflight::{FREQUENT_FLUSHES, Preflight};
-use crate::ranges::RawRange;
-use crate::source::Source;
 
 /// Beside `log-backup.enable` where it is true of the sidecar and not of TiKV, so that our own tools can
 /// tell the two.

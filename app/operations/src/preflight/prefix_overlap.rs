@@ -7,12 +7,11 @@
 
 use bytes::Bytes;
 use pitr_cluster::kv::KvClient;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-
-use crate::cluster::Cluster;
-use crate::failure::Failure;
-use crate::juicefs;
-use crate::ranges::{self, RawRange};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::juicefs;
+use pitr_foundation::ranges::{self, RawRange};
 
 /// What goes on with a name.
 const WORDS: [(u8, u8); 3] = [(b'0', b'9'), (b'A', b'Z'), (b'a', b'z')];

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{Command, Consequence, Requirement};
-use crate::codes::Code;
-use crate::failure::Failure;
 
 /// How one line of the list stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]

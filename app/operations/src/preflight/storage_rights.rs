@@ -8,12 +8,12 @@
 //!   bucket forbids that, and would end the log at its second flush.
 //! * Whether objects can be deleted.
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::object_name::LOCK_PROBE;
 use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
 
 use super::{DELETABLE_OBJECTS, REPLACEABLE_OBJECTS, Requirement, SEPARATE_WRITERS};
-use crate::codes::Code;
-use crate::failure::Failure;
 
 const TEXT: &str = "tikv-pitr asked whether this storage writes an object only if there is none. Delete it at will.\n";
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 use jiff::civil::Date;
 use pitr_archive::verdict::Facts;
 use pitr_format::Ts;
+use pitr_foundation::plural::counted;
+use pitr_foundation::time;
+use pitr_timeline::holds::Hold;
 
 use super::Keep;
-use crate::foundation::plural::counted;
-use crate::time;
-use crate::timeline::holds::Hold;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 

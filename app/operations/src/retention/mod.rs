@@ -18,23 +18,23 @@ use pitr_archive::migrations::Migrations;
 use pitr_archive::open::truncated_to;
 use pitr_archive::sorted::remove_useless;
 use pitr_archive::truncation::{Truncation, delete};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
 use pitr_format::object_name::SNAPSHOT_HEAD;
+use pitr_foundation::time;
 use pitr_storage::{ObjectVersion, SharedStorage};
+use pitr_timeline::assessment::{self, Content};
+use pitr_timeline::base::{self, SnapshotState};
+use pitr_timeline::references::{self, References};
+use pitr_timeline::running::Lock;
+use pitr_timeline::snapshot_folders::{self, finished, folder_of, is_referring, list_path};
+use pitr_timeline::{Timeline, catalog, holds};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::choice::{Choice, History};
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::time;
-use crate::timeline::assessment::{self, Content};
-use crate::timeline::base::{self, SnapshotState};
-use crate::timeline::references::{self, References};
-use crate::timeline::running::Lock;
-use crate::timeline::snapshot_folders::{self, finished, folder_of, is_referring, list_path};
-use crate::timeline::{Timeline, catalog, holds};
 
 /// Objects of a snapshot that are removed at a time.
 const AT_A_TIME: usize = 16;

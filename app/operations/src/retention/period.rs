@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::time::{self, start_of_period};
+use pitr_timeline::{Timeline, base};
 
 use super::{Keep, Retention, pinned};
-use crate::failure::Failure;
-use crate::time::{self, start_of_period};
-use crate::timeline::{Timeline, base};
 
 /// The shortest period. `7m` is more likely a mistake for months or days than a wish.
 pub const MIN_PERIOD: Duration = Duration::from_secs(3600);

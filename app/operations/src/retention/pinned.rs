@@ -9,16 +9,15 @@ use std::fmt;
 use pitr_archive::Archive;
 use pitr_format::Ts;
 use pitr_format::object_name::oldest_change;
+use pitr_foundation::json;
+use pitr_foundation::listing::Listing;
+use pitr_foundation::plural::counted;
+use pitr_foundation::size;
+use pitr_foundation::time;
 use pitr_storage::{SharedStorage, StorageError};
+use pitr_timeline::snapshot_folders::folder_of;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::foundation::json;
-use crate::foundation::listing::Listing;
-use crate::foundation::plural::counted;
-use crate::foundation::size;
-use crate::time;
-use crate::timeline::snapshot_folders::folder_of;
 
 const PATH: &str = "tikv-pitr/pinned.json";
 
@@ -51,7 +50,7 @@ impl PinnedData {
             .catalog()
             .holds
             .iter()
-            .filter(|pin| !pin.name.starts_with(crate::timeline::br::PIN_PREFIX))
+            .filter(|pin| !pin.name.starts_with(pitr_timeline::br::PIN_PREFIX))
             .collect();
         let Some(first) = pins.iter().min_by_key(|pin| pin.at) else {
             return Ok(None);

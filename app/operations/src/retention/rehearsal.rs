@@ -3,15 +3,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::Ts;
 use pitr_format::digest::ScanDigest;
+use pitr_foundation::time;
+use pitr_timeline::no_target::NoTarget;
+use pitr_timeline::{Begin, KeySelection, Policy, Timeline, When, Writing};
 
 use super::choice::Choice;
-use crate::codes::Code;
-use crate::failure::{Exit, Failure};
-use crate::time;
-use crate::timeline::no_target::NoTarget;
-use crate::timeline::{Begin, KeySelection, Policy, Timeline, When, Writing};
 use crate::verification::snapshots;
 
 /// Fails unless every file of the snapshot in `folder` is intact: it is about to be the only copy of what is older.

@@ -27,29 +27,29 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_archive::encryption::write_keys;
 use pitr_archive::snapshots::FileList;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::cipher::DataKey;
 use pitr_format::digest::ScanDigest;
 use pitr_format::snapshot_meta::SnapshotMeta;
+use pitr_foundation::ranges::{self, RawRange};
+use pitr_foundation::time;
 use pitr_proto::backup::File;
 use pitr_restore_worker::Progress;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::RestoreOptions;
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
+use pitr_timeline::plan::RestorePlan;
+use pitr_timeline::snapshot_head::Head;
+use pitr_timeline::{
+    CheckedState, LogSource, Timeline, Warning, Writing, snapshot_folders, summary,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::new_files::SnapshotFolder;
 use self::publish::WrittenSnapshot;
 use self::unchanged::{Unchanged, read_digests, shown_by};
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::ranges::{self, RawRange};
-use crate::time;
-use crate::timeline::plan::RestorePlan;
-use crate::timeline::snapshot_head::Head;
-use crate::timeline::{
-    CheckedState, LogSource, Timeline, Warning, Writing, snapshot_folders, summary,
-};
 
 /// A snapshot that was made of an archive.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]

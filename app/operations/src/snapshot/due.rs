@@ -7,22 +7,22 @@ use pitr_archive::verdict::Grade;
 use pitr_authority::archive_identity;
 use pitr_authority::claim::terms;
 use pitr_cluster::pd::is_history_lost;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::object_name::{SNAPSHOT_HEAD, SNAPSHOTS_DIR};
 use pitr_format::snapshot_meta::SnapshotMeta;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::time;
 use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{AzureBlobStorage, Gcs, Local, S3, StorageBackend};
 use pitr_storage::{Location, SharedStorage};
+use pitr_timeline::base::{self, Snapshot, SnapshotState};
+use pitr_timeline::snapshot_head::Head;
+use pitr_timeline::{Timeline, snapshot_folders};
 use tokio::time::Instant;
 
 use super::backup::{self, Progress, Request, SnapshotReport, folders};
 use super::request::REPEATED_SNAPSHOT_INTERVAL;
-use crate::cluster::Cluster;
-use crate::failure::Failure;
-use crate::time;
-use crate::timeline::base::{self, Snapshot, SnapshotState};
-use crate::timeline::snapshot_head::Head;
-use crate::timeline::{Timeline, snapshot_folders};
 
 /// A snapshot that could not be finished for so long is given up: it would hold GC for ever.
 const GIVE_UP: Duration = Duration::from_secs(24 * 60 * 60);

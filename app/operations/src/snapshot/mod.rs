@@ -1,4 +1,4 @@
-//! Writes snapshots. [`crate::timeline::base`] finds and opens them.
+//! Writes snapshots. [`pitr_timeline::base`] finds and opens them.
 
 pub mod backup;
 pub mod derived_snapshot;

@@ -7,14 +7,13 @@
 use std::time::Duration;
 
 use pitr_cluster::etcd::{compare, op};
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::json;
 use pitr_storage::SharedStorage;
+use pitr_timeline::base;
 use serde::{Deserialize, Serialize};
-
-use crate::cluster::Cluster;
-use crate::failure::Failure;
-use crate::foundation::json;
-use crate::timeline::base;
 
 /// Where PD keeps that an archive needs a new snapshot.
 pub const SNAPSHOT_DUE: &str = "/tikv-pitr/v1/snapshot-due/";

@@ -19,27 +19,27 @@ use pitr_archive::inventory::{Inventory, Query};
 use pitr_archive::plan::Read;
 use pitr_archive::scratch::Scratch;
 use pitr_archive::verdict::Grade;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_failure::restore::restore_failure;
 use pitr_format::cipher::DataKey;
 use pitr_format::object_name::{BACKUP_LOCK, snapshot_file};
 use pitr_format::sha256::Sha256;
 use pitr_format::{Ts, lock};
+use pitr_foundation::storage::{if_exists, is_inside};
+use pitr_foundation::time;
 use pitr_proto::backup::File;
 use pitr_restore_worker::Env;
 use pitr_storage::{Payload, Segment, SharedStorage, StorageErrorKind};
+use pitr_timeline::base;
+use pitr_timeline::doubts;
+use pitr_timeline::meanwhile::Watch;
+use pitr_timeline::snapshot_folders::{self, folder_of, read_list};
+use pitr_timeline::snapshot_head::Head;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::foundation::failures::restore_failure;
 use crate::snapshot::backup::missing_file;
-use crate::storage::{if_exists, is_inside};
-use crate::time;
-use crate::timeline::base;
-use crate::timeline::doubts;
-use crate::timeline::meanwhile::Watch;
-use crate::timeline::snapshot_folders::{self, folder_of, read_list};
-use crate::timeline::snapshot_head::Head;
 
 /// Bytes of one request.
 const PIECE: u64 = 8 << 20;

@@ -5,18 +5,17 @@ use std::path::Path;
 
 use bytes::Bytes;
 use pitr_archive::Archive;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_failure::restore::restore_failure;
 use pitr_format::catalog::Catalog;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::{summarize, unsummarized};
 use pitr_restore_worker::{RestoreError, RestoreOptions};
 use pitr_storage::SharedStorage;
-
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::foundation::failures::restore_failure;
-use crate::timeline::meanwhile::Watch;
-use crate::timeline::snapshot_folders::list_path;
-use crate::timeline::{Timeline, summary};
+use pitr_timeline::meanwhile::Watch;
+use pitr_timeline::snapshot_folders::list_path;
+use pitr_timeline::{Timeline, summary};
 
 /// What one process has done so far.
 #[derive(Clone, Debug, Default)]

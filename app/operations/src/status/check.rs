@@ -9,8 +9,17 @@ use pitr_authority::archive_identity;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::imports;
 use pitr_cluster::tls::Security;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::object_name::LOCK_PROBE;
+use pitr_foundation::cluster::members::{self, Member, StoreStatus};
+use pitr_foundation::cluster::reachability;
+use pitr_foundation::cluster::task_state::StateOnStore;
+use pitr_foundation::cluster::{Cluster, tidb};
+use pitr_foundation::source::Source;
+use pitr_foundation::tikv_version;
+use pitr_foundation::{storage, time};
 use pitr_proto::backup::{StreamBackupTaskInfo, StreamBackupTaskSecurityConfig};
 use pitr_proto::metapb::Store;
 use pitr_storage::cloud::CloudAccess;
@@ -18,24 +27,16 @@ use pitr_storage::{Location, SharedStorage, StorageErrorKind};
 use rustix::fs::{Access, access};
 use tokio::time::timeout;
 
-use crate::cluster::members::{self, Member, StoreStatus};
-use crate::cluster::reachability;
-use crate::cluster::task_state::StateOnStore;
-use crate::cluster::{Cluster, tidb};
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::juicefs::volumes;
 use crate::log::lost_history;
 use crate::log::status::{self, TaskReport};
 use crate::preflight::report::{Report, Verdict};
 use crate::preflight::{
-    KEPT_HISTORY, REPLACEABLE_OBJECTS, STABLE_TIKV, SUPPORTED_TIKV, storage_rights, tikv_version,
+    KEPT_HISTORY, REPLACEABLE_OBJECTS, STABLE_TIKV, SUPPORTED_TIKV, storage_rights,
 };
 use crate::preflight::{hazards, own_log_backup};
-use crate::source::Source;
 use crate::status::health::{self, LAG_LIMIT, Severity, TaskFacts};
 use crate::status::protection::Protection;
-use crate::{storage, time};
+use crate::volumes;
 
 /// Seconds by which the clock of this machine may differ from PD's.
 const CLOCKS: u64 = 5;

@@ -10,19 +10,18 @@ use std::time::Duration;
 
 use pitr_archive::Env;
 use pitr_cluster::tasks::Task;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::storage::uri_of_task;
+use pitr_foundation::time;
 use pitr_storage::Location;
 use pitr_storage::cloud::CloudAccess;
+use pitr_timeline::Timeline;
+use pitr_timeline::recovery_window::ArchiveFacts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::cluster::Cluster;
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::storage::uri_of_task;
-use crate::time;
-use crate::timeline::Timeline;
-use crate::timeline::recovery_window::ArchiveFacts;
 
 /// Where PD has the records.
 pub const COPIES: &str = "/tikv-pitr/v1/copy/";

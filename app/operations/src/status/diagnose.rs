@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 
 use futures::stream::{StreamExt, iter};
 use pitr_cluster::tls::Security;
+use pitr_failure::Failure;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::members::{self, StoreStatus};
+use pitr_foundation::cluster::pages;
+use pitr_foundation::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::cluster::Cluster;
-use crate::cluster::members::{self, StoreStatus};
-use crate::cluster::pages;
-use crate::failure::Failure;
 use crate::preflight::report::Report;
 use crate::status::check;
-use crate::time;
 
 /// The pages of a sidecar that are taken.
 const PAGES: [&str; 5] = [

@@ -10,28 +10,28 @@ pub mod sidecar_status;
 use std::time::Duration;
 
 use futures::stream::{StreamExt, iter};
+use pitr_authority::process::host_name;
 use pitr_cluster::net::is_loopback;
 use pitr_cluster::tasks::Task;
 use pitr_cluster::tls::Security;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::gc_holds;
+use pitr_foundation::cluster::members::{self, Member, StoreStatus};
+use pitr_foundation::cluster::{pages, tidb};
+use pitr_foundation::time;
+use pitr_restore::last;
 use pitr_storage::cloud::CloudAccess;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::cluster::Cluster;
-use crate::cluster::gc_holds;
-use crate::cluster::members::{self, Member, StoreStatus};
-use crate::cluster::{pages, tidb};
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::juicefs::volumes;
 use crate::log::lost_history;
 use crate::log::status::{self, TaskReport};
-use crate::process::host_name;
-use crate::restore::last;
 use crate::status::protection::Protection;
 use crate::status::sidecar_status::SidecarStatus;
-use crate::time;
+use crate::volumes;
 
 /// Where a sidecar listens unless told otherwise.
 const DEFAULT_SIDECAR: &str = "127.0.0.1:20190";

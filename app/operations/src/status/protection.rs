@@ -3,12 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::health::{self, Cause, LAG_LIMIT, TaskFacts};
-use crate::codes::Code;
-use crate::failure::Failure;
 use crate::log::status::TaskReport;
 
 const START_A_LOG: &str = "start a log: `tikv-pitr serve -u PD:2379 -s URL --retention 7d`";
@@ -148,15 +148,15 @@ mod tests {
     use pitr_authority::history::FORK_CODE;
 
     use super::*;
-    use crate::cluster::pause_key::Pause;
-    use crate::cluster::task_state::{StateOnStore, TaskState};
-    use crate::failure::Exit;
     use crate::fixture::on_store;
     use crate::log::status::GAP_CODE;
     use crate::log::status::fixture::report;
-    use crate::time;
-    use crate::timeline::last_proof::Hole;
-    use crate::timeline::recovery_window::{DamagedSnapshot, RecoverableReport};
+    use pitr_failure::Exit;
+    use pitr_foundation::cluster::pause_key::Pause;
+    use pitr_foundation::cluster::task_state::{StateOnStore, TaskState};
+    use pitr_foundation::time;
+    use pitr_timeline::last_proof::Hole;
+    use pitr_timeline::recovery_window::{DamagedSnapshot, RecoverableReport};
 
     /// A task that runs at two stores, changed.
     fn line(change: impl FnOnce(&mut TaskReport)) -> String {

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use pitr_cluster::tls::Standing;
 use pitr_coordinator::CoordinatorStatus;
+use pitr_foundation::cluster::members::StoreStatus;
+use pitr_foundation::cluster::pause_key::Pause;
+use pitr_foundation::cluster::task_state::{HeldBy, MemberTask, TaskState, TikvLog};
+use pitr_foundation::time;
+use pitr_timeline::recovery_window::ArchiveState;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::copies::CopyStatus;
-use crate::cluster::members::StoreStatus;
-use crate::cluster::pause_key::Pause;
-use crate::cluster::task_state::{HeldBy, MemberTask, TaskState, TikvLog};
 use crate::retention::pinned::PinnedData;
-use crate::time;
-use crate::timeline::recovery_window::ArchiveState;
 
 /// One task on this store.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

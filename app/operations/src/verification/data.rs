@@ -7,22 +7,22 @@ use pitr_archive::inventory::gaps::last_dependent_commit;
 use pitr_archive::open::meta_paths;
 use pitr_archive::verify::{VerifyOptions, VerifyReport, verify_objects_with_progress};
 use pitr_archive::{Archive, ArchiveError, Damage, Env};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::catalog::{CATALOG_DIR, DamagedObject, MAX_DAMAGED_OBJECTS};
 use pitr_format::cipher::DataKey;
 use pitr_format::object_name::{BACKUP_META, CHECKPOINT_DIR, MetaName, START_PROBE};
+use pitr_foundation::storage::if_exists;
 use pitr_restore_worker::RestoreOptions;
 use pitr_storage::SharedStorage;
+use pitr_timeline::assessment::{self, Content};
+use pitr_timeline::completeness::CompletenessReport;
+use pitr_timeline::meanwhile::Watch;
+use pitr_timeline::repair::{close_filled_gaps, repair};
+use pitr_timeline::{Timeline, base, latest};
 
 use super::snapshots::{self, Findings, SnapshotCheck};
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::storage::if_exists;
-use crate::timeline::assessment::{self, Content};
-use crate::timeline::completeness::CompletenessReport;
-use crate::timeline::meanwhile::Watch;
-use crate::timeline::repair::{close_filled_gaps, repair};
-use crate::timeline::{Timeline, base, latest};
 
 /// What a check is reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,13 +2,13 @@
 
 use pitr_archive::verdict::{Cause, Gap};
 use pitr_authority::claim::terms;
+use pitr_failure::Failure;
 use pitr_format::{Ts, difference};
+use pitr_foundation::cluster::Cluster;
+use pitr_timeline::last_runs::{self, Kind, Outcome};
+use pitr_timeline::{CheckedState, Timeline, catalog};
 
-use crate::cluster::Cluster;
-use crate::failure::Failure;
 use crate::snapshot::request::require_snapshot;
-use crate::timeline::last_runs::{self, Kind, Outcome};
-use crate::timeline::{CheckedState, Timeline, catalog};
 
 /// Reports that `state` differs from `cluster`. Fails if the archive belongs to another copy of that cluster.
 pub(super) async fn report(cluster: &Cluster, state: &CheckedState) -> Result<(), Failure> {

@@ -5,16 +5,16 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use pitr_cluster::kv::KvClient;
+use pitr_failure::Failure;
 use pitr_format::digest::QuickDigest;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
+use pitr_foundation::cluster::{Cluster, scan};
+use pitr_foundation::ranges::RawRange;
 use pitr_restore_worker::Env;
 use pitr_restore_worker::browse::{BrowseError, keys_at};
 use pitr_restore_worker::engine::rocks::RocksEngine;
 
-use crate::cluster::{Cluster, scan};
-use crate::failure::Failure;
 use crate::past::scan::read_engine;
-use crate::ranges::RawRange;
 
 /// A partition with more regions than this has small ones, whose scans mostly wait for answers.
 const REGIONS_PER_SCAN: usize = 128;

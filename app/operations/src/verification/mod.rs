@@ -28,17 +28,17 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use uuid::Uuid;
 
-use crate::cluster::Cluster;
-use crate::cluster::gc_holds;
-use crate::codes::Code;
-use crate::failure::{Exit, Failure};
-use crate::ranges::{self, RawRange};
-use crate::time;
-use crate::timeline::completeness::Verdict;
-use crate::timeline::last_runs::{Kind, LastRun};
-use crate::timeline::recovery_window::ArchiveFacts;
-use crate::timeline::restore_time::ReadAmounts;
-use crate::timeline::{Begin, CheckedState, KeySelection, LogSource, Timeline, last_runs};
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::gc_holds;
+use pitr_foundation::ranges::{self, RawRange};
+use pitr_foundation::time;
+use pitr_timeline::completeness::Verdict;
+use pitr_timeline::last_runs::{Kind, LastRun};
+use pitr_timeline::recovery_window::ArchiveFacts;
+use pitr_timeline::restore_time::ReadAmounts;
+use pitr_timeline::{Begin, CheckedState, KeySelection, LogSource, Timeline, last_runs};
 use scratch_restore::ScratchRestore;
 
 /// How long GC is held after the last renewal.

@@ -2,8 +2,11 @@
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::digest::QuickDigest;
 use pitr_format::{Class, EncodedRange, Ts};
+use pitr_foundation::plural::counted;
 use pitr_restore_worker::Env;
 use pitr_restore_worker::browse::BrowseError;
 use pitr_restore_worker::digest::quick_digest;
@@ -13,9 +16,6 @@ use pitr_restore_worker::target::TargetError;
 
 use super::live_cluster::{LiveCluster, RangeDifference};
 use super::shown;
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::foundation::plural::counted;
 use crate::past::{remove_keys, scan::read_engine};
 
 /// Ranges that differ from the cluster, of which the first are reported.

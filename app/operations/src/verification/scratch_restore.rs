@@ -4,17 +4,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pitr_archive::scratch::Scratch;
+use pitr_failure::Code;
+use pitr_failure::{Failure, code_of};
 use pitr_format::Class;
+use pitr_foundation::cluster::Cluster;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::restore::{FetchingEngine, KnownFiles, unsummarized};
 use pitr_restore_worker::{Progress, Report};
+use pitr_timeline::{CheckedState, Writing, summary};
 
 use super::live_cluster::LiveCluster;
 use super::partition_checks::PartitionChecks;
-use crate::cluster::Cluster;
-use crate::codes::Code;
-use crate::failure::{Failure, code_of};
-use crate::timeline::{CheckedState, Writing, summary};
 
 /// Files of regions up to about this size are ingested unchanged. TiKV splits at 384 MiB by default.
 const REGION_BYTES: u64 = 512 << 20;

@@ -9,22 +9,21 @@ use pitr_archive::Damage;
 use pitr_archive::fetch::FetchError;
 use pitr_archive::inventory::Inventory;
 use pitr_archive::stored::{Discard, StoredObject};
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_failure::restore::restore_failure;
 use pitr_format::Ts;
 use pitr_format::catalog::DamagedObject;
+use pitr_foundation::time;
 use pitr_proto::backup::File;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::{BaseCheck, KnownFiles, check_base, summarize, unsummarized};
 use pitr_restore_worker::{RestoreError, RestoreOptions};
+use pitr_timeline::base::SnapshotState;
+use pitr_timeline::snapshot_folders::{self, list_path};
+use pitr_timeline::{Timeline, base, summary};
 use schemars::JsonSchema;
 use serde::Serialize;
-
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::foundation::failures::restore_failure;
-use crate::time;
-use crate::timeline::base::SnapshotState;
-use crate::timeline::snapshot_folders::{self, list_path};
-use crate::timeline::{Timeline, base, summary};
 
 /// The files of so many regions are read between two reports of the progress.
 const REGIONS_PER_REPORT: usize = 32;

@@ -2,7 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
-use pitr_operations::time::{Schedule, ScheduleError};
+use pitr_foundation::time::{Schedule, ScheduleError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

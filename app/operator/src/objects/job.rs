@@ -4,7 +4,7 @@
 //! time. All our commands continue what an earlier run began. After any other exit code the Job fails at once, so that nobody waits for
 //! an hour to read that a password is wrong.
 
-use pitr_operations::failure::Exit;
+use pitr_failure::Exit;
 use serde_json::{Value, json};
 
 use super::Owner;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pitr_operations::time::Schedule;
+use pitr_foundation::time::Schedule;
 use serde_json::Value;
 
 use super::facts::{ClusterFacts, CopyFacts, Deployed, Facts, LogFacts, Storage};

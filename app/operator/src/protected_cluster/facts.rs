@@ -1,10 +1,10 @@
 //! What a ProtectedCluster depends on, as it was read. [`super::decide`] makes a plan of it.
 
 use jiff::Timestamp;
-use pitr_operations::cluster::Cluster;
-use pitr_operations::cluster::members;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::members;
 use pitr_operations::log::status::{self, TaskReport};
 use pitr_operations::preflight::own_log_backup;
 use pitr_operations::status::protection::Protection;

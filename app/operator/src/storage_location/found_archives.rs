@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use pitr_failure::Failure;
 use pitr_format::object_name::BACKUP_META;
-use pitr_operations::failure::Failure;
 use pitr_storage::SharedStorage;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};

@@ -3,14 +3,14 @@
 use async_trait::async_trait;
 use futures::stream::{self, TryStreamExt};
 use parking_lot::Mutex;
+use pitr_failure::restore::target_error;
+use pitr_failure::{Exit, Failure};
 use pitr_format::key_version::KeyVersion;
 use pitr_format::{Class, EncodedRange, Ts};
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::foundation::failures::target_error;
-use pitr_operations::timeline::CheckedState;
-use pitr_operations::timeline::no_target::NoTarget;
 use pitr_restore_worker::sst::{SstFile, visit_newest_versions};
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
+use pitr_timeline::CheckedState;
+use pitr_timeline::no_target::NoTarget;
 use tokio::sync::mpsc;
 
 use super::writer::{Chunks, Writer, commit_after, start_before};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::key_version::KeyVersion;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
 use tokio::time::Instant;
 
 use super::writer::{Chunks, Writer, start_before};

@@ -1,12 +1,12 @@
 //! The first step of a standby, which is an ordinary restore.
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::{Ts, tidb_keys};
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
+use pitr_foundation::{ranges, time};
 use pitr_operations::past::{self, Access, PastData};
-use pitr_operations::timeline::{CheckedState, KeySelection, LogSource, Timeline, When};
-use pitr_operations::{ranges, time};
 use pitr_restore_worker::restore::Versions;
+use pitr_timeline::{CheckedState, KeySelection, LogSource, Timeline, When};
 use tokio::time::Instant;
 
 use super::{Executor, finish_pass, position_of};

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_archive::lineage::{self, evidence};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::time;
-use pitr_operations::timeline::no_target::NoTarget;
-use pitr_operations::timeline::{CheckedState, Timeline, Writing};
+use pitr_foundation::time;
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::target::Target;
+use pitr_timeline::no_target::NoTarget;
+use pitr_timeline::{CheckedState, Timeline, Writing};
 use tokio::time::Instant;
 
 pub(crate) use self::correction::CURSOR_INTERVAL;

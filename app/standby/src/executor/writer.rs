@@ -3,11 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use pitr_archive::scratch::Scratch;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::key_version::KeyVersion;
 use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::ranges;
+use pitr_foundation::ranges;
 use pitr_restore_worker::sst::SstWriter;
 use pitr_restore_worker::target::TargetError;
 use tokio::sync::OnceCell;
@@ -145,10 +145,7 @@ impl<'a> Writer<'a> {
         let bad_dir =
             |error: &dyn std::fmt::Display| Failure::of_path(Code::BadTempDir, temp_dir, error);
         let failed = |error: TargetError| {
-            Failure::from_error(
-                pitr_operations::cluster::code_of_cluster(error.class),
-                &error,
-            )
+            Failure::from_error(pitr_failure::code_of_cluster(error.class), &error)
         };
         let import = self.import().await?;
         let scratch =

@@ -1,10 +1,10 @@
 //! Finds the ways to continue when a standby cannot reach the requested point in time.
 
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::failure::Failure;
-use pitr_operations::time;
-use pitr_operations::timeline::no_target::NoTarget;
-use pitr_operations::timeline::{Begin, Timeline};
+use pitr_foundation::time;
+use pitr_timeline::no_target::NoTarget;
+use pitr_timeline::{Begin, Timeline};
 
 use super::reach::Obstacle;
 use super::{Promoter, refusal};

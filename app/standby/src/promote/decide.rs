@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::cluster::raw_keys::{self, RawKeys};
-use pitr_operations::failure::Failure;
-use pitr_operations::timeline::{
-    Begin, KeySelection, Policy, RequestedTime, Timeline, Warning, When, base,
-};
-use pitr_operations::{ranges, time};
+use pitr_foundation::cluster::raw_keys::{self, RawKeys};
+use pitr_foundation::{ranges, time};
+use pitr_timeline::{Begin, KeySelection, Policy, RequestedTime, Timeline, Warning, When, base};
 use tokio::time::timeout;
 
 use super::reach::Obstacle;

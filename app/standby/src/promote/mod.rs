@@ -21,12 +21,12 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use pitr_cluster::kv::complement;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::cluster::tidb;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::ranges;
-use pitr_operations::time::{self, Point, Shown};
+use pitr_foundation::cluster::tidb;
+use pitr_foundation::ranges;
+use pitr_foundation::time::{self, Point, Shown};
 use pitr_volume::ranges::{next_chunk_key, setting_key};
 use schemars::JsonSchema;
 use serde::Serialize;

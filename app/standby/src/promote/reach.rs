@@ -1,11 +1,11 @@
 //! Brings a standby to an exact point in time.
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::sorted_part::SortedPartName;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::timeline::no_target::NoTarget;
-use pitr_operations::timeline::{Begin, Timeline, When};
+use pitr_timeline::no_target::NoTarget;
+use pitr_timeline::{Begin, Timeline, When};
 
 use super::Promoter;
 use crate::plan::{self, Action, Goal, Next};

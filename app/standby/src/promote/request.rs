@@ -1,10 +1,10 @@
 //! Resolves the point in time of a promotion once, so that a repeated command means the same time.
 
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::time::{self, Point};
-use pitr_operations::timeline::{RequestedTime, Timeline};
+use pitr_foundation::time::{self, Point};
+use pitr_timeline::{RequestedTime, Timeline};
 
 use super::{Promoter, refusal};
 use crate::follow::{self, RESUME_OR_CANCEL};

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use pitr_cluster::kv::complement;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::time;
-use pitr_operations::timeline::Timeline;
+use pitr_foundation::time;
+use pitr_timeline::Timeline;
 use tokio::time::{sleep, timeout};
 
 use super::{PromoteOptions, refusal};

@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 use pitr_archive::PlanError;
 use pitr_archive::lineage::{History, Lineage, evidence};
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_failure::restore::plan_failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::foundation::failures::plan_failure;
-use pitr_operations::ranges::RawRange;
-use pitr_operations::timeline::Timeline;
+use pitr_foundation::ranges::RawRange;
+use pitr_timeline::Timeline;
 use serde::{Deserialize, Serialize};
 
 pub use self::data::{Cause, Content, Cursor, Data, Doubt, Position, Step, StepKind, Unproven};

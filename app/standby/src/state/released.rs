@@ -4,7 +4,7 @@
 //! they are then derived again.
 
 use pitr_format::Ts;
-use pitr_operations::timeline::RequestedTime;
+use pitr_timeline::RequestedTime;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, from_value, to_value};
 

@@ -7,17 +7,17 @@ use futures::FutureExt;
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::stores::StoreChannels;
 use pitr_cluster::tasks::imports;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
-use pitr_operations::cluster::Cluster;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::juicefs::MetadataUrls;
-use pitr_operations::restore::registration::{RegisteredRestore, Registration};
-use pitr_operations::restore::target::{ClusterTarget, FileSources};
-use pitr_operations::restore::{self, Job, Options, TargetCluster, checks};
-use pitr_operations::timeline::{LogSource, Timeline, When};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::juicefs::MetadataUrls;
+use pitr_restore::registration::{RegisteredRestore, Registration};
+use pitr_restore::target::{ClusterTarget, FileSources};
+use pitr_restore::{Job, Options, TargetCluster, checks};
 use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
+use pitr_timeline::{LogSource, Timeline, When};
 
 use crate::cluster::{Import, LoadOptions, Loaded};
 
@@ -30,7 +30,7 @@ pub(super) async fn restore(
 ) -> Result<Option<Loaded>, Failure> {
     let endpoints = cluster.pd.urls();
     let job = Job {
-        source: restore::Source::Log(Box::new(LogSource::at(timeline.clone(), When::at(to)))),
+        source: pitr_restore::Source::Log(Box::new(LogSource::at(timeline.clone(), When::at(to)))),
         target: TargetCluster {
             metadata_urls: MetadataUrls::new(&endpoints, Vec::new()),
             endpoints,
@@ -46,7 +46,7 @@ pub(super) async fn restore(
         },
         stop: std::future::pending().boxed().shared(),
     };
-    let restored = match Box::pin(restore::run(job, &|_| ())).await {
+    let restored = match Box::pin(pitr_restore::run(job, &|_| ())).await {
         Err(failure) if failure.code == Code::NothingToRestore => return Ok(None),
         restored => restored?,
     };

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream;
+use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
-use pitr_operations::cluster::{Cluster, pages, tidb};
-use pitr_operations::failure::Failure;
-use pitr_operations::ranges::RawRange;
-use pitr_operations::restore::{checks, registration};
-use pitr_operations::time;
+use pitr_foundation::cluster::{Cluster, pages, tidb};
+use pitr_foundation::ranges::RawRange;
+use pitr_foundation::time;
+use pitr_restore::{checks, registration};
 
 use self::lease::{Holder, PdLease};
 use crate::cluster::{Change, Counters, Health, Lease, Pages, Reader, StandbyCluster};

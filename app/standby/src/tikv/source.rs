@@ -9,11 +9,11 @@ use pitr_cluster::stores::StoreChannels;
 use pitr_coordinator::directory;
 use pitr_coordinator::store_counts::{COUNTERS, Counts, Readings, changes};
 use pitr_coordinator::task_coordinator::flush_now;
+use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
-use pitr_operations::cluster::{Cluster, tidb};
-use pitr_operations::failure::Failure;
-use pitr_operations::ranges::RawRange;
-use pitr_operations::timeline::lineage;
+use pitr_foundation::cluster::{Cluster, tidb};
+use pitr_foundation::ranges::RawRange;
+use pitr_timeline::lineage;
 
 use crate::cluster::{Bypass, SourceCluster};
 

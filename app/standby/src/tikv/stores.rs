@@ -9,10 +9,10 @@ use pitr_cluster::net::status_address;
 use pitr_cluster::pd::Region;
 use pitr_cluster::stores::publish_counters;
 use pitr_coordinator::own_log::{PROCESS_START, sum_of};
+use pitr_failure::Failure;
 use pitr_format::EncodedRange;
-use pitr_operations::cluster::{Cluster, pages, reachability};
-use pitr_operations::failure::Failure;
-use pitr_operations::foundation::size;
+use pitr_foundation::cluster::{Cluster, pages, reachability};
+use pitr_foundation::size;
 use pitr_proto::metapb::{PeerRole, Store};
 use tokio::time::timeout;
 

@@ -5,8 +5,9 @@ use std::fmt;
 
 use pitr_archive::Env;
 use pitr_archive::inspect::{self, Contents};
-use pitr_operations::failure::Failure;
-use pitr_operations::time;
+use pitr_daemon::storage;
+use pitr_failure::Failure;
+use pitr_foundation::time;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -17,7 +18,6 @@ use super::lines::{BackupMeta, Meta, SliceLine, Start};
 use super::printer::Printer;
 use super::record::Record;
 use crate::cli::key_args::KeyArgs;
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

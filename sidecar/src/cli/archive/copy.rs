@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use pitr_copy::{Copier, CopyReport, Options, Progress, Schedule};
-use pitr_operations::failure::{Exit, Failure};
+use pitr_daemon::admin::copy_metrics::CopyMetrics;
+use pitr_daemon::config::{ByteSize, RETENTION_RULE};
+use pitr_daemon::storage;
+use pitr_failure::{Exit, Failure};
 use pitr_operations::retention::period::MIN_PERIOD;
 use pitr_operations::status::copies::CopyRecord;
 use prometheus::Registry;
 
-use crate::admin::copy_metrics::CopyMetrics;
 use crate::cli::args::{OutputArgs, StorageArgs, duration_from, interval};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::verify_restore::RoomArgs;
 use crate::cli::{Outcome, metrics_page, output, progress};
-use crate::config::{ByteSize, RETENTION_RULE};
-use crate::storage;
 
 /// A shorter copy is not worth the listings that its remaining time needs.
 const ESTIMATE_AFTER: Duration = Duration::from_secs(20);
@@ -91,7 +91,7 @@ impl LimitArgs {
 fn retention(text: &str) -> Result<Duration, String> {
     duration_from(
         text,
-        pitr_operations::time::DurationScale::Long,
+        pitr_foundation::time::DurationScale::Long,
         MIN_PERIOD,
         RETENTION_RULE,
     )

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use pitr_archive::Env;
 use pitr_archive::inspect::{self, Keys, Wanted};
+use pitr_daemon::storage;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::time;
 use pitr_juicefs::folder_deletions::FolderDeletions;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::time;
-use pitr_operations::timeline::archive;
+use pitr_timeline::archive;
 
 use super::super::args::{OutputArgs, StorageArgs};
 use super::super::{Outcome, output, progress};
@@ -19,7 +20,6 @@ use super::printer::Printer;
 use super::record::Record;
 use super::window::WindowArgs;
 use crate::cli::key_args::KeyArgs;
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -1,9 +1,9 @@
 //! User keys on the command line: text with optional escapes, `hex:` of raw bytes, or `encoded:` hex as in metas, region bounds and data
 //! keys. [`parse`] reverses [`printed`].
 
+use pitr_failure::Failure;
 use pitr_format::EncodedKey;
 use pitr_format::key::{DATA_PREFIX, TS_LEN, check_prefix};
-use pitr_operations::failure::Failure;
 
 /// Why a text names no key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

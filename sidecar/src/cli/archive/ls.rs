@@ -2,8 +2,9 @@
 //! names, so a span may be wider than the records are.
 
 use pitr_archive::inspect::{self, Kind, Name};
-use pitr_operations::failure::Exit;
-use pitr_operations::time;
+use pitr_daemon::storage;
+use pitr_failure::Exit;
+use pitr_foundation::time;
 use pitr_storage::ObjectInfo;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -11,7 +12,6 @@ use serde::Serialize;
 use super::super::args::{OutputArgs, StorageArgs};
 use super::super::{Outcome, output, progress};
 use super::window::WindowArgs;
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -21,8 +21,8 @@ use std::num::NonZeroUsize;
 use clap::Subcommand;
 use pitr_archive::Damage;
 use pitr_archive::inspect::InspectError;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 
 use super::reading::reading;
 use super::{Outcome, interruptible, output};

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use indicatif::ProgressBar;
 use pitr_archive::Damage;
 use pitr_archive::inspect::{Findings, Record};
-use pitr_operations::failure::Failure;
+use pitr_failure::Failure;
 
 use super::super::output::{self, Lines};
 use super::Damages;

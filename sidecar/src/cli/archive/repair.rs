@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use pitr_copy::Progress;
 use pitr_copy::repair::{self, RepairReport, Request};
-use pitr_operations::failure::Exit;
+use pitr_daemon::storage;
+use pitr_failure::Exit;
 
 use super::copy::{LimitArgs, with_progress};
 use crate::cli::args::{OutputArgs, StorageArgs};
 use crate::cli::{Outcome, output};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use pitr_archive::Env;
 use pitr_archive::inspect::{self, Amount, Objects, Totals};
 use pitr_archive::open::ArchiveInfo;
+use pitr_daemon::storage;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::time;
-use pitr_operations::timeline::Timeline;
-use pitr_operations::timeline::recovery_window::ArchiveFacts;
+use pitr_foundation::time;
+use pitr_timeline::Timeline;
+use pitr_timeline::recovery_window::ArchiveFacts;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::super::args::{OutputArgs, StorageArgs};
 use super::super::{Outcome, output, progress};
 use super::Damages;
-use crate::storage;
 
 /// Groups of one kind that the text form shows.
 const SHOWN_GROUPS: usize = 10;

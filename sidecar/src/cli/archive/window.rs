@@ -1,12 +1,12 @@
 //! `--from` and `--to` of the `archive` verbs: a span of timestamps, both ends included.
 
 use pitr_archive::inspect::Span;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::time::{self, Point};
-use pitr_operations::timeline::archive;
+use pitr_foundation::time::{self, Point};
 use pitr_storage::SharedStorage;
+use pitr_timeline::archive;
 
 use super::super::args::optional_point;
 

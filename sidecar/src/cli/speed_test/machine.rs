@@ -8,8 +8,8 @@ use pitr_format::{compress, digest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 
 /// Bytes that a stage works on at a time: more than a core's caches, as slices are.
 const SAMPLE: usize = 8 << 20;

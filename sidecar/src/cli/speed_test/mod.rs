@@ -10,8 +10,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use pitr_operations::codes::Code;
-use pitr_operations::failure::{Exit, Failure};
+use pitr_daemon::storage;
+use pitr_failure::Code;
+use pitr_failure::{Exit, Failure};
 use pitr_storage::{Location, SharedStorage};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -21,7 +22,6 @@ use self::objects::{Measured, Workload};
 use super::args::OutputArgs;
 use super::interrupt::Interrupt;
 use super::{Outcome, output, progress};
-use crate::storage;
 
 /// Beginning of the names of all temporary objects.
 pub const PREFIX: &str = pitr_archive::inspect::SPEED_TEST_PREFIX;

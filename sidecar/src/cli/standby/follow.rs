@@ -4,19 +4,19 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use pitr_archive::Archive;
+use pitr_daemon::admin::standby_metrics;
+use pitr_daemon::storage;
+use pitr_failure::{Exit, Failure};
 use pitr_format::cipher::DataKey;
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::restore::store_access::StoreAccess;
-use pitr_operations::timeline::base;
+use pitr_restore::store_access::StoreAccess;
 use pitr_standby::status::StandbyStatus;
 use pitr_standby::{FollowOptions, LoadOptions};
+use pitr_timeline::base;
 
 use super::WriterArgs;
-use crate::admin::standby_metrics;
 use crate::cli::args::{OutputArgs, StorageArgs, interval};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::{Outcome, metrics_page, output};
-use crate::storage;
 
 const EXAMPLES: &str = "\
 Examples:

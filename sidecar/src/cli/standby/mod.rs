@@ -6,7 +6,9 @@ mod status;
 
 use std::sync::Arc;
 
-use pitr_operations::failure::Failure;
+use pitr_daemon::config::ByteSize;
+use pitr_daemon::storage;
+use pitr_failure::Failure;
 use pitr_restore_worker::sst::Tables;
 use pitr_standby::{INGEST_BYTES, Source, Standby};
 
@@ -14,8 +16,6 @@ use super::args::PdArgs;
 use super::key_args::KeyArgs;
 use super::verify_restore::RoomArgs;
 use super::{Outcome, boxed, interruptible};
-use crate::config::ByteSize;
-use crate::storage;
 
 /// The subcommands.
 #[derive(Debug, clap::Subcommand)]

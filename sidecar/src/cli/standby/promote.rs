@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use pitr_cluster::net::pd_address;
 use pitr_cluster::tls::{Security, TlsConfig};
-use pitr_operations::cluster::Cluster;
-use pitr_operations::failure::{Exit, Failure};
-use pitr_operations::storage::quoted;
-use pitr_operations::time;
+use pitr_failure::{Exit, Failure};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::storage::quoted;
+use pitr_foundation::time;
 use pitr_standby::cluster::SourceCluster;
 use pitr_standby::state::State;
 use pitr_standby::{PromoteOptions, Promoted};

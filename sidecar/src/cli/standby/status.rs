@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use pitr_operations::failure::Exit;
-use pitr_operations::time;
+use pitr_failure::Exit;
+use pitr_foundation::time;
 use pitr_standby::state::{Role, State};
 use pitr_standby::status::{MAX_LAG, StandbyStatus};
 

@@ -1,7 +1,7 @@
 //! What `status --verbose` adds: every store and every process.
 
-use pitr_operations::cluster::members::StoreStatus;
-use pitr_operations::cluster::task_state::{self, StateOnStore};
+use pitr_foundation::cluster::members::StoreStatus;
+use pitr_foundation::cluster::task_state::{self, StateOnStore};
 use pitr_operations::log::status::TaskReport;
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 use pitr_operations::status::{Report, SidecarReport};

@@ -6,7 +6,8 @@ mod summary;
 
 use std::time::Duration;
 
-use pitr_operations::failure::{Exit, Failure};
+use pitr_daemon::storage::{copy_environment, environment};
+use pitr_failure::{Exit, Failure};
 use pitr_operations::status::health::LAG_LIMIT;
 use pitr_operations::status::{self, Report, Request, WithoutPd, copies};
 use schemars::JsonSchema;
@@ -15,7 +16,6 @@ use serde::Serialize;
 use self::details::{lines_of_sidecar, sidecar_line};
 use super::args::{OutputArgs, PdArgs};
 use super::{Outcome, output};
-use crate::storage::{copy_environment, environment};
 
 const EXAMPLES: &str = "\
 Examples:

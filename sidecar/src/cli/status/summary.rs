@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pitr_operations::cluster::task_state::{self, StateOnStore, TaskOnStore, TaskState};
+use pitr_foundation::cluster::task_state::{self, StateOnStore, TaskOnStore, TaskState};
 use pitr_operations::log::status::TaskReport;
 use pitr_operations::status::Report;
 use pitr_operations::status::health::{self, TaskFacts};

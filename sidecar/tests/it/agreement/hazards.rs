@@ -9,8 +9,8 @@ use pitr_cluster::kv::KvClient;
 use pitr_format::catalog::{Catalog, UnloggedChange, UnloggedKind};
 use pitr_format::ingested::Ingested;
 use pitr_operations::snapshot::request::require_snapshot;
-use pitr_operations::timeline::{catalog, ingest_notes};
 use pitr_proto::backup::Metadata;
+use pitr_timeline::{catalog, ingest_notes};
 use prost::Message;
 
 use super::scene::{Scene, block_on, connect, open};

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use pitr_archive::{Archive, Env};
 use pitr_format::Ts;
 use pitr_format::digest::ScanDigest;
-use pitr_operations::cluster::Cluster as Connection;
+use pitr_foundation::cluster::Cluster as Connection;
 use pitr_standby::state::State;
 
 use crate::command::{Ran, cache_home, tikv_pitr};

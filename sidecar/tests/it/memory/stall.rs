@@ -6,10 +6,10 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_daemon::config::Config;
+use pitr_daemon::serve;
+use pitr_daemon::storage;
 use pitr_proto::backup::StreamBackupTaskInfo;
-use pitr_sidecar::config::Config;
-use pitr_sidecar::serve;
-use pitr_sidecar::storage;
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule};
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_daemon::config::Config;
+use pitr_daemon::serve;
 use pitr_proto::backup::StreamBackupTaskInfo;
-use pitr_sidecar::config::Config;
-use pitr_sidecar::serve;
 use pitr_storage::fault::{FaultPlan, FaultyStorage, When};
 use tokio::sync::watch;
 

@@ -10,19 +10,19 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::stream;
 use parking_lot::{Mutex, MutexGuard};
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::key_version::KeyVersion;
 use pitr_format::{EncodedRange, Ts};
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::ranges::RawRange;
-use pitr_operations::timeline::no_target::NoTarget;
-use pitr_operations::timeline::{LogSource, Timeline, When, Writing};
+use pitr_foundation::ranges::RawRange;
 use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::sst::{SstFile, Tables, visit_newest_versions};
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_standby::cluster::{
     Change, Counters, Health, Import, Lease, LoadOptions, Loaded, Pages, Reader, StandbyCluster,
 };
+use pitr_timeline::no_target::NoTarget;
+use pitr_timeline::{LogSource, Timeline, When, Writing};
 use tokio::sync::Notify;
 
 use crate::model::{Model, State};

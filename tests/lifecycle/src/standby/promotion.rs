@@ -4,13 +4,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::codes::Code;
-use pitr_operations::failure::Failure;
-use pitr_operations::time::Point;
-use pitr_operations::timeline::Begin;
+use pitr_foundation::time::Point;
 use pitr_standby::state::Role;
 use pitr_standby::{PromoteOptions, Promoted};
+use pitr_timeline::Begin;
 
 use super::source::ModelSource;
 use super::{ModelStandby, run_process};

@@ -6,9 +6,9 @@ use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use pitr_archive::Archive;
 use pitr_archive::lineage::Lineage;
+use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_operations::failure::Failure;
-use pitr_operations::ranges::RawRange;
+use pitr_foundation::ranges::RawRange;
 use pitr_standby::cluster::{
     Bypass, Change, Pages, Reader, Readings, SourceCluster, StandbyCluster,
 };

@@ -3,16 +3,16 @@
 use pitr_archive::seals::Sealer;
 use pitr_archive::{Archive, Env, Window, meta_index, plan};
 use pitr_copy::{Copier, Options};
+use pitr_failure::Failure;
 use pitr_format::meta::{decode_metadata, encode_metadata};
 use pitr_format::object_name::{META_DIR, MetaName, checkpoint_path};
 use pitr_format::seal::{Counters, Round, SEALS_DIR, StoreReading};
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_lifecycle::steps::{Command, Reader, Sealing, Time, UndatedName};
 use pitr_lifecycle::{Setup, Step, World};
-use pitr_operations::failure::Failure;
-use pitr_operations::timeline::assessment::find_gaps;
-use pitr_operations::timeline::completeness::{CompletenessReport, Verdict};
-use pitr_operations::timeline::{LogSource, Timeline, When};
+use pitr_timeline::assessment::find_gaps;
+use pitr_timeline::completeness::{CompletenessReport, Verdict};
+use pitr_timeline::{LogSource, Timeline, When};
 
 /// A log with one write in each flush.
 fn log(flushes: &[Sealing]) -> World {

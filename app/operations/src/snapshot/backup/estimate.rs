@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pitr_format::EncodedRange;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::pages;
 use serde::Deserialize;
-
-use crate::cluster::Cluster;
-use crate::cluster::pages;
 
 /// What PD says.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -8,12 +8,11 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_foundation::cluster::Cluster;
 use pitr_proto::backup::StorageBackend;
 use pitr_proto::backup::storage_backend::Backend;
-
-use crate::cluster::Cluster;
-use crate::codes::Code;
-use crate::failure::Failure;
 
 /// What to do if TiKV has no right to write into a directory.
 pub(super) const ACTION: &str = "grant the user that runs TiKV write access, for example through a common group (docs/storages/directory.md), and run \

@@ -1,18 +1,18 @@
 //! What a snapshot that is being taken leaves in its storage, so that the same command can go on with it after any end:
-//! its [`Head`](crate::timeline::snapshot_head::Head) says of which moment and which keys it is, and stays; the answers of the stores lie in [`ANSWERS`] until
+//! its [`Head`](pitr_timeline::snapshot_head::Head) says of which moment and which keys it is, and stays; the answers of the stores lie in [`ANSWERS`] until
 //! `backupmeta` has them all.
 
 use std::collections::BTreeMap;
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
+use pitr_foundation::storage::if_exists;
 use pitr_proto::backup::{BackupRange, File, MetaFile};
 use pitr_storage::{SharedStorage, StorageError};
 use prost::Message;
 
 use super::answered::Answered;
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::storage::if_exists;
 
 /// Folder of the answers.
 const ANSWERS: &str = "tikv-pitr/snapshot-answers/";

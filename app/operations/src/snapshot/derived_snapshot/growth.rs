@@ -2,16 +2,15 @@
 
 use jiff::Span;
 use jiff::tz::Offset;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::object_name::ROOT_DIR;
+use pitr_foundation::storage::if_exists;
+use pitr_foundation::time;
 use pitr_storage::SharedStorage;
-
-use crate::failure::Failure;
-use crate::storage::if_exists;
-use crate::time;
-use crate::timeline::Timeline;
-use crate::timeline::archive::oldest_change;
-use crate::timeline::recovery_window::ArchiveFacts;
+use pitr_timeline::Timeline;
+use pitr_timeline::archive::oldest_change;
+use pitr_timeline::recovery_window::ArchiveFacts;
 
 /// Fewer bytes of changes are never worth a snapshot, however small the last one is.
 pub const MIN_CHANGES: u64 = 1 << 20;

@@ -20,9 +20,8 @@ use pitr_restore_worker::restore::{KnownFiles, TableSummary, UnchangedFiles, sum
 use pitr_restore_worker::sst::{SstFile, Tables};
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_storage::{Payload, Segment, SharedStorage};
+use pitr_timeline::volumes_read::is_mark;
 use uuid::Uuid;
-
-use crate::timeline::volumes_read::is_mark;
 
 /// Bytes that are hashed at a time.
 const HASHED: usize = 1 << 20;

@@ -6,26 +6,26 @@
 use std::time::Duration;
 
 use pitr_archive::Archive;
+use pitr_failure::Code;
+use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::cipher::DataKey;
 use pitr_format::file_digests::FileDigests;
 use pitr_format::object_name::{FILE_DIGESTS, SNAPSHOT_HEAD};
 use pitr_format::snapshot_meta::SnapshotMeta;
+use pitr_foundation::json;
+use pitr_foundation::time;
 use pitr_proto::backup::File;
 use pitr_storage::SharedStorage;
+use pitr_timeline::base;
+use pitr_timeline::references;
+use pitr_timeline::running::running;
+use pitr_timeline::snapshot_folders::{self, is_referring, list_path};
+use pitr_timeline::snapshot_head::Head;
+use pitr_timeline::{catalog, last_proof};
 use tokio::time::{Instant, sleep};
 
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::foundation::json;
 use crate::snapshot::backup::missing_file;
-use crate::time;
-use crate::timeline::base;
-use crate::timeline::references;
-use crate::timeline::running::running;
-use crate::timeline::snapshot_folders::{self, is_referring, list_path};
-use crate::timeline::snapshot_head::Head;
-use crate::timeline::{catalog, last_proof};
 
 /// How long a truncation is waited for, and how often it is looked whether it has ended.
 const TRUNCATION_TIMEOUT: Duration = Duration::from_secs(20 * 60);

@@ -5,17 +5,16 @@
 
 use std::collections::HashSet;
 
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_failure::restore::restore_failure;
 use pitr_format::digest::ScanDigest;
 use pitr_format::file_digests::FileDigests;
 use pitr_proto::backup::File;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::{RestoreOptions, UnchangedFiles, scan_base};
-
-use crate::codes::Code;
-use crate::failure::Failure;
-use crate::foundation::failures::restore_failure;
-use crate::timeline::snapshot_folders::folder_of;
-use crate::timeline::{CheckedState, Timeline, summary};
+use pitr_timeline::snapshot_folders::folder_of;
+use pitr_timeline::{CheckedState, Timeline, summary};
 
 /// See the module.
 #[derive(Default)]

@@ -4,18 +4,18 @@ use std::fmt;
 use std::time::Duration;
 
 use humantime::format_duration;
+use pitr_failure::Code;
+use pitr_foundation::cluster::pause_key::Pause;
+use pitr_foundation::cluster::task_state::{HeldBy, TaskOnStore};
+use pitr_foundation::storage::quoted;
+use pitr_timeline::br::BrWindow;
+use pitr_timeline::last_runs::LastRun;
+use pitr_timeline::recovery_window::{DamagedSnapshot, Defect};
 
 use super::facts::TaskFacts;
-use crate::cluster::pause_key::Pause;
-use crate::cluster::task_state::{HeldBy, TaskOnStore};
-use crate::codes::Code;
 use crate::log::status::StoreError;
 use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
-use crate::storage::quoted;
-use crate::timeline::br::BrWindow;
-use crate::timeline::last_runs::LastRun;
-use crate::timeline::recovery_window::{DamagedSnapshot, Defect};
 
 /// The number of stores that a description names.
 const NAMED_STORES: usize = 3;
@@ -58,7 +58,7 @@ pub enum Cause<'a> {
     Failing {
         /// Its store; `None` for the process that judges.
         store: Option<&'a TaskOnStore>,
-        /// The failure, as [`one_line`](crate::failure::Failure::one_line) formats it.
+        /// The failure, as [`one_line`](pitr_failure::Failure::one_line) formats it.
         reason: &'a str,
         /// Whether retries cannot help.
         is_broken: bool,

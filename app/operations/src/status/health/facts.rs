@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use crate::cluster::members;
-use crate::cluster::pause_key::Pause;
-use crate::cluster::task_state::{self, HeldBy, StateOnStore, TaskOnStore, TaskState};
+use pitr_foundation::cluster::members;
+use pitr_foundation::cluster::pause_key::Pause;
+use pitr_foundation::cluster::task_state::{self, HeldBy, StateOnStore, TaskOnStore, TaskState};
+use pitr_timeline::recovery_window::{ArchiveState, RecoveryWindow};
+
 use crate::log::status::{StoreError, TaskReport};
 use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
 use crate::status::sidecar_status::{SidecarStatus, TaskStatus};
-use crate::timeline::recovery_window::{ArchiveState, RecoveryWindow};
 
 /// Everything that decides the health of a task.
 #[derive(Debug)]

@@ -8,8 +8,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use pitr_archive::verdict::Grade;
-
-use crate::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
+use pitr_foundation::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
 
 pub use cause::{Cause, Severity};
 pub use facts::TaskFacts;

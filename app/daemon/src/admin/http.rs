@@ -1,0 +1,353 @@
+//! The admin HTTP server: `/` for people, `/status.json`, `/metrics`, `/healthz` (no task
+//! has a fault; not a reason to restart the process), `/readyz` (it can do its work), `/config`,
+//! `/loglevel` (GET shows, PUT sets), `/log` (its last lines).
+
+use std::collections::BTreeMap;
+use std::future::IntoFuture;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::Router;
+use axum::extract::State;
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{Html, IntoResponse, Response};
+use axum::routing::get;
+use futures::stream::{StreamExt, iter};
+use pitr_cluster::tls::Security;
+use pitr_foundation::cluster::pages;
+use pitr_foundation::time;
+use pitr_operations::status::sidecar_status::{CertificateStatus, SidecarStatus};
+use tokio::net::TcpListener;
+use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::history::History;
+use super::page::Overview;
+use super::{Board, Metrics, log_level, page, recent_log};
+use crate::advice::KnownArguments;
+use crate::config::effective::Setting;
+use crate::json;
+
+/// What the pages are made of.
+#[derive(Clone)]
+struct Pages {
+    board: Arc<Board>,
+    metrics: Arc<Metrics>,
+    settings: Arc<Vec<Setting>>,
+    security: Security,
+    history: Arc<History>,
+    /// Pages of the other sidecars, and when they were asked.
+    others: Arc<Mutex<Option<(Instant, Sidecars)>>>,
+}
+
+/// What sidecars say, by store.
+type Sidecars = BTreeMap<u64, SidecarStatus>;
+
+/// How often the lag is noted.
+const SAMPLE: Duration = Duration::from_secs(30);
+/// What other sidecars said is shown again for so long.
+const ASK_AGAIN: Duration = Duration::from_secs(8);
+/// Sidecars that are asked at a time, and how long all of them may take.
+const AT_A_TIME: usize = 64;
+const PATIENCE: Duration = Duration::from_secs(2);
+
+impl Pages {
+    /// Asks every sidecar of the cluster for its page, unless that was done just now. Who does not answer in time is missing.
+    async fn sidecars(&self, own: &SidecarStatus) -> Sidecars {
+        let mut known = self.others.lock().await;
+        let fresh = known.as_ref().filter(|(at, _)| at.elapsed() < ASK_AGAIN);
+        let mut all = match fresh {
+            Some((_, all)) => all.clone(),
+            None => {
+                let others = own.stores.iter().filter_map(|store| {
+                    let address = store.sidecar.as_ref()?.address.clone();
+                    (Some(store.store_id) != own.store_id).then_some((store.store_id, address))
+                });
+                let ask = |(store, address): (u64, String)| async move {
+                    let page = pages::status(&self.security, &address).await;
+                    Some((store, page.ok()?))
+                };
+                let asked: Vec<_> = others.map(ask).collect();
+                let answers = iter(asked)
+                    .buffer_unordered(AT_A_TIME)
+                    .take_until(sleep(PATIENCE));
+                let all: Sidecars = answers
+                    .filter_map(|answer| async { answer })
+                    .collect()
+                    .await;
+                *known = Some((Instant::now(), all.clone()));
+                all
+            }
+        };
+        if let Some(store) = own.store_id {
+            all.insert(store, own.clone());
+        }
+        all
+    }
+
+    fn status(&self) -> SidecarStatus {
+        SidecarStatus {
+            certificate: self.security.standing().map(CertificateStatus::from),
+            ..self.board.snapshot()
+        }
+    }
+}
+
+/// The server; it ends when this is dropped.
+pub struct AdminServer {
+    addr: SocketAddr,
+    serving: JoinHandle<()>,
+}
+
+impl AdminServer {
+    /// Listens on `addr` (port 0 = any) and serves until dropped. `settings`: what `/config` shows.
+    pub async fn start(
+        addr: SocketAddr,
+        board: Arc<Board>,
+        metrics: Arc<Metrics>,
+        settings: Vec<Setting>,
+        security: Security,
+    ) -> std::io::Result<Self> {
+        let listener = TcpListener::bind(addr).await?;
+        let addr = listener.local_addr()?;
+        let listener = security.listen(listener);
+        let history = Arc::<History>::default();
+        let app = Router::new()
+            .route("/", get(human_page))
+            .route("/metrics", get(metrics_page))
+            .route("/status.json", get(status_page))
+            .route("/healthz", get(health_page))
+            .route("/readyz", get(ready_page))
+            .route("/config", get(config_page))
+            .route("/loglevel", get(level_page).put(set_level))
+            .route("/log", get(async || recent_log::text()))
+            .with_state(Pages {
+                board: board.clone(),
+                metrics,
+                settings: Arc::new(settings),
+                security,
+                history: history.clone(),
+                others: Arc::default(),
+            });
+        let serving = tokio::spawn(async move {
+            tokio::select! {
+                served = axum::serve(listener, app).into_future() => if let Err(error) = served {
+                    tracing::error!(%error, "the admin HTTP server stopped");
+                },
+                () = note_lags(&board, &history) => {}
+            }
+        });
+        Ok(AdminServer { addr, serving })
+    }
+
+    /// Where it listens.
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+}
+
+impl Drop for AdminServer {
+    fn drop(&mut self) {
+        self.serving.abort();
+    }
+}
+
+async fn metrics_page(State(pages): State<Pages>) -> impl IntoResponse {
+    pages
+        .metrics
+        .show_tasks(&pages.board.snapshot(), pages.board.lag_limit());
+    match pages.metrics.text() {
+        Ok(text) => (
+            StatusCode::OK,
+            [(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)],
+            text,
+        ),
+        Err(error) => (
+            StatusCode::INTERNAL_SERVER_ERROR,
+            [(header::CONTENT_TYPE, "text/plain")],
+            error.to_string(),
+        ),
+    }
+}
+
+async fn status_page(State(pages): State<Pages>) -> Response {
+    match json::line(&pages.status()) {
+        Ok(text) => ([(header::CONTENT_TYPE, "application/json")], text).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+    }
+}
+
+async fn note_lags(board: &Board, history: &History) {
+    loop {
+        history.sample(&board.snapshot(), time::local_now().physical_ms());
+        sleep(SAMPLE).await;
+    }
+}
+
+/// Returns the flags with which a command reaches the cluster of this process.
+fn known_arguments(settings: &[Setting]) -> KnownArguments {
+    KnownArguments::of("serve", |flag| {
+        let key = match flag {
+            "pd" => "pd-endpoints".to_owned(),
+            "tls-domain-name" => "security.domain-name".to_owned(),
+            file => format!("security.{file}-path"),
+        };
+        let value: toml::Value = settings
+            .iter()
+            .find(|setting| setting.key == key)?
+            .value
+            .as_ref()?
+            .parse()
+            .ok()?;
+        let items = value
+            .as_array()
+            .map_or(std::slice::from_ref(&value), Vec::as_slice);
+        Some(
+            items
+                .iter()
+                .filter_map(toml::Value::as_str)
+                .collect::<Vec<_>>()
+                .join(","),
+        )
+        .filter(|value| !value.is_empty())
+    })
+}
+
+async fn human_page(State(pages): State<Pages>, uri: Uri) -> Html<String> {
+    let picked = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
+        .find(|(name, _)| name == "at");
+    pages.board.request_refresh();
+    let status = pages.status();
+    let sidecars = pages.sidecars(&status).await;
+    Html(page::render(&Overview {
+        status: &status,
+        sidecars: &sidecars,
+        history: &pages.history,
+        now_ms: time::local_now().physical_ms(),
+        lag_limit: pages.board.lag_limit(),
+        picked: picked.as_ref().map(|(_, text)| &text[..]),
+        arguments: &known_arguments(&pages.settings),
+    }))
+}
+
+/// With `?verbose` also from when to when each archive can be restored.
+async fn health_page(State(pages): State<Pages>, asked: Uri) -> (StatusCode, String) {
+    pages.board.request_refresh();
+    let (status, mut text) = match pages.board.health() {
+        Ok(Some(reason)) => (StatusCode::OK, format!("ok, but {reason}\n")),
+        health => yes_or_no(health.map(drop)),
+    };
+    let is_verbose = |query: &str| query.split('&').any(|word| word.starts_with("verbose"));
+    if asked.query().is_some_and(is_verbose) {
+        text.push_str(&pages.board.snapshot().windows());
+    }
+    (status, text)
+}
+
+async fn ready_page(State(pages): State<Pages>) -> (StatusCode, String) {
+    yes_or_no(pages.board.snapshot().readiness())
+}
+
+fn yes_or_no(answer: Result<(), String>) -> (StatusCode, String) {
+    match answer {
+        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+    }
+}
+
+async fn config_page(State(pages): State<Pages>) -> Json<Vec<Setting>> {
+    Json(pages.settings.to_vec())
+}
+
+async fn level_page() -> (StatusCode, String) {
+    match log_level::current() {
+        Some(level) => (StatusCode::OK, format!("{level}\n")),
+        None => (StatusCode::NOT_FOUND, "unknown\n".to_owned()),
+    }
+}
+
+async fn set_level(level: String) -> (StatusCode, String) {
+    match log_level::set(&level) {
+        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        Err(reason) => (StatusCode::BAD_REQUEST, format!("{reason}\n")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+
+    use super::*;
+    use crate::config::{Config, effective};
+    use pitr_foundation::cluster::task_state::TaskState;
+
+    async fn fetch(addr: SocketAddr, path: &str) -> String {
+        let mut stream = TcpStream::connect(addr).await.unwrap();
+        let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        answer
+    }
+
+    #[tokio::test]
+    async fn the_pages_show_metrics_state_and_health() {
+        let board = Arc::new(Board::new(std::time::Duration::from_secs(600)));
+        let metrics = Arc::new(Metrics::new(Security::default()).unwrap());
+        let addr = SocketAddr::from(([127, 0, 0, 1], 0));
+        let config = Config::parse("pd-endpoints = [\"http://u:pw@a:1\"]\nstore-id = 1\n").unwrap();
+        let settings = effective::of_config(&config);
+        let server = AdminServer::start(
+            addr,
+            board.clone(),
+            metrics.clone(),
+            settings,
+            Security::default(),
+        )
+        .await
+        .unwrap();
+        let health = fetch(server.addr(), "/healthz").await;
+        assert!(health.starts_with("HTTP/1.1 503"), "{health}");
+        assert!(health.contains("waiting for PD"));
+
+        board.update(|page| page.waiting_for.clear());
+        let idle = fetch(server.addr(), "/healthz").await;
+        assert!(
+            idle.starts_with("HTTP/1.1 200") && idle.contains("no task"),
+            "{idle}"
+        );
+        let text = fetch(server.addr(), "/metrics").await;
+        assert!(text.contains("tikv_pitr_tasks 0"), "{text}");
+        board.set_state("t", 7, TaskState::Running);
+        let running = pitr_observer::metrics::TaskStatus::Running;
+        metrics.observer.set_task_status("t", running);
+        assert!(
+            fetch(server.addr(), "/healthz")
+                .await
+                .starts_with("HTTP/1.1 200")
+        );
+        assert!(
+            fetch(server.addr(), "/status.json")
+                .await
+                .contains("\"running\"")
+        );
+        let text = fetch(server.addr(), "/metrics").await;
+        assert!(
+            text.contains("tikv_log_backup_task_status{task=\"t\"} 0"),
+            "{text}"
+        );
+        assert!(text.contains("tikv_log_backup_enabled 1"), "{text}");
+        assert!(fetch(server.addr(), "/").await.contains("<h2>Task t "));
+        assert!(text.contains("tikv_pitr_tasks 1"), "{text}");
+        assert!(fetch(server.addr(), "/readyz").await.contains("200 OK"));
+        let config = fetch(server.addr(), "/config").await;
+        assert!(
+            config.contains("lag-limit") && !config.contains("pw"),
+            "{config}"
+        );
+    }
+}

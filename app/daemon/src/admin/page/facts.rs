@@ -1,0 +1,97 @@
+//! The table of a task: snapshots, pins, checks and the second copy. What is absent is named too.
+
+use pitr_format::Ts;
+use pitr_foundation::time::{self, Point, Shown};
+use pitr_operations::status::sidecar_status::TaskStatus;
+
+use super::duration;
+use super::html::Html;
+
+const MAX_ITEMS: usize = 4;
+
+pub(super) fn draw(out: &mut Html, task: &TaskStatus) {
+    let archive = &task.archive;
+    let flushed = task
+        .last_flush
+        .as_deref()
+        .map_or("none yet".to_owned(), local_second);
+    out.markup("<dl>");
+    row(
+        out,
+        "Lag",
+        task.lag_seconds
+            .map(|lag| format!("{}; last flush {flushed}", duration(lag))),
+        "unknown",
+    );
+    if task.archive_problem.is_none() && task.has_flushed.is_some() {
+        row(
+            out,
+            "Snapshots",
+            archive.snapshots.iter().rev().map(Shown::to_second),
+            "none",
+        );
+        row(
+            out,
+            "Pins",
+            archive
+                .pins
+                .iter()
+                .map(|pin| format!("{}: from {}", pin.name, pin.at.to_second())),
+            "none",
+        );
+        row(
+            out,
+            "Last verification",
+            archive
+                .verifications
+                .iter()
+                .map(|run| format!("verify {} {}", run.kind.as_str(), run.line())),
+            "never",
+        );
+        row(
+            out,
+            "Last check for gaps",
+            archive.last_proof.iter().map(|proof| {
+                format!(
+                    "{}: {} at {}",
+                    proof.verb,
+                    proof.outcome,
+                    proof.at.to_second()
+                )
+            }),
+            "never",
+        );
+    }
+    if task.has_flushed.is_some() {
+        row(
+            out,
+            "Second copy",
+            task.copy.iter().map(ToString::to_string),
+            "none that serve maintains",
+        );
+    }
+    out.markup("</dl>");
+}
+
+fn row(
+    out: &mut Html,
+    title: &'static str,
+    items: impl IntoIterator<Item = String>,
+    absent: &'static str,
+) {
+    let items: Vec<_> = items.into_iter().collect();
+    out.markup("<dt>").markup(title).markup("<dd>");
+    for item in items.iter().take(MAX_ITEMS) {
+        out.text(item).markup("<br>");
+    }
+    if items.is_empty() {
+        out.markup(absent);
+    } else if items.len() > MAX_ITEMS {
+        out.text(&format!("and {} more", items.len() - MAX_ITEMS));
+    }
+}
+
+fn local_second(utc: &str) -> String {
+    let at = Point::parse(utc).and_then(|point| point.resolve(Ts::ZERO, None));
+    at.map_or(utc.to_owned(), |at| time::show(at).to_second())
+}

@@ -1,0 +1,160 @@
+//! The top of the page: the verdict, one cause and one action. Further findings follow in small print.
+
+use pitr_format::Ts;
+use pitr_foundation::time;
+use pitr_operations::status::health::{self, TaskFacts};
+use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
+
+use super::Overview;
+use super::html::Html;
+use crate::advice::KnownArguments;
+
+/// The page has a color for each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Urgency {
+    /// Nothing needs attention.
+    Good,
+    /// Somebody should look today.
+    Look,
+    /// New writes may be lost.
+    Act,
+}
+
+impl Urgency {
+    /// The class of its elements.
+    pub fn class(self) -> &'static str {
+        match self {
+            Urgency::Good => "good",
+            Urgency::Look => "look",
+            Urgency::Act => "act",
+        }
+    }
+}
+
+pub(super) struct Verdict {
+    pub urgency: Urgency,
+    headline: String,
+    /// Each paragraph is omitted if it is empty.
+    action: String,
+    window: String,
+    details: Vec<String>,
+}
+
+impl Verdict {
+    /// The problems of the process itself.
+    pub fn of_process(status: &SidecarStatus) -> Vec<Self> {
+        let problem = |headline: String, action: &str| Verdict {
+            urgency: Urgency::Act,
+            headline,
+            action: action.to_owned(),
+            window: String::new(),
+            details: Vec::new(),
+        };
+        let mut problems = Vec::new();
+        if !status.waiting_for.is_empty() {
+            problems.push(problem(
+                format!("This process is waiting for {}.", status.waiting_for),
+                "",
+            ));
+        } else if status.tasks.is_empty() {
+            problems.push(problem("Not protected: no log is running".to_owned(), "start one: `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`"));
+        }
+        problems.extend(
+            status
+                .temp_disk_problem
+                .clone()
+                .map(|headline| problem(headline, "")),
+        );
+        problems
+    }
+
+    pub fn of_task(overview: &Overview<'_>, task: &TaskStatus) -> Self {
+        let facts = TaskFacts::of_process(overview.status, task);
+        let (causes, window) = (
+            health::assess(&facts, overview.lag_limit),
+            task.archive.window(),
+        );
+        let (urgency, headline) = match causes.first() {
+            None if !overview.status.waiting_for.is_empty() => {
+                (Urgency::Look, "Protection is unknown".to_owned())
+            }
+            None => (Urgency::Good, "Protected".to_owned()),
+            Some(cause) if cause.is_warning() => {
+                (Urgency::Look, format!("Protected, but {}", cause.summary()))
+            }
+            Some(cause) => {
+                // A log that advances beside a damaged archive does not show when the protection ended.
+                let has_stopped = cause.archive_part().is_none()
+                    || matches!(cause, health::Cause::UnreadableArchive(_));
+                let since = window
+                    .stretches()
+                    .last()
+                    .filter(|_| has_stopped)
+                    .map(|(_, end)| format!(" since {}", short_time(*end, overview.now_ms)));
+                (
+                    Urgency::Act,
+                    format!(
+                        "Not protected{}: {}",
+                        since.unwrap_or_default(),
+                        cause.summary()
+                    ),
+                )
+            }
+        };
+        let first = causes
+            .first()
+            .map(ToString::to_string)
+            .filter(|first| !headline.ends_with(first));
+        let others = causes
+            .iter()
+            .skip(1)
+            .map(|cause| format!("{cause}. Action: {}", cause.action(&facts)));
+        Verdict {
+            urgency,
+            headline,
+            action: causes
+                .first()
+                .map(|cause| cause.action(&facts))
+                .unwrap_or_default(),
+            window: if task.archive_problem.is_none() {
+                window.sentence(task.checkpoint.as_ref())
+            } else {
+                String::new()
+            },
+            details: first.into_iter().chain(others).collect(),
+        }
+    }
+
+    pub fn draw(&self, out: &mut Html, arguments: &KnownArguments) {
+        out.markup("<section class=\"verdict ")
+            .markup(self.urgency.class());
+        out.markup("\"><p class=headline>")
+            .text(&self.headline)
+            .markup("</p>");
+        if !self.action.is_empty() {
+            out.markup("<p><b>Action:</b> ")
+                .prose(&arguments.fill(&self.action))
+                .markup("</p>");
+        }
+        if !self.window.is_empty() {
+            out.markup("<p>").text(&self.window).markup("</p>");
+        }
+        if !self.details.is_empty() {
+            out.markup("<ul class=causes>");
+            for detail in &self.details {
+                out.markup("<li>").prose(&arguments.fill(detail));
+            }
+            out.markup("</ul>");
+        }
+        out.markup("</section>");
+    }
+}
+
+/// Omits today's date.
+fn short_time(at: Ts, now_ms: u64) -> String {
+    let [at, now] = [at, Ts::compose(now_ms, 0)].map(|ts| time::show(ts).to_second());
+    match at.split_once(' ') {
+        Some((date, time)) if now.starts_with(date) => time.to_owned(),
+        _ => at,
+    }
+}

@@ -1,0 +1,893 @@
+//! The configuration of `tikv-pitr serve`: one struct, defaults in one place, each key documented
+//! in [`KEYS`]. Read once at start by `cli::serve`; nothing else reads files or the environment.
+
+mod copy;
+pub mod effective;
+mod encryption;
+pub mod findings;
+mod keys;
+mod overrides;
+mod restore;
+mod schema;
+mod security;
+mod storage_url;
+mod syntax;
+mod units;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use axum::http::uri::Authority;
+use pitr_cluster::net::pd_address;
+use pitr_cluster::tasks::Task;
+use pitr_foundation::Source;
+use pitr_foundation::time::Schedule;
+use pitr_operations::preflight::Exception;
+use pitr_operations::retention::period::MIN_PERIOD;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use copy::CopyConfig;
+pub use encryption::EncryptionConfig;
+pub use keys::{KEYS, KeyDoc, help};
+pub use overrides::Overrides;
+pub use restore::RestoreConfig;
+pub use schema::schema;
+pub use security::SecurityConfig;
+pub use storage_url::StorageUrl;
+pub use units::{ByteSize, Percent, Span};
+
+/// Unless `snapshot-interval` is set, a protected archive gets this many snapshots in a retention period.
+const SNAPSHOTS_PER_RETENTION: u64 = 7;
+const DAY_SECS: u64 = 24 * 3600;
+/// The longest `snapshot-interval` that a protected archive gets by default.
+const MAX_DEFAULT_SNAPSHOT_INTERVAL_SECS: u64 = 7 * DAY_SECS;
+
+/// What a retention period must be.
+pub const RETENTION_RULE: &str =
+    "at least 1h (`m` is minutes, and `M` is months; a week is `7d`). Omit it to delete nothing";
+
+/// What `serve` needs to know. Keys, units and defaults: [`KEYS`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+#[schemars(extend("anyOf" = [{"required": ["pd-endpoints"]}, {"required": ["restore"], "properties": {"restore": {"required": ["to"]}}}]))]
+pub struct Config {
+    /// Client URLs of PD.
+    #[serde(default)]
+    pub pd_endpoints: Vec<String>,
+    /// Who tails the stores.
+    #[serde(default)]
+    pub source: Source,
+    /// Name of the task that is started in `storage.url`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task_name: Option<String>,
+    /// How far back the archive in `storage.url` can be restored; `None`: nothing is deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Span>,
+    /// The location of the full backups of BR, whose log is retained.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub br_backups: Option<StorageUrl>,
+    /// Whether a task starts although it is unsafe on the version of a store.
+    #[serde(default)]
+    pub allow_unsafe_version: bool,
+    /// The store to tail, by id.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_id: Option<u64>,
+    /// The store to tail, by the address that PD knows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_address: Option<String>,
+    /// Where the admin HTTP server listens.
+    #[serde(default = "Config::default_status_addr")]
+    #[schemars(with = "String")]
+    pub status_addr: SocketAddr,
+    /// Where others find the admin pages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advertise_status_addr: Option<String>,
+    /// Where the front of the store's status address listens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub front_status_addr: Option<SocketAddr>,
+    /// The store's own status address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_status_addr: Option<String>,
+    /// Where the log backup service listens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub log_backup_addr: Option<SocketAddr>,
+    /// Where others find the log backup service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advertise_log_backup_addr: Option<String>,
+    /// Whether this process stands for election as coordinator.
+    #[serde(default = "Config::default_coordinator")]
+    pub coordinator: bool,
+    /// Lag at which the coordinator pauses a task.
+    #[serde(default = "Config::default_pause_lag_limit")]
+    pub pause_lag_limit: Span,
+    /// How long a checkpoint stands still before the coordinator looks for locks.
+    #[serde(default = "Config::default_lock_standstill")]
+    pub lock_standstill: Span,
+    /// How often the coordinator checks for range deletes and ingested files; 0: never.
+    #[serde(default = "Config::default_unlogged_check_interval")]
+    pub unlogged_check_interval: Span,
+    /// How often the coordinator renews the claims on the archives.
+    #[serde(default = "Config::default_claim_renewal")]
+    pub claim_renewal: Span,
+    /// How old the newest snapshot in an archive may get; zero: none is taken.
+    #[serde(default = "Config::default_snapshot_interval")]
+    pub snapshot_interval: Span,
+    /// When a new snapshot is taken of each task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_schedule: Option<Schedule>,
+    /// How much the log has grown, as a share of the newest snapshot, when a new one is made of the archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base_make_after: Option<Percent>,
+    /// Time between two verifications of a random moment; zero: none is verified.
+    #[serde(default = "Config::default_verify_restore_interval")]
+    pub verify_restore_interval: Span,
+    /// Longest time that a restore to the present may take; zero: any.
+    #[serde(default = "Config::default_restore_time_limit")]
+    pub restore_time_limit: Span,
+    /// Lag above which the sidecar is not healthy.
+    #[serde(default = "Config::default_lag_limit")]
+    pub lag_limit: Span,
+    /// Memory for rows.
+    #[serde(default = "Config::default_memory_budget")]
+    pub memory_budget: ByteSize,
+    /// Where temporary files go.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub temp_path: Option<PathBuf>,
+    /// Disk for temporary files.
+    #[serde(default = "Config::default_temp_file_quota")]
+    pub temp_file_quota: ByteSize,
+    /// How the log is written.
+    #[serde(default)]
+    pub log_backup: LogBackupConfig,
+    /// Whether and how fast older parts of the log are sorted.
+    #[serde(default)]
+    pub log_sorting: LogSortingConfig,
+    /// Whether and how the coordinator moves GC.
+    #[serde(default)]
+    pub gc_driver: GcDriverConfig,
+    /// Certificates of a cluster with TLS.
+    #[serde(default)]
+    pub security: SecurityConfig,
+    /// How storages of tasks are reached.
+    #[serde(default)]
+    pub storage: StorageConfig,
+    /// What encrypts the archive in `storage.url`.
+    #[serde(default)]
+    pub encryption: EncryptionConfig,
+    /// The second copy of that archive.
+    #[serde(default)]
+    pub copy: CopyConfig,
+    /// The restore worker.
+    #[serde(default)]
+    pub restore: RestoreConfig,
+    #[serde(skip)]
+    derived: DerivedIntervals,
+    /// Collected while parsing, because they depend on how a duration was written.
+    #[serde(skip)]
+    duration_warnings: Vec<String>,
+}
+
+/// Which intervals follow from `storage.url`. They apply only to its task: no retention cleans up after them elsewhere.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct DerivedIntervals {
+    snapshots: bool,
+    verifications: bool,
+}
+
+/// `[storage]`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
+pub struct StorageConfig {
+    /// The archive that this process protects the cluster in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub url: Option<StorageUrl>,
+    /// Whether the TiKVs get the credentials of this process for it.
+    pub send_credentials_to_tikv: bool,
+    /// Authorities that are trusted beside those of the system.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca_path: Option<PathBuf>,
+}
+
+/// `[log-backup]`, with TiKV's item names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
+pub struct LogBackupConfig {
+    /// Longest time between two flushes.
+    pub max_flush_interval: Span,
+    /// Buffered bytes that start a flush early.
+    pub file_size_limit: ByteSize,
+    /// Threads that sort changes into slices.
+    pub num_threads: usize,
+}
+
+impl Default for LogBackupConfig {
+    fn default() -> Self {
+        LogBackupConfig {
+            max_flush_interval: Span::from_secs(180),
+            file_size_limit: ByteSize::mib(256),
+            num_threads: 2,
+        }
+    }
+}
+
+/// `[log-sorting]`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
+pub struct LogSortingConfig {
+    /// Whether this process does.
+    pub enable: bool,
+    /// Whether the log in `storage.url` is sorted anyway, if it is mostly that of JuiceFS volumes.
+    pub volumes: bool,
+    /// Share of one processor that it may take.
+    pub cpu_limit: Percent,
+    /// Bytes that it may read and write in a second.
+    pub rate_limit: ByteSize,
+    /// Requests that it may send to the storage in a second.
+    pub max_requests: u32,
+}
+
+impl Default for LogSortingConfig {
+    fn default() -> Self {
+        LogSortingConfig {
+            enable: false,
+            volumes: true,
+            cpu_limit: Percent::new(25),
+            rate_limit: ByteSize::mib(32),
+            max_requests: 20,
+        }
+    }
+}
+
+impl LogSortingConfig {
+    fn check(&self) -> Result<(), ConfigError> {
+        if self.cpu_limit <= Percent::new(100) {
+            return Ok(());
+        }
+        Err(ConfigError::Value {
+            key: "log-sorting.cpu-limit",
+            value: self.cpu_limit.to_string(),
+            rule: "at most 100%",
+        })
+    }
+}
+
+/// `[gc-driver]`, with the words of TiDB's variables.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
+pub struct GcDriverConfig {
+    /// Whether it does.
+    pub enable: bool,
+    /// What is older than this may go.
+    pub life_time: Span,
+    /// Time between two rounds.
+    pub run_interval: Span,
+}
+
+impl Default for GcDriverConfig {
+    fn default() -> Self {
+        GcDriverConfig {
+            enable: false,
+            life_time: Span::from_secs(24 * 3600),
+            run_interval: Span::from_secs(600),
+        }
+    }
+}
+
+impl GcDriverConfig {
+    fn check(&self, log: &LogBackupConfig, coordinator: bool) -> Result<(), ConfigError> {
+        let refuse = |key, value: String, rule| Err(ConfigError::Value { key, value, rule });
+        if self.life_time < Span::from_secs(600) {
+            let value = self.life_time.to_string();
+            return refuse("gc-driver.life-time", value, "at least 10m");
+        }
+        if self.run_interval < Span::from_secs(1) {
+            let value = self.run_interval.to_string();
+            return refuse("gc-driver.run-interval", value, "at least 1s");
+        }
+        if self.enable && !coordinator {
+            let rule = "needs `coordinator = true`: the elected coordinator moves GC";
+            return refuse("gc-driver.enable", "true".to_owned(), rule);
+        }
+        // What is flushed too late is collected before it is in the archive.
+        if self.enable && log.max_flush_interval.get() > self.life_time.get() / 4 {
+            let value = log.max_flush_interval.to_string();
+            let rule = "at most a quarter of `gc-driver.life-time`";
+            return refuse("log-backup.max-flush-interval", value, rule);
+        }
+        Ok(())
+    }
+}
+
+/// Why a configuration was refused.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The file cannot be read.
+    #[error("cannot read the configuration {path}: {message}")]
+    Unreadable {
+        /// The file.
+        path: String,
+        /// The system's words.
+        message: String,
+    },
+    /// A key that does not exist.
+    #[error("unknown key `{key}`{}", .nearest.as_ref().map(|n| format!(", did you mean `{n}`?")).unwrap_or_default())]
+    UnknownKey {
+        /// As written, with its table.
+        key: String,
+        /// The most similar key that exists.
+        nearest: Option<String>,
+    },
+    /// Not TOML, a wrong type, or a key that is needed is missing.
+    #[error("{0}")]
+    Syntax(String),
+    /// The value of a key is not a storage. The text has no credentials.
+    #[error("`{0}`: {1}")]
+    Storage(&'static str, String),
+    /// A value outside of what the key allows.
+    #[error("`{key}` = {value}: {rule}")]
+    Value {
+        /// The key.
+        key: &'static str,
+        /// The value found.
+        value: String,
+        /// What is allowed.
+        rule: &'static str,
+    },
+}
+
+/// The text of a configuration file.
+pub fn read(path: &Path) -> Result<String, ConfigError> {
+    let text = std::fs::read(path).and_then(pitr_format::text::decode);
+    text.map_err(|error| ConfigError::Unreadable {
+        path: path.display().to_string(),
+        message: error.to_string(),
+    })
+}
+
+impl Config {
+    /// The requirements of a log that this configuration accepts as not met.
+    pub fn exceptions(&self) -> Vec<Exception> {
+        let unsafe_version = self
+            .allow_unsafe_version
+            .then_some(Exception::UnsafeVersion);
+        unsafe_version.into_iter().collect()
+    }
+
+    /// Whether a task writes to `storage.url`.
+    pub fn protects(&self, task: &Task) -> bool {
+        self.storage
+            .url
+            .as_ref()
+            .is_some_and(|url| url.is_storage_of(task))
+    }
+
+    /// `snapshot-interval` for a task.
+    pub fn snapshot_interval_of(&self, task: &Task) -> Duration {
+        self.interval_of(task, self.snapshot_interval, self.derived.snapshots)
+    }
+
+    /// `verify-restore-interval` for a task.
+    pub fn verify_restore_interval_of(&self, task: &Task) -> Duration {
+        self.interval_of(
+            task,
+            self.verify_restore_interval,
+            self.derived.verifications,
+        )
+    }
+
+    fn interval_of(&self, task: &Task, interval: Span, is_derived: bool) -> Duration {
+        if is_derived && !self.protects(task) {
+            Duration::ZERO
+        } else {
+            interval.get()
+        }
+    }
+
+    fn default_status_addr() -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], 20190))
+    }
+
+    fn default_coordinator() -> bool {
+        true
+    }
+
+    fn default_pause_lag_limit() -> Span {
+        Span::from_secs(48 * 3600)
+    }
+
+    fn default_unlogged_check_interval() -> Span {
+        Span::from_secs(15)
+    }
+
+    fn default_lock_standstill() -> Span {
+        Span::from_secs(180)
+    }
+
+    fn default_claim_renewal() -> Span {
+        Span::from_secs(30)
+    }
+
+    fn default_snapshot_interval() -> Span {
+        Span::from_secs(0)
+    }
+
+    fn default_verify_restore_interval() -> Span {
+        Span::from_secs(0)
+    }
+
+    fn default_restore_time_limit() -> Span {
+        Span::from_secs(0)
+    }
+
+    fn default_lag_limit() -> Span {
+        Span::from_secs(600)
+    }
+
+    fn default_memory_budget() -> ByteSize {
+        ByteSize::mib(512)
+    }
+
+    fn default_temp_file_quota() -> ByteSize {
+        ByteSize::mib(8 << 10)
+    }
+
+    /// Reads and checks a file.
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        Config::parse(&read(path)?)
+    }
+
+    /// Reads and checks the text of a file.
+    pub fn parse(text: &str) -> Result<Self, ConfigError> {
+        Config::parse_with(text, &Overrides::default())
+    }
+
+    /// The same with settings of the command line, which take precedence.
+    pub fn parse_with(text: &str, overrides: &Overrides) -> Result<Self, ConfigError> {
+        let invalid = |error| syntax::error(text, &error);
+        let mut given: toml::Table = text.parse().map_err(invalid)?;
+        overrides.apply_to(&mut given);
+        keys::check(&given)?;
+        let mut config: Config = if overrides.is_empty() {
+            // Errors then name the line.
+            toml::from_str(text).map_err(invalid)?
+        } else {
+            given.clone().try_into().map_err(invalid)?
+        };
+        config.derive_defaults(&given);
+        config.duration_warnings = findings::duration_warnings(&given);
+        config.check()?;
+        for endpoint in &mut config.pd_endpoints {
+            *endpoint = pd_address(endpoint);
+        }
+        Ok(config)
+    }
+
+    /// Sets the defaults that depend on other settings.
+    fn derive_defaults(&mut self, given: &toml::Table) {
+        let is_given = |key| given.contains_key(key);
+        if !is_given("source") && self.store_id.is_none() && self.store_address.is_none() {
+            self.source = Source::Builtin;
+        }
+        if let Some(sorting) = given.get("log-sorting")
+            && sorting.get("enable").is_some()
+            && sorting.get("volumes").is_none()
+        {
+            self.log_sorting.volumes = self.log_sorting.enable;
+        }
+        let Some(url) = &self.storage.url else {
+            return;
+        };
+        if self.storage.ca_path.is_none() {
+            self.storage.ca_path = url.ca_path();
+        }
+        if !self.coordinator {
+            return;
+        }
+        self.derived = DerivedIntervals {
+            snapshots: !is_given("snapshot-interval") && !is_given("snapshot-schedule"),
+            verifications: !is_given("verify-restore-interval"),
+        };
+        if self.derived.snapshots {
+            let period = self
+                .retention
+                .map_or(u64::MAX, |period| period.get().as_secs());
+            let interval = period / SNAPSHOTS_PER_RETENTION;
+            self.snapshot_interval =
+                Span::from_secs(interval.min(MAX_DEFAULT_SNAPSHOT_INTERVAL_SECS));
+        }
+        if self.derived.verifications {
+            self.verify_restore_interval = Span::from_secs(DAY_SECS);
+        }
+    }
+
+    fn check_protection(&self) -> Result<(), ConfigError> {
+        if let Some(url) = &self.storage.url {
+            url.check("storage.url")?;
+        }
+        self.copy.check(self.storage.url.as_ref())?;
+        if let Some(url) = &self.br_backups {
+            url.check("br-backups")?;
+            if self.storage.url.is_none() {
+                return Err(ConfigError::Value {
+                    key: "br-backups",
+                    value: url.clone().into(),
+                    rule: "needs `storage.url` (`-s`), which names the log of these backups",
+                });
+            }
+        }
+        let Some(period) = self.retention else {
+            return Ok(());
+        };
+        let rule = if self.storage.url.is_none() {
+            "needs `storage.url` (`-s`), which names the archive to delete from"
+        } else if period.get() < MIN_PERIOD {
+            RETENTION_RULE
+        } else {
+            return Ok(());
+        };
+        Err(ConfigError::Value {
+            key: "retention",
+            value: period.to_string(),
+            rule,
+        })
+    }
+
+    fn check(&self) -> Result<(), ConfigError> {
+        let refuse = |key, value: String, rule| Err(ConfigError::Value { key, value, rule });
+        self.restore.check(self)?;
+        let lacks_pd = self.pd_endpoints.is_empty() && self.restore.to.is_none();
+        if lacks_pd || self.pd_endpoints.iter().any(String::is_empty) {
+            let value = format!("{:?}", self.pd_endpoints);
+            return refuse(
+                "pd-endpoints",
+                value,
+                "at least one client URL of PD is needed",
+            );
+        }
+        match (self.source, self.store_id, &self.store_address) {
+            (_, Some(0), _) => {
+                return refuse("store-id", "0".to_owned(), "store ids begin with 1");
+            }
+            (Source::Cdc, Some(_), None) | (Source::Cdc, None, Some(_)) => {}
+            (Source::Builtin | Source::Embedded, None, None) if self.coordinator => {}
+            // The store is that of the restore worker.
+            (Source::Builtin | Source::Embedded, Some(_), None)
+            | (Source::Builtin | Source::Embedded, None, Some(_))
+                if self.restore.addr.is_some() => {}
+            (Source::Builtin | Source::Embedded, None, None) => {
+                let rule = "without a store to tail there is nothing else to do";
+                return refuse("coordinator", "false".to_owned(), rule);
+            }
+            (Source::Builtin, ..) => {
+                let rule = "with `source = \"builtin\"` no store is tailed: leave out `store-id` and `store-address`";
+                return refuse("source", "\"builtin\"".to_owned(), rule);
+            }
+            (Source::Embedded, ..) => {
+                let rule = "no store is tailed: leave out `store-id` and `store-address`";
+                return refuse("source", "\"embedded\"".to_owned(), rule);
+            }
+            (Source::Cdc, ..) => {
+                return refuse(
+                    "store-id",
+                    format!(
+                        "{:?}, store-address = {:?}",
+                        self.store_id, self.store_address
+                    ),
+                    "exactly one of `store-id` and `store-address` must be given",
+                );
+            }
+        }
+        if let Some(address) = &self.store_status_addr
+            && !address
+                .parse::<Authority>()
+                .is_ok_and(|a| a.port().is_some())
+        {
+            return refuse("store-status-addr", address.clone(), "host:port");
+        }
+        if self.front_status_addr.is_some() && self.store_status_addr.is_none() {
+            let rule = "`front-status-addr` needs it: PD knows the front's address only";
+            return refuse("store-status-addr", "none".to_owned(), rule);
+        }
+        if self.pause_lag_limit < Span::from_secs(60) {
+            let value = self.pause_lag_limit.to_string();
+            return refuse("pause-lag-limit", value, "at least 1m");
+        }
+        if self.claim_renewal < Span::from_secs(1) || self.claim_renewal > Span::from_secs(600) {
+            let value = self.claim_renewal.to_string();
+            return refuse("claim-renewal", value, "1s to 10m");
+        }
+        self.check_protection()?;
+        self.log_sorting.check()?;
+        self.gc_driver.check(&self.log_backup, self.coordinator)?;
+        self.security.check()?;
+        if self.memory_budget < ByteSize::mib(32) {
+            let value = self.memory_budget.to_string();
+            return refuse("memory-budget", value, "at least 32MiB");
+        }
+        let log = &self.log_backup;
+        if log.max_flush_interval < Span::from_secs(1) {
+            let value = log.max_flush_interval.to_string();
+            return refuse("log-backup.max-flush-interval", value, "at least 1s");
+        }
+        if log.file_size_limit < ByteSize::kib(64) {
+            let value = log.file_size_limit.to_string();
+            return refuse("log-backup.file-size-limit", value, "at least 64KiB");
+        }
+        if !(1..=64).contains(&log.num_threads) {
+            let value = log.num_threads.to_string();
+            return refuse("log-backup.num-threads", value, "1 to 64");
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SMALLEST: &str =
+        "pd-endpoints = [\"127.0.0.1:2379\"]\nstore-address = \"127.0.0.1:20160\"\n";
+
+    fn error(text: &str) -> String {
+        Config::parse(text).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn two_keys_are_enough_and_the_rest_has_defaults() {
+        let config = Config::parse(SMALLEST).unwrap();
+        assert_eq!(config.log_backup, LogBackupConfig::default());
+        assert_eq!(config.status_addr.port(), 20190);
+        assert_eq!(config.store_id, None);
+        assert_eq!(config.memory_budget, ByteSize::mib(512));
+        assert_eq!(config.temp_path, None);
+    }
+
+    #[test]
+    fn a_pd_without_a_port_is_at_the_usual_one() {
+        let text = "pd-endpoints = [\"pd-0.pd\", \"http://[::1]/\", \"pd:1\"]\nstore-id = 1\n";
+        let config = Config::parse(text).unwrap();
+        assert_eq!(
+            config.pd_endpoints,
+            ["pd-0.pd:2379", "http://[::1]:2379", "pd:1"]
+        );
+    }
+
+    fn protecting(lines: &str) -> Result<Config, ConfigError> {
+        Config::parse(&format!(
+            "pd-endpoints = [\"pd\"]\nstorage.url = \"s3://bucket/prod\"\n{lines}"
+        ))
+    }
+
+    #[test]
+    fn a_storage_turns_on_snapshots_and_verification_but_no_deletion() {
+        let days = |count| Span::from_secs(count * DAY_SECS);
+        let config = protecting("").unwrap();
+        assert_eq!((config.source, config.retention), (Source::Builtin, None));
+        assert_eq!(
+            (config.snapshot_interval, config.verify_restore_interval),
+            (days(7), days(1))
+        );
+        for (lines, interval) in [
+            ("retention = \"7d\"", 1),
+            ("retention = \"1y\"", 7),
+            ("retention = \"7d\"\nsnapshot-interval = \"2d\"", 2),
+            ("snapshot-schedule = \"0 3 * * *\"", 0),
+        ] {
+            assert_eq!(
+                protecting(lines).unwrap().snapshot_interval,
+                days(interval),
+                "{lines}"
+            );
+        }
+        let released = Config::parse(SMALLEST).unwrap();
+        assert_eq!(
+            (released.snapshot_interval, released.verify_restore_interval),
+            (days(0), days(0))
+        );
+    }
+
+    #[test]
+    fn turning_sorting_off_includes_volumes() {
+        for (lines, sorts_volumes) in [
+            ("", true),
+            ("log-sorting.volumes = false", false),
+            ("log-sorting.enable = false", false),
+            ("[log-sorting]\nenable = false\nvolumes = true", true),
+        ] {
+            assert_eq!(
+                protecting(lines).unwrap().log_sorting.volumes,
+                sorts_volumes,
+                "{lines}"
+            );
+        }
+    }
+
+    #[test]
+    fn derived_intervals_do_not_apply_to_other_tasks() {
+        let intervals = |lines: &str, url: &str| {
+            let task = Task {
+                name: "t".to_owned(),
+                info: pitr_proto::backup::StreamBackupTaskInfo {
+                    storage: pitr_storage::backend_of_url(url).ok(),
+                    ..Default::default()
+                },
+                ranges: Vec::new(),
+                paused: false,
+            };
+            let config = protecting(lines).unwrap();
+            [
+                config.snapshot_interval_of(&task),
+                config.verify_restore_interval_of(&task),
+            ]
+            .map(|interval| interval.as_secs() / DAY_SECS)
+        };
+        assert_eq!(intervals("", "s3://bucket/prod"), [7, 1]);
+        assert_eq!(intervals("", "s3://bucket/prod2"), [0, 0]);
+        assert_eq!(
+            intervals("snapshot-interval = \"2d\"", "s3://bucket/prod2"),
+            [2, 0]
+        );
+    }
+
+    #[test]
+    fn a_retention_that_is_probably_a_mistake_is_refused() {
+        for period in ["0s", "6m"] {
+            let refused = protecting(&format!("retention = \"{period}\"")).unwrap_err();
+            assert!(refused.to_string().contains("at least 1h"), "{refused}");
+        }
+        assert!(error(&format!("retention = \"7d\"\n{SMALLEST}")).contains("needs `storage.url`"));
+    }
+
+    #[test]
+    fn a_character_that_looks_like_another_is_named() {
+        assert!(error("store-id =\u{a0}1\n").contains("no-break space (U+00A0)"));
+        assert!(error("store-address = \u{201c}a:1\u{201d}\n").contains("U+201C"));
+        assert!(!error("# \u{a0}\nstore-id = \n").contains("U+00A0"));
+    }
+
+    #[test]
+    fn human_units_are_read() {
+        let text = format!(
+            "{SMALLEST}[log-backup]\nmax-flush-interval = \"1m 30s\"\nfile-size-limit = \"8MiB\"\n"
+        );
+        let log = Config::parse(&text).unwrap().log_backup;
+        assert_eq!(log.max_flush_interval, Span::from_secs(90));
+        assert_eq!(log.file_size_limit, ByteSize::mib(8));
+    }
+
+    #[test]
+    fn an_unknown_key_names_the_nearest() {
+        assert_eq!(
+            error(&format!(
+                "{SMALLEST}[log-backup]\nmax-flush-intervall = \"3m\"\n"
+            )),
+            "unknown key `log-backup.max-flush-intervall`, did you mean `log-backup.max-flush-interval`?"
+        );
+        assert_eq!(
+            error(&format!("{SMALLEST}status-adr = \"x\"\n")),
+            "unknown key `status-adr`, did you mean `status-addr`?"
+        );
+        assert_eq!(
+            error(&format!("{SMALLEST}[logbackup]\nnum-threads = 1\n")),
+            "unknown key `logbackup`, did you mean `log-backup`?"
+        );
+        assert_eq!(
+            error(&format!("{SMALLEST}xyzzy = 1\n")),
+            "unknown key `xyzzy`"
+        );
+    }
+
+    #[test]
+    fn values_outside_of_their_limits_are_refused_with_the_rule() {
+        let with = |line: &str| format!("{SMALLEST}[log-backup]\n{line}\n");
+        assert!(error(&with("max-flush-interval = \"500ms\"")).contains("at least 1s"));
+        assert!(error(&with("file-size-limit = \"1KiB\"")).contains("at least 64KiB"));
+        assert!(error(&with("num-threads = 0")).contains("1 to 64"));
+        assert!(error(&with("max-flush-interval = \"soon\"")).contains("soon"));
+        assert!(error("pd-endpoints = []\nstore-id = 1\n").contains("client URL of PD"));
+        assert!(error("pd-endpoints = [\"a\"]\nsource = \"cdc\"\n").contains("exactly one of"));
+        assert!(
+            error("pd-endpoints = [\"a\"]\nstore-id = 1\nstore-address = \"b\"\n")
+                .contains("exactly one")
+        );
+        assert!(error("store-id = 1\n").contains("pd"));
+        let front = |lines: &str| error(&format!("{SMALLEST}{lines}"));
+        assert!(front("front-status-addr = \"127.0.0.1:1\"").contains("needs it"));
+        assert!(front("store-status-addr = \"tikv\"").contains("host:port"));
+        let small = error(&format!("memory-budget = \"31MiB\"\n{SMALLEST}"));
+        assert!(small.contains("at least 32MiB"), "{small}");
+        let builtin = "pd-endpoints = [\"a\"]\nsource = \"builtin\"\n";
+        assert!(Config::parse(builtin).is_ok());
+        assert!(error(&format!("{builtin}store-id = 1\n")).contains("leave out"));
+        assert!(error(&format!("{builtin}coordinator = false\n")).contains("nothing else"));
+        let small = error(&format!("pause-lag-limit = \"59s\"\n{SMALLEST}"));
+        assert!(small.contains("at least 1m"), "{small}");
+    }
+
+    #[test]
+    fn gc_is_driven_by_a_coordinator_only_and_leaves_time_for_flushes() {
+        let with = |lines: &str| format!("{SMALLEST}{lines}");
+        assert!(!Config::parse(SMALLEST).unwrap().gc_driver.enable);
+        let enabled = "[gc-driver]\nenable = true\nlife-time = \"1h\"\n";
+        assert!(Config::parse(&with(enabled)).is_ok());
+        assert!(error(&with("[gc-driver]\nlife-time = \"9m\"\n")).contains("at least 10m"));
+        assert!(error(&with("[gc-driver]\nrun-interval = \"0s\"\n")).contains("at least 1s"));
+        let alone = with(&format!("coordinator = false\n{enabled}"));
+        assert!(error(&alone).contains("elected coordinator"));
+        let flush = |interval: &str| {
+            let log = format!("[log-backup]\nmax-flush-interval = \"{interval}\"\n");
+            with(&format!("{enabled}{log}"))
+        };
+        assert!(Config::parse(&flush("15m")).is_ok());
+        assert!(error(&flush("16m")).contains("a quarter"));
+    }
+
+    #[test]
+    fn the_table_of_keys_and_the_struct_agree() {
+        let mut config = Config::parse(SMALLEST).unwrap();
+        config.store_id = Some(1);
+        config.temp_path = Some("/tmp/x".into());
+        config.advertise_status_addr = Some("a:1".to_owned());
+        config.front_status_addr = Some(SocketAddr::from(([127, 0, 0, 1], 1)));
+        config.store_status_addr = Some("a:1".to_owned());
+        config.log_backup_addr = Some(SocketAddr::from(([127, 0, 0, 1], 1)));
+        config.snapshot_schedule = Some("0 3 * * *".parse().unwrap());
+        config.br_backups = Some("local:///full".to_owned().into());
+        config.base_make_after = Some("50%".parse().unwrap());
+        config.advertise_log_backup_addr = Some("a:2".to_owned());
+        config.security = SecurityConfig {
+            ca_path: Some("/ca".into()),
+            cert_path: Some("/cert".into()),
+            key_path: Some("/key".into()),
+            domain_name: Some("tikv".to_owned()),
+            ..SecurityConfig::default()
+        };
+        config.storage.ca_path = Some("/ca".into());
+        config.storage.url = Some("local:///backup".to_owned().into());
+        config.task_name = Some("daily".to_owned());
+        config.retention = Some(Span::from_secs(DAY_SECS));
+        config.copy.url = Some("local:///copy".to_owned().into());
+        config.copy.retention = config.retention;
+        config.copy.rate_limit = Some("1MiB".parse().unwrap());
+        config.encryption = EncryptionConfig {
+            master_keys: vec!["local:///key".to_owned().into()],
+            data_key_file: Some("/key".into()),
+            method: Some("aes256-ctr".to_owned()),
+        };
+        config.restore.addr = Some(config.status_addr);
+        config.restore.advertise_addr = Some("worker:1".to_owned());
+        config.restore.to = Some("rocksdb:db".to_owned());
+        let written = toml::Table::try_from(&config).unwrap();
+        let mut found = Vec::new();
+        keys::walk(&written, "", &mut |key, _| found.push(key.to_owned()));
+        let mut documented: Vec<String> = KEYS.iter().map(|k| k.key.to_owned()).collect();
+        found.sort();
+        documented.sort();
+        assert_eq!(found, documented);
+        for doc in KEYS {
+            if let Some(default) = doc.default {
+                let value = lookup(&written, doc.key);
+                assert_eq!(value, default, "default of {}", doc.key);
+            }
+        }
+    }
+
+    fn lookup(table: &toml::Table, key: &str) -> String {
+        let mut found = String::new();
+        keys::walk(table, "", &mut |k, value| {
+            if k == key {
+                found = match value {
+                    toml::Value::String(text) => text.clone(),
+                    other => other.to_string(),
+                };
+            }
+        });
+        found
+    }
+}

@@ -1,0 +1,224 @@
+//! Asks every TiKV whether it flushes its log, and finds out why not.
+//!
+//! TiKV's metrics say that a flush failed, but not why. This process therefore tries the storage itself, with the credentials of
+//! the task: what the storage answers is mostly what TiKV was answered too.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::stream::{self, StreamExt};
+use pitr_cluster::net::status_address;
+use pitr_cluster::tasks::Task;
+use pitr_coordinator::own_log::{FlushCounts, OwnLog, read_metrics};
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::store_metrics;
+use pitr_operations::preflight::own_log_backup;
+use pitr_operations::preflight::storage_rights;
+use pitr_proto::metapb::Store;
+use tokio::time::{Instant, timeout};
+
+use super::store_flushes::{FlushTrouble, StoreFlushes};
+use crate::serve::OpenStorage;
+
+/// How often the stores are asked.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Flush interval of a TiKV whose configuration cannot be read: its default.
+const DEFAULT_FLUSH_INTERVAL: Duration = Duration::from_secs(180);
+/// How long a TiKV may take to load a task.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often the storage is tried while flushes fail.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What the stores report about one task.
+#[derive(Debug, Default)]
+pub(super) struct FlushReport {
+    /// Stores that do not write the log, and why.
+    pub failures: BTreeMap<u64, Failure>,
+    /// Stores that do.
+    pub flushing: Vec<u64>,
+    /// Flushes that succeeded since the last report.
+    pub succeeded: u64,
+    /// When the last one did (RFC 3339, UTC), if that was seen.
+    pub last_flush: Option<String>,
+}
+
+/// Watches the flushes of one task.
+pub(super) struct FlushMonitor {
+    cluster: Cluster,
+    open_storage: OpenStorage,
+    task: Task,
+    polled: Option<Instant>,
+    /// When the last readings had arrived. An older one could have lower counts, which would look like a restart.
+    read_at: Option<Instant>,
+    stores: BTreeMap<u64, WatchedStore>,
+    probe: Option<(Instant, Result<(), Failure>)>,
+}
+
+struct WatchedStore {
+    flushes: StoreFlushes,
+    /// As its configuration says.
+    interval: Duration,
+    /// Since when its metrics have not named the task.
+    absent_since: Option<Instant>,
+}
+
+impl FlushMonitor {
+    pub fn new(cluster: Cluster, open_storage: OpenStorage, task: Task) -> Self {
+        FlushMonitor {
+            cluster,
+            open_storage,
+            task,
+            polled: None,
+            read_at: None,
+            stores: BTreeMap::new(),
+            probe: None,
+        }
+    }
+
+    /// Forgets what was seen. A paused task is not flushed.
+    pub fn reset(&mut self) {
+        (self.polled, self.read_at, self.probe) = (None, None, None);
+        self.stores.clear();
+    }
+
+    /// Asks the stores, if that is due. A store that does not answer is left out: if it is down, others write its regions.
+    pub async fn poll(&mut self) -> Result<Option<FlushReport>, Failure> {
+        if self.polled.is_some_and(|at| at.elapsed() < POLL_INTERVAL) {
+            return Ok(None);
+        }
+        self.polled = Some(Instant::now());
+        let stores = self.cluster.tikv_stores().await?;
+        self.stores
+            .retain(|id, _| stores.iter().any(|store| store.id == *id));
+        let (metrics, after) = (
+            &self.cluster.metrics,
+            self.read_at.unwrap_or_else(Instant::now),
+        );
+        let read = |store: Store| async move {
+            let address = status_address(&store).await;
+            let page = metrics.log_backup_after(&address, after).await;
+            (store, address, page)
+        };
+        let readings: Vec<_> = stream::iter(stores)
+            .map(read)
+            .buffer_unordered(store_metrics::CONCURRENCY)
+            .collect()
+            .await;
+        self.read_at = Some(Instant::now());
+        let mut report = FlushReport::default();
+        for (store, address, page) in readings {
+            let Ok(page) = page else {
+                continue;
+            };
+            let trouble = self.judge(&store, &address, &page, &mut report).await;
+            match trouble {
+                Some(failure) => drop(report.failures.insert(store.id, failure)),
+                None => report.flushing.push(store.id),
+            }
+        }
+        Ok(Some(report))
+    }
+
+    /// Returns why a store does not write the log.
+    async fn judge(
+        &mut self,
+        store: &Store,
+        address: &str,
+        metrics: &[u8],
+        report: &mut FlushReport,
+    ) -> Option<Failure> {
+        let counts = FlushCounts::read(metrics);
+        let start_ts = Ts::new(self.task.info.start_ts);
+        let is_absent = read_metrics(metrics, &self.task.name, start_ts) == OwnLog::Absent;
+        if !self.stores.contains_key(&store.id) {
+            let watched = WatchedStore {
+                flushes: StoreFlushes::new(counts.clone()),
+                interval: self.flush_interval(address).await,
+                absent_since: None,
+            };
+            self.stores.insert(store.id, watched);
+        }
+        let watched = self.stores.get_mut(&store.id)?;
+        report.succeeded += watched.flushes.observe(counts);
+        let last = watched.flushes.last_flush().map(str::to_owned);
+        report.last_flush = report.last_flush.take().max(last);
+        if is_absent {
+            let since = *watched.absent_since.get_or_insert_with(Instant::now);
+            return (since.elapsed() > LOAD_TIMEOUT).then(|| {
+                let what = "TiKV does not log this task: its own log backup is off, or it could not load the task";
+                Failure::new(Code::NoOwnLogBackup, what).at(&store.address)
+            });
+        }
+        watched.absent_since = None;
+        let mut interval = watched.interval;
+        let mut trouble = watched.flushes.trouble(interval)?;
+        if matches!(trouble, FlushTrouble::Missing(_)) {
+            // It may have been changed since.
+            interval = self.flush_interval(address).await;
+            let watched = self.stores.get_mut(&store.id)?;
+            watched.interval = interval;
+            trouble = watched.flushes.trouble(interval)?;
+        }
+        let refused = self.try_storage().await.err();
+        if refused.is_none() && trouble.may_be_large_flush(interval) {
+            return None;
+        }
+        Some(refused.unwrap_or_else(|| of_trouble(&trouble).at(&store.address)))
+    }
+
+    async fn flush_interval(&self, address: &str) -> Duration {
+        let read = own_log_backup::read(self.cluster.pd.security(), address).await;
+        let interval = read.ok().and_then(|own| own.max_flush_interval);
+        interval.unwrap_or(DEFAULT_FLUSH_INTERVAL)
+    }
+
+    /// Writes to the storage as the stores do. The answer is used for a while.
+    async fn try_storage(&mut self) -> Result<(), Failure> {
+        if let Some((at, answer)) = &self.probe
+            && at.elapsed() < PROBE_INTERVAL
+        {
+            return answer.clone();
+        }
+        let probe = async {
+            let storage = (self.open_storage)(&self.task.info)?;
+            storage_rights::rights(&storage).await?.check_overwrites()
+        };
+        let answer = timeout(PROBE_TIMEOUT, probe).await.unwrap_or_else(|_| {
+            let what = format!(
+                "the storage did not answer within {} s",
+                PROBE_TIMEOUT.as_secs()
+            );
+            Err(Failure::new(Code::StorageUnreachable, what))
+        });
+        let answer = answer.map_err(|failure| match failure.code {
+            // TiKV reads the credentials of a task only when it loads the task.
+            Code::StorageDenied => failure.action(
+                "grant the permissions on the storage again; to use new credentials, run `log stop` and then `log start` \
+                 with them and the same storage, which continues the archive",
+            ),
+            _ => failure,
+        });
+        self.probe = Some((Instant::now(), answer.clone()));
+        answer
+    }
+}
+
+/// What is known if this process itself can write to the storage.
+fn of_trouble(trouble: &FlushTrouble) -> Failure {
+    let what = match trouble {
+        FlushTrouble::Failing {
+            attempts,
+            error_code,
+        } => format!(
+            "TiKV cannot flush its log ({error_code}, {attempts} attempts), although the storage accepts writes from here"
+        ),
+        FlushTrouble::Missing(since) => {
+            format!("TiKV has not flushed its log for {} s", since.as_secs())
+        }
+    };
+    Failure::new(Code::TikvDoesNotFlush, what)
+}

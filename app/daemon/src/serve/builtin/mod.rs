@@ -1,0 +1,91 @@
+//! A process that serves no store: every TiKV writes the log, with its own log backup or with [`pitr_capture`], and this process only coordinates.
+//!
+//! ```text
+//! serve
+//! ├─ coordination     asks TiKV's log backup service, resolves locks, raises the checkpoint, holds GC
+//! ├─ task_watcher     reports how each task advances
+//! │  └─ flush_monitor   whether every TiKV flushes its log, and why not
+//! └─ announcement     publishes that in PD's etcd, for `status` and `check`
+//! ```
+//!
+//! If GC passes a checkpoint of TiKV's own log all the same, history may be missing, and the task is declared broken.
+
+mod announcement;
+mod flush_monitor;
+mod store_flushes;
+mod task_watcher;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use pitr_authority::claim::Periods;
+use pitr_budget::MemoryBudget;
+use pitr_cluster::tls::Security;
+use pitr_failure::Failure;
+use tokio::sync::watch;
+
+use super::coordination::Coordination;
+use super::coordination::archive_claims::ArchiveClaims;
+use super::jobs::JobRunner;
+use super::reporting::Reports;
+use super::reporting::recovery_windows::RecoveryWindows;
+use super::startup::{connect_to_pd, introduce_coordinator, startup_check};
+use super::{OpenStorage, stopped};
+use crate::config::Config;
+use announcement::Announcement;
+use task_watcher::TaskWatcher;
+
+/// Coordinates until `stop` turns true. `admin`: where the admin pages are.
+pub(super) async fn serve(
+    config: &Config,
+    security: &Security,
+    reports: Reports,
+    open_storage: OpenStorage,
+    admin: SocketAddr,
+    stop: &mut watch::Receiver<bool>,
+) -> Result<(), Failure> {
+    let cluster = tokio::select! {
+        connected = connect_to_pd(config, security, &reports) => connected?,
+        () = stopped(stop) => return Ok(()),
+    };
+    let me = introduce_coordinator(config, admin);
+    let daemon = me.daemon.clone();
+    reports.show_connected(&cluster, None);
+    reports.board.update(|page| page.daemon.clone_from(&daemon));
+    let cluster_id = cluster.pd.cluster_id();
+    let logs = if me.embedded {
+        "embedded logs"
+    } else {
+        "TiKV's own log backup"
+    };
+    tracing::info!(cluster = cluster_id, "coordinating {logs}");
+    let periods = Periods::of(config.claim_renewal.get());
+    let _check = startup_check::start(config, security, &cluster);
+    let _windows = RecoveryWindows::watch(&cluster, open_storage.clone(), &reports);
+    let claims = ArchiveClaims::new(
+        &cluster,
+        open_storage.clone(),
+        Arc::default(),
+        periods,
+        config.source,
+    );
+    let budget = MemoryBudget::new(config.memory_budget.get());
+    let jobs = JobRunner::new(config, &cluster, &reports, budget);
+    let coordination = Coordination::start(config, &cluster, &daemon, claims, jobs, &reports);
+    let announcement = Announcement {
+        cluster: cluster.clone(),
+        me,
+        reports: reports.clone(),
+    };
+    let mut until_stopped = stop.clone();
+    let announced = announcement.run(async move { stopped(&mut until_stopped).await });
+    let watcher = TaskWatcher {
+        source: config.source,
+        cluster,
+        reports,
+        open_storage,
+    };
+    let (ended, ()) = tokio::join!(watcher.follow(stop), announced);
+    coordination.leave().await;
+    ended
+}

@@ -1,0 +1,288 @@
+//! Reports how the tasks advance whose log TiKV writes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pitr_capture::broken_task;
+use pitr_capture::task_state::StateOnStore;
+use pitr_cluster::pd::is_history_lost;
+use pitr_cluster::tasks::{Task, TaskError, TaskEvent};
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_foundation::Source;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::pause_key;
+use pitr_foundation::cluster::task_state::{TaskState, TikvLog};
+use pitr_foundation::{storage, time};
+use pitr_operations::log::status::GAP_CODE;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::flush_monitor::{FlushMonitor, FlushReport};
+use crate::serve::reporting::task_reporter::TaskReporter;
+use crate::serve::reporting::{BackgroundTask, Reports};
+use crate::serve::{OpenStorage, stopped};
+
+/// What an operator has to do where TiKV writes it.
+const START_NEW_TASK: &str = "stop the task, and start a new one in an empty storage: \
+     `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`";
+/// How often the checkpoints are read.
+const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Stands for "no store" where a store id is asked for.
+const NO_STORE: u64 = 0;
+
+/// Reports how the tasks advance.
+#[derive(Clone)]
+pub(super) struct TaskWatcher {
+    pub source: Source,
+    pub cluster: Cluster,
+    pub reports: Reports,
+    pub open_storage: OpenStorage,
+}
+
+impl TaskWatcher {
+    /// Follows the task registry until `stop` turns true.
+    pub async fn follow(self, stop: &mut watch::Receiver<bool>) -> Result<(), Failure> {
+        let mut events = self.cluster.tasks.events();
+        let mut watched = BTreeMap::new();
+        loop {
+            let event = tokio::select! {
+                () = stopped(stop) => return Ok(()),
+                event = events.recv() => event,
+            };
+            let Some(event) = event else {
+                let what = "the watch of the task registry ended";
+                return Err(Failure::new(Code::Internal, what));
+            };
+            match event {
+                TaskEvent::Added(task) => {
+                    let name = task.name.clone();
+                    self.show(&task).await;
+                    let watching = BackgroundTask::spawn(self.clone().watch(task));
+                    watched.insert(name, watching);
+                }
+                TaskEvent::Removed(name) => {
+                    watched.remove(&name);
+                    self.reports.board.remove(&name);
+                    self.reports.metrics.forget_task(&name);
+                    tracing::info!(task = name, "the task is gone");
+                }
+                TaskEvent::Paused(name) => self.show_paused(&name, 0).await,
+                TaskEvent::Resumed(task) => self.show(&task).await,
+                TaskEvent::Disconnected(error) => {
+                    tracing::warn!(error, "the task registry cannot be read");
+                }
+            }
+        }
+    }
+
+    async fn show(&self, task: &Task) {
+        if task.paused {
+            self.show_paused(&task.name, task.info.start_ts).await;
+        } else {
+            let reports = &self.reports;
+            reports.show_running(&task.name, task.info.start_ts);
+        }
+        self.reports.board.task(&task.name, |status| {
+            status.storage = storage::url_of_task(&task.info);
+        });
+    }
+
+    async fn show_paused(&self, task: &str, start_ts: u64) {
+        let pause = pause_key::read(&self.cluster, task).await;
+        self.reports.show_paused(task, start_ts, pause);
+    }
+
+    /// Shows a task until it is gone.
+    async fn watch(self, task: Task) {
+        let mut broken = false;
+        let mut monitor = FlushMonitor::new(
+            self.cluster.clone(),
+            self.open_storage.clone(),
+            task.clone(),
+        );
+        let mut is_pd_away = false;
+        loop {
+            let looked = self.look(&task).await;
+            self.show_pd(looked.as_ref().err());
+            if looked.is_ok() && std::mem::take(&mut is_pd_away) {
+                self.show_again(&task.name).await;
+                // The task is shown as running now; one that is broken is declared again.
+                broken = false;
+            }
+            match looked {
+                // These stores detect a gap themselves, and continue after it.
+                Ok(_) if self.source == Source::Embedded => self.show_stores(&task),
+                Ok(Some(reason)) if !broken => {
+                    broken = true;
+                    broken_task::declare(
+                        &self.cluster,
+                        &self.reporter(),
+                        &task,
+                        NO_STORE,
+                        (GAP_CODE, &reason),
+                    )
+                    .await;
+                }
+                Ok(None) if self.is_written(&task.name) => match monitor.poll().await {
+                    Ok(Some(report)) => self.show_flushes(&task, report),
+                    Ok(None) => {}
+                    Err(failure) => self.show_pd(Some(&failure)),
+                },
+                Ok(_) => {
+                    monitor.reset();
+                    self.reports.board.task(&task.name, |status| {
+                        for log in &mut status.tikv_logs {
+                            log.state.clone_from(&status.state);
+                        }
+                    });
+                }
+                Err(failure) => {
+                    is_pd_away = true;
+                    let reason = failure.one_line();
+                    self.reports.show_failing(&task.name, &reason, None);
+                }
+            }
+            sleep(CHECKPOINT_POLL_INTERVAL).await;
+        }
+    }
+
+    fn reporter(&self) -> TaskReporter {
+        TaskReporter::new(&self.cluster, &self.reports)
+    }
+
+    /// Shows a task as failing while a store that embeds the library reports a failure.
+    fn show_stores(&self, task: &Task) {
+        if !self.is_written(&task.name) {
+            return;
+        }
+        let page = self.reports.board.snapshot();
+        let failure = page
+            .stores
+            .iter()
+            .find_map(|store| match store.task(&task.name).state {
+                StateOnStore::Known(TaskState::Failing { reason, .. }) => {
+                    Some(format!("{reason} (store {})", store.store_id))
+                }
+                _ => None,
+            });
+        match (
+            failure,
+            page.tasks.get(&task.name).map(|shown| &shown.state),
+        ) {
+            (Some(failure), Some(TaskState::Failing { reason, .. })) if *reason == failure => {}
+            (Some(failure), _) => self.reports.show_failing(&task.name, &failure, None),
+            (None, _) => self.reports.show_working(&task.name, task.info.start_ts),
+        }
+    }
+
+    /// Shows a task as PD has it, after PD was away.
+    async fn show_again(&self, name: &str) {
+        if let Ok((tasks, _)) = self.cluster.tasks.list().await
+            && let Some(task) = tasks.iter().find(|task| task.name == name)
+        {
+            self.show(task).await;
+        }
+    }
+
+    /// Shows that PD does not answer, or does again.
+    fn show_pd(&self, failure: Option<&Failure>) {
+        let waiting_for = failure.map(|failure| format!("PD: {}", failure.what));
+        self.reports
+            .board
+            .update(|page| page.waiting_for = waiting_for.unwrap_or_default());
+    }
+
+    /// Whether TiKV should write the log now.
+    fn is_written(&self, task: &str) -> bool {
+        let page = self.reports.board.snapshot();
+        let state = page.tasks.get(task).map(|task| &task.state);
+        matches!(
+            state,
+            Some(TaskState::Running | TaskState::Failing { gap: false, .. })
+        )
+    }
+
+    /// Shows which stores flush their log.
+    fn show_flushes(&self, task: &Task, report: FlushReport) {
+        let (name, board) = (&task.name, &self.reports.board);
+        if let Some((store, failure)) = report.failures.first_key_value() {
+            self.reports
+                .count_failed_flushes(report.failures.len() as u64);
+            let reason = format!("{} (store {store})", failure.one_line());
+            self.reports.show_failing(name, &reason, None);
+        } else if report.succeeded > 0 {
+            self.reports.show_working(name, task.info.start_ts);
+        }
+        board.task(name, |status| {
+            let before = std::mem::take(&mut status.tikv_logs);
+            let flushing = report.flushing.iter().map(|id| (*id, TaskState::Running));
+            let failing = report.failures.iter().map(|(id, failure)| {
+                let known = before.iter().find(|log| log.store_id == *id);
+                let state = still_failing(known.map(|log| &log.state), failure);
+                (*id, state)
+            });
+            let mut logs: Vec<_> = flushing
+                .chain(failing)
+                .map(|(store_id, state)| TikvLog { store_id, state })
+                .collect();
+            logs.sort_by_key(|log| log.store_id);
+            status.tikv_logs = logs;
+            status.flushes += report.succeeded;
+            if report.last_flush.is_some() {
+                status.last_flush = report.last_flush;
+            }
+        });
+    }
+
+    /// How the task stands; why it is broken, if it is.
+    async fn look(&self, task: &Task) -> Result<Option<String>, Failure> {
+        let tasks = &self.cluster.tasks;
+        let refused = |error: TaskError| Failure::from(error);
+        let start = Ts::new(task.info.start_ts);
+        let archives = tasks
+            .storage_checkpoints(&task.name)
+            .await
+            .map_err(refused)?;
+        let archive = archives.into_iter().map(|(_, ts)| ts).max();
+        let global = tasks.global_checkpoint(&task.name).await.map_err(refused)?;
+        let global = global.unwrap_or(start).max(start);
+        let now = self.cluster.now().await?;
+        let safe_point = self.cluster.pd.gc_safe_point().await?;
+        let reached = archive.unwrap_or(start).max(start);
+        // What comes after its end is nobody's lag.
+        let now = now.min(task.end_ts());
+        let is_finished = global >= task.end_ts();
+        self.reports
+            .metrics
+            .observer
+            .set_lag(&task.name, now, reached);
+        // GC may pass a log that has reached its end.
+        if !is_finished {
+            self.reports
+                .metrics
+                .show_gc_margin(&task.name, global, safe_point);
+        }
+        let board = &self.reports.board;
+        board.task(&task.name, |status| {
+            status.checkpoint = archive.map(time::show);
+            status.held_by.take_if(|held| held.ts.ts() < global);
+            status.lag_seconds = Some(time::lag(now, reached).as_secs_f64());
+            status.gc_safe_point = Some(safe_point.get());
+        });
+        if is_finished {
+            board.set_state(&task.name, start.get(), TaskState::Finished);
+        }
+        let is_lost = is_history_lost(global, safe_point) && !is_finished;
+        Ok(is_lost
+            .then(|| broken_task::reason(&self.reporter(), global, safe_point, START_NEW_TASK)))
+    }
+}
+
+/// The state of a store that fails, and may have failed before.
+fn still_failing(before: Option<&TaskState>, failure: &Failure) -> TaskState {
+    before
+        .unwrap_or(&TaskState::Running)
+        .after_failure(failure.one_line(), false)
+}

@@ -1,0 +1,164 @@
+//! The change stream of TiKV as the source of [`pitr_capture`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::BoxFuture;
+use pitr_capture::host::{Host, Interruption, Source};
+use pitr_capture::task_state::{self, HeldBy};
+use pitr_capture::{BackgroundTask, CaptureError, Feed, members};
+use pitr_cluster::tasks::Task;
+use pitr_failure::Failure;
+use pitr_format::{Ts, r_keys};
+use pitr_foundation::tikv_version;
+use pitr_observer::Flusher;
+use pitr_operations::log::uncaptured_keys;
+use pitr_proto::metapb;
+use pitr_storage::{SharedStorage, StorageError};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::Capture;
+use super::br_restores::{self, BrRestores, suspension};
+use super::captured_stores::CapturedStores;
+use super::requirements::{self, Requirements};
+use crate::serve::reporting::checkpoint_blockers::{CheckpointBlockers, Rate};
+
+pub(super) struct SidecarHost(pub Arc<Capture>);
+
+#[async_trait]
+impl Host for SidecarHost {
+    fn open_storage(&self, task: &Task) -> Result<SharedStorage, StorageError> {
+        (self.0.open_storage)(&task.info)
+    }
+
+    async fn new_source(&self, task: &Task) -> Result<Box<dyn Source>, Interruption> {
+        let capture = self.0.clone();
+        requirements::check_task(task)?;
+        let stores = capture.cluster.tikv_stores().await.map_err(Failure::from)?;
+        if tikv_version::aborts_at_old_commits(&stores)
+            && let Some(restore) =
+                BrRestores::of(&capture.imports, &task.encoded_ranges()).running()
+        {
+            return Err(suspension(&restore));
+        }
+        let mut requirements = Requirements::new(capture.clone());
+        requirements.check_writers().await?;
+        Ok(Box::new(ChangeStream {
+            capture,
+            task: task.clone(),
+            stores,
+            requirements,
+            blockers: CheckpointBlockers::default(),
+            rate: Rate::new(Instant::now()),
+        }))
+    }
+
+    async fn wait_while_suspended(&self, task: &Task, reason: &str) {
+        br_restores::wait(&self.0, task, reason).await;
+    }
+}
+
+/// Tails the regions that the store leads, and those of stores without a sidecar.
+struct ChangeStream {
+    capture: Arc<Capture>,
+    task: Task,
+    stores: Vec<metapb::Store>,
+    requirements: Requirements,
+    blockers: CheckpointBlockers,
+    rate: Rate,
+}
+
+#[async_trait]
+impl Source for ChangeStream {
+    async fn check_archive(
+        &mut self,
+        archive: &SharedStorage,
+        checkpoint: Option<Ts>,
+    ) -> Result<(), Interruption> {
+        Ok(self
+            .requirements
+            .check_versions(&self.stores, checkpoint, archive)
+            .await?)
+    }
+
+    async fn check_start(&mut self, now: Ts) -> Result<(), Interruption> {
+        Ok(self.requirements.check_flushes(&self.task, now).await?)
+    }
+
+    async fn check_previous_log(
+        &mut self,
+        archive: &SharedStorage,
+        flusher: &Flusher,
+    ) -> Result<(), Interruption> {
+        if flusher
+            .previous_writer()
+            .is_some_and(r_keys::may_be_omitted_by)
+        {
+            uncaptured_keys::request_snapshot(&self.capture.cluster, &self.task, archive).await?;
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, feed: Feed) -> BoxFuture<'static, Interruption> {
+        let (capture, ranges) = (&self.capture, self.task.encoded_ranges());
+        let mut restores = BrRestores::of(&capture.imports, &ranges);
+        let restores_abort_stores = tikv_version::aborts_at_old_commits(&self.stores);
+        let (lost, mut losses) = mpsc::channel(1);
+        let stores = CapturedStores::new(capture, ranges, &feed, self.blockers.clone(), lost);
+        let jobs = capture
+            .settings
+            .jobs
+            .clone()
+            .run_for_store(self.task.clone(), capture.store.id);
+        Box::pin(async move {
+            let _running = [
+                BackgroundTask::spawn(stores.run()),
+                BackgroundTask::spawn(jobs),
+            ];
+            let panicked = CaptureError::Internal("the reader of the change stream failed");
+            tokio::select! {
+                cause = losses.recv() => cause.unwrap_or(Interruption::Failed(panicked)),
+                // This is before BR writes its first row, because it reads its backup first.
+                restore = restores.wait_begin(), if restores_abort_stores => suspension(&restore),
+            }
+        })
+    }
+
+    fn tick(&mut self, feed: &Feed, now: Ts, failure: Option<&str>) {
+        let buffered = feed.observer().buffered_bytes();
+        let metrics = &self.capture.reports.metrics.observer;
+        let events = metrics.handle_kv_batch.get_sample_sum() as u64;
+        let measured = self.rate.measure(Instant::now(), events);
+        let held_by = measured.and_then(|_| self.held_by(feed, now, failure));
+        let observer = feed.observer();
+        let (used, budget) = (observer.memory_used(), observer.memory_budget());
+        self.capture.reports.board.task(&self.task.name, |status| {
+            status.buffered_bytes = buffered;
+            status.memory_used_bytes = used;
+            status.memory_budget_bytes = budget;
+            status.events = events;
+            if let Some(rate) = measured {
+                status.events_per_second = rate;
+                status.held_by = held_by;
+            }
+        });
+    }
+}
+
+impl ChangeStream {
+    /// Returns what holds the checkpoint, if it lags by more than two flushes.
+    fn held_by(&self, feed: &Feed, now: Ts, failure: Option<&str>) -> Option<HeldBy> {
+        let usual =
+            self.capture.settings.log_backup.max_flush_interval.get() * 2 + Duration::from_secs(5);
+        let lowest = feed.frontier().lowest()?;
+        let blocker = self.blockers.held_by(lowest, now, usual, failure)?;
+        if !blocker.is_served_elsewhere {
+            return Some(blocker.held_by);
+        }
+        // The sidecar that captures the region says whether it is the one that holds the checkpoint, and why.
+        let stores = members::task_on_stores(&self.capture.seat.stores(), &self.task.name);
+        task_state::first_blocker(&stores).cloned()
+    }
+}

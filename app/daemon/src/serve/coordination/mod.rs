@@ -1,0 +1,208 @@
+//! The coordinator in this process: a candidate like that of every other store. It ends after the last flush of this store was reported, and
+//! gives its place up so that the next one leads at once.
+
+pub(super) mod archive_claims;
+mod import_gaps;
+mod seals;
+mod task_recovery;
+mod unlogged_changes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pitr_cluster::kv::{LockMode, LockReport, resolve_locks};
+use pitr_cluster::stores::StoreChannels;
+use pitr_coordinator::leadership::{Beside, Locks};
+use pitr_coordinator::own_log::MetricsPage;
+use pitr_coordinator::{Coordinator, GcDriver, Options, Policy};
+use pitr_foundation::Source;
+use pitr_foundation::cluster::Cluster;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use super::jobs::JobRunner;
+use super::reporting::Reports;
+use crate::config::Config;
+use crate::storage;
+use archive_claims::ArchiveClaims;
+use import_gaps::ImportGaps;
+use task_recovery::SidecarRecovery;
+use unlogged_changes::with_unlogged_changes;
+
+/// How long leaving the election may take; the lease ends by itself.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A coordinator that runs, or a sidecar that is none.
+pub(super) struct Coordination {
+    stop: watch::Sender<bool>,
+    running: Option<JoinHandle<()>>,
+    claims: Arc<ArchiveClaims>,
+}
+
+impl Coordination {
+    /// Stands for election as `daemon`, if the configuration wants it.
+    pub fn start(
+        config: &Config,
+        cluster: &Cluster,
+        daemon: &str,
+        claims: Arc<ArchiveClaims>,
+        jobs: JobRunner,
+        reports: &Reports,
+    ) -> Self {
+        let (stop, inbox) = watch::channel(false);
+        if !config.coordinator {
+            return Coordination {
+                stop,
+                running: None,
+                claims,
+            };
+        }
+        let builtin = config.source == Source::Builtin;
+        // Sidecars resolve the locks of the regions that they tail.
+        let resolves_locks = config.source != Source::Cdc;
+        let options = Options {
+            id: daemon.to_owned(),
+            policy: Policy {
+                flush_interval: config.log_backup.max_flush_interval.get(),
+                lag_limit: config.pause_lag_limit.get(),
+                standstill: resolves_locks.then(|| config.lock_standstill.get()),
+            },
+            recovery: Arc::new(SidecarRecovery {
+                cluster: cluster.clone(),
+                open_storage: storage::opener(config),
+                source: config.source,
+            }),
+            locks: resolves_locks.then(|| {
+                locks(
+                    cluster,
+                    LockMode::LeaveAlive,
+                    builtin.then(|| reports.clone()),
+                )
+            }),
+            metrics: metrics_page(cluster),
+            beside: Some(with_jobs(
+                cluster,
+                config,
+                jobs,
+                with_unlogged_changes(cluster, config, claims.beside()),
+            )),
+            history_unwatched: builtin,
+            sealers: builtin.then(|| seals::sealers(cluster, storage::opener(config))),
+            gc_driver: config.gc_driver.enable.then(|| GcDriver {
+                life_time: config.gc_driver.life_time.get(),
+                run_interval: config.gc_driver.run_interval.get(),
+                locks: locks(cluster, LockMode::GcRollback, None),
+            }),
+        };
+        let (pd, etcd) = (cluster.pd.clone(), cluster.etcd.clone());
+        let coordinator = Coordinator::new(pd, etcd, cluster.tasks.clone(), options);
+        let mut status = coordinator.status();
+        let reports = reports.clone();
+        let running = tokio::spawn(async move {
+            let run = coordinator.run(inbox);
+            let show = async {
+                loop {
+                    let now = status.borrow_and_update().clone();
+                    reports.metrics.show_coordinator(&now);
+                    reports.board.update(|page| page.coordinator = Some(now));
+                    if status.changed().await.is_err() {
+                        std::future::pending::<()>().await;
+                    }
+                }
+            };
+            tokio::select! {
+                () = run => {}
+                () = show => {}
+            }
+        });
+        Coordination {
+            stop,
+            running: Some(running),
+            claims,
+        }
+    }
+
+    /// Leaves the election.
+    pub async fn leave(self) {
+        self.stop.send_replace(true);
+        if let Some(running) = self.running
+            && timeout(LEAVE_TIMEOUT, running).await.is_err()
+        {
+            tracing::info!("the place in the election is free when its lease ends");
+        }
+        self.claims.leave().await;
+    }
+}
+
+/// `others`, the background jobs, and the record of what other tools write past the log.
+fn with_jobs(cluster: &Cluster, config: &Config, jobs: JobRunner, others: Beside) -> Beside {
+    let (cluster, open_storage) = (cluster.clone(), storage::opener(config));
+    Arc::new(move |coordinated| {
+        let gaps = ImportGaps {
+            cluster: cluster.clone(),
+            open_storage: open_storage.clone(),
+            task: coordinated.task.clone(),
+            registered: coordinated.registered,
+        };
+        let jobs = jobs.clone().run_for_coordinator(coordinated.task.clone());
+        let others = others(coordinated);
+        Box::pin(async move {
+            // `others` allows the checkpoint to rise.
+            let since = gaps.last_raise().await;
+            tokio::join!(jobs, gaps.run(since), others);
+        })
+    })
+}
+
+/// Reads the metrics of the store at a status address.
+fn metrics_page(cluster: &Cluster) -> MetricsPage {
+    let metrics = cluster.metrics.clone();
+    Arc::new(move |address| {
+        let metrics = metrics.clone();
+        Box::pin(async move { metrics.read(&address).await })
+    })
+}
+
+/// Resolves the locks of dead transactions; for GC all, or it fails. A lock that remains is shown in `reports`.
+fn locks(cluster: &Cluster, mode: LockMode, reports: Option<Reports>) -> Locks {
+    let stores = StoreChannels::new(cluster.pd.clone());
+    Arc::new(move |ranges, target| {
+        let (stores, reports) = (stores.clone(), reports.clone());
+        Box::pin(async move {
+            for range in ranges {
+                let report = resolve_locks(&stores, range.clone(), target, mode)
+                    .await
+                    .map_err(|error| error.to_string())?;
+                if report.found > 0 {
+                    tracing::info!(
+                        ?range,
+                        found = report.found,
+                        resolved = report.resolved,
+                        oldest = ?report.oldest,
+                        "looked for locks"
+                    );
+                }
+                if mode == LockMode::GcRollback && report.alive > 0 {
+                    return Err(left(&report));
+                }
+                if let (Some(reports), Some(lock)) = (&reports, report.oldest) {
+                    reports.show_lock(&range, lock);
+                }
+            }
+            Ok(())
+        })
+    })
+}
+
+/// What a round of GC could not roll back.
+fn left(report: &LockReport) -> String {
+    let oldest = report.oldest.as_ref().map_or(String::new(), |lock| {
+        format!(
+            ", the oldest at key {} of transaction {}",
+            hex::encode_upper(&lock.key),
+            lock.start_ts
+        )
+    });
+    format!("{} could not be rolled back{oldest}", report.alive)
+}

@@ -1,0 +1,78 @@
+//! What the coordinator asks when a task is paused, or when GC has removed history that it needs.
+
+use futures::future::BoxFuture;
+use pitr_cluster::tasks::Task;
+use pitr_coordinator::leadership::{LostHistory, PauseCause, TaskRecovery};
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_foundation::Source;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::pause_key::Pause;
+use pitr_operations::log::status::GAP_CODE;
+use pitr_operations::log::{self, lost_history};
+use pitr_operations::preflight::hazards;
+
+use crate::serve::OpenStorage;
+
+pub(super) struct SidecarRecovery {
+    pub cluster: Cluster,
+    pub open_storage: OpenStorage,
+    pub source: Source,
+}
+
+impl SidecarRecovery {
+    /// Lets the log continue where sidecars write it. A TiKV that writes its own log cannot be made to begin anew.
+    async fn skip(&self, task: &Task, lost: LostHistory) -> Result<Option<Ts>, Failure> {
+        if self.source == Source::Builtin {
+            return Ok(None);
+        }
+        if !lost.is_paused {
+            // Sidecars that have read everything in time miss nothing.
+            let errors = self.cluster.tasks.last_errors(&task.name).await?;
+            if !errors.iter().any(|(_, error)| error.error_code == GAP_CODE) {
+                return Ok(None);
+            }
+        }
+        let archive = (self.open_storage)(&task.info)?;
+        let from = lost_history::skip(&self.cluster, &archive, task, lost.checkpoint).await?;
+        Ok(Some(from))
+    }
+}
+
+impl TaskRecovery for SidecarRecovery {
+    fn pause_value(&self, reason: &str) -> Vec<u8> {
+        // A pause key without a value pauses all the same.
+        Pause::by_failure(reason).encode().unwrap_or_default()
+    }
+
+    fn pause_cause(&self, value: &[u8]) -> PauseCause {
+        Pause::decode(value).cause()
+    }
+
+    fn check_safe_change<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let safe = hazards::refuse_unsafe_change(&self.cluster, task).await;
+            safe.map_err(|failure| failure.one_line())
+        })
+    }
+
+    fn is_archive_writable<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            match (self.open_storage)(&task.info) {
+                Ok(archive) => log::can_write(&archive).await,
+                Err(_) => false,
+            }
+        })
+    }
+
+    fn skip_lost_history<'a>(
+        &'a self,
+        task: &'a Task,
+        lost: LostHistory,
+    ) -> BoxFuture<'a, Result<Option<Ts>, String>> {
+        Box::pin(async move {
+            let skipped = self.skip(task, lost).await;
+            skipped.map_err(|failure| failure.one_line())
+        })
+    }
+}

@@ -1,0 +1,293 @@
+//! Notices range deletes and ingested files, which no log contains, by the counters of the stores. They name no keys, so only the time
+//! goes into the catalog, and a snapshot of the cluster follows. The same holds for a change of the schema of TiDB.
+//!
+//! PD has the counters that were read last ([`COUNTERS`]`<storage>`), so that the next coordinator notices what happened in between.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use pitr_authority::archive_identity;
+use pitr_cluster::net::status_address;
+use pitr_cluster::tasks::import_events::{self, ImportEvent};
+use pitr_cluster::tasks::{Task, imports};
+use pitr_coordinator::leadership::Beside;
+use pitr_coordinator::store_counts::{COUNTERS, Counts, Readings, changes};
+use pitr_failure::Failure;
+use pitr_format::catalog::{UnloggedChange, UnloggedKind};
+use pitr_format::{Ts, tidb_keys};
+use pitr_foundation::cluster::{Cluster, store_metrics, tidb};
+use pitr_foundation::storage::uri_of_task;
+use pitr_foundation::{ranges, time};
+use pitr_operations::snapshot::request::{self, REPEATED_SNAPSHOT_INTERVAL, SnapshotDue};
+use pitr_proto::metapb::Store;
+use pitr_storage::SharedStorage;
+use pitr_timeline::{base, catalog, doubts};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep};
+
+use crate::config::Config;
+use crate::serve::OpenStorage;
+use crate::serve::own_thread::on_own_thread;
+use crate::storage;
+
+/// Each running TiDB has a key below this.
+const TIDB_SERVERS: &[u8] = b"/tidb/server/info/";
+/// How often counters that have not changed are stored. The next coordinator knows no more exactly when a change was made.
+const STORE_INTERVAL: Duration = Duration::from_secs(300);
+/// A store may show a request some seconds after it has answered it.
+const COUNTER_DELAY: Duration = Duration::from_secs(10);
+/// An import explains what was counted only if the reading before is at most that much older than usual.
+const MAX_EXPLAINED: Duration = Duration::from_secs(600);
+/// The schema of TiDB is read like the counts of a store with this id, which none has.
+const SCHEMA: u64 = 0;
+
+/// `others`, and the check for changes that bypass the log.
+pub(super) fn with_unlogged_changes(cluster: &Cluster, config: &Config, others: Beside) -> Beside {
+    let interval = config.unlogged_check_interval.get();
+    if interval.is_zero() {
+        return others;
+    }
+    let (cluster, open_storage) = (cluster.clone(), storage::opener(config));
+    Arc::new(move |coordinated| {
+        let watcher = Watcher {
+            cluster: cluster.clone(),
+            open_storage: open_storage.clone(),
+            task: coordinated.task.clone(),
+            hold: coordinated.hold.subscribe(),
+            interval,
+            known: None,
+            stored_at: None,
+            imports: None,
+            unread: BTreeSet::new(),
+        };
+        let others = others(coordinated);
+        Box::pin(async move {
+            tokio::join!(watcher.run(), others);
+        })
+    })
+}
+
+/// The restores and imports that are registered in PD. Their keys are known, and noted elsewhere.
+struct Imports {
+    events: mpsc::Receiver<ImportEvent>,
+    running: BTreeSet<import_events::Import>,
+    ended_at: Option<Instant>,
+}
+
+impl Imports {
+    /// Whether one has run since shortly before this was asked last.
+    fn were_running(&mut self) -> bool {
+        let mut were_running = self.ended_at.is_some();
+        self.ended_at = self.ended_at.filter(|at| at.elapsed() < COUNTER_DELAY);
+        while let Ok(event) = self.events.try_recv() {
+            were_running = true;
+            match event {
+                ImportEvent::Began { import, .. } => drop(self.running.insert(import)),
+                ImportEvent::Ended(import) => {
+                    self.running.remove(&import);
+                    self.ended_at = Some(Instant::now());
+                }
+            }
+        }
+        were_running || !self.running.is_empty()
+    }
+}
+
+struct Watcher {
+    cluster: Cluster,
+    open_storage: OpenStorage,
+    task: Task,
+    /// Not empty while the archive may be that of another cluster.
+    hold: watch::Receiver<String>,
+    interval: Duration,
+    known: Option<Readings>,
+    stored_at: Option<Instant>,
+    imports: Option<Imports>,
+    /// The stores whose metrics could not be read last time.
+    unread: BTreeSet<u64>,
+}
+
+impl Watcher {
+    async fn run(mut self) {
+        let mut is_failing = false;
+        loop {
+            if self.hold.wait_for(String::is_empty).await.is_err() {
+                return;
+            }
+            let checked = self.check().await;
+            if let (Err(failure), false) = (&checked, is_failing) {
+                let (task, reason) = (&self.task.name, failure.one_line());
+                tracing::warn!(
+                    task,
+                    reason,
+                    "the check for range deletes and ingested files is retried"
+                );
+            }
+            is_failing = checked.is_err();
+            sleep(self.interval).await;
+        }
+    }
+
+    /// After a failure, the next check finds the same changes.
+    async fn check(&mut self) -> Result<(), Failure> {
+        let key = format!("{COUNTERS}{}", uri_of_task(&self.task.info));
+        let known = match self.known.clone() {
+            Some(known) => known,
+            None => self.load(&key).await?,
+        };
+        let (current, stores) = self.read_stores().await?;
+        self.report_unread(&stores, &current);
+        let now = self.cluster.now().await?;
+        let is_changed = current
+            .iter()
+            .any(|(store, (_, counts))| known.get(store).map(|(_, known)| known) != Some(counts));
+        let last_read = known
+            .values()
+            .map(|(at, _)| Ts::new(*at))
+            .max()
+            .unwrap_or(now);
+        let is_explained = self.imports.as_mut().is_some_and(Imports::were_running)
+            && time::lag(now, last_read) < self.interval + MAX_EXPLAINED;
+        if is_changed && !is_explained {
+            let has_tidb = !self.cluster.etcd.keys(TIDB_SERVERS).await?.is_empty();
+            let changes = changes(&known, &current, now, has_tidb);
+            let (cluster, task) = (self.cluster.clone(), self.task.info.clone());
+            if !changes.is_empty() {
+                let storage = (self.open_storage)(&task)?;
+                let uri = uri_of_task(&task);
+                on_own_thread(async move || record(&cluster, &storage, &uri, &changes).await)
+                    .await?;
+            }
+        }
+        let mut next = known;
+        next.extend(current);
+        next.retain(|store, _| stores.contains(store));
+        let value = serde_json::to_vec(&next).map_err(Failure::internal)?;
+        self.known = Some(next);
+        if is_changed
+            || self
+                .stored_at
+                .is_none_or(|at| at.elapsed() >= STORE_INTERVAL)
+        {
+            self.stored_at = None;
+            self.cluster.etcd.put(key, value).await?;
+            self.stored_at = Some(Instant::now());
+        }
+        Ok(())
+    }
+
+    fn report_unread(&mut self, stores: &BTreeSet<u64>, read: &Readings) {
+        let is_unread = |store: &u64| *store != SCHEMA && !read.contains_key(store);
+        let unread: BTreeSet<_> = stores.iter().copied().filter(is_unread).collect();
+        for store in unread.difference(&self.unread) {
+            tracing::warn!(
+                task = self.task.name,
+                store,
+                "the metrics of a store cannot be read, so its range deletes and ingested files are not noticed; \
+                 make its status address reachable from here"
+            );
+        }
+        self.unread = unread;
+    }
+
+    /// What the last coordinator has read. Follows the imports from then on.
+    async fn load(&mut self, key: &str) -> Result<Readings, Failure> {
+        let etcd = &self.cluster.etcd;
+        let stored = etcd.get(key.as_bytes()).await?;
+        let since = match &stored {
+            Some(stored) => stored.mod_revision,
+            None => imports::running(etcd).await?.1,
+        };
+        self.imports.get_or_insert_with(|| Imports {
+            events: import_events::follow(etcd.clone(), since, BTreeSet::new()),
+            running: BTreeSet::new(),
+            ended_at: None,
+        });
+        // A later version may have written it.
+        let readings = stored.and_then(|stored| serde_json::from_slice(&stored.value).ok());
+        Ok(self.known.insert(readings.unwrap_or_default()).clone())
+    }
+
+    /// The counts of the stores that answer, and the ids of all.
+    async fn read_stores(&self) -> Result<(Readings, BTreeSet<u64>), Failure> {
+        let (stores, at) = (self.cluster.tikv_stores().await?, self.cluster.now().await?);
+        let ids = stores
+            .iter()
+            .map(|store| store.id)
+            .chain([SCHEMA])
+            .collect();
+        let metrics = &self.cluster.metrics;
+        let read = |store: Store| async move {
+            let page = metrics.read(&status_address(&store).await).await;
+            Some((store.id, (at.get(), Counts::read(&page.ok()?))))
+        };
+        let reads = futures::stream::iter(stores)
+            .map(read)
+            .buffer_unordered(store_metrics::CONCURRENCY);
+        let mut readings: Vec<_> = reads.collect().await;
+        if ranges::overlap(
+            &self.task.ranges,
+            &ranges::of_key(&tidb_keys::schema_version()),
+        ) {
+            let changed_at = tidb::schema(&self.cluster)
+                .await
+                .and_then(|schema| schema.changed_at);
+            let counts = changed_at.map(Counts::of_schema);
+            readings.push(counts.map(|counts| (SCHEMA, (at.get(), counts))));
+        }
+        Ok((readings.into_iter().flatten().collect(), ids))
+    }
+}
+
+/// Records changes that no log contains, and requires a snapshot after them. Those from before the archive do not concern it.
+async fn record(
+    cluster: &Cluster,
+    storage: &SharedStorage,
+    uri: &str,
+    changes: &[UnloggedChange],
+) -> Result<(), Failure> {
+    archive_identity::check_presence(storage).await?;
+    let archive = catalog::open(storage).await?;
+    let start = archive.info.backup_meta.as_ref().map(|head| head.start_ts);
+    let mut changes: Vec<_> = changes
+        .iter()
+        .copied()
+        .filter(|change| Some(change.from) >= start)
+        .collect();
+    for change in changes
+        .iter_mut()
+        .filter(|change| change.kind == UnloggedKind::RangeDelete)
+    {
+        change.from = change
+            .from
+            .earlier(COUNTER_DELAY.as_millis() as u64)
+            .max(start.unwrap_or_default());
+    }
+    let Some(last) = changes.last() else {
+        return Ok(());
+    };
+    catalog::record(&archive, |catalog| {
+        changes
+            .iter()
+            .for_each(|change| catalog.put_unlogged(*change))
+    })
+    .await?;
+    let newest = base::newest(storage).await?;
+    let has_led_to_snapshot = |earlier: &UnloggedChange| {
+        Some(earlier.to) <= newest
+            && time::lag(last.to, earlier.to) < 2 * REPEATED_SNAPSHOT_INTERVAL
+    };
+    let due = SnapshotDue {
+        after: last.to.get(),
+        reason: doubts::describe_unlogged(last),
+        is_repeated: archive.catalog().unlogged.iter().any(has_led_to_snapshot),
+    };
+    tracing::warn!(
+        uri,
+        reason = due.reason,
+        "the archive needs a snapshot of the cluster"
+    );
+    request::require(cluster, uri, &due).await
+}

@@ -1,0 +1,106 @@
+//! Maintains the second copy of the archive that `storage.url` names, and records its state in PD for `status`.
+
+use std::time::Duration;
+
+use pitr_cluster::tasks::Task;
+use pitr_copy::{Copier, CopyReport, Options, Schedule};
+use pitr_failure::Failure;
+use pitr_foundation::storage::uri_of_task;
+use pitr_jobs::{Job, backoff};
+use pitr_operations::status::copies::{self, CopyRecord};
+
+use super::host::TaskHost;
+use crate::config::{ByteSize, Config, Span};
+use crate::storage;
+
+const FIRST_RUN_DELAY: Duration = Duration::from_secs(1);
+/// Without `copy.url`, the job only removes the record of an earlier configuration.
+const IDLE_PAUSE: Duration = Duration::from_secs(24 * 3600);
+
+pub(super) struct CopyJob {
+    pause: Duration,
+    max_retry_pause: Duration,
+}
+
+impl CopyJob {
+    pub fn new(config: &Config, task: &Task) -> Option<Self> {
+        config.protects(task).then(|| CopyJob {
+            pause: FIRST_RUN_DELAY,
+            max_retry_pause: config.copy.interval.get(),
+        })
+    }
+}
+
+impl Job<TaskHost> for CopyJob {
+    const FAILURE: &'static str = "the archive is not copied";
+    // After the metrics exist, so that they show a copy that cannot begin.
+    const CHECKS_OWNER: bool = true;
+
+    fn pause(&self) -> Duration {
+        self.pause
+    }
+
+    fn pause_after_failures(&self, failures: u32) -> Duration {
+        backoff(FIRST_RUN_DELAY, failures).min(self.max_retry_pause)
+    }
+
+    async fn run(&mut self, host: &TaskHost) -> Result<(), Failure> {
+        let TaskHost { runner, task } = host;
+        let (config, archive) = (runner.config.copy.clone(), uri_of_task(&task.info));
+        let Some(url) = config.url else {
+            copies::forget(&runner.cluster, &archive).await?;
+            self.pause = IDLE_PAUSE;
+            return Ok(());
+        };
+        let uri = String::from(url.clone());
+        let record = copies::recorded(&runner.cluster, &archive)
+            .await?
+            .filter(|record| record.copy == uri)
+            .unwrap_or_else(|| CopyRecord::new(uri));
+        let host = host.clone();
+        runner
+            .memory
+            .run_continuously(async move |workspace| {
+                let TaskHost { runner, task } = &host;
+                let series = runner.reports.metrics.copy.show(record);
+                let report = async |pass: Result<CopyReport, Failure>| {
+                    let updated = series.update(&pass);
+                    if let Err(failure) = copies::record(&runner.cluster, &archive, &updated).await
+                    {
+                        tracing::debug!(
+                            reason = failure.one_line(),
+                            "the state of the copy was not recorded"
+                        );
+                    }
+                };
+                let options = Options {
+                    env: workspace.env,
+                    temp_dir: workspace.temp_dir,
+                    concurrency: Options::CONCURRENCY,
+                    bytes_per_second: config.rate_limit.map_or(0, ByteSize::get),
+                };
+                let schedule = Schedule {
+                    interval: config.interval.get(),
+                    retention: config.retention.map(Span::get),
+                };
+                copies::record(&runner.cluster, &archive, &series.record()).await?;
+                loop {
+                    let opened = async {
+                        host.check_owner().await?;
+                        let copy = storage::open_copy(url.with_credentials())?;
+                        let cache = storage::cache_file(&copy.uri());
+                        Ok(
+                            Copier::new((runner.open_storage)(&task.info)?, copy, options.clone())
+                                .with_cache(cache),
+                        )
+                    };
+                    match opened.await {
+                        Ok(copier) => match copier.follow(schedule, &report).await {},
+                        Err(failure) => report(Err(failure)).await,
+                    }
+                    tokio::time::sleep(schedule.interval).await;
+                }
+            })
+            .await
+    }
+}

@@ -1,0 +1,161 @@
+//! Connects the jobs of a task to the cluster, and to the memory and reports of this process.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use pitr_archive::sorted::SortedReport;
+use pitr_cluster::tasks::Task;
+use pitr_encryption::Keys;
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_foundation::cluster::members::{self, StoreStatus};
+use pitr_foundation::ranges::RawRange;
+use pitr_foundation::storage::{keys_of_task, uri_of_task};
+use pitr_jobs::{Host, Load, SourceCluster, Workspace};
+use pitr_operations::snapshot::backup::{Progress, Request, SnapshotReport};
+use pitr_operations::snapshot::due;
+use pitr_operations::snapshot::request::{self, SnapshotDue};
+use pitr_storage::SharedStorage;
+use pitr_timeline::last_runs::LastRun;
+use pitr_timeline::{ingest_notes, past_log};
+
+use super::JobRunner;
+use crate::storage;
+
+#[derive(Clone)]
+pub(super) struct TaskHost {
+    pub runner: JobRunner,
+    pub task: Task,
+}
+
+#[async_trait]
+impl SourceCluster for TaskHost {
+    fn cluster_id(&self) -> u64 {
+        self.runner.cluster.pd.cluster_id()
+    }
+
+    async fn now(&self) -> Result<Ts, Failure> {
+        self.runner.cluster.now().await
+    }
+
+    async fn checkpoint(&self) -> Result<Option<Ts>, Failure> {
+        Ok(self
+            .runner
+            .cluster
+            .tasks
+            .global_checkpoint(&self.task.name)
+            .await?)
+    }
+
+    async fn has_older_sidecars(&self) -> Result<bool, Failure> {
+        Ok(members::stores(&self.runner.cluster)
+            .await?
+            .iter()
+            .any(StoreStatus::omits_r_keys))
+    }
+
+    async fn last_uncovered_import(&self, archive: &SharedStorage) -> Result<Option<Ts>, Failure> {
+        ingest_notes::snapshot_wanted(&self.runner.cluster, archive).await
+    }
+
+    async fn requested_snapshot(
+        &self,
+        archive: &SharedStorage,
+    ) -> Result<Option<SnapshotDue>, Failure> {
+        request::snapshot_due(&self.runner.cluster, archive, &uri_of_task(&self.task.info)).await
+    }
+
+    async fn end_aborted_restores(&self, archive: &SharedStorage) -> Result<(), Failure> {
+        past_log::end_cut_off(&self.runner.cluster, archive).await
+    }
+
+    async fn ensure_snapshot(&self, max_age: Duration) -> Result<Option<SnapshotReport>, Failure> {
+        let request = Request {
+            storage: self.task.info.storage.clone().unwrap_or_default(),
+            clouds: storage::environment_of(&self.runner.config.storage),
+            ranges: self.task.ranges.clone(),
+            at: None,
+            archive: None,
+            keys: self.keys()?,
+            rate_limit: Arc::default(),
+            written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
+        };
+        due::protect(
+            &self.runner.cluster,
+            request,
+            Some(max_age),
+            &Progress::default(),
+        )
+        .await
+    }
+}
+
+#[async_trait]
+impl Host for TaskHost {
+    fn task_name(&self) -> &str {
+        &self.task.name
+    }
+
+    fn ranges(&self) -> &[RawRange] {
+        &self.task.ranges
+    }
+
+    fn open_archive(&self) -> Result<SharedStorage, Failure> {
+        Ok((self.runner.open_storage)(&self.task.info)?)
+    }
+
+    fn keys(&self) -> Result<Keys, Failure> {
+        keys_of_task(&self.task.info, &storage::keys_of(&self.runner.config))
+    }
+
+    async fn execute<T, W>(
+        &self,
+        load: Load,
+        work: impl FnOnce(Workspace) -> W + Send + 'static,
+    ) -> Result<T, Failure>
+    where
+        T: Default + Send + 'static,
+        W: Future<Output = Result<T, Failure>> + 'static,
+    {
+        match load {
+            Load::Data => self.runner.memory.run_on_data(work).await,
+            Load::Metadata => self.runner.memory.run_on_metadata(work).await,
+        }
+    }
+
+    fn report_snapshots(&self, failures: u64, last: Option<&Failure>) {
+        self.runner
+            .reports
+            .show_snapshots(&self.task.name, failures, last);
+    }
+
+    fn report_verifications(&self, runs: Vec<LastRun>) {
+        let (reports, name) = (&self.runner.reports, &self.task.name);
+        reports.metrics.show_verifications(name, &runs);
+        reports
+            .board
+            .task(name, |status| status.archive.verifications = runs);
+    }
+
+    fn sorted_part_reporter(&self) -> Box<dyn Fn(&SortedReport) + Send> {
+        let metrics = self.runner.reports.metrics.clone();
+        Box::new(move |part| metrics.count_sorted(part))
+    }
+}
+
+/// Reports the state of a task's snapshots until it is dropped. After that, the next coordinator does.
+pub(super) struct SnapshotReporting<'a>(&'a TaskHost);
+
+impl<'a> SnapshotReporting<'a> {
+    pub fn start(host: &'a TaskHost) -> Self {
+        host.report_snapshots(0, None);
+        SnapshotReporting(host)
+    }
+}
+
+impl Drop for SnapshotReporting<'_> {
+    fn drop(&mut self) {
+        self.0.runner.reports.forget_snapshots(&self.0.task.name);
+    }
+}

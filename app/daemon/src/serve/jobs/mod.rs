@@ -1,0 +1,165 @@
+//! Background work on the archive of a task. One [`JobRunner`] per process schedules all of it, reports its failures, and keeps it within
+//! `memory-budget`.
+//!
+//! | Job | Runs in |
+//! |---|---|
+//! | those of [`pitr_jobs`], [`copy`], [`hazards`] | the process that coordinates the task |
+//! | [`LogSorting`] | the sidecar of each store, and the coordinator for what they left |
+
+mod copy;
+mod hazards;
+mod host;
+mod memory;
+mod runner;
+
+use std::sync::Arc;
+
+use pitr_archive::sorted::pace::Limits;
+use pitr_budget::MemoryBudget;
+use pitr_cluster::tasks::Task;
+use pitr_foundation::cluster::Cluster;
+use pitr_jobs::{
+    BrBackups, Completeness, DerivedSnapshots, Flushes, Index, KeyRingJob, LogSorting,
+    RetentionJob, Snapshots, Summaries, Verifications, VolumeSorting,
+};
+use pitr_operations::log::compact;
+use pitr_operations::snapshot::derived_snapshot::growth::MIN_CHANGES;
+use pitr_storage::Location;
+
+use super::OpenStorage;
+use super::reporting::Reports;
+use crate::admin::metrics::Upkeep;
+use crate::config::Config;
+use crate::storage;
+use copy::CopyJob;
+use hazards::{PlaintextCheck, VersionCheck};
+use host::{SnapshotReporting, TaskHost};
+use memory::JobMemory;
+
+/// What the jobs of all tasks share. Clones share the memory.
+#[derive(Clone)]
+pub(super) struct JobRunner {
+    cluster: Cluster,
+    config: Arc<Config>,
+    open_storage: OpenStorage,
+    reports: Reports,
+    memory: JobMemory,
+}
+
+impl JobRunner {
+    /// `budget` is that of the whole process.
+    pub fn new(
+        config: &Config,
+        cluster: &Cluster,
+        reports: &Reports,
+        budget: Arc<MemoryBudget>,
+    ) -> Self {
+        let temp_dir = config.temp_path.clone().unwrap_or_else(std::env::temp_dir);
+        JobRunner {
+            cluster: cluster.clone(),
+            config: Arc::new(config.clone()),
+            open_storage: storage::opener(config),
+            reports: reports.clone(),
+            memory: JobMemory::new(budget, temp_dir),
+        }
+    }
+
+    /// Runs the jobs of a task that this process coordinates, until the future is dropped.
+    pub async fn run_for_coordinator(self, task: Task) {
+        let host = TaskHost { runner: self, task };
+        let TaskHost { runner, task } = &host;
+        let config = &runner.config;
+        let is_protected = config.protects(task);
+        let flush_interval = config.log_backup.max_flush_interval.get();
+        let verify_interval = config.verify_restore_interval_of(task);
+
+        let snapshots = Snapshots::new(
+            config.snapshot_interval_of(task),
+            config.snapshot_schedule.clone(),
+            is_protected,
+        );
+        let derived = config
+            .base_make_after
+            .map(|growth| DerivedSnapshots::new(growth.get(), MIN_CHANGES, flush_interval));
+        let retention = match config.retention {
+            Some(period) if is_protected => Some(
+                RetentionJob::new(period.get(), flush_interval)
+                    .with_br_backups(config.br_backups.is_some()),
+            ),
+            _ => None,
+        };
+        let br_backups = runner.br_backups().filter(|_| is_protected);
+        let verifications =
+            (!verify_interval.is_zero()).then(|| Verifications::new(verify_interval));
+        let checks_gaps = is_protected && !config.verify_restore_interval.get().is_zero();
+        let key_ring = task.is_encrypted().then(|| KeyRingJob::new(config.source));
+        let sorting = runner.sorting(Flushes::of_coordinator(config.source));
+        let volume_sorting = (is_protected && config.log_sorting.volumes && sorting.is_none())
+            .then(|| {
+                VolumeSorting::new(
+                    runner.sorting_limits(),
+                    compact::LEAST_BYTES,
+                    flush_interval,
+                )
+            });
+        let _reporting = SnapshotReporting::start(&host);
+        tokio::join!(
+            host.repeat(None, Some(snapshots)),
+            host.repeat(Some(Upkeep::Snapshots), derived),
+            host.repeat(Some(Upkeep::Summaries), Some(Summaries::default())),
+            host.repeat(Some(Upkeep::BrBackups), br_backups),
+            host.repeat(Some(Upkeep::Retention), retention),
+            host.repeat(Some(Upkeep::Verification), verifications),
+            host.repeat(None, checks_gaps.then(Completeness::default)),
+            host.repeat(Some(Upkeep::Index), Some(Index::default())),
+            host.repeat(Some(Upkeep::KeyRing), key_ring),
+            host.repeat(Some(Upkeep::Sorting), sorting),
+            host.repeat(Some(Upkeep::Sorting), volume_sorting),
+            // It needs only PD, whose failure has its own alerts.
+            host.repeat(None, Some(VersionCheck::new(runner, task))),
+            host.repeat(
+                Some(Upkeep::Plaintext),
+                Some(PlaintextCheck::new(runner, task))
+            ),
+            host.repeat(None, CopyJob::new(config, task)),
+        );
+    }
+
+    /// Runs the jobs for the log of one store, until the future is dropped.
+    pub async fn run_for_store(self, task: Task, store_id: u64) {
+        let sorting = self.sorting(Flushes::of_store(store_id));
+        let host = TaskHost { runner: self, task };
+        host.repeat(Some(Upkeep::Sorting), sorting).await;
+    }
+
+    fn br_backups(&self) -> Option<BrBackups> {
+        let (config, url) = (&self.config, self.config.br_backups.clone()?);
+        let (shown, settings) = (url.clone().into(), config.storage.clone());
+        let open = move || {
+            Ok(storage::environment_of(&settings)
+                .open(&Location::parse(url.with_credentials())?)?)
+        };
+        Some(BrBackups::new(
+            shown,
+            open,
+            config.retention.map(|period| period.get()),
+            config.log_backup.max_flush_interval.get(),
+        ))
+    }
+
+    fn sorting(&self, flushes: Flushes) -> Option<LogSorting> {
+        self.config
+            .log_sorting
+            .enable
+            .then(|| LogSorting::new(flushes, self.sorting_limits(), compact::LEAST_BYTES))
+    }
+
+    fn sorting_limits(&self) -> Limits {
+        let config = &self.config.log_sorting;
+        Limits {
+            cpu_percent: config.cpu_limit.get(),
+            bytes_per_second: config.rate_limit.get(),
+            requests_per_second: config.max_requests,
+        }
+    }
+}

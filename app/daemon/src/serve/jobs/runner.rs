@@ -1,0 +1,82 @@
+//! Repeats a job: when it runs, and what happens after a failure.
+
+use std::time::Duration;
+
+use pitr_authority::claim::terms;
+use pitr_failure::Failure;
+use pitr_foundation::time;
+use pitr_jobs::{Host, Job, SourceCluster};
+use tokio::time::{sleep, timeout};
+
+use super::host::TaskHost;
+use crate::admin::metrics::Upkeep;
+
+/// How often a job that waits reads the clock of PD, at least.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
+
+impl TaskHost {
+    /// Repeats a job until the future is dropped. `None` is a job that is not configured.
+    /// `work` is its label in `tikv_pitr_upkeep_failures`; `None` if its failures show in another metric.
+    pub(super) async fn repeat<J: Job<Self>>(&self, work: Option<Upkeep>, job: Option<J>) {
+        let Some(mut job) = job else { return };
+        let (task, metrics) = (&self.task, &self.runner.reports.metrics);
+        let metric = work.map(|work| metrics.count_upkeep_failures(&task.name, work));
+        let (mut pause, mut failures) = (job.pause(), 0_u32);
+        loop {
+            self.wait(pause).await;
+            let result = Box::pin(self.run_once(&mut job)).await;
+            if let Some(metric) = &metric {
+                metric.count(&result);
+            }
+            let Err(failure) = result else {
+                (pause, failures) = (job.pause(), 0);
+                continue;
+            };
+            failures = failures.saturating_add(1);
+            pause = job.pause_after_failures(failures);
+            tracing::warn!(
+                task = task.name,
+                reason = failure.one_line(),
+                action = failure.action,
+                again_in = %humantime::format_duration(pause),
+                "{}",
+                J::FAILURE
+            );
+        }
+    }
+
+    async fn run_once<J: Job<Self>>(&self, job: &mut J) -> Result<(), Failure> {
+        if !J::CHECKS_OWNER {
+            self.check_owner().await?;
+        }
+        job.run(self).await
+    }
+
+    /// A clone of the cluster has the same tasks and settings, and would delete from the archive of the original.
+    pub(super) async fn check_owner(&self) -> Result<(), Failure> {
+        let (cluster, archive) = (&self.runner.cluster, self.open_archive()?);
+        Ok(terms::refuse_others(&*cluster.pd, &cluster.etcd, &archive).await?)
+    }
+
+    /// Waits until `pause` has passed on this machine or on PD. The ages of snapshots are measured by PD, and the timers of a machine
+    /// stand still while it is suspended.
+    async fn wait(&self, pause: Duration) {
+        let step = CLOCK_INTERVAL.min(self.runner.config.log_backup.max_flush_interval.get());
+        if pause <= step {
+            return sleep(pause).await;
+        }
+        let on_pd = async {
+            let mut first_reading = None;
+            loop {
+                if let Ok(now) = self.now().await
+                    && time::lag(now, *first_reading.get_or_insert(now)) >= pause
+                {
+                    return;
+                }
+                sleep(step).await;
+            }
+        };
+        // Either end of the wait is as good as the other.
+        let _ = timeout(pause, on_pd).await;
+    }
+}

@@ -1,0 +1,328 @@
+//! Starts or continues the log in `storage.url`, once per process: a log that is stopped later stays stopped. Its snapshots, retention and
+//! verification are [jobs](super::jobs).
+
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use pitr_cluster::tasks::Task;
+use pitr_cluster::tls::Security;
+use pitr_encryption::{KeyError, Keys, rotation};
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::ranges::{self, RawRange};
+use pitr_foundation::{juicefs, time};
+use pitr_operations::log::notes::Note;
+use pitr_operations::log::start::{self, Request, Started};
+use pitr_storage::Location;
+use pitr_timeline::archive::{self, Found};
+
+use super::reporting::Reports;
+use super::startup::startup_retry::{StepError, retry_step};
+use crate::config::{Config, StorageUrl};
+use crate::storage;
+
+/// The name of a new task without `task-name`.
+const DEFAULT_TASK: &str = "pitr";
+/// What the status page waits for meanwhile.
+const STEP: &str = "the start of the log";
+/// How long a new log waits for access to its key and its storage. Nothing shows yet that its settings are right.
+const NEW_LOG_WAIT: Duration = Duration::from_secs(60);
+
+/// Returns once the log is registered, or without `storage.url` once the keys are readable. Waits for a cluster, a storage or a key that is
+/// unavailable.
+pub(super) async fn start_log(
+    config: &Config,
+    security: &Security,
+    reports: &Reports,
+) -> Result<(), Failure> {
+    let first_denial = OnceLock::new();
+    let show = |reason: &str| reports.board.set_log_start(reason);
+    retry_step(STEP, show, || attempt(config, security, &first_denial)).await?;
+    show("");
+    if config.storage.url.is_none() {
+        return Ok(());
+    }
+    match config.retention {
+        Some(period) => tracing::info!("data is retained for {period}"),
+        None => tracing::info!("nothing is deleted, because `--retention` is not set"),
+    }
+    Ok(())
+}
+
+async fn attempt(
+    config: &Config,
+    security: &Security,
+    first_denial: &OnceLock<Instant>,
+) -> Result<(), StepError> {
+    let Some(url) = &config.storage.url else {
+        return load_keys(config).map(drop);
+    };
+    let cluster = Cluster::connect(&config.pd_endpoints, security).await?;
+    let (tasks, _) = cluster.tasks.list().await?;
+    let running = tasks.into_iter().find(|task| config.protects(task));
+    let is_running = running.is_some();
+    let denied_for = || first_denial.get_or_init(Instant::now).elapsed();
+    register(config, url, &cluster, running)
+        .await
+        .map_err(|error| classify(error, is_running, denied_for))
+}
+
+/// Decides whether to wait for access. A running log always does: without this process its checkpoint stops, and a service manager does not
+/// restart after such an exit.
+fn classify(
+    error: StepError,
+    is_running: bool,
+    denied_for: impl FnOnce() -> Duration,
+) -> StepError {
+    let denial = match error {
+        StepError::Temporary(failure) if failure.code == Code::BadKeyFile => failure,
+        StepError::Fatal(failure)
+            if matches!(failure.code, Code::StorageDenied | Code::ObjectNotFound) =>
+        {
+            failure
+        }
+        // The URL has worked before, so a file with credentials is probably missing.
+        StepError::Fatal(failure) if is_running && failure.code == Code::BadStorageUrl => failure,
+        other => return other,
+    };
+    if is_running || denied_for() < NEW_LOG_WAIT {
+        StepError::Temporary(denial)
+    } else {
+        StepError::Fatal(denial)
+    }
+}
+
+fn load_keys(config: &Config) -> Result<Keys, StepError> {
+    config
+        .encryption
+        .load(storage::environment_of(&config.storage))
+        .map_err(key_error)
+}
+
+fn key_error(error: KeyError) -> StepError {
+    match error {
+        KeyError::Unavailable(_) => StepError::Temporary(error.into()),
+        _ => error.into(),
+    }
+}
+
+async fn register(
+    config: &Config,
+    url: &StorageUrl,
+    cluster: &Cluster,
+    running: Option<Task>,
+) -> Result<(), StepError> {
+    let mut request = new_log(config, url)?;
+    let Some(running) = running else {
+        let archive = request
+            .clouds
+            .open(&Location::parse(&request.storage_url)?)?;
+        if let Found::Archive(info) = archive::look(&archive).await?
+            && let Some(ranges) = info.logged_ranges()
+        {
+            request.ranges = ranges;
+        }
+        let name = request.task.clone();
+        let keys = request.keys.clone();
+        let started = start::start(cluster, request).await;
+        let started = match started {
+            Err(failure) if is_lost_race(config, cluster, &failure).await? => {
+                let action = "another process is starting the log, and this one will join it";
+                return Err(StepError::Temporary(failure.action(action)));
+            }
+            other => other,
+        };
+        // The failure does not distinguish a wrong key from a KMS that denies access.
+        if started
+            .as_ref()
+            .is_err_and(|failure| failure.code == Code::BadKeyFile)
+        {
+            rotation::check(&archive, &keys).await.map_err(key_error)?;
+        }
+        let started = started.map_err(advise)?;
+        warn_of_ranges(&name, &started.ranges);
+        report(&name, &started);
+        return Ok(());
+    };
+    let end = Ts::new(running.info.end_ts);
+    if !end.is_zero() && end <= cluster.now().await? {
+        let what = format!(
+            "task {:?} writes to this storage, and ended at {}",
+            running.name,
+            time::line(end)
+        );
+        return Err(Failure::new(Code::TaskExists, what)
+            .effect("new writes are not protected")
+            .action(format!(
+                "run `tikv-pitr log stop -u PD:2379 --task-name {}`, then start `serve` again",
+                running.name
+            ))
+            .into());
+    }
+    if !request.keys.is_empty() {
+        check_keys(config, &running, &request.keys).await?;
+    }
+    warn_of_ranges(&running.name, &running.ranges);
+    if config.task_name.is_some() && request.task != running.name {
+        tracing::warn!(
+            task = running.name,
+            "`task-name` has no effect: this task already writes to the storage"
+        );
+    }
+    request.task.clone_from(&running.name);
+    request.ranges = running.ranges;
+    // The registration is not changed: a URL that omits its credentials or its encryption options must not remove them.
+    match start::compare(cluster, &request).await {
+        Ok(started) => started
+            .iter()
+            .for_each(|started| report(&running.name, started)),
+        Err(failure) => tracing::warn!(
+            task = running.name,
+            reason = failure.one_line(),
+            "the task continues with the settings that it was started with; to change them, run `tikv-pitr log stop -u PD:2379 \
+             --task-name {}` and start `serve` again",
+            running.name
+        ),
+    }
+    Ok(())
+}
+
+/// Sidecars that start together all try to create the task. The next attempt adopts it, or refuses an archive that another cluster has won.
+async fn is_lost_race(
+    config: &Config,
+    cluster: &Cluster,
+    failure: &Failure,
+) -> Result<bool, StepError> {
+    if failure.code == Code::ArchiveClaimed {
+        return Ok(true);
+    }
+    let (tasks, _) = cluster.tasks.list().await?;
+    Ok(tasks.iter().any(|task| config.protects(task)))
+}
+
+/// Fails unless the configured keys protect what a running task writes: the user would rely on a key that opens nothing.
+async fn check_keys(config: &Config, task: &Task, keys: &Keys) -> Result<(), StepError> {
+    if !task.is_encrypted() {
+        return Err(Failure::new(Code::TaskExists, format!("task {:?} writes to this storage without encryption", task.name))
+            .effect("`serve` does not run, because it was configured to encrypt")
+            .action(format!(
+                "run `tikv-pitr log stop -u PD:2379 --task-name {}`, then start `serve` again, which continues the archive with encryption",
+                task.name
+            )).into());
+    }
+    rotation::check(&storage::opener(config)(&task.info)?, keys)
+        .await
+        .map_err(key_error)
+}
+
+fn warn_of_ranges(task: &str, logged: &[RawRange]) {
+    if logged != [ranges::everything()] {
+        tracing::warn!(
+            task,
+            "only these keys are protected, because the archive was started for them: {}. To protect all keys, use an empty storage",
+            ranges::show_all_as_text(logged)
+        );
+    }
+}
+
+fn new_log(config: &Config, url: &StorageUrl) -> Result<Request, StepError> {
+    let security = &config.security;
+    let certificates = [&security.ca_path, &security.cert_path, &security.key_path];
+    let parameters = ["ca", "cert", "key"]
+        .into_iter()
+        .zip(certificates)
+        .filter_map(|(name, file)| Some((name, file.as_ref()?.display().to_string())));
+    let clouds = storage::environment_of(&config.storage);
+    Ok(Request {
+        task: config
+            .task_name
+            .as_deref()
+            .unwrap_or(DEFAULT_TASK)
+            .to_owned(),
+        storage_url: url.with_credentials().to_owned(),
+        keys: load_keys(config)?,
+        clouds,
+        start: None,
+        end: None,
+        ranges: vec![ranges::everything()],
+        source: config.source,
+        exceptions: config.exceptions(),
+        take_over: false,
+        same_history: false,
+        sends_credentials: config.storage.send_credentials_to_tikv,
+        metadata_urls: juicefs::MetadataUrls::new(&config.pd_endpoints, parameters.collect()),
+    })
+}
+
+/// The advice of a refused start may name flags that only `log start` has.
+fn advise(failure: Failure) -> Failure {
+    if !failure.action.contains("`--")
+        || matches!(failure.code, Code::NoOwnLogBackup | Code::UnsafeTikvVersion)
+    {
+        return failure;
+    }
+    let action = format!(
+        "{}. A flag that `serve` lacks belongs to `tikv-pitr log start`: run that once with the same storage, then start `serve` again",
+        failure.action.trim_end_matches('.')
+    );
+    failure.action(action)
+}
+
+fn report(task: &str, started: &Started) {
+    let action = if started.restarted {
+        "continues"
+    } else {
+        "has started"
+    };
+    tracing::info!(
+        task,
+        storage = started.storage,
+        start = time::line(started.start_ts),
+        "the log {action}"
+    );
+    // The first snapshot covers the data from before the log.
+    let is_useful = |note: &&Note| !matches!(note, Note::OlderData | Note::AlreadyRunning);
+    for note in started.notes.iter().filter(is_useful) {
+        tracing::info!(task, "note: {note}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_running_log_waits_for_access_without_a_limit() {
+        let waits = |error: fn() -> StepError| {
+            [
+                (true, NEW_LOG_WAIT),
+                (false, Duration::ZERO),
+                (false, NEW_LOG_WAIT),
+            ]
+            .map(|(is_running, waited)| {
+                matches!(
+                    classify(error(), is_running, || waited),
+                    StepError::Temporary(_)
+                )
+            })
+        };
+        assert_eq!(
+            waits(|| Failure::new(Code::StorageDenied, "").into()),
+            [true, true, false]
+        );
+        assert_eq!(
+            waits(|| key_error(KeyError::Unavailable(String::new()))),
+            [true, true, false]
+        );
+        assert_eq!(
+            waits(|| key_error(KeyError::Wrong(String::new()))),
+            [false; 3]
+        );
+        assert_eq!(
+            waits(|| Failure::new(Code::StorageUnreachable, "").into()),
+            [true; 3]
+        );
+    }
+}

@@ -1,0 +1,95 @@
+//! What a sidecar listens on: the admin pages, the log backup service, and the front of the store's status address.
+
+use std::net::SocketAddr;
+
+use pitr_cluster::tls::Security;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_foundation::cluster::Cluster;
+use tonic::service::Routes;
+
+use super::addresses;
+use crate::admin::http::AdminServer;
+use crate::config::{Config, effective};
+use crate::front::grpc::{FrontError, GrpcFront};
+use crate::front::status::StatusFront;
+use crate::serve::reporting::Reports;
+
+/// Starts the admin pages. They come up first, so that a sidecar that waits for something else says so.
+pub(in crate::serve) async fn admin(
+    config: &Config,
+    security: &Security,
+    reports: &Reports,
+) -> Result<AdminServer, Failure> {
+    let settings = effective::of_config(config);
+    let (addr, board, metrics) = (
+        config.status_addr,
+        reports.board.clone(),
+        reports.metrics.clone(),
+    );
+    let started = AdminServer::start(addr, board, metrics, settings, security.clone());
+    let admin = started
+        .await
+        .map_err(|error| bind_failure("admin HTTP", addr, &error))?;
+    tracing::info!(addr = %admin.addr(), "admin HTTP is up");
+    Ok(admin)
+}
+
+/// The log backup service; every other service of the store is relayed to it.
+pub(super) async fn log_backup(
+    config: &Config,
+    cluster: &Cluster,
+    store_address: &str,
+    routes: Routes,
+) -> Result<GrpcFront, Failure> {
+    let addr = addresses::log_backup(config, store_address).await;
+    let advertised = config.advertise_log_backup_addr.clone();
+    if [advertised, Some(addr.to_string())].contains(&Some(store_address.to_owned())) {
+        let what = "the log backup service has the same address as the store in PD";
+        return Err(Failure::new(Code::BadConfig, what)
+            .at(addr.to_string())
+            .effect("nothing was started: requests to the store would be forwarded in a loop")
+            .action(
+                "set `log-backup-addr` to a separate address, and give the store its `peer_address`",
+            ));
+    }
+    let front = GrpcFront::start(addr, routes, Some(store_address), cluster.pd.security()).await;
+    front.map_err(|error| match error {
+        FrontError::Listen { addr, source } => {
+            bind_failure("the log backup service", addr, &source)
+        }
+        FrontError::Store(error) => Failure::from_error(Code::BadAddress, &error),
+    })
+}
+
+/// Starts the front of the store's status address, if one is configured.
+pub(in crate::serve) async fn status_front(
+    config: &Config,
+    security: &Security,
+    reports: &Reports,
+) -> Result<Option<StatusFront>, Failure> {
+    let (Some(addr), Some(store)) = (config.front_status_addr, &config.store_status_addr) else {
+        return Ok(None);
+    };
+    let store = store
+        .parse()
+        .map_err(|error| Failure::from_error(Code::BadConfig, &error))?;
+    let front = StatusFront::start(addr, store, security, reports.metrics.clone())
+        .await
+        .map_err(|error| bind_failure("the status front", addr, &error))?;
+    tracing::info!(addr = %front.addr(), "the front of the store's status address is up");
+    Ok(Some(front))
+}
+
+pub(in crate::serve) fn bind_failure(
+    what: &str,
+    addr: SocketAddr,
+    error: &std::io::Error,
+) -> Failure {
+    let code = match error.kind() {
+        std::io::ErrorKind::AddrInUse => Code::AdminAddressTaken,
+        std::io::ErrorKind::PermissionDenied => Code::AdminAddressDenied,
+        _ => Code::AdminAddressUnusable,
+    };
+    Failure::new(code, format!("cannot listen for {what}: {error}")).at(addr.to_string())
+}

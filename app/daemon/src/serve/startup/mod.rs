@@ -1,0 +1,121 @@
+//! What happens before the first task is loaded. PD, and the registration of the store there, may come up after the sidecar.
+
+pub(super) mod addresses;
+pub(super) mod listeners;
+pub(super) mod memory;
+pub(super) mod secrets;
+pub(super) mod startup_check;
+pub(super) mod startup_retry;
+pub(super) mod store;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use pitr_authority::process::host_name;
+use pitr_capture::log_backup::{LogBackupService, ServiceState};
+use pitr_capture::store_seat::StoreSeat;
+use pitr_cluster::tls::Security;
+use pitr_failure::Failure;
+use pitr_foundation::Source;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::members::Member;
+use pitr_observer::Env;
+use pitr_proto::metapb;
+use tonic::service::Routes;
+
+use super::capture::br_restores::{self, RunningImports};
+use super::reporting::Reports;
+use super::reporting::task_reporter::TaskReporter;
+use crate::config::Config;
+use crate::front::grpc::GrpcFront;
+use startup_retry::retry_startup;
+
+/// A store that this process serves.
+pub(super) struct ConnectedStore {
+    pub cluster: Cluster,
+    pub store: metapb::Store,
+    pub seat: Arc<StoreSeat>,
+    /// Tools of others that write into the cluster.
+    pub imports: RunningImports,
+    /// Threads, memory and temporary files; one budget for all tasks.
+    pub env: Env,
+    /// Serves until dropped.
+    pub log_backup: GrpcFront,
+}
+
+/// Connects to PD, however late it comes up.
+pub(super) async fn connect_to_pd(
+    config: &Config,
+    security: &Security,
+    reports: &Reports,
+) -> Result<Cluster, Failure> {
+    let connect = || Cluster::connect(&config.pd_endpoints, security);
+    retry_startup("PD", &reports.board, connect).await
+}
+
+/// Finds the store, starts its log backup service, and takes it. `admin`: where the admin pages are.
+pub(super) async fn connect(
+    config: &Config,
+    security: &Security,
+    reports: &Reports,
+    service: &ServiceState,
+    admin: SocketAddr,
+) -> Result<ConnectedStore, Failure> {
+    let board = &reports.board;
+    let cluster = connect_to_pd(config, security, reports).await?;
+    let store = retry_startup("its store", board, || store::resolve(&cluster, config)).await?;
+    let env = memory::environment(config, store.id, reports.metrics.observer.clone())?;
+    let routes = Routes::new(
+        LogBackupService {
+            store_id: store.id,
+            state: service.clone(),
+        }
+        .into_server(),
+    );
+    let log_backup = listeners::log_backup(config, &cluster, &store.address, routes).await?;
+    let me = introduce(config, &store.address, admin, log_backup.addr());
+    board.update(|page| page.daemon.clone_from(&me.daemon));
+    let reporter = Arc::new(TaskReporter::new(&cluster, reports));
+    let take_store = || async {
+        StoreSeat::take(&cluster, store.id, me.clone(), reporter.clone())
+            .await
+            .map_err(Failure::from)
+    };
+    let seat = retry_startup("PD", board, take_store).await?;
+    let follow_imports = || br_restores::follow(cluster.etcd.clone(), reports.metrics.clone());
+    let imports = retry_startup("PD", board, follow_imports).await?;
+    Ok(ConnectedStore {
+        cluster,
+        store,
+        seat,
+        imports,
+        env,
+        log_backup,
+    })
+}
+
+/// Introduces a process that only coordinates.
+pub(super) fn introduce_coordinator(config: &Config, admin: SocketAddr) -> Member {
+    // It is next to no store, so its own machine's name is the address that others may reach.
+    let host = format!("{}:0", host_name());
+    Member {
+        embedded: config.source == Source::Embedded,
+        ..Member::new(
+            addresses::advertised_admin(config, &host, admin),
+            String::new(),
+        )
+    }
+}
+
+/// What this process says about itself.
+fn introduce(
+    config: &Config,
+    store_address: &str,
+    admin: SocketAddr,
+    log_backup: SocketAddr,
+) -> Member {
+    Member::new(
+        addresses::advertised_admin(config, store_address, admin),
+        addresses::advertised_log_backup(config, store_address, log_backup),
+    )
+}

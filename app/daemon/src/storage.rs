@@ -1,0 +1,240 @@
+//! Opens storages with the credentials that the environment has, and knows where this user keeps caches.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use pitr_archive::{Archive, Env};
+use pitr_encryption::Keys;
+use pitr_failure::Failure;
+use pitr_format::cipher::DataKey;
+use pitr_format::sha256::Sha256;
+use pitr_foundation::storage::keys_of_task;
+use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
+use pitr_restore::store_access::StoreAccess;
+use pitr_restore_worker::base::Base;
+use pitr_storage::cloud::CloudAccess;
+use pitr_storage::{Location, SharedStorage, StorageError};
+use pitr_timeline::{Timeline, base, lineage, snapshot_folders};
+
+use crate::config::{Config, StorageConfig};
+use crate::earlier_identity::EarlierIdentity;
+use crate::serve::OpenStorage;
+
+/// Begins the variables with the credentials of the second copy, as in `TIKV_PITR_COPY_AWS_ACCESS_KEY_ID`.
+const COPY_PREFIX: &str = "TIKV_PITR_COPY_";
+
+/// Opens an archive that exists, for reading.
+pub fn open_existing(url: &str) -> Result<SharedStorage, Failure> {
+    Ok(environment().open_existing(&Location::parse(url)?)?)
+}
+
+/// Opens the snapshot of `--base`, unless it belongs to another history than the log.
+pub async fn open_base(url: &str, key: Option<&DataKey>, log: &Timeline) -> Result<Base, Failure> {
+    let base = base::open_alone(&open_existing(url)?, key).await?;
+    let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let path = format!("{}/", path.trim_end_matches('/'));
+    let mut home = None;
+    if let Some(root) = path.strip_suffix(&snapshot_folders::of_whole(base.ts)) {
+        let opening = async {
+            Ok::<_, Failure>(
+                Archive::open(
+                    open_existing(&format!("{root}{query}"))?,
+                    log.archive().env().clone(),
+                )
+                .await?,
+            )
+        };
+        // The credentials may be limited to the snapshot.
+        match opening.await {
+            Ok(archive) => home = Some(archive),
+            Err(failure) => tracing::warn!(
+                reason = failure.one_line(),
+                "cannot check that the snapshot has the history of the log"
+            ),
+        }
+    }
+    lineage::check_snapshot(base.ts, home.as_ref(), log.archive()).await?;
+    Ok(base)
+}
+
+/// Opens a storage for writing; a directory is made by the first write.
+pub fn open(url: &str) -> Result<SharedStorage, Failure> {
+    Ok(environment().open(&Location::parse(url)?)?)
+}
+
+/// What the stores are told of a storage into which they write, with the region of its bucket; and how this process
+/// reaches it, with the authority that only the URL names.
+pub async fn for_stores(url: &str) -> Result<(StorageBackend, CloudAccess), Failure> {
+    let (mut place, mut clouds) = (Location::parse(url)?, environment());
+    if let Location::Cloud(cloud) = &mut place {
+        cloud.settle_region(&clouds).await;
+        clouds.network.ca_path = cloud.ca_path().map(Path::to_owned);
+    }
+    Ok((place.to_backend()?, clouds))
+}
+
+/// How the stores of a target reach the snapshot at this URL; `None` if its files have to be sent to them.
+pub async fn snapshot_access(url: &str, key: Option<&DataKey>) -> Option<StoreAccess> {
+    let access = async {
+        let (backend, clouds) = for_stores(url).await?;
+        StoreAccess::new(backend, &clouds, key)
+    };
+    let access: Result<_, Failure> = access.await;
+    access
+        .inspect_err(|failure| {
+            let why = failure.one_line();
+            tracing::warn!(why, "the files of the snapshot are sent to the stores");
+        })
+        .ok()
+}
+
+/// Opens the storage that a task names, with the keys that it names.
+pub fn open_task(info: &StreamBackupTaskInfo) -> Result<SharedStorage, StorageError> {
+    let keys = Keys {
+        clouds: environment(),
+        ..Keys::default()
+    };
+    Ok(with_keys(
+        pitr_foundation::storage::open_task(info, &keys.clouds)?,
+        info,
+        &keys,
+    ))
+}
+
+/// [`open_task`] with the settings of `serve`. The environment is read each time: files that it names may be there by
+/// now.
+pub fn opener(config: &Config) -> OpenStorage {
+    let config = config.clone();
+    Arc::new(move |info| {
+        Ok(with_keys(
+            open_for_serve(info, &config.storage)?,
+            info,
+            &keys_of(&config),
+        ))
+    })
+}
+
+/// The keys in the settings of `serve`. One that is unreadable is reported by the start of the log, and wherever it is needed.
+pub fn keys_of(config: &Config) -> Keys {
+    let clouds = environment_of(&config.storage);
+    config
+        .encryption
+        .load(clouds.clone())
+        .unwrap_or_else(|error| {
+            tracing::debug!("the keys in `[encryption]` are not used: {error}");
+            Keys {
+                clouds,
+                ..Keys::default()
+            }
+        })
+}
+
+/// A task with an unsupported method gets no keys: its metas can still be read, and every writer refuses it.
+fn with_keys(archive: SharedStorage, info: &StreamBackupTaskInfo, own: &Keys) -> SharedStorage {
+    match keys_of_task(info, own) {
+        Ok(keys) => keys.open(archive),
+        Err(_) => archive,
+    }
+}
+
+fn open_for_serve(
+    info: &StreamBackupTaskInfo,
+    config: &StorageConfig,
+) -> Result<SharedStorage, StorageError> {
+    let mut clouds = environment_of(config);
+    // A task without a region was written for that of the environment, or for the usual one.
+    clouds.profile_region = None;
+    let storage = pitr_foundation::storage::open_task(info, &clouds);
+    let Some(before) = clouds.before_default_profile(info.storage.as_ref()) else {
+        return storage;
+    };
+    let earlier = pitr_foundation::storage::open_task(info, &before)?;
+    match storage {
+        Ok(storage) => Ok(EarlierIdentity::over(storage, earlier)),
+        // The profile has no keys, for example.
+        Err(error) => {
+            tracing::warn!("the identity of this machine is used for storages: {error}");
+            Ok(earlier)
+        }
+    }
+}
+
+/// [`environment`] with the settings of `serve`.
+pub fn environment_of(config: &StorageConfig) -> CloudAccess {
+    let mut clouds = environment();
+    for reason in clouds.take_machine_for_incomplete() {
+        tracing::warn!("the identity of this machine is used for storages: {reason}");
+    }
+    clouds.network.ca_path.clone_from(&config.ca_path);
+    clouds
+}
+
+/// Where it is kept what was read of an archive; `None` for users without a home.
+pub fn cache_file(uri: &str) -> Option<PathBuf> {
+    cache_path("archives", uri)
+}
+
+/// Where the indexes are kept that `view` and its sisters made of an archive.
+pub fn index_dir(uri: &str) -> Option<PathBuf> {
+    cache_path("indexes", uri)
+}
+
+fn cache_path(kind: &str, uri: &str) -> Option<PathBuf> {
+    let folder = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    let cache = folder("XDG_CACHE_HOME").map(PathBuf::from);
+    let cache = cache.or_else(|| Some(PathBuf::from(folder("HOME")?).join(".cache")))?;
+    let name = hex::encode(&Sha256::digest(uri)[..8]);
+    Some(cache.join("tikv-pitr").join(kind).join(name))
+}
+
+/// How this process reaches clouds: credentials and proxies in the variables that the clouds' own tools read. A variable
+/// that is not UTF-8 is an error where it is needed: without it, another identity would be used.
+pub fn environment() -> CloudAccess {
+    let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
+    CloudAccess::from_variables(&variable)
+}
+
+/// How this process reaches the second copy. If any variable begins with [`COPY_PREFIX`], those variables replace all that the clouds'
+/// tools read, so that two identities are never mixed.
+pub fn copy_environment() -> CloudAccess {
+    let is_separate =
+        std::env::vars_os().any(|(name, _)| name.to_string_lossy().starts_with(COPY_PREFIX));
+    let variable = |name: &str| {
+        let is_of_cloud = ["AWS_", "AZURE_", "GOOGLE_"]
+            .iter()
+            .any(|cloud| name.starts_with(cloud));
+        let prefix = if is_separate && is_of_cloud {
+            COPY_PREFIX
+        } else {
+            ""
+        };
+        Some(
+            std::env::var_os(format!("{prefix}{name}"))?
+                .to_string_lossy()
+                .into_owned(),
+        )
+    };
+    CloudAccess::from_variables(&variable)
+}
+
+/// Opens the second copy for writing.
+pub fn open_copy(url: &str) -> Result<SharedStorage, Failure> {
+    Ok(copy_environment().open(&Location::parse(url)?)?)
+}
+
+/// Opens a second copy that exists, for reading.
+pub fn open_existing_copy(url: &str) -> Result<SharedStorage, Failure> {
+    Ok(copy_environment().open_existing(&Location::parse(url)?)?)
+}
+
+/// Opens the timeline of an archive, with the cache of this machine for its proofs.
+pub async fn timeline(
+    storage: SharedStorage,
+    env: Env,
+    temp_dir: PathBuf,
+) -> Result<Timeline, Failure> {
+    let mut timeline = Timeline::open(storage, env).await?;
+    timeline.completeness_cache = cache_file(&timeline.info().uri);
+    timeline.temp_dir = Some(temp_dir);
+    Ok(timeline)
+}

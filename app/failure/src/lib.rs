@@ -1,0 +1,16 @@
+//! How an operation fails: an error code, an exit code, and what the user should do next.
+//!
+//! The errors of the libraries are converted into a [`Failure`] here, so that each has the same code in every command.
+
+mod authority;
+mod capture;
+mod cluster;
+pub mod codes;
+mod failure;
+pub mod restore;
+mod storage;
+
+pub use cluster::code_of_cluster;
+pub use codes::Code;
+pub use failure::{Exit, Failure, FailureBody, FailureClass, FailureDocument, chain, code_of};
+pub use storage::{code_of_cause, code_of_storage};

@@ -1,0 +1,85 @@
+//! The cluster that a verb works on: clients of one PD, and how their errors end a verb. Made
+//! once per verb (or sidecar) and shared.
+
+pub mod advancer;
+pub mod gc_holds;
+pub mod pages;
+pub mod pause_key;
+pub mod rate;
+pub mod raw_keys;
+pub mod reachability;
+pub mod scan;
+pub mod store_metrics;
+pub mod tidb;
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use pitr_capture::Clients;
+pub use pitr_capture::{members, task_state};
+use pitr_cluster::kv::KvClient;
+use pitr_cluster::pd::{PdError, Region};
+use pitr_cluster::tls::Security;
+use pitr_failure::Failure;
+use pitr_format::{EncodedRange, Ts};
+use tokio::time::timeout;
+
+use self::store_metrics::StoreMetrics;
+use crate::time;
+
+/// How long PD is asked for a time that the local clock has too.
+const NOW_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Clients of one cluster.
+#[derive(Clone)]
+pub struct Cluster {
+    clients: Clients,
+    /// The metrics of its stores.
+    pub metrics: StoreMetrics,
+}
+
+impl Cluster {
+    /// Connects; fails with code 75 when nobody answers within some seconds.
+    pub async fn connect(endpoints: &[String], security: &Security) -> Result<Self, Failure> {
+        Ok(Cluster {
+            clients: Clients::connect(endpoints, security).await?,
+            metrics: StoreMetrics::new(security.clone()),
+        })
+    }
+
+    /// PD's time.
+    pub async fn now(&self) -> Result<Ts, Failure> {
+        Ok(self.pd.tso().await?)
+    }
+
+    /// A client for reads and transactions.
+    pub fn kv(&self) -> KvClient {
+        KvClient::new(self.pd.clone())
+    }
+
+    /// The regions that PD knows in these ranges.
+    pub async fn regions_in(&self, ranges: &[EncodedRange]) -> Result<Vec<Region>, PdError> {
+        let mut regions = Vec::new();
+        for range in ranges {
+            regions.extend(self.pd.regions_in(range).await?.0);
+        }
+        Ok(regions)
+    }
+}
+
+impl Deref for Cluster {
+    type Target = Clients;
+
+    fn deref(&self) -> &Clients {
+        &self.clients
+    }
+}
+
+/// PD's time, or the local clock when PD does not answer at once.
+pub async fn now_or_local(endpoints: &[String], security: &Security) -> Ts {
+    let ask = async { Cluster::connect(endpoints, security).await?.now().await };
+    match timeout(NOW_TIMEOUT, ask).await {
+        Ok(Ok(now)) => now,
+        _ => time::local_now(),
+    }
+}

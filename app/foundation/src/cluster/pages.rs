@@ -1,0 +1,263 @@
+//! Reads pages over HTTP: the status of a running sidecar, for the verb `status`, and a store's
+//! configuration.
+//!
+//! Whatever answers at the address may be anything: time and size are bounded, and what is not the
+//! page that was asked for is a failure.
+
+use std::io::Read;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, to_bytes};
+use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
+use axum::http::uri::InvalidUri;
+use axum::http::{Request, StatusCode};
+use flate2::bufread::MultiGzDecoder;
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use pitr_cluster::net::normalize;
+use pitr_cluster::tls::Security;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::time::timeout;
+
+use crate::cluster::Cluster;
+
+/// Longest time for the whole exchange.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// Largest answer that is read; a page has some hundred bytes a task.
+const LARGEST: usize = 1 << 20;
+/// Largest metrics of a store that are read: a TiKV has thousands of series.
+const LARGEST_METRICS: usize = 64 << 20;
+/// An overloaded store renders them slowly, and a seal proves nothing without them.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Asks the sidecar at `address` (`host:port`) for its page.
+pub async fn status<T: DeserializeOwned>(security: &Security, address: &str) -> Result<T, Failure> {
+    let silent = |why: String| {
+        Failure::new(
+            Code::SidecarSilent,
+            format!("the sidecar does not respond: {why}"),
+        )
+        .at(address)
+    };
+    let page = get(security, address, "/status.json").await;
+    parse(&page.map_err(silent)?).map_err(silent)
+}
+
+/// The body of the page at `path`; else why there is none.
+pub async fn get(security: &Security, address: &str, path: &str) -> Result<Bytes, String> {
+    get_up_to((LARGEST, PATIENCE), security, address, path).await
+}
+
+/// The metrics of the store with this status address; else why there are none.
+pub async fn store_metrics(security: &Security, address: &str) -> Result<Bytes, String> {
+    let limits = (LARGEST_METRICS, METRICS_TIMEOUT);
+    get_up_to(limits, security, address, "/metrics").await
+}
+
+/// A JSON page of PD's API; `None` if PD does not give it.
+pub async fn get_from_pd<T: DeserializeOwned>(cluster: &Cluster, path: &str) -> Option<T> {
+    let address = cluster.pd.urls().into_iter().next()?;
+    let page = get(cluster.pd.security(), &address, path).await.ok()?;
+    serde_json::from_slice(&page).ok()
+}
+
+/// Sends a JSON document to PD's API.
+pub async fn post_to_pd(cluster: &Cluster, path: &str, document: &Value) -> Result<Bytes, String> {
+    let request = Request::post(path).header(CONTENT_TYPE, "application/json");
+    send_to_pd(cluster, request.body(document.to_string().into())).await
+}
+
+/// Deletes what is at `path` of PD's API.
+pub async fn delete_in_pd(cluster: &Cluster, path: &str) -> Result<Bytes, String> {
+    send_to_pd(cluster, Request::delete(path).body(Body::empty())).await
+}
+
+/// Any member of PD passes a request on to the leader.
+async fn send_to_pd(
+    cluster: &Cluster,
+    request: axum::http::Result<Request<Body>>,
+) -> Result<Bytes, String> {
+    let address = cluster.pd.urls().into_iter().next().unwrap_or_default();
+    let answer = exchange(LARGEST, cluster.pd.security(), &address, request);
+    limited(PATIENCE, answer).await
+}
+
+async fn get_up_to(
+    (largest, limit): (usize, Duration),
+    security: &Security,
+    address: &str,
+    path: &str,
+) -> Result<Bytes, String> {
+    if address.is_empty() {
+        return Err("it advertises no status address, or only a local one".to_owned());
+    }
+    let request = Request::get(path)
+        .header(ACCEPT_ENCODING, "gzip")
+        .body(Body::empty());
+    limited(limit, exchange(largest, security, address, request)).await
+}
+
+async fn limited<F>(limit: Duration, answer: F) -> Result<Bytes, String>
+where
+    F: Future<Output = Result<Bytes, String>>,
+{
+    let late = |_| format!("no response within {} s", limit.as_secs());
+    timeout(limit, answer).await.map_err(late)?
+}
+
+async fn exchange(
+    largest: usize,
+    security: &Security,
+    address: &str,
+    request: Result<Request<Body>, axum::http::Error>,
+) -> Result<Bytes, String> {
+    let host = normalize(security, address).map_err(|error| error.to_string())?;
+    let mut request = request.map_err(|error| error.to_string())?;
+    let url = format!("{host}{}", request.uri());
+    *request.uri_mut() = url.parse().map_err(|error: InvalidUri| error.to_string())?;
+    let client = Client::builder(TokioExecutor::new()).build(security.http(PATIENCE));
+    let answer = client.request(request).await;
+    let answer = answer.map_err(|error| pitr_failure::chain(&error))?;
+    if answer.status() != StatusCode::OK {
+        return Err(format!("status {}", answer.status()));
+    }
+    let encoding = answer
+        .headers()
+        .get(CONTENT_ENCODING)
+        .map(|name| name.as_bytes().to_ascii_lowercase());
+    let body = to_bytes(Body::new(answer.into_body()), largest).await;
+    let body = body.map_err(|error| pitr_failure::chain(&error))?;
+    match encoding.as_deref() {
+        None | Some(b"" | b"identity") => Ok(body),
+        Some(b"gzip" | b"x-gzip") => gunzip(&body, largest),
+        // Read as text, it would look like a page whose counters are all zero.
+        Some(other) => Err(format!(
+            "the response has the unsupported encoding {}",
+            other.escape_ascii()
+        )),
+    }
+}
+
+fn gunzip(body: &[u8], largest: usize) -> Result<Bytes, String> {
+    let mut page = Vec::new();
+    MultiGzDecoder::new(body)
+        .take(largest as u64 + 1)
+        .read_to_end(&mut page)
+        .map_err(|error| format!("cannot decompress the response: {error}"))?;
+    if page.len() > largest {
+        return Err(format!("the decompressed response exceeds {largest} bytes"));
+    }
+    Ok(page.into())
+}
+
+fn parse<T: DeserializeOwned>(page: &[u8]) -> Result<T, String> {
+    serde_json::from_slice(page)
+        .map_err(|error| format!("the response is not a sidecar status page: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+    use pitr_operations::status::sidecar_status::SidecarStatus;
+
+    /// What is made of an answer that arrives as these bytes.
+    async fn told(answer: Vec<u8>) -> Result<SidecarStatus, Failure> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let server = tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut asked = [0; 1024];
+            let _ = stream.read(&mut asked).await;
+            // Whoever has read enough may hang up.
+            let _ = stream.write_all(&answer).await;
+            let _ = stream.shutdown().await;
+        });
+        let told = status::<SidecarStatus>(&Security::default(), &address).await;
+        server.abort();
+        told
+    }
+
+    #[tokio::test]
+    async fn only_a_whole_page_of_a_sidecar_is_taken() {
+        let page = serde_json::to_string(&SidecarStatus::default()).unwrap();
+        let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", page.len());
+        let good = format!("{head}{page}");
+        assert_eq!(
+            told(good.clone().into()).await.unwrap(),
+            SidecarStatus::default()
+        );
+        for wrong in [
+            "",
+            "HTTP/1.1 200 OK\r\n",
+            "HTTP/1.1 404 Not Found\r\ncontent-length: 2\r\n\r\n{}",
+            "SSH-2.0-OpenSSH_9\r\n\r\n",
+            "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}",
+            "HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\n[1]",
+            &good[..good.len() - 1],
+        ] {
+            let failure = told(wrong.into()).await.unwrap_err();
+            assert_eq!(failure.code, Code::SidecarSilent, "{wrong:?}");
+        }
+        let endless = [b"HTTP/1.1 200 OK\r\n\r\n".to_vec(), vec![b' '; LARGEST + 1]].concat();
+        assert!(told(endless).await.is_err());
+        assert!(parse::<SidecarStatus>(b"\xFF\xFE").is_err());
+    }
+
+    #[tokio::test]
+    async fn a_compressed_page_must_be_complete_and_within_the_limit() {
+        let gzip = |page: &[u8]| {
+            let mut compressed = Vec::new();
+            flate2::read::GzEncoder::new(page, flate2::Compression::fast())
+                .read_to_end(&mut compressed)
+                .unwrap();
+            compressed
+        };
+        let served = |encoding: &str, body: &[u8]| {
+            let head = format!("HTTP/1.1 200 OK\r\ncontent-encoding: {encoding}\r\n\r\n");
+            told([head.as_bytes(), body].concat())
+        };
+        let mut page = serde_json::to_vec(&SidecarStatus::default()).unwrap();
+        page.resize(LARGEST, b' ');
+        let whole = gzip(&page);
+        assert_eq!(
+            served("GZIP", &whole).await.unwrap(),
+            SidecarStatus::default()
+        );
+        page.push(b' ');
+        for (encoding, body, cause) in [
+            ("gzip", &gzip(&page)[..], "exceeds"),
+            ("gzip", &whole[..whole.len() - 1], "cannot decompress"),
+            ("gzip", &[], "cannot decompress"),
+            ("br", &whole[..], "unsupported encoding br"),
+        ] {
+            let failure = served(encoding, body).await.unwrap_err();
+            assert!(failure.what.contains(cause), "{failure}");
+        }
+    }
+
+    #[tokio::test]
+    async fn nobody_there_and_one_that_hangs_are_both_told() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        // Accepted by the system, never answered.
+        let hangs = status::<SidecarStatus>(&Security::default(), &address)
+            .await
+            .unwrap_err();
+        assert_eq!(hangs.code, Code::SidecarSilent);
+        assert!(hangs.what.contains("within 3 s"), "{hangs}");
+        // Bound, so that nobody else gets the address, but not listening.
+        let nobody = TcpSocket::new_v4().unwrap();
+        nobody.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = nobody.local_addr().unwrap().to_string();
+        let gone = status::<SidecarStatus>(&Security::default(), &address)
+            .await
+            .unwrap_err();
+        assert_eq!((gone.code, gone.place), (Code::SidecarSilent, address));
+    }
+}

@@ -1,0 +1,150 @@
+//! For how long the contents of deleted files can come back. The trash of the volume keeps them first, and its bucket may keep them afterwards.
+//! The same holds for contents that JuiceFS replaces when it compacts a file.
+
+use std::fmt;
+use std::time::Duration;
+
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_storage::cloud::{CloudAccess, Retention};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::time::timeout;
+
+use super::bucket;
+use crate::cluster::Cluster;
+use crate::juicefs::{self, Setting};
+use crate::plural::counted;
+
+/// How long a bucket is asked.
+const LIMIT: Duration = Duration::from_secs(5);
+/// Seconds.
+const DAY: u64 = 86_400;
+
+/// What a volume keeps of deleted contents.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct KeptContents {
+    /// Days for which they stay in the trash (`trash-days`).
+    pub trash_days: u64,
+    /// Whether the bucket keeps what JuiceFS deletes; null if that is not known.
+    pub keeps_deleted: Option<bool>,
+    /// Days for which the bucket keeps it; null if there is no limit, or if that is not known.
+    pub kept_days: Option<u32>,
+    /// Why nothing is known of the bucket; null if something is.
+    pub problem: Option<String>,
+}
+
+impl KeptContents {
+    /// Asks the bucket of a volume; `None` if the settings of the volume cannot be read now.
+    pub async fn of_volume(
+        cluster: &Cluster,
+        volume: &str,
+        now: Ts,
+        clouds: &CloudAccess,
+    ) -> Option<Self> {
+        let value = juicefs::setting_value(cluster, volume, now).await.ok()??;
+        let setting: Setting = serde_json::from_slice(&value).ok()?;
+        Some(KeptContents::ask(&value, setting.trash_days, clouds).await)
+    }
+
+    /// Asks the bucket of a volume with these settings.
+    pub async fn ask(setting: &[u8], trash_days: u64, clouds: &CloudAccess) -> Self {
+        let retention = timeout(LIMIT, bucket::retention(setting, clouds))
+            .await
+            .map_err(|_| "it does not respond".to_owned())
+            .and_then(|answer| answer.map_err(|failure: Failure| failure.what));
+        let (keeps_deleted, kept_days, problem) = match retention {
+            Ok(Retention::Nothing) => (Some(false), None, None),
+            Ok(Retention::Days(days)) => (Some(true), Some(days), None),
+            Ok(Retention::Unlimited) => (Some(true), None, None),
+            Ok(Retention::Unknown) => (
+                None,
+                None,
+                Some("it does not report this setting".to_owned()),
+            ),
+            Err(why) => (None, None, Some(why)),
+        };
+        KeptContents {
+            trash_days,
+            keeps_deleted,
+            kept_days,
+            problem,
+        }
+    }
+
+    /// A sentence if the archive goes further back than the contents do.
+    pub fn warning(&self, window: Duration) -> Option<String> {
+        let window = window.as_secs() / DAY;
+        let kept = match (self.keeps_deleted, self.kept_days) {
+            (Some(true), None) => return None,
+            (Some(true), Some(days)) => days.into(),
+            _ => 0,
+        };
+        let days = self.trash_days.saturating_add(kept);
+        if days > 0 && days >= window {
+            return None;
+        }
+        let reach = match window {
+            0 => String::new(),
+            days => format!(
+                ", and the volume can be restored to {} ago",
+                counted(days, "day")
+            ),
+        };
+        Some(format!(
+            "{self}{reach}: files from an earlier point in time would be restored without their contents"
+        ))
+    }
+}
+
+impl fmt::Display for KeptContents {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let trash = counted(self.trash_days, "day");
+        write!(
+            f,
+            "the contents of deleted files are retained for {trash} (`trash-days`), and "
+        )?;
+        match (self.keeps_deleted, self.kept_days, &self.problem) {
+            (Some(true), Some(days), _) => write!(
+                f,
+                "the bucket retains them for {}",
+                counted(days, "more day")
+            ),
+            (Some(true), None, _) => f.write_str("the bucket retains them after that"),
+            (Some(false), ..) => f.write_str("the bucket does not retain them after that"),
+            (None, _, problem) => {
+                let problem = problem.as_deref().unwrap_or_default();
+                write!(
+                    f,
+                    "whether the bucket retains them after that is unknown: {problem}"
+                )
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn contents_have_to_stay_for_as_long_as_the_archive_goes_back() {
+        let warns = |trash_days, keeps_deleted, kept_days, window_days| {
+            let kept = KeptContents {
+                trash_days,
+                keeps_deleted,
+                kept_days,
+                problem: None,
+            };
+            kept.warning(Duration::from_secs(window_days * DAY))
+                .is_some()
+        };
+        assert!(warns(0, Some(false), None, 0));
+        assert!(!warns(1, Some(false), None, 1));
+        assert!(warns(1, Some(false), None, 2));
+        assert!(warns(1, None, None, 2));
+        assert!(!warns(1, Some(true), Some(30), 31));
+        assert!(warns(1, Some(true), Some(30), 32));
+        assert!(!warns(0, Some(true), None, 1000));
+    }
+}

@@ -1,0 +1,16 @@
+//! What all operations share: the connection to a cluster, its TiKV versions and JuiceFS volumes, and storages, key ranges and times as
+//! users specify them.
+
+pub mod cluster;
+pub mod json;
+pub mod juicefs;
+pub mod listing;
+pub mod plural;
+pub mod ranges;
+pub mod size;
+pub mod source;
+pub mod storage;
+pub mod tikv_version;
+pub mod time;
+
+pub use source::Source;

@@ -1,0 +1,148 @@
+//! Compares the stores of a cluster with the [table] of TiKV versions. No other module compares versions.
+
+mod span;
+pub mod table;
+
+use pitr_proto::metapb::Store;
+
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use table::{
+    CAPTURE_ABORTS, Limitation, NO_CHANGE_STREAM, NO_LOG_BACKUP, OLD_COMMITS_ABORT, UNSAFE_INGEST,
+};
+
+/// Refuses stores whose changes cannot be tailed.
+pub fn refuse_too_old(stores: &[Store]) -> Result<(), Failure> {
+    refuse(stores, &NO_CHANGE_STREAM, Code::TikvTooOld)
+}
+
+/// Refuses stores that can abort while their changes are tailed.
+pub fn refuse_unsafe(stores: &[Store]) -> Result<(), Failure> {
+    refuse(stores, &CAPTURE_ABORTS, Code::UnsafeTikvVersion)
+}
+
+/// Refuses stores whose own log backup is not supported.
+pub fn refuse_own_log_too_old(stores: &[Store]) -> Result<(), Failure> {
+    refuse(stores, &NO_LOG_BACKUP, Code::TikvTooOld)
+}
+
+/// Returns whether a row with an old commit timestamp aborts any of the stores while its changes are captured.
+pub fn aborts_at_old_commits(stores: &[Store]) -> bool {
+    stores
+        .iter()
+        .any(|store| OLD_COMMITS_ABORT.affects(&store.version))
+}
+
+/// Returns whether an ingest can damage the transactions that the store writes at the same time.
+pub fn has_unsafe_ingest(store: &Store) -> bool {
+    UNSAFE_INGEST.affects(&store.version)
+}
+
+/// Fails, naming the stores, if any has the limitation.
+pub fn refuse(stores: &[Store], limitation: &Limitation, code: Code) -> Result<(), Failure> {
+    let affected = stores
+        .iter()
+        .filter(|store| limitation.affects(&store.version));
+    let affected: Vec<_> = affected.map(describe).collect();
+    if affected.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(code, limitation.what).at(affected.join(", ")))
+}
+
+fn describe(store: &Store) -> String {
+    format!(
+        "store {} at {} ({})",
+        store.id, store.address, store.version
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn store(id: u64, version: &str) -> Store {
+        Store {
+            id,
+            address: format!("tikv-{id}:20160"),
+            version: version.to_owned(),
+            ..Store::default()
+        }
+    }
+
+    #[test]
+    fn only_the_versions_that_can_abort_are_refused() {
+        for version in [
+            "7.5.5",
+            "7.5.5-20250124-500c21a",
+            "8.4.0",
+            "8.5.0",
+            "8.5.3",
+            "v8.5.1",
+            "8.5.2-alpha",
+            "8.5.3-20250101",
+            "9.0.0-beta.1",
+            "9.0.0-beta.2",
+            "9.0.0-beta.2.pre",
+            "v9.0.0-alpha",
+        ] {
+            let failure = refuse_unsafe(&[store(1, "8.5.6"), store(2, version)]).unwrap_err();
+            assert_eq!(failure.code, Code::UnsafeTikvVersion, "{version}");
+            assert!(failure.place.contains("store 2") && !failure.place.contains("store 1"));
+        }
+        for version in [
+            "7.5.4",
+            "7.5.6",
+            "8.1.2",
+            "8.3.0",
+            "8.5.4",
+            "8.5.6",
+            "9.0.0",
+            "9.1.0-beta.1",
+            "8.50.1",
+            "8.5",
+            "",
+            "x.y.z",
+        ] {
+            assert_eq!(refuse_unsafe(&[store(1, version)]), Ok(()), "{version}");
+        }
+    }
+
+    #[test]
+    fn what_is_older_than_the_floor_is_refused_and_what_cannot_be_read_is_not() {
+        for version in ["7.4.9", "6.5.3", "v5.0.0-rc"] {
+            let failure = refuse_too_old(&[store(1, "8.5.6"), store(2, version)]).unwrap_err();
+            assert_eq!(failure.code, Code::TikvTooOld, "{version}");
+            assert!(failure.place.contains("store 2") && !failure.place.contains("store 1"));
+        }
+        for version in [
+            "7.5.0",
+            "7.5.0-alpha",
+            "8.5.1",
+            "10.0.0",
+            "",
+            "7",
+            "nightly",
+        ] {
+            assert_eq!(refuse_too_old(&[store(1, version)]), Ok(()), "{version}");
+        }
+    }
+
+    #[test]
+    fn a_log_backup_of_its_own_is_taken_from_older_versions_and_from_those_that_a_stream_aborts() {
+        for version in ["6.5.0", "v6.5.11", "7.1.5", "8.5.1", "nightly"] {
+            let stores = [store(1, version)];
+            assert_eq!(refuse_own_log_too_old(&stores), Ok(()), "{version}");
+        }
+        let failure = refuse_own_log_too_old(&[store(1, "6.5.0"), store(2, "6.4.0")]).unwrap_err();
+        assert_eq!(failure.code, Code::TikvTooOld);
+        assert!(failure.place.contains("store 2") && !failure.place.contains("store 1"));
+    }
+
+    #[test]
+    fn old_commits_end_stores_before_8_3() {
+        let aborts = |version| aborts_at_old_commits(&[store(1, "8.5.6"), store(2, version)]);
+        assert!(aborts("7.5.6") && aborts("8.2.0"));
+        assert!(!aborts("8.3.0") && !aborts("9.0.0-beta.2") && !aborts("unknown"));
+    }
+}

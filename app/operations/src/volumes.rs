@@ -1,0 +1,289 @@
+//! The JuiceFS volumes of a cluster or of an archive, and what is worth knowing of each before it is backed up or restored.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::{StreamExt as _, iter};
+use parking_lot::Mutex;
+use pitr_cluster::tasks::Task;
+use pitr_failure::Failure;
+use pitr_format::{EncodedRange, Ts};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::juicefs::kept::KeptContents;
+use pitr_foundation::juicefs::{self, Setting};
+use pitr_foundation::ranges::{self, RawRange};
+use pitr_foundation::time;
+use pitr_restore_worker::Progress;
+use pitr_restore_worker::restore::Versions;
+use pitr_restore_worker::sst::SstFile;
+use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
+use pitr_storage::cloud::CloudAccess;
+use pitr_timeline::volumes_read::VolumesRead;
+use pitr_timeline::{CheckedState, Writing};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Buckets that are asked at a time.
+const BUCKETS_AT_A_TIME: usize = 16;
+
+/// A volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct Volume {
+    /// Its path in the metadata URL: what `--volume` takes.
+    pub path: String,
+    /// The name that it was formatted with; null if its settings cannot be read.
+    pub name: Option<String>,
+    /// Another one under the same path means that it was destroyed and formatted anew.
+    pub uuid: Option<String>,
+    /// Days for which contents stay that were deleted or overwritten.
+    pub trash_days: Option<u64>,
+    /// For how long deleted contents can come back; null if its settings cannot be read.
+    pub contents: Option<KeptContents>,
+    /// Keys of its metadata; null unless they were counted.
+    pub keys: Option<u64>,
+    /// Bytes of these keys and their values; of an archive, those that a restore writes, with older versions.
+    pub bytes: Option<u64>,
+    /// What should be seen to.
+    pub warnings: Vec<String>,
+}
+
+/// Finds the volumes; `count` reads all of their metadata. `on_keys` hears how many keys were read.
+pub async fn list(
+    cluster: &Cluster,
+    count: bool,
+    clouds: &CloudAccess,
+    on_keys: impl Fn(u64),
+) -> Result<Vec<Volume>, Failure> {
+    let now = cluster.now().await?;
+    let (tasks, _) = cluster.tasks.list().await?;
+    let mut volumes = Vec::new();
+    for path in juicefs::volumes(cluster, &[RawRange::default()], now).await? {
+        let size = match count {
+            true => Some(measure(cluster, &path, now, &on_keys).await?),
+            false => None,
+        };
+        let window = window_of(&path, &tasks, now);
+        let setting = juicefs::setting(cluster, &path, now).await;
+        let contents = KeptContents::of_volume(cluster, &path, now, clouds).await;
+        let window_or_none = window.unwrap_or_default();
+        let mut volume = Volume::new(path, setting, contents, window_or_none, size);
+        if window.is_none() {
+            let path = &volume.path;
+            let warning = format!(
+                "no log covers it, so it cannot be restored: \
+                 `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --volume {path}`"
+            );
+            volume.warnings.insert(0, warning);
+        }
+        volumes.push(volume);
+    }
+    Ok(volumes)
+}
+
+/// How far back a volume can be restored at most; `None` if no log has it.
+fn window_of(path: &str, tasks: &[Task], now: Ts) -> Option<Duration> {
+    let keys = juicefs::range_of(path);
+    let logs = tasks
+        .iter()
+        .filter(|task| ranges::overlap(&task.ranges, &keys));
+    logs.map(|task| time::lag(now, Ts::new(task.info.start_ts)))
+        .max()
+}
+
+/// What a volume in a log keeps of deleted contents.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoggedVolume {
+    /// Its path in the metadata URL.
+    pub path: String,
+    /// For how long deleted contents can come back.
+    pub contents: KeptContents,
+    /// Why that is too short for the archive.
+    pub warning: Option<String>,
+}
+
+/// Asks the buckets of the volumes in these logs.
+pub async fn contents_of_logged(
+    cluster: &Cluster,
+    tasks: &[Task],
+    now: Ts,
+    clouds: &CloudAccess,
+) -> Result<Vec<LoggedVolume>, Failure> {
+    let ranges: Vec<_> = tasks.iter().flat_map(|task| task.ranges.clone()).collect();
+    let volumes = juicefs::volumes(cluster, &ranges, now).await?.into_iter();
+    let logged = volumes.filter_map(|path| Some((window_of(&path, tasks, now)?, path)));
+    let asking = logged.map(|(window, path)| async move {
+        let contents = KeptContents::of_volume(cluster, &path, now, clouds).await?;
+        Some(LoggedVolume {
+            warning: contents.warning(window),
+            path,
+            contents,
+        })
+    });
+    let found: Vec<_> = iter(asking).buffered(BUCKETS_AT_A_TIME).collect().await;
+    Ok(found.into_iter().flatten().collect())
+}
+
+/// Returns the volumes whose metadata is in no log, as when each log has one volume and another volume was created since.
+pub async fn without_log(
+    cluster: &Cluster,
+    tasks: &[Task],
+    now: Ts,
+) -> Result<Vec<String>, Failure> {
+    let logged: Vec<_> = tasks.iter().flat_map(|task| &task.ranges).collect();
+    if logged.is_empty() || logged.iter().any(|range| ranges::is_everything(range)) {
+        return Ok(Vec::new());
+    }
+    let mut volumes = juicefs::volumes(cluster, &[RawRange::default()], now).await?;
+    volumes.retain(|volume| window_of(volume, tasks, now).is_none());
+    Ok(volumes.into_iter().collect())
+}
+
+impl Volume {
+    /// `window`: how far back it can be restored.
+    fn new(
+        path: String,
+        setting: Option<Setting>,
+        contents: Option<KeptContents>,
+        window: Duration,
+        size: Option<(u64, u64)>,
+    ) -> Self {
+        let mut warnings = Vec::new();
+        if setting.as_ref().is_some_and(Setting::holds_a_secret) {
+            warnings.push(
+                "its settings contain the secret key of the bucket in plain text, and so does every backup of them: \
+                 protect the backups like the key"
+                    .to_owned(),
+            );
+        }
+        warnings.extend(contents.as_ref().and_then(|kept| kept.warning(window)));
+        Volume {
+            path,
+            name: setting.as_ref().map(|setting| setting.name.clone()),
+            uuid: setting.as_ref().map(|setting| setting.uuid.clone()),
+            trash_days: setting.as_ref().map(|setting| setting.trash_days),
+            contents,
+            keys: size.map(|(keys, _)| keys),
+            bytes: size.map(|(_, bytes)| bytes),
+            warnings,
+        }
+    }
+}
+
+/// Finds the volumes of an archive as they were in a state. Reads all of it, as a restore does, and writes nowhere.
+/// `log_min`: since when the archive can be restored; `progress` is that of a restore.
+pub async fn of_archive(
+    state: &CheckedState,
+    log_min: Ts,
+    temp_dir: PathBuf,
+    progress: Arc<Progress>,
+) -> Result<Vec<Volume>, Failure> {
+    let scales = Scales {
+        volumes: state.volumes().clone(),
+        bytes: Mutex::default(),
+    };
+    let writing = Writing {
+        versions: Versions::All,
+        needs_scan_digest: false,
+        ..Writing::default()
+    };
+    state
+        .write_to(
+            &scales,
+            writing,
+            state.worker_options(temp_dir),
+            progress.clone(),
+        )
+        .await?;
+    let window = time::lag(state.restored, log_min);
+    let bytes = scales.bytes.into_inner();
+    let parts = progress.expected();
+    let volume = |(path, setting): (String, Setting)| {
+        let (start, end) = juicefs::range_of(&path);
+        let until = |key: &[u8]| {
+            let behind = parts.partition_point(|part| part.last_key[..] < *key);
+            let part = behind.checked_sub(1).map(|last| &parts[last]);
+            part.map_or(0, |part| part.until_here.count())
+        };
+        let size = (
+            until(&end) - until(&start),
+            bytes.get(&path).copied().unwrap_or_default(),
+        );
+        // An archive is read without asking anybody else.
+        let contents = KeptContents {
+            trash_days: setting.trash_days,
+            keeps_deleted: None,
+            kept_days: None,
+            problem: Some("`tikv-pitr volumes -u PD:2379` checks it".to_owned()),
+        };
+        let (setting, contents) = (Some(setting), Some(contents));
+        // A volume that was destroyed by transactions has no key left.
+        (size.0 > 0).then(|| Volume::new(path, setting, contents, window, Some(size)))
+    };
+    Ok(state
+        .volumes()
+        .settings()
+        .into_iter()
+        .filter_map(volume)
+        .collect())
+}
+
+/// Takes what a restore would write, weighs it and keeps nothing. Each volume is a region of its own, so that no file
+/// holds keys of two.
+struct Scales {
+    volumes: Arc<VolumesRead>,
+    /// By the path of the volume.
+    bytes: Mutex<BTreeMap<String, u64>>,
+}
+
+#[async_trait]
+impl Target for Scales {
+    async fn regions(&self, _: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
+        let mut bounds = BTreeMap::from([(Bytes::new(), None)]);
+        for path in self.volumes.settings().keys() {
+            let range = EncodedRange::of_user_keys(&[juicefs::range_of(path)]).remove(0);
+            bounds.insert(range.start, Some(path.clone()));
+            bounds.entry(range.end).or_default();
+        }
+        let ends = bounds.keys().skip(1).cloned().chain([Bytes::new()]);
+        let ends: Vec<_> = ends.collect();
+        let regions = bounds.into_iter().zip(ends);
+        let regions = regions.map(|((start, path), end)| TargetRegion {
+            range: EncodedRange::new(start, end),
+            handle: Arc::new(path),
+        });
+        Ok(regions.collect())
+    }
+
+    async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
+        if let Some(Some(path)) = region.handle.downcast_ref::<Option<String>>() {
+            *self.bytes.lock().entry(path.clone()).or_default() +=
+                ssts.iter().map(|file| file.raw_bytes).sum::<u64>();
+        }
+        Ok(())
+    }
+}
+
+/// Keys of a volume, and their bytes.
+async fn measure(
+    cluster: &Cluster,
+    path: &str,
+    now: Ts,
+    on_keys: &impl Fn(u64),
+) -> Result<(u64, u64), Failure> {
+    let (start, end) = juicefs::range_of(path);
+    let mut scan = cluster.kv().scan(start, end, now);
+    let (mut keys, mut bytes) = (0, 0);
+    while let Some(page) = scan.next_page().await? {
+        keys += page.len() as u64;
+        bytes += page
+            .iter()
+            .map(|(key, value)| (key.len() + value.len()) as u64)
+            .sum::<u64>();
+        on_keys(page.len() as u64);
+    }
+    Ok((keys, bytes))
+}

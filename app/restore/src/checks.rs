@@ -1,0 +1,146 @@
+//! What a target must be before a byte is written: another cluster than the source (its own log
+//! would mix), ahead of the restored ts (a commit ts ahead of PD's clock can abort a TiKV and hides
+//! behind every read), without a log, which would not have what is ingested, and truly empty: a
+//! delete that is newer than the restored ts would hide what is put under it.
+
+use std::collections::BTreeSet;
+
+use pitr_cluster::kv::{Leftover, LeftoverKind};
+use pitr_cluster::tasks::imports;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_format::write_cf::WriteType;
+use pitr_format::{EncodedRange, Ts};
+use pitr_foundation::cluster::{Cluster, reachability};
+use pitr_foundation::ranges::RawRange;
+use pitr_foundation::time;
+use tokio::time::sleep;
+
+use super::identity::Subject;
+use super::registration;
+use super::stalls::{RETRY_INTERVAL, STORE_DOWN_REMEDY};
+
+/// Connection attempts after the first, for a store that is restarting.
+const RECONNECTS: u32 = 3;
+
+/// Refuses a target in which a replica of these ranges is unreachable: every replica needs each file before it is ingested.
+pub async fn reachable(cluster: &Cluster, ranges: &[EncodedRange]) -> Result<(), Failure> {
+    let mut stores = cluster.tikv_stores().await?;
+    let regions = cluster.regions_in(ranges).await?;
+    let peers = regions.iter().flat_map(|region| &region.meta.peers);
+    let needed: BTreeSet<_> = peers.map(|peer| peer.store_id).collect();
+    stores.retain(|store| needed.contains(&store.id));
+    let mut unreachable = reachability::find_unreachable(&stores).await;
+    for _ in 0..RECONNECTS {
+        if unreachable.is_empty() {
+            break;
+        }
+        sleep(RETRY_INTERVAL).await;
+        unreachable = reachability::find_unreachable(&stores).await;
+    }
+    let Some(place) = reachability::describe(&stores, &unreachable) else {
+        return Ok(());
+    };
+    let what = "a store of the target is unreachable, and a restore needs every replica";
+    Err(refused(Code::ClusterUnreachable, what)
+        .at(place)
+        .action(format!("{STORE_DOWN_REMEDY}. Then run the command again")))
+}
+
+/// Refuses a target that must not be written to. Others may work on the restore of `subject`, which has begun if `is_resumed`.
+pub async fn target(
+    cluster: &Cluster,
+    subject: &Subject,
+    ranges: &[EncodedRange],
+    is_resumed: bool,
+) -> Result<(), Failure> {
+    not_source(cluster, Some(subject.source_cluster))?;
+    ahead_of(cluster, Ts::new(subject.restored_ts)).await?;
+    let name = subject.registered_name();
+    registration::refuse_imports_but(cluster, |key| imports::is_helper(key, &name)).await?;
+    registration::refuse_logs(cluster, ranges).await?;
+    if is_resumed {
+        return Ok(());
+    }
+    empty(cluster, ranges).await
+}
+
+/// The same of a target that is in use: only the ranges have to be empty, and a log may cover them.
+pub async fn living_target(
+    cluster: &Cluster,
+    restored: Ts,
+    ranges: &[EncodedRange],
+) -> Result<(), Failure> {
+    ahead_of(cluster, restored).await?;
+    registration::refuse_imports(cluster).await?;
+    empty(cluster, ranges).await
+}
+
+fn not_source(cluster: &Cluster, source_cluster: Option<u64>) -> Result<(), Failure> {
+    let own = cluster.pd.cluster_id();
+    if source_cluster == Some(own) {
+        return Err(refused(
+            Code::TargetIsSource,
+            "the target is the cluster that the archive was taken from",
+        )
+        .at(format!("cluster {own}"))
+        .action("restore into a new cluster; or restore one volume into this cluster under another name: \
+         `--volume NAME --as NEW_NAME`"));
+    }
+    Ok(())
+}
+
+async fn ahead_of(cluster: &Cluster, restored: Ts) -> Result<(), Failure> {
+    let now = cluster.now().await?;
+    if now <= restored {
+        return Err(refused(Code::TargetClockBehind, "the target's clock is behind the restored time")
+            .at(format!(
+                "PD's current time is {}, the restored time is {}",
+                time::line(now),
+                time::line(restored)
+            ))
+            .action("correct the clock of the target's PD, or raise its TSO; timestamps ahead of it can abort TiKV"));
+    }
+    Ok(())
+}
+
+/// Refuses a target in which transactions left anything, whether a read shows it or not.
+pub async fn empty(cluster: &Cluster, ranges: &[EncodedRange]) -> Result<(), Failure> {
+    let client = cluster.kv();
+    for range in ranges {
+        let (start, end) = decode(range)?;
+        if let Some(leftover) = client.leftover(start, end).await? {
+            let what = "the target is not empty";
+            return Err(refused(Code::TargetNotEmpty, what).at(describe(&leftover)));
+        }
+    }
+    Ok(())
+}
+
+fn describe(leftover: &Leftover) -> String {
+    let what = match leftover.kind {
+        LeftoverKind::Written(WriteType::Put) => "a value",
+        LeftoverKind::Written(WriteType::Delete) => "a delete, which hides older records,",
+        LeftoverKind::Written(WriteType::Lock | WriteType::Rollback) => {
+            "a transaction marker, which can hide older records,"
+        }
+        LeftoverKind::Locked => "a lock",
+        LeftoverKind::Unknown => "a record",
+    };
+    format!("{what} at the key {}", leftover.key.escape_ascii())
+}
+
+fn refused(code: Code, what: &str) -> Failure {
+    Failure::new(code, what).effect("nothing was written")
+}
+
+fn decode(range: &EncodedRange) -> Result<RawRange, Failure> {
+    let bound = |encoded: &bytes::Bytes| match encoded.is_empty() {
+        true => Ok(bytes::Bytes::new()),
+        false => pitr_format::EncodedKey::from_encoded(encoded.clone())
+            .decode()
+            .map(bytes::Bytes::from)
+            .map_err(Failure::internal),
+    };
+    Ok((bound(&range.start)?, bound(&range.end)?))
+}

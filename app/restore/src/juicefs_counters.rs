@@ -1,0 +1,72 @@
+//! Gives restored JuiceFS volumes names of their own for the files that they write next.
+//!
+//! A restored volume shares its bucket with the living one, and both would count on from the same number: what one writes
+//! would replace files of the other. So a restored volume counts on from a number that no volume reaches: the millisecond of
+//! its restore, with room for a million names in each.
+//!
+//! The counter is `nextChunk`, little endian (juicedata/juicefs `pkg/meta/{tkv,base}.go`); it becomes a part of the names of
+//! objects (`pkg/chunk/cached_store.go`).
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use pitr_failure::Failure;
+use pitr_format::digest::ScanDigest;
+use pitr_format::{EncodedKey, EncodedRange, Ts};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::scan;
+use pitr_foundation::juicefs;
+use pitr_foundation::ranges;
+
+/// Log2 of the names for each millisecond between two restores.
+const NAMES_PER_MS_BITS: u32 = 20;
+
+/// Lets each volume name its next files as no other volume does. `restored_at`: when they were restored.
+pub async fn set_next_chunk(
+    cluster: &Cluster,
+    volumes: &BTreeSet<String>,
+    restored_at: Ts,
+) -> Result<(), Failure> {
+    let client = cluster.kv();
+    let value = Bytes::copy_from_slice(&next_chunk(restored_at).to_le_bytes());
+    for volume in volumes {
+        client.put(&juicefs::next_chunk_key(volume), &value).await?;
+    }
+    Ok(())
+}
+
+/// The sum over the counters of these volumes that lie in the ranges, at a point in time.
+pub(super) async fn digest(
+    cluster: &Cluster,
+    volumes: &BTreeSet<String>,
+    ranges: &[EncodedRange],
+    at: Ts,
+) -> Result<ScanDigest, Failure> {
+    let is_inside = |key: &[u8]| {
+        let encoded = EncodedKey::encode(key);
+        ranges
+            .iter()
+            .any(|range| range.contains(encoded.as_bytes()))
+    };
+    let counters = volumes.iter().map(|volume| juicefs::next_chunk_key(volume));
+    let keys = counters
+        .filter(|key| is_inside(key))
+        .map(|key| ranges::of_key(&key));
+    scan::digest(cluster, &keys.collect::<Vec<_>>(), at, |_| ()).await
+}
+
+/// Stays positive as a signed number until the year 2248.
+fn next_chunk(restored_at: Ts) -> u64 {
+    restored_at.physical_ms() << NAMES_PER_MS_BITS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_begin_far_above_those_in_use_and_fit_into_a_signed_number() {
+        let now = Ts::compose(1_796_000_000_000, 0);
+        assert!(next_chunk(now) > 1 << 60 && i64::try_from(next_chunk(now)).is_ok());
+    }
+}

@@ -1,0 +1,516 @@
+//! The ledger of a restore that others may resume and help with.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use pitr_authority::process::ProcessName;
+use pitr_cluster::etcd::{compare, op};
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_failure::restore::target_error;
+use pitr_format::EncodedRange;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::json;
+use pitr_restore_worker::restore::{Ledger, Partition, RestoredPartition};
+use pitr_restore_worker::target::TargetError;
+use pitr_timeline::plan::RestorePlan;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+use uuid::Uuid;
+
+use super::done::Done;
+use super::{PLAN, PREFIX, Plan, UNPROVEN, VERSION};
+use crate::identity::Identity;
+use crate::proof::Method;
+use crate::proven_ledger::KeepsProofs;
+use crate::{Options, checks};
+
+/// Bounds in one key; a key may have 1.5 MiB.
+const BOUNDS_PER_KEY: usize = 4000;
+/// Each takes two of the 128 comparisons that etcd allows in a transaction.
+const MAX_TAKEN_AT_ONCE: usize = 64;
+/// How often others are looked at that work on the last partitions.
+const HELPERS_CHECKED_EVERY: Duration = Duration::from_millis(500);
+
+/// Where a partition begins.
+#[derive(Serialize, Deserialize)]
+struct Bound {
+    /// Hex.
+    start: String,
+    bytes: u64,
+}
+
+/// See [`super`].
+pub struct PdLedger<'a> {
+    cluster: &'a Cluster,
+    identity: Identity,
+    /// The records of the log that the restore reads. The partitions must add up to them.
+    planned_records: u64,
+    /// What has to be empty when the restore begins.
+    ranges: Vec<EncodedRange>,
+    /// Ends with this process.
+    lease: i64,
+    method: Method,
+    state: Mutex<State>,
+    failure: OnceLock<Failure>,
+}
+
+#[derive(Default)]
+struct State {
+    partitions: usize,
+    /// Partitions that this process works on.
+    here: BTreeSet<usize>,
+    /// Partitions that this process has written, and that are not proven.
+    unproven: BTreeSet<usize>,
+    /// The JuiceFS volumes of each partition that was read back.
+    volumes: BTreeMap<usize, BTreeSet<String>>,
+    /// Whether others did a part of the restore, or this command when it ran before.
+    is_shared: bool,
+    /// Partitions that were done before this process began, and that it has verified again.
+    verified_again: BTreeSet<usize>,
+    /// Whether only a checksum has confirmed one of the others.
+    relies_on_checksum: bool,
+}
+
+impl<'a> PdLedger<'a> {
+    pub fn new(cluster: &'a Cluster, plan: &RestorePlan, options: &Options, lease: i64) -> Self {
+        let (write, default) = (&plan.slices.write, &plan.slices.default);
+        PdLedger {
+            cluster,
+            identity: Identity::of(plan, options.versions),
+            planned_records: write.records.saturating_add(default.records),
+            ranges: plan.target_ranges(),
+            lease,
+            method: options.verification,
+            state: Mutex::default(),
+            failure: OnceLock::new(),
+        }
+    }
+
+    /// Why the restore ended, if this did it.
+    pub fn failure(&self) -> Option<Failure> {
+        self.failure.get().cloned()
+    }
+
+    /// Whether this process did not do everything.
+    pub fn is_shared(&self) -> bool {
+        self.state.lock().is_shared
+    }
+
+    /// The weakest method by which a process has verified a partition, once the restore is done.
+    pub fn verified_by(&self) -> Method {
+        if self.state.lock().relies_on_checksum {
+            Method::Checksum
+        } else {
+            self.method
+        }
+    }
+
+    /// The JuiceFS volumes that all processes found, once the restore is done.
+    pub fn volumes(&self) -> BTreeSet<String> {
+        let state = self.state.lock();
+        state.volumes.values().flatten().cloned().collect()
+    }
+
+    /// Whether [`PdLedger::volumes`] covers every partition.
+    pub fn knows_all_volumes(&self) -> bool {
+        let state = self.state.lock();
+        state.partitions > 0 && state.volumes.len() == state.partitions
+    }
+
+    /// Whether this process is the one that finishes the restore, when all partitions are done.
+    pub async fn finishes(&self) -> Result<bool, Failure> {
+        let key = format!("{PREFIX}finishing");
+        let own = op::put_leased(key.clone(), json::encode(&ProcessName::own()), self.lease);
+        let plan = Plan::read_unfinished(self.cluster).await?;
+        let absent = vec![compare::absent(key)];
+        Ok(plan.is_some() && self.cluster.etcd.txn(absent, vec![own]).await?.succeeded)
+    }
+
+    async fn agree(&self, proposed: Vec<Partition>) -> Result<Vec<Partition>, Failure> {
+        loop {
+            let revision = self.plan_revision().await?;
+            let unfinished = Plan::read_unfinished(self.cluster).await?;
+            if let Some(plan) = unfinished
+                .as_ref()
+                .filter(|plan| plan.is_of(&self.identity))
+            {
+                self.state.lock().is_shared = true;
+                self.state.lock().partitions = plan.partitions;
+                return read_bounds(self.cluster, plan).await;
+            }
+            let is_empty = checks::empty(self.cluster, &self.ranges).await;
+            // Others may have begun the same restore meanwhile, and written already.
+            if let Some(begun) = Plan::read_unfinished(self.cluster).await? {
+                if begun.is_of(&self.identity) {
+                    continue;
+                }
+                begun.refuse_other(self.cluster, &self.identity).await?;
+            }
+            is_empty?;
+            // Of another restore there is nothing: it ended before its first write.
+            if self.write_plan(&proposed, revision).await? {
+                return Ok(proposed);
+            }
+        }
+    }
+
+    /// When the plan was written last; 0 if there is none.
+    async fn plan_revision(&self) -> Result<i64, Failure> {
+        let stored = self.cluster.etcd.get(PLAN.as_bytes()).await?;
+        Ok(stored.map_or(0, |kv| kv.mod_revision))
+    }
+
+    /// Writes the plan if nobody has written one since `revision`.
+    async fn write_plan(&self, partitions: &[Partition], revision: i64) -> Result<bool, Failure> {
+        let bounds = Uuid::new_v4().to_string();
+        for (number, chunk) in partitions.chunks(BOUNDS_PER_KEY).enumerate() {
+            let chunk = chunk.iter().map(|partition| Bound {
+                start: hex::encode(&partition.start),
+                bytes: partition.bytes,
+            });
+            let chunk: Vec<_> = chunk.collect();
+            let key = format!("{PREFIX}bounds/{bounds}/{number:04}");
+            self.cluster.etcd.put(key, json::encode(&chunk)).await?;
+        }
+        let plan = Plan {
+            version: VERSION,
+            identity: self.identity.clone(),
+            began_ts: self.cluster.now().await?.get(),
+            bounds: bounds.clone(),
+            partitions: partitions.len(),
+            bytes: partitions.iter().map(|partition| partition.bytes).sum(),
+            is_complete: false,
+        };
+        let folders = ["done/", "taken/", UNPROVEN, "finishing"]
+            .into_iter()
+            .map(|folder| op::delete_prefix(format!("{PREFIX}{folder}")));
+        let write = op::put(PLAN, json::encode(&plan));
+        let same = vec![compare::unchanged(PLAN, revision)];
+        let operations = folders.chain([write]).collect();
+        let is_written = self.cluster.etcd.txn(same, operations).await?.succeeded
+            || Plan::read(self.cluster).await?.as_ref() == Some(&plan);
+        if is_written {
+            self.state.lock().partitions = partitions.len();
+        } else {
+            let unused = op::delete_prefix(format!("{PREFIX}bounds/{bounds}/"));
+            self.cluster.etcd.txn(Vec::new(), vec![unused]).await?;
+        }
+        Ok(is_written)
+    }
+
+    /// Takes partitions without waiting for other processes. `most` gets the number of free ones. Also returns how many remain that
+    /// are neither done nor taken here.
+    pub async fn take_now(
+        &self,
+        most: impl Fn(usize) -> usize,
+    ) -> Result<(Vec<usize>, usize), TargetError> {
+        self.or_stop(self.take_free(most).await)
+    }
+
+    /// Gives up partitions that were taken here, so that they can be taken again.
+    pub async fn release(&self, partitions: &[usize]) -> Result<(), TargetError> {
+        for partition in partitions {
+            let deleted = self
+                .cluster
+                .etcd
+                .delete(taken_key(*partition).as_bytes())
+                .await;
+            self.or_stop(deleted.map_err(Failure::from))?;
+            self.state.lock().here.remove(partition);
+        }
+        Ok(())
+    }
+
+    async fn next(&self, most: usize) -> Result<Vec<usize>, Failure> {
+        loop {
+            let (taken, remaining) = self.take_free(|_| most).await?;
+            if !taken.is_empty() || remaining == 0 {
+                return Ok(taken);
+            }
+            sleep(HELPERS_CHECKED_EVERY).await;
+        }
+    }
+
+    async fn take_free(
+        &self,
+        most: impl Fn(usize) -> usize,
+    ) -> Result<(Vec<usize>, usize), Failure> {
+        loop {
+            let done = self.numbers("done/").await?;
+            let taken = self.numbers("taken/").await?;
+            self.confirm().await?;
+            let (free, left) = {
+                let mut state = self.state.lock();
+                let left = (0..state.partitions)
+                    .rev()
+                    .filter(|number| !done.contains(number));
+                let left: Vec<_> = left.filter(|number| !state.here.contains(number)).collect();
+                state.is_shared |=
+                    !left.is_empty() && left.iter().any(|number| taken.contains(number));
+                let free = left
+                    .iter()
+                    .copied()
+                    .filter(|number| !taken.contains(number));
+                let count = most(free.clone().count()).min(MAX_TAKEN_AT_ONCE);
+                (free.take(count).collect::<Vec<_>>(), left.len())
+            };
+            if free.is_empty() {
+                if left > 0 {
+                    self.forget_dead().await?;
+                }
+                return Ok((free, left));
+            }
+            if self.lease(&free).await? {
+                self.state.lock().here.extend(&free);
+                let remaining = left - free.len();
+                return Ok((free, remaining));
+            }
+        }
+    }
+
+    /// The numbers of partitions with a key below `folder`.
+    async fn numbers(&self, folder: &str) -> Result<BTreeSet<usize>, Failure> {
+        let prefix = format!("{PREFIX}{folder}");
+        let keys = self.cluster.etcd.keys(prefix.as_bytes()).await?;
+        let numbers = keys.iter().filter_map(|key| {
+            let name = std::str::from_utf8(key).ok()?;
+            name.strip_prefix(&prefix)?.parse().ok()
+        });
+        Ok(numbers.collect())
+    }
+
+    /// Takes partitions if nobody else has taken or done one of them meanwhile.
+    async fn lease(&self, partitions: &[usize]) -> Result<bool, Failure> {
+        let process = json::encode(&ProcessName::own());
+        let absent = partitions
+            .iter()
+            .flat_map(|number| [taken_key(*number), done_key(*number)].map(compare::absent));
+        let leased = partitions
+            .iter()
+            .map(|number| op::put_leased(taken_key(*number), process.clone(), self.lease));
+        let taken = self
+            .cluster
+            .etcd
+            .txn(absent.collect(), leased.collect())
+            .await?;
+        Ok(taken.succeeded)
+    }
+
+    /// Removes the leases of processes that died on this machine, before they end by themselves.
+    async fn forget_dead(&self) -> Result<(), Failure> {
+        let prefix = format!("{PREFIX}taken/");
+        for kv in self.cluster.etcd.get_prefix(prefix.as_bytes()).await?.0 {
+            let process = serde_json::from_slice::<Option<ProcessName>>(&kv.value);
+            if process.is_ok_and(|process| process.is_some_and(|process| process.is_dead())) {
+                let same = compare::unchanged(kv.key.clone(), kv.mod_revision);
+                self.cluster
+                    .etcd
+                    .txn(vec![same], vec![op::delete(kv.key)])
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if somebody has aborted the restore.
+    async fn confirm(&self) -> Result<(), Failure> {
+        match Plan::read(self.cluster).await? {
+            Some(plan) if plan.is_of(&self.identity) => Ok(()),
+            _ => Err(Failure::new(
+                Code::RestoreAborted,
+                "the restore was aborted",
+            )),
+        }
+    }
+
+    async fn note(&self, partition: &RestoredPartition) -> Result<(), Failure> {
+        let number = partition.partition;
+        // Whoever resumes the restore looks for what is done only.
+        let is_unproven = self.state.lock().unproven.contains(&number);
+        let key = if is_unproven {
+            format!("{PREFIX}{UNPROVEN}{number:06}")
+        } else {
+            done_key(number)
+        };
+        let volumes = self.state.lock().volumes.get(&number).cloned();
+        let mut done = Done::of(partition, volumes);
+        done.planned_records = Some(self.planned_records);
+        done.verified_by = self.method;
+        let operations = vec![
+            op::put(key, json::encode(&done)),
+            op::delete(taken_key(number)),
+        ];
+        let exists = vec![compare::exists(PLAN)];
+        self.cluster.etcd.txn(exists, operations).await?;
+        self.confirm().await?;
+        let mut state = self.state.lock();
+        if !is_unproven {
+            state.here.remove(&number);
+        }
+        Ok(())
+    }
+
+    /// The partitions with a key below `folder`.
+    async fn read(&self, folder: &str) -> Result<Vec<(RestoredPartition, Done)>, Failure> {
+        let prefix = format!("{PREFIX}{folder}");
+        let (found, _) = self.cluster.etcd.get_prefix(prefix.as_bytes()).await?;
+        let parsed = found.iter().map(|kv| {
+            let name = std::str::from_utf8(&kv.key).ok()?;
+            let done = serde_json::from_slice::<Done>(&kv.value).ok()?;
+            Some((
+                done.partition(name.strip_prefix(&prefix)?.parse().ok()?)?,
+                done,
+            ))
+        });
+        let parsed: Option<_> = parsed.collect();
+        parsed.ok_or_else(|| damaged(&prefix))
+    }
+
+    /// The partitions that are done. Those that were read before the log was compacted or repaired are reopened: their records
+    /// would not add up with those of the others.
+    async fn reusable(&self) -> Result<Vec<RestoredPartition>, Failure> {
+        let mut reusable = Vec::new();
+        for (partition, done) in self.read("done/").await? {
+            if done.planned_records == Some(self.planned_records) {
+                self.state.lock().verified_again.insert(partition.partition);
+                reusable.push(partition);
+            } else {
+                let partition = partition.partition;
+                tracing::warn!(
+                    partition,
+                    "the log may have changed since the partition was read; it is restored again"
+                );
+                self.forget_done(partition).await?;
+            }
+        }
+        Ok(reusable)
+    }
+
+    /// Fails if another process has completed the restore: its target may be in use, so nothing is written there any more.
+    async fn forget_done(&self, partition: usize) -> Result<(), Failure> {
+        self.state.lock().verified_again.remove(&partition);
+        let etcd = &self.cluster.etcd;
+        let same = compare::unchanged(PLAN, self.plan_revision().await?);
+        let forget = op::delete(done_key(partition));
+        if Plan::read_unfinished(self.cluster).await?.is_some()
+            && etcd.txn(vec![same], vec![forget]).await?.succeeded
+        {
+            return Ok(());
+        }
+        self.confirm().await?;
+        let what = "another process has completed the restore, and this one can no longer confirm the result";
+        Err(Failure::new(Code::TargetNotEmpty, what).action("rely on the report of that process"))
+    }
+
+    async fn all(&self) -> Result<Vec<RestoredPartition>, Failure> {
+        let mut found = self.read(UNPROVEN).await?;
+        // What another process could not prove must not pass for proven.
+        let own = self.state.lock().unproven.clone();
+        found.retain(|(partition, _)| own.contains(&partition.partition));
+        found.extend(self.read("done/").await?);
+        let mut all = BTreeMap::new();
+        for (partition, done) in found {
+            if let Some(volumes) = &done.volumes {
+                self.set_volumes(partition.partition, volumes);
+            }
+            let mut state = self.state.lock();
+            state.relies_on_checksum |= done.verified_by == Method::Checksum
+                && !state.verified_again.contains(&partition.partition);
+            all.insert(partition.partition, partition);
+        }
+        if all.len() != self.state.lock().partitions {
+            return Err(damaged(PREFIX));
+        }
+        Ok(all.into_values().collect())
+    }
+
+    /// Records a failure as the reason why the restore ends.
+    fn or_stop<T>(&self, result: Result<T, Failure>) -> Result<T, TargetError> {
+        result.map_err(|failure| {
+            let error = target_error(&failure);
+            let _ = self.failure.set(failure);
+            error
+        })
+    }
+}
+
+#[async_trait]
+impl Ledger for PdLedger<'_> {
+    async fn begin(&self, proposed: Vec<Partition>) -> Result<Vec<Partition>, TargetError> {
+        self.or_stop(self.agree(proposed).await)
+    }
+
+    async fn take(&self, most: usize) -> Result<Vec<usize>, TargetError> {
+        self.or_stop(self.next(most).await)
+    }
+
+    async fn written(&self, partition: RestoredPartition) -> Result<(), TargetError> {
+        self.or_stop(self.note(&partition).await)
+    }
+
+    async fn restored(&self) -> Result<Vec<RestoredPartition>, TargetError> {
+        self.or_stop(self.all().await)
+    }
+}
+
+#[async_trait]
+impl KeepsProofs for PdLedger<'_> {
+    async fn done_before(&self) -> Result<Vec<RestoredPartition>, TargetError> {
+        self.or_stop(self.reusable().await)
+    }
+
+    async fn reopen(&self, partition: usize) -> Result<(), TargetError> {
+        self.or_stop(self.forget_done(partition).await)
+    }
+
+    fn is_unproven(&self, partition: usize) {
+        self.state.lock().unproven.insert(partition);
+    }
+
+    fn set_volumes(&self, partition: usize, volumes: &BTreeSet<String>) {
+        self.state.lock().volumes.insert(partition, volumes.clone());
+    }
+}
+
+pub(super) async fn read_bounds(cluster: &Cluster, plan: &Plan) -> Result<Vec<Partition>, Failure> {
+    let prefix = format!("{PREFIX}bounds/{}/", plan.bounds);
+    let (found, _) = cluster.etcd.get_prefix(prefix.as_bytes()).await?;
+    let mut partitions = Vec::with_capacity(plan.partitions);
+    for kv in found {
+        let chunk: Vec<Bound> = serde_json::from_slice(&kv.value).unwrap_or_default();
+        partitions.extend(chunk.into_iter().map(|bound| Partition {
+            start: Bytes::from(hex::decode(bound.start).unwrap_or_default()),
+            bytes: bound.bytes,
+        }));
+    }
+    let is_whole = partitions.len() == plan.partitions
+        && partitions
+            .first()
+            .is_some_and(|first| first.start.is_empty())
+        && partitions.is_sorted_by(|a, b| a.start < b.start);
+    if !is_whole {
+        return Err(damaged(&prefix));
+    }
+    Ok(partitions)
+}
+
+fn taken_key(partition: usize) -> String {
+    format!("{PREFIX}taken/{partition:06}")
+}
+
+fn done_key(partition: usize) -> String {
+    format!("{PREFIX}done/{partition:06}")
+}
+
+fn damaged(prefix: &str) -> Failure {
+    Failure::new(
+        Code::RegistryDamaged,
+        "PD has lost part of the state that is needed to resume the restore",
+    )
+    .at(prefix)
+}

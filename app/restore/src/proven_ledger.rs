@@ -1,0 +1,286 @@
+//! Reads each partition back as soon as it is written, before it counts as done. Partitions that were done before this process
+//! began are read back too: the target may have changed during the interruption.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use pitr_failure::Code;
+use pitr_failure::restore::target_error;
+use pitr_failure::{Exit, Failure};
+use pitr_format::{EncodedRange, Ts};
+use pitr_foundation::cluster::Cluster;
+use pitr_restore_worker::restore::{Ledger, MemoryLedger, Partition, RestoredPartition};
+use pitr_restore_worker::target::TargetError;
+use pitr_timeline::volumes_read::VolumesRead;
+use tokio::time::{Instant, sleep};
+
+use super::StopSignal;
+use super::juicefs_counters;
+use super::proof::{Proof, ProvenRanges, Verifier};
+use super::stalls::{RETRY_INTERVAL, STALLED_AFTER, Stalls};
+
+/// How long a target is waited for that cannot be read: a store may restart, or be away for a while.
+const WAIT_FOR_TARGET: Duration = Duration::from_secs(15 * 60);
+/// Finished partitions that are read back at a time.
+const READ_BACK_AT_A_TIME: usize = 8;
+
+/// A ledger that keeps what the proof of each partition found.
+#[async_trait]
+pub(super) trait KeepsProofs: Ledger {
+    /// The partitions that are done when this process begins, without their ranges.
+    async fn done_before(&self) -> Result<Vec<RestoredPartition>, TargetError>;
+
+    /// Has one of those restored again.
+    async fn reopen(&self, partition: usize) -> Result<(), TargetError>;
+
+    /// Called before [`Ledger::written`] for a partition that readers do not see as they must, or that could not be read: it is
+    /// restored again if the restore is resumed.
+    fn is_unproven(&self, partition: usize);
+
+    /// Called before [`Ledger::written`] with the JuiceFS volumes that readers see in a partition. The process that finishes the
+    /// restore needs those of all partitions.
+    fn set_volumes(&self, partition: usize, volumes: &BTreeSet<String>);
+}
+
+#[async_trait]
+impl KeepsProofs for MemoryLedger {
+    async fn done_before(&self) -> Result<Vec<RestoredPartition>, TargetError> {
+        Ok(Vec::new())
+    }
+
+    async fn reopen(&self, _: usize) -> Result<(), TargetError> {
+        Ok(())
+    }
+
+    fn is_unproven(&self, _: usize) {}
+
+    fn set_volumes(&self, _: usize, _: &BTreeSet<String>) {}
+}
+
+/// A ledger whose partitions are proven.
+pub(super) struct ProvenLedger<'a> {
+    pub ledger: &'a dyn KeepsProofs,
+    pub cluster: &'a Cluster,
+    pub verifier: Verifier,
+    /// The JuiceFS volumes among the records that this process has read.
+    pub volumes: &'a VolumesRead,
+    pub restored: Ts,
+    /// The encoded keys of the target that the restore writes to.
+    pub ranges: Vec<EncodedRange>,
+    /// Whether the end of the restore sets the counters of JuiceFS volumes.
+    pub sets_counters: bool,
+    /// Ends proofs, which are the last thing that a restore does.
+    pub stop: StopSignal,
+    pub stalls: Arc<Stalls>,
+    pub state: Mutex<State>,
+}
+
+/// What is known so far.
+#[derive(Default)]
+pub(super) struct State {
+    /// What readers see of each partition, or why it could not be read. A partition that is written again replaces its entry.
+    proofs: BTreeMap<usize, Result<Proof, Failure>>,
+    partitions: usize,
+    /// Partitions that were taken here and are not written yet.
+    taken: BTreeSet<usize>,
+    /// Partitions that were written here.
+    written: BTreeSet<usize>,
+    is_none_left: bool,
+    last_write: Option<Instant>,
+}
+
+impl ProvenLedger<'_> {
+    /// Whether the target has everything, so that only proofs are left.
+    pub fn is_written(&self) -> bool {
+        let state = self.state.lock();
+        let is_all = state.is_none_left || state.written.len() == state.partitions;
+        state.partitions > 0 && is_all && state.taken.is_empty()
+    }
+
+    /// How long ago the last partition was written.
+    pub fn since_last_write(&self) -> Duration {
+        let last_write = self.state.lock().last_write;
+        last_write.map_or(Duration::ZERO, |last_write| last_write.elapsed())
+    }
+
+    /// What readers of the target see, when the restore has ended.
+    pub fn into_proof(self) -> Result<Proof, Failure> {
+        let mut all = Proof::default();
+        for proof in self.state.into_inner().proofs.into_values() {
+            all.merge(proof?);
+        }
+        Ok(all)
+    }
+
+    /// Agrees on the partitions, and returns them with those that are done. These have to be read back.
+    pub async fn open(
+        &self,
+        proposed: Vec<Partition>,
+    ) -> Result<(Vec<Partition>, Vec<RestoredPartition>), TargetError> {
+        let partitions = self.ledger.begin(proposed).await?;
+        let done = self.ledger.done_before().await?;
+        if !done.is_empty() {
+            tracing::info!(
+                partitions = done.len(),
+                "verifying the data that is already restored"
+            );
+        }
+        self.state.lock().partitions = partitions.len();
+        Ok((partitions, done))
+    }
+
+    /// The encoded keys of the target that belong to a partition.
+    pub fn ranges_of(&self, partitions: &[Partition], partition: usize) -> Vec<EncodedRange> {
+        let keys = Partition::keys(partitions, partition);
+        self.ranges
+            .iter()
+            .filter_map(|range| range.intersect(&keys))
+            .collect()
+    }
+
+    /// Reopens a finished partition. It is then written and proven like any other.
+    pub async fn restore_again(&self, partition: usize) -> Result<(), TargetError> {
+        tracing::warn!(
+            partition,
+            "the target no longer contains the restored data; the partition is restored again"
+        );
+        self.ledger.reopen(partition).await
+    }
+
+    /// Reopens every finished partition that the target no longer shows.
+    pub async fn read_back(
+        &self,
+        partitions: &[Partition],
+        done: Vec<RestoredPartition>,
+    ) -> Result<(), TargetError> {
+        let check = |done: RestoredPartition| async move {
+            let partition = done.partition;
+            let is_intact = self.is_intact(partitions, done).await;
+            if is_intact.map_err(|failure| target_error(&failure))? {
+                return Ok(());
+            }
+            self.restore_again(partition).await
+        };
+        let checks = stream::iter(done).map(check);
+        checks
+            .buffer_unordered(READ_BACK_AT_A_TIME)
+            .try_collect()
+            .await
+    }
+
+    /// Whether the target shows a finished partition, apart from the JuiceFS counters that the end of the restore sets.
+    pub async fn is_intact(
+        &self,
+        partitions: &[Partition],
+        mut done: RestoredPartition,
+    ) -> Result<bool, Failure> {
+        done.ranges = self.ranges_of(partitions, done.partition);
+        let mut expected = done.report.expected_scan;
+        let mut proof = self.prove(&done).await?;
+        if self.sets_counters && proof.now != expected {
+            let counters =
+                |at| juicefs_counters::digest(self.cluster, &proof.volumes, &done.ranges, at);
+            let (then, now) = (
+                counters(self.restored).await?,
+                counters(self.cluster.now().await?).await?,
+            );
+            // Sums cannot be subtracted, so each side gets the counters of the other.
+            proof.now.merge(&then);
+            expected.merge(&now);
+        }
+        Ok(proof.now == expected)
+    }
+
+    async fn prove(&self, partition: &RestoredPartition) -> Result<Proof, Failure> {
+        let ranges = partition.ranges.iter().filter_map(EncodedRange::user_keys);
+        let ranges: Vec<_> = ranges.collect();
+        let began = Instant::now();
+        loop {
+            let read = self.verifier.verify(
+                self.cluster,
+                ProvenRanges {
+                    ranges: ranges.clone(),
+                    restored: self.restored,
+                    expected: partition.report.expected_scan,
+                    parts: &partition.parts,
+                    volumes: self.volumes.restored_in(&partition.ranges),
+                },
+            );
+            match read.await {
+                Err(failure)
+                    if failure.exit() == Exit::TryAgain && began.elapsed() < WAIT_FOR_TARGET =>
+                {
+                    let reason = failure.one_line();
+                    tracing::debug!(target: "restore_retries", reason, "the target is read again");
+                    if began.elapsed() >= STALLED_AFTER {
+                        self.stalls.diagnose(self.cluster, &reason).await;
+                    }
+                    sleep(RETRY_INTERVAL).await;
+                }
+                proof => return proof,
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Ledger for ProvenLedger<'_> {
+    async fn begin(&self, proposed: Vec<Partition>) -> Result<Vec<Partition>, TargetError> {
+        let (partitions, done) = self.open(proposed).await?;
+        self.read_back(&partitions, done).await?;
+        Ok(partitions)
+    }
+
+    async fn take(&self, most: usize) -> Result<Vec<usize>, TargetError> {
+        let taken = self.ledger.take(most).await?;
+        let mut state = self.state.lock();
+        state.taken.extend(&taken);
+        state.is_none_left |= taken.is_empty();
+        Ok(taken)
+    }
+
+    async fn written(&self, partition: RestoredPartition) -> Result<(), TargetError> {
+        {
+            let mut state = self.state.lock();
+            state.taken.remove(&partition.partition);
+            state.written.insert(partition.partition);
+            state.last_write = Some(Instant::now());
+        }
+        let proven = tokio::select! {
+            proof = self.prove(&partition) => proof,
+            () = self.stop.clone() => Err(Failure::new(Code::Interrupted, "ended by a signal")),
+        };
+        if let Ok(proof) = &proven {
+            self.ledger.set_volumes(partition.partition, &proof.volumes);
+        }
+        if !proven
+            .as_ref()
+            .is_ok_and(|proof| proof.holds(&partition.report.expected_scan))
+        {
+            tracing::warn!(
+                partition = partition.partition,
+                "the target differs from the restored data, or cannot be read"
+            );
+            self.ledger.is_unproven(partition.partition);
+        }
+        self.state.lock().proofs.insert(partition.partition, proven);
+        self.ledger.written(partition).await
+    }
+
+    async fn restored(&self) -> Result<Vec<RestoredPartition>, TargetError> {
+        let restored = self.ledger.restored().await?;
+        let mut state = self.state.lock();
+        for partition in &restored {
+            // Each of the others was read back since this process began: here, or by the process that wrote it.
+            if !state.written.contains(&partition.partition) {
+                let proof = Proof::equal_to(partition.report.expected_scan, BTreeSet::new());
+                state.proofs.insert(partition.partition, Ok(proof));
+            }
+        }
+        Ok(restored)
+    }
+}

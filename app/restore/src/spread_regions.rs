@@ -1,0 +1,176 @@
+//! Divides the regions of a target where the partitions of a restore begin, and spreads them over the stores, so that all of them
+//! share the work. Otherwise everything would go into one region: a store in import mode does not look at the size of its regions.
+//!
+//! All of it is best effort: without it the restore is only slower.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use pitr_cluster::net::status_address;
+use pitr_failure::Failure;
+use pitr_format::{EncodedKey, EncodedRange};
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::pages;
+use pitr_foundation::plural::counted;
+use pitr_foundation::size::parse_size;
+use pitr_proto::metapb::Region;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::balance;
+
+/// Regions in one request to PD.
+const SCATTERED_AT_ONCE: usize = 128;
+/// Regions that are asked about at a time.
+const ASKED_AT_ONCE: usize = 32;
+/// How long PD may take to move the first replicas, and how much longer for each region.
+const MOVE_WITHIN: Duration = Duration::from_secs(60);
+const MOVE_REGION_WITHIN: Duration = Duration::from_millis(200);
+const MOVES_CHECKED_EVERY: Duration = Duration::from_millis(500);
+
+/// Makes regions begin at these encoded keys, and waits until they have all their replicas. The leaders of all regions in
+/// `even_ranges` are spread evenly. Only regions inside of `ranges` are moved, if there are any.
+pub(super) async fn prepare(
+    cluster: &Cluster,
+    starts: &[Bytes],
+    ranges: &[EncodedRange],
+    even_ranges: &[EncodedRange],
+) {
+    if let Err(failure) = spread(cluster, starts, ranges, even_ranges).await {
+        tracing::warn!(
+            reason = failure.one_line(),
+            "the regions of the target are not spread over its stores: the restore takes longer"
+        );
+    }
+}
+
+async fn spread(
+    cluster: &Cluster,
+    starts: &[Bytes],
+    ranges: &[EncodedRange],
+    even_ranges: &[EncodedRange],
+) -> Result<(), Failure> {
+    let keys = starts.iter().filter_map(|start| {
+        let key = EncodedKey::from_encoded(start.clone()).decode().ok()?;
+        (!key.is_empty()).then(|| Bytes::from(key))
+    });
+    let keys: Vec<_> = keys.collect();
+    let made = cluster.kv().split(&keys).await?;
+    let regions = movable(&made, ranges);
+    let stores: Vec<_> = cluster
+        .tikv_stores()
+        .await?
+        .iter()
+        .map(|it| it.id)
+        .collect();
+    if regions.is_empty() || stores.len() < 2 {
+        return Ok(());
+    }
+    let (began, count) = (Instant::now(), regions.len());
+    let limit = MOVE_WITHIN + MOVE_REGION_WITHIN * u32::try_from(count).unwrap_or(u32::MAX);
+    for regions in regions.chunks(SCATTERED_AT_ONCE) {
+        // The stores of a new cluster are still getting their replicas.
+        while !cluster.pd.scatter(regions).await? && began.elapsed() < limit {
+            sleep(MOVES_CHECKED_EVERY).await;
+        }
+    }
+    wait_until_placed(cluster, regions, began + limit).await;
+    let moving = balance::replicas(cluster, starts, even_ranges, &stores).await?;
+    wait_until_placed(cluster, moving, began + limit).await;
+    let moving = balance::leaders(cluster, even_ranges).await?;
+    wait_until_placed(cluster, moving, began + limit).await;
+    tracing::info!(
+        regions = count,
+        seconds = began.elapsed().as_secs(),
+        "the regions of the target are spread"
+    );
+    Ok(())
+}
+
+/// The ids of the regions inside of `ranges`. A region that reaches beyond them may hold live data.
+fn movable(regions: &[Region], ranges: &[EncodedRange]) -> Vec<u64> {
+    let is_inside = |region: &&Region| {
+        let keys = EncodedRange::new(region.start_key.clone(), region.end_key.clone());
+        let covers = |range: &EncodedRange| range.intersect(&keys).as_ref() == Some(&keys);
+        ranges.is_empty() || ranges.iter().any(covers)
+    };
+    regions.iter().filter(is_inside).map(|it| it.id).collect()
+}
+
+/// Waits until PD moves no replica and no leader of these regions.
+async fn wait_until_placed(cluster: &Cluster, mut moving: Vec<u64>, until: Instant) {
+    while !moving.is_empty() {
+        if Instant::now() > until {
+            tracing::warn!(
+                "PD is still moving replicas of {}",
+                counted(moving.len(), "region")
+            );
+            return;
+        }
+        let asked = stream::iter(moving).map(|region| async move {
+            let is_moving = cluster.pd.is_moving(region).await;
+            is_moving.unwrap_or(true).then_some(region)
+        });
+        let asked = asked.buffer_unordered(ASKED_AT_ONCE);
+        moving = asked.filter_map(std::future::ready).collect().await;
+        if !moving.is_empty() {
+            sleep(MOVES_CHECKED_EVERY).await;
+        }
+    }
+}
+
+/// The size at which the stores divide a region; `None` if none of them says.
+pub(super) async fn region_bytes(cluster: &Cluster) -> Option<u64> {
+    let stores = cluster.tikv_stores().await.ok()?;
+    for store in stores {
+        match pages::get(
+            cluster.pd.security(),
+            &status_address(&store).await,
+            "/config",
+        )
+        .await
+        {
+            Ok(page) => {
+                let config: Value = serde_json::from_slice(&page).ok()?;
+                let size = config.pointer("/coprocessor/region-split-size")?;
+                return parse_size(size.as_str()?).filter(|bytes| *bytes > 0);
+            }
+            Err(error) => {
+                tracing::debug!(store = store.id, error, "its configuration is not known")
+            }
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_read_as_tikv_prints_them() {
+        for (text, bytes) in [
+            ("96MiB", 96 << 20),
+            ("1GiB", 1 << 30),
+            ("1.5KiB", 1536),
+            ("7B", 7),
+        ] {
+            assert_eq!(parse_size(text), Some(bytes));
+        }
+        assert_eq!(parse_size("96"), None);
+    }
+
+    #[test]
+    fn the_neighbors_of_a_restored_range_are_not_moved() {
+        let region = |(id, start, end): (u64, &'static str, &'static str)| Region {
+            id,
+            start_key: start.into(),
+            end_key: end.into(),
+            ..Region::default()
+        };
+        let regions = [(1, "", "b"), (2, "b", "c"), (3, "c", "d"), (4, "d", "")].map(region);
+        assert_eq!(movable(&regions, &[EncodedRange::new("b", "d")]), [2, 3]);
+        assert_eq!(movable(&regions, &[]), [1, 2, 3, 4]);
+    }
+}

@@ -1,0 +1,182 @@
+//! A storage from which the stores of a target fetch files themselves, with TiKV's `Download`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use pitr_cluster::import::{ImportClient, ImportError};
+use pitr_failure::Code;
+use pitr_failure::{Failure, chain};
+use pitr_format::cipher::DataKey;
+use pitr_format::{Cf, EncodedRange, Ts};
+use pitr_foundation::cluster::Cluster;
+use pitr_proto::backup::{CipherInfo, StorageBackend};
+use pitr_proto::import_sstpb::{DownloadRequest, RewriteRule, SstMeta};
+use pitr_proto::metapb::Region;
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::target::TargetError;
+use pitr_storage::Location;
+use pitr_storage::cloud::CloudAccess;
+use prost::Message;
+use tokio::time::timeout;
+use uuid::Uuid;
+
+/// How long a store may take for its first answer.
+const FIRST_ANSWER: Duration = Duration::from_secs(60);
+
+/// A storage as the stores reach it.
+#[derive(Clone)]
+pub struct StoreAccess {
+    location: Location,
+    backend: StorageBackend,
+    cipher: Option<CipherInfo>,
+}
+
+/// An object that every store should be able to read.
+pub(super) struct Probe<'a> {
+    /// Its name.
+    pub name: &'a str,
+    /// Its size.
+    pub length: u64,
+    /// Its column family.
+    pub cf: Cf,
+    /// The initial vector, if it is encrypted.
+    pub iv: Bytes,
+}
+
+impl StoreAccess {
+    /// `backend` with the keys of this process, if they can be lent. `cipher`: the key of the files.
+    pub fn new(
+        mut backend: StorageBackend,
+        clouds: &CloudAccess,
+        cipher: Option<&DataKey>,
+    ) -> Result<Self, Failure> {
+        let location = Location::from_backend(&backend)?;
+        clouds.lend_keys(&mut backend).map_err(|error| {
+            let what = format!("cannot read the credentials for the stores: {error}");
+            Failure::new(Code::BadStorageUrl, what).at(location.uri())
+        })?;
+        Ok(StoreAccess {
+            location: Location::from_backend(&backend)?,
+            backend,
+            cipher: cipher.map(DataKey::info),
+        })
+    }
+
+    /// The same for the files of one snapshot. An archive may have some from before it was encrypted.
+    pub(super) fn for_snapshot(mut self, snapshot: &Base) -> Self {
+        self.cipher = self.cipher.filter(|_| snapshot.decrypt.is_some());
+        self
+    }
+
+    /// The storage and the key as protobuf messages, for a worker.
+    pub(super) fn encode(&self) -> (Vec<u8>, Option<Vec<u8>>) {
+        (
+            self.backend.encode_to_vec(),
+            self.cipher.as_ref().map(Message::encode_to_vec),
+        )
+    }
+
+    /// Reads the result of [`StoreAccess::encode`]. No credentials of this process are added.
+    pub(super) fn decode(backend: &[u8], cipher: Option<&[u8]>) -> Result<Self, Failure> {
+        let invalid = |error| Failure::from_error(Code::BadStorageUrl, &error);
+        let backend = StorageBackend::decode(backend).map_err(invalid)?;
+        Ok(StoreAccess {
+            location: Location::from_backend(&backend)?,
+            backend,
+            cipher: cipher
+                .map(CipherInfo::decode)
+                .transpose()
+                .map_err(invalid)?,
+        })
+    }
+
+    /// The storage as requests name it.
+    pub(super) fn backend(&self) -> &StorageBackend {
+        &self.backend
+    }
+
+    /// Where it is.
+    pub(super) fn location(&self) -> &Location {
+        &self.location
+    }
+
+    /// What a store answered, without credentials.
+    fn describe(&self, error: &ImportError) -> String {
+        self.location.scrub(&chain(error))
+    }
+
+    /// The same as the error of a restore.
+    pub(super) fn refused(&self, error: &ImportError) -> TargetError {
+        TargetError::new(error.class(), self.describe(error)).after(error.wait())
+    }
+
+    /// Asks for the records of an object up to `until`. The store writes them to a new file, with its own filters and properties.
+    pub(super) fn request(&self, name: &str, meta: SstMeta, until: Ts) -> DownloadRequest {
+        DownloadRequest {
+            rewrite_rule: Some(RewriteRule {
+                ignore_after_timestamp: until.get(),
+                ..RewriteRule::default()
+            }),
+            ..self.request_as_is(name, meta)
+        }
+    }
+
+    /// Asks for an object as it is. The store verifies its blocks, and rewrites it only if it reaches beyond the range of `meta`.
+    pub(super) fn request_as_is(&self, name: &str, meta: SstMeta) -> DownloadRequest {
+        DownloadRequest {
+            sst: Some(meta),
+            name: name.to_owned(),
+            storage_backend: Some(self.backend.clone()),
+            cipher_info: self.cipher.clone(),
+            rewrite_rule: Some(RewriteRule::default()),
+            ..DownloadRequest::default()
+        }
+    }
+
+    /// Why a store of these ranges cannot read an object, if there is one that cannot. No store keeps anything of it.
+    pub(super) async fn refusal(
+        &self,
+        cluster: &Cluster,
+        import: &ImportClient,
+        ranges: &[EncodedRange],
+        probe: Probe<'_>,
+    ) -> Result<Option<String>, Failure> {
+        let mut regions = BTreeMap::new();
+        for region in cluster.regions_in(ranges).await? {
+            for peer in &region.meta.peers {
+                regions.entry(peer.store_id).or_insert(region.meta.clone());
+            }
+        }
+        let asked = regions.into_iter().map(async |(store_id, region)| {
+            let meta = SstMeta {
+                cipher_iv: probe.iv.clone(),
+                ..sst_meta(&region, probe.cf.as_str(), probe.length)
+            };
+            // No record is so old.
+            let request = self.request(probe.name, meta, Ts::new(1));
+            match timeout(FIRST_ANSWER, import.download(store_id, request)).await {
+                Ok(Err(error @ ImportError::NotFetched { .. })) => Some(self.describe(&error)),
+                Err(_) => Some(format!(
+                    "store {store_id} did not respond within {FIRST_ANSWER:?}"
+                )),
+                // A store that is busy or away for a moment says nothing about the storage.
+                Ok(_) => None,
+            }
+        });
+        Ok(join_all(asked).await.into_iter().flatten().next())
+    }
+}
+
+/// Describes a file for the stores of a region, under a new name.
+pub(super) fn sst_meta(region: &Region, cf: &str, length: u64) -> SstMeta {
+    SstMeta {
+        uuid: Bytes::copy_from_slice(Uuid::new_v4().as_bytes()),
+        length,
+        cf_name: cf.to_owned(),
+        region_id: region.id,
+        region_epoch: region.region_epoch,
+        ..SstMeta::default()
+    }
+}

@@ -1,0 +1,388 @@
+//! What an archive costs in a month, in bytes and requests, by what its log wrote on its last day; and about how long a restore takes.
+//!
+//! This lists all objects, so the coordinator does it once a day and leaves the result for others in `tikv-pitr/cost.json`:
+//!
+//! ```json
+//! {"at":470630700887572481,"stored_bytes":{"log":7,"snapshots":5,"indexes":1},"monthly":{"log_bytes":9,"write_requests":3},"measured_seconds":86400}
+//! ```
+
+use std::time::Duration;
+
+use pitr_archive::open::ArchiveInfo;
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_format::object_name::{META_SUFFIX, MetaName, ROOT_DIR, SNAPSHOTS_DIR};
+use pitr_foundation::json;
+use pitr_foundation::listing::Listing;
+use pitr_foundation::time;
+use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::Timeline;
+use crate::archive;
+use crate::archive::oldest_change;
+use crate::recovery_window::ArchiveFacts;
+
+/// How much of the log is measured.
+const MEASURED: Duration = Duration::from_secs(24 * 3600);
+const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
+/// Folder of what only this program writes.
+const OWN_DIR: &str = "tikv-pitr/";
+/// The last measurement.
+const KEPT: &str = "tikv-pitr/cost.json";
+/// A shorter log says little of a month.
+const SHORTEST: Duration = Duration::from_secs(3600);
+/// In it, snapshots that share files with others.
+const SHARED_SNAPSHOTS_DIR: &str = "tikv-pitr/bases/";
+
+/// Bytes that an archive has now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StoredBytes {
+    /// The log.
+    pub log: u64,
+    /// Snapshots.
+    pub snapshots: u64,
+    /// What makes reading faster: sorted parts of the log, copies of metadata.
+    pub indexes: u64,
+}
+
+/// What an archive costs in 30 days, if its log goes on like this.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Monthly {
+    /// Bytes that the log adds.
+    pub log_bytes: u64,
+    /// Requests that write it. Those that read or list are few.
+    pub write_requests: u64,
+}
+
+/// How well the measured part of the log represents a month.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Confidence {
+    /// Less than an hour was measured.
+    Low,
+    /// Less than a day was measured.
+    Medium,
+    /// A full day was measured.
+    High,
+}
+
+impl Confidence {
+    fn of(measured: Duration) -> Self {
+        if measured < SHORTEST {
+            Confidence::Low
+        } else if measured < MEASURED {
+            Confidence::Medium
+        } else {
+            Confidence::High
+        }
+    }
+}
+
+/// The rates of a storage provider, in any one currency.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct Rates {
+    /// Price of storing one GiB for a month.
+    pub gib_month: f64,
+    /// Price of 1000 write requests.
+    pub thousand_writes: f64,
+}
+
+/// The monthly price of an archive, excluding reads, data transfer and future snapshots.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct Price {
+    /// The rates that were applied.
+    pub rates: Rates,
+    /// Price of storing the current size for a month.
+    pub storage: f64,
+    /// Price of a month of write requests; null if the log is too short to measure.
+    pub requests: Option<f64>,
+    /// Amount by which each month of retained log raises `storage`; null if the log is too short to measure.
+    pub growth: Option<f64>,
+}
+
+impl Price {
+    /// Applies rates to the size and growth of an archive.
+    pub fn new(rates: Rates, stored: StoredBytes, monthly: Option<Monthly>) -> Self {
+        let storing = |bytes: u64| bytes as f64 / f64::from(1_u32 << 30) * rates.gib_month;
+        Price {
+            rates,
+            storage: storing(stored.log + stored.snapshots + stored.indexes),
+            requests: monthly
+                .map(|monthly| monthly.write_requests as f64 / 1000.0 * rates.thousand_writes),
+            growth: monthly.map(|monthly| storing(monthly.log_bytes)),
+        }
+    }
+}
+
+/// The size, growth and price of an archive.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+pub struct ArchiveCost {
+    /// The archive, without credentials.
+    pub archive: String,
+    /// Its size now.
+    pub stored_bytes: StoredBytes,
+    /// Absent if the log is too short to say it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub monthly: Option<Monthly>,
+    /// Seconds of the log by which that was measured: its last day.
+    pub measured_seconds: u64,
+    /// About how long a restore to the present takes, as fast as the last `verify restore` was; absent without one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore_seconds: Option<u64>,
+    /// Reliability of `monthly` and of the prices derived from it.
+    pub confidence: Confidence,
+    /// The monthly price.
+    pub price: Price,
+}
+
+impl ArchiveCost {
+    /// Reads it from the names and sizes of all objects.
+    pub async fn read(storage: &SharedStorage, rates: Rates) -> Result<Self, Failure> {
+        let timeline = Timeline::open(storage.clone(), Default::default()).await?;
+        let facts = ArchiveFacts::read(&timeline).await?;
+        let measured = Measured::now(storage, timeline.info()).await?;
+        Ok(ArchiveCost {
+            archive: storage.uri(),
+            stored_bytes: measured.stored_bytes,
+            monthly: measured.monthly,
+            measured_seconds: measured.measured_seconds,
+            restore_seconds: facts.restore_seconds,
+            confidence: Confidence::of(Duration::from_secs(measured.measured_seconds)),
+            price: Price::new(rates, measured.stored_bytes, measured.monthly),
+        })
+    }
+}
+
+/// A measurement, as it is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Measured {
+    at: u64,
+    stored_bytes: StoredBytes,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    monthly: Option<Monthly>,
+    measured_seconds: u64,
+}
+
+impl Measured {
+    async fn now(storage: &SharedStorage, info: &ArchiveInfo) -> Result<Self, StorageError> {
+        let (since, measured) = measured_time(info);
+        let (mut stored_bytes, mut written) = (StoredBytes::default(), Written::default());
+        let mut listing = Listing::new(storage, "");
+        while let Some(object) = listing.next().await? {
+            stored_bytes.add(&object);
+            written.add(&object, since);
+        }
+        Ok(Measured {
+            at: time::local_now().get(),
+            stored_bytes,
+            monthly: written.in_a_month(measured),
+            measured_seconds: measured.as_secs(),
+        })
+    }
+}
+
+/// What an archive cost when that was last measured.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LastCost {
+    /// When that was: once a day.
+    pub at: time::Shown,
+    /// Its size then.
+    pub stored_bytes: StoredBytes,
+    /// What 30 days like the last one add.
+    pub monthly: Monthly,
+}
+
+/// Reads the last measurement, if there was one.
+pub async fn last(storage: &SharedStorage) -> Result<Option<LastCost>, StorageError> {
+    let kept = json::read_result::<Measured>(storage, KEPT).await?;
+    Ok(kept.and_then(|kept| {
+        Some(LastCost {
+            at: time::show(Ts::new(kept.at)),
+            stored_bytes: kept.stored_bytes,
+            monthly: kept.monthly?,
+        })
+    }))
+}
+
+/// Measures and keeps what an archive costs, if nobody has done so for a day and the log is long enough.
+pub async fn measure_daily(storage: &SharedStorage) -> Result<(), Failure> {
+    let is_new = |kept: Measured| time::lag(time::local_now(), Ts::new(kept.at)) < MEASURED;
+    if json::read_result(storage, KEPT).await?.is_some_and(is_new) {
+        return Ok(());
+    }
+    let info = archive::info(storage.as_ref()).await?;
+    let (_, measured) = measured_time(&info);
+    if measured >= SHORTEST {
+        let measured = Measured::now(storage, &info).await?;
+        json::write_result(storage, KEPT, &measured).await;
+    }
+    Ok(())
+}
+
+/// The last day of a log, or all of it: when it begins, and how long it is.
+fn measured_time(info: &ArchiveInfo) -> (Ts, Duration) {
+    let (begin, end) = (info.log_min(), info.log_max.unwrap_or_default());
+    let day = u64::try_from(MEASURED.as_millis()).unwrap_or(u64::MAX);
+    let since = Ts::compose(end.physical_ms().saturating_sub(day), 0).max(begin);
+    (since, time::lag(end, since))
+}
+
+impl StoredBytes {
+    fn add(&mut self, ObjectInfo { path, size }: &ObjectInfo) {
+        let is_snapshot = [SNAPSHOTS_DIR, SHARED_SNAPSHOTS_DIR]
+            .iter()
+            .any(|folder| path.starts_with(folder));
+        let part = match path {
+            _ if is_snapshot => &mut self.snapshots,
+            path if path.starts_with(OWN_DIR) => &mut self.indexes,
+            _ => &mut self.log,
+        };
+        *part += size;
+    }
+}
+
+/// What the log wrote in the time that is measured.
+#[derive(Default)]
+struct Written {
+    bytes: u64,
+    requests: u64,
+}
+
+impl Written {
+    fn add(&mut self, ObjectInfo { path, size }: &ObjectInfo, since: Ts) {
+        if !path.starts_with(ROOT_DIR) {
+            return;
+        }
+        if path.ends_with(META_SUFFIX) {
+            let name = MetaName::parse(path);
+            if name.is_ok_and(|name| name.date() > Some(since)) {
+                self.bytes += size;
+                // The checkpoint of the store is written after each flush.
+                self.requests += 2;
+            }
+        } else if oldest_change(path) > Some(since) {
+            self.bytes += size;
+            self.requests += 1;
+        }
+    }
+
+    fn in_a_month(&self, measured: Duration) -> Option<Monthly> {
+        if measured.is_zero() {
+            return None;
+        }
+        let in_a_month = |amount: u64| {
+            (amount as f64 * MONTH.as_secs_f64() / measured.as_secs_f64()).round() as u64
+        };
+        Some(Monthly {
+            log_bytes: in_a_month(self.bytes),
+            write_requests: in_a_month(self.requests),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_format::object_name::log_path;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::fixture;
+
+    fn at(hour: u64) -> Ts {
+        Ts::compose(hour * 3_600_000, 0)
+    }
+
+    fn objects() -> Vec<ObjectInfo> {
+        let log = |hour, size| ObjectInfo {
+            path: log_path(1, at(hour), at(hour), Uuid::nil(), false),
+            size,
+        };
+        let zeros = "0".repeat(16);
+        let meta = |hour: u64| ObjectInfo {
+            path: format!(
+                "v1/backupmeta/{:016X}{:016X}-d{zeros}l{zeros}u{zeros}p{zeros}.meta",
+                at(hour).get(),
+                1
+            ),
+            size: 10,
+        };
+        let other = |path: &str, size| ObjectInfo {
+            path: path.to_owned(),
+            size,
+        };
+        vec![
+            log(5, 1000),
+            log(50, 100),
+            meta(5),
+            meta(50),
+            other("bases/7/x.sst", 7),
+            other("tikv-pitr/bases/9/y.sst", 2),
+            other("tikv-pitr/sorted/1/z.log", 4),
+        ]
+    }
+
+    #[test]
+    fn a_month_is_as_expensive_as_thirty_times_the_day_that_was_measured() {
+        let mut written = Written::default();
+        for object in objects() {
+            written.add(&object, at(30));
+        }
+        let monthly = written.in_a_month(Duration::from_secs(24 * 3600));
+        let wanted = Monthly {
+            log_bytes: 110 * 30,
+            write_requests: 3 * 30,
+        };
+        assert_eq!(monthly, Some(wanted));
+        assert_eq!(written.in_a_month(Duration::ZERO), None);
+    }
+
+    #[tokio::test]
+    async fn an_archive_is_measured_once_a_day_and_not_before_it_says_something() {
+        let storage = fixture::log(at(10), true, ("a".into(), "c".into())).await;
+        let reach = async |ts| fixture::set_checkpoint(&storage, ts).await;
+        reach(Ts::compose(at(10).physical_ms() + 60_000, 0)).await;
+        measure_daily(&storage).await.unwrap();
+        assert_eq!(last(&storage).await.unwrap(), None);
+        reach(at(20)).await;
+        measure_daily(&storage).await.unwrap();
+        let first = last(&storage).await.unwrap().unwrap();
+        assert!(first.stored_bytes.log > 0, "{first:?}");
+        storage
+            .put("bases/7/x.sst", vec![0; 100].into())
+            .await
+            .unwrap();
+        measure_daily(&storage).await.unwrap();
+        assert_eq!(last(&storage).await.unwrap(), Some(first));
+    }
+
+    #[test]
+    fn confidence_rises_after_an_hour_and_after_a_day() {
+        let found = [3599, 3600, 86_399, 86_400]
+            .map(|seconds| Confidence::of(Duration::from_secs(seconds)));
+        assert_eq!(
+            found,
+            [
+                Confidence::Low,
+                Confidence::Medium,
+                Confidence::Medium,
+                Confidence::High
+            ]
+        );
+    }
+
+    #[test]
+    fn every_object_is_counted_once() {
+        let wanted = StoredBytes {
+            log: 1120,
+            snapshots: 9,
+            indexes: 4,
+        };
+        let mut stored = StoredBytes::default();
+        for object in objects() {
+            stored.add(&object);
+        }
+        assert_eq!(stored, wanted);
+    }
+}

@@ -1,0 +1,185 @@
+//! Snapshots from which a restore can begin: those in an archive itself, and others at a URL.
+//!
+//! Those in an archive have all of their files, or refer to files of others: see [`snapshot_folders`].
+
+use pitr_archive::Archive;
+use pitr_archive::encryption::{key_rings, require_keys};
+use pitr_archive::snapshots::head::Head;
+pub use pitr_archive::snapshots::head::has_all;
+use pitr_archive::snapshots::{FEWER_KEYS, FileList, ListError};
+pub use pitr_archive::snapshots::{Snapshot, SnapshotState, expected};
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_format::cipher::DataKey;
+use pitr_foundation::ranges::RawRange;
+use pitr_foundation::time;
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::sst::Tables;
+use pitr_storage::SharedStorage;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::snapshot_folders::{self, list_path};
+
+/// A snapshot from which a restore begins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct BaseReport {
+    /// Its moment.
+    pub at: time::Shown,
+    /// Its files.
+    pub files: usize,
+    /// Their size.
+    pub stored_bytes: u64,
+}
+
+impl BaseReport {
+    /// Describes it.
+    pub fn of(base: &Base) -> Self {
+        BaseReport {
+            at: time::show(base.ts),
+            files: base.files.len(),
+            stored_bytes: base.bytes(),
+        }
+    }
+}
+
+/// Moments of the finished snapshots in an archive, ascending, with their folders. Some may be damaged.
+pub async fn list(archive: &SharedStorage) -> Result<Vec<(Ts, String)>, Failure> {
+    Ok(snapshot_folders::finished(
+        &snapshot_folders::objects(archive).await?,
+    ))
+}
+
+/// The time of the newest finished snapshot that a take-over has not disowned.
+pub async fn newest(archive: &SharedStorage) -> Result<Option<Ts>, Failure> {
+    let (opened, listed) = (super::catalog::open(archive).await?, list(archive).await?);
+    let is_own = |(_, folder): &&(Ts, String)| !opened.catalog().is_foreign(folder);
+    Ok(listed.iter().rfind(is_own).map(|(at, _)| *at))
+}
+
+/// Fails if keys of the log are missing from a snapshot.
+pub fn refuse_fewer_keys(
+    base: &Base,
+    head: Option<&Head>,
+    ranges: &[RawRange],
+) -> Result<(), Failure> {
+    if head.is_none_or(|head| has_all(&head.ranges(), ranges)) {
+        return Ok(());
+    }
+    Err(Failure::new(Code::NotASnapshot, FEWER_KEYS)
+        .at(format!("{} in {}", base.folder, base.storage.uri()))
+        .action("specify a snapshot of all keys, or of the ranges of the log"))
+}
+
+/// Opens a snapshot of an archive for reading its files. Fails if the list of its files is not the one that the catalog knows.
+pub async fn open_in(archive: &Archive, folder: &str) -> Result<Base, Failure> {
+    let opened = Base::open(archive, folder, Tables::rocks()).await;
+    opened.map_err(|error| list_failure(error, archive.storage(), folder))
+}
+
+/// [`open_in`] without a key. An encrypted snapshot is [locked](Base::is_locked), and comes with the ID of its key.
+pub async fn open_list(archive: &Archive, folder: &str) -> Result<(Base, Option<String>), Failure> {
+    base_of(
+        FileList::of_archive(archive, folder).await,
+        archive.storage(),
+        folder,
+        None,
+    )
+}
+
+/// The key of an encrypted snapshot in an archive.
+pub async fn key_in(
+    archive: &SharedStorage,
+    folder: &str,
+    key_id: &str,
+) -> Result<DataKey, Failure> {
+    let path = list_path(folder);
+    Ok(require_keys(archive.as_ref(), &path)?
+        .of_snapshot(&path, key_id)
+        .await?)
+}
+
+/// The key of the encrypted snapshots of an archive; `None` if it has no key ring.
+pub async fn data_key(archive: &Archive) -> Result<Option<DataKey>, Failure> {
+    let rings = key_rings(archive.storage().as_ref(), archive.env().clock.as_ref()).await?;
+    match rings.first() {
+        Some(ring) => Ok(Some(key_in(archive.storage(), "", &ring.key_id).await?)),
+        None => Ok(None),
+    }
+}
+
+/// Opens a finished snapshot without a key.
+pub async fn open(storage: &SharedStorage, folder: &str) -> Result<Base, Failure> {
+    Ok(base_of(
+        FileList::read(storage, folder, None).await,
+        storage,
+        folder,
+        None,
+    )?
+    .0)
+}
+
+/// Opens a snapshot in a storage of its own for reading its files.
+pub async fn open_alone(storage: &SharedStorage, key: Option<&DataKey>) -> Result<Base, Failure> {
+    let (base, key_id) = base_of(FileList::read(storage, "", key).await, storage, "", key)?;
+    if !base.is_locked() {
+        return Ok(base);
+    }
+    let what = format!(
+        "the snapshot is encrypted with the data key with the ID {}",
+        key_id.unwrap_or_default().escape_debug()
+    );
+    Err(Failure::new(Code::BadKeyFile, what).at(storage.uri()).action(
+        "specify that key with `--crypter.method` and `--crypter.key-file`. If the snapshot is part of an archive with a master key, \
+         restore the archive with `tikv-pitr restore point`, or copy the snapshot out with `tikv-pitr snapshot export`",
+    ))
+}
+
+fn base_of(
+    list: Result<FileList, ListError>,
+    storage: &SharedStorage,
+    folder: &str,
+    key: Option<&DataKey>,
+) -> Result<(Base, Option<String>), Failure> {
+    let list = list.map_err(|error| list_failure(error, storage, folder))?;
+    let key_id = list.key_id.clone();
+    Ok((
+        Base::of_list(storage, folder, list, key.cloned(), Tables::rocks()),
+        key_id,
+    ))
+}
+
+fn list_failure(error: ListError, storage: &SharedStorage, folder: &str) -> Failure {
+    let code = match error {
+        ListError::Missing(_) => Code::NoBackupMeta,
+        ListError::Invalid(_) => Code::NotASnapshot,
+        ListError::Storage(error) => return error.into(),
+    };
+    Failure::from_error(code, &error).at(format!("{} in {}", list_path(folder), storage.uri()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn finished_snapshots_are_found_by_their_moments() {
+        let archive = pitr_storage::open_url("memory://").unwrap();
+        assert_eq!(list(&archive).await, Ok(Vec::new()));
+        for path in [
+            "bases/20/backupmeta",
+            "bases/9/backupmeta",
+            "bases/30/1/2_write.sst",
+            "bases/x/backupmeta",
+        ] {
+            archive.put(path, "x".into()).await.unwrap();
+        }
+        let found = list(&archive).await.unwrap();
+        assert_eq!(
+            found.iter().map(|(ts, _)| ts.get()).collect::<Vec<_>>(),
+            [9, 20]
+        );
+        assert_eq!(found[1].1, "bases/20/");
+    }
+}

@@ -1,0 +1,225 @@
+//! Finds the backups below a location, and reads the header fields of their `backupmeta`.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, Bytes};
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_storage::{ObjectInfo, SharedStorage};
+use prost::encoding::{WireType, decode_key, decode_varint};
+use serde::{Deserialize, Serialize};
+
+const PAGE: usize = 1000;
+const MAX_FOLDERS: usize = 10_000;
+/// A `backupmeta` can list millions of files, so it is read in parts.
+const READ_BYTES: u64 = 4 << 20;
+/// The key and the varint that begin a field.
+const MAX_FIELD_HEADER: usize = 15;
+
+/// The numbers of fields in `backup.BackupMeta`.
+const CLUSTER_ID: usize = 1;
+const START_VERSION: usize = 5;
+const END_VERSION: usize = 6;
+const IS_RAW_KV: usize = 8;
+const IS_TXN_KV: usize = 21;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Folder {
+    /// Empty, or with a trailing slash.
+    pub path: String,
+    /// That of its `backupmeta`.
+    version: Option<String>,
+    pub kind: Kind,
+    /// When it was first seen complete; zero if it was older than the first listing.
+    #[serde(default)]
+    pub finished_by: u64,
+    /// It was taken while nothing listed the backups, as is one of a history that a rollback has discarded.
+    #[serde(default)]
+    pub is_unconfirmed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Kind {
+    Full {
+        cluster_id: u64,
+        at: u64,
+    },
+    /// A log, or an incremental, raw or transactional backup.
+    Other,
+    /// It is running or has failed.
+    Unfinished,
+    /// It is encrypted or damaged.
+    Unreadable,
+}
+
+pub(super) async fn folders(
+    storage: &SharedStorage,
+    cached: &[Folder],
+) -> Result<Vec<Folder>, Failure> {
+    let (mut folders, mut after) = (BTreeMap::new(), String::new());
+    loop {
+        let page = storage.list_after("", &after, PAGE).await?;
+        for listed in &page {
+            let (path, name) = split(&listed.object.path);
+            let version = listed.version.clone();
+            let kind = match name {
+                // This sorts before `backupmeta`.
+                "backup.lock" => Kind::Unfinished,
+                "backupmeta" => match cached.iter().find(|folder| {
+                    folder.path == path
+                        && version.is_some()
+                        && folder.version == version
+                        && folder.kind != Kind::Unfinished
+                }) {
+                    Some(folder) => folder.kind,
+                    None => read_kind(storage, &listed.object).await?,
+                },
+                _ => continue,
+            };
+            folders.insert(
+                path.to_owned(),
+                Folder {
+                    path: path.to_owned(),
+                    version,
+                    kind,
+                    finished_by: 0,
+                    is_unconfirmed: false,
+                },
+            );
+            if folders.len() > MAX_FOLDERS {
+                let failure = Failure::new(
+                    Code::BadArguments,
+                    format!("`br-backups` has more than {MAX_FOLDERS} backups"),
+                );
+                return Err(failure.at(storage.uri()).action(
+                    "delete old backups, or specify the location of this cluster's backups",
+                ));
+            }
+        }
+        let Some(last) = page.last().filter(|_| page.len() >= PAGE) else {
+            return Ok(folders.into_values().collect());
+        };
+        after = match split(&last.object.path) {
+            // The names of data files begin with a digit, and `:` follows `9`.
+            (path, name) if name.ends_with(".sst") && name < ":" => format!("{path}:"),
+            _ => last.object.path.clone(),
+        };
+    }
+}
+
+fn split(path: &str) -> (&str, &str) {
+    path.split_at(path.rfind('/').map_or(0, |slash| slash + 1))
+}
+
+async fn read_kind(storage: &SharedStorage, meta: &ObjectInfo) -> Result<Kind, Failure> {
+    let (mut numbers, mut offset, mut buffer) = ([0; IS_TXN_KV + 1], 0, Bytes::new());
+    while offset < meta.size {
+        if buffer.len() < MAX_FIELD_HEADER && offset + (buffer.len() as u64) < meta.size {
+            buffer = storage
+                .get_range(&meta.path, offset..meta.size.min(offset + READ_BYTES))
+                .await?;
+        }
+        let before = buffer.len();
+        let payload = match (decode_key(&mut buffer), decode_varint(&mut buffer)) {
+            (Ok((_, WireType::LengthDelimited)), Ok(length)) if length <= meta.size => length,
+            (Ok((field, WireType::Varint)), Ok(value)) => {
+                if let Some(number) = numbers.get_mut(field as usize) {
+                    *number = value;
+                }
+                0
+            }
+            _ => return Ok(Kind::Unreadable),
+        };
+        offset += (before - buffer.len()) as u64 + payload;
+        buffer.advance(payload.min(buffer.len() as u64) as usize);
+    }
+    Ok(match (numbers[CLUSTER_ID], numbers[END_VERSION]) {
+        (cluster_id, _) if cluster_id == 0 || offset > meta.size => Kind::Unreadable,
+        (cluster_id, at @ 1..)
+            if [START_VERSION, IS_RAW_KV, IS_TXN_KV]
+                .iter()
+                .all(|field| numbers[*field] == 0) =>
+        {
+            Kind::Full { cluster_id, at }
+        }
+        _ => Kind::Other,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_proto::backup::{BackupMeta, File};
+    use prost::Message;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn backups_are_found_behind_their_files_and_classified() {
+        let storage = pitr_storage::open_url("memory://").unwrap();
+        let full = BackupMeta {
+            cluster_id: 7,
+            end_version: 9,
+            br_version: "v8.5.6".to_owned(),
+            ..Default::default()
+        };
+        let large = BackupMeta {
+            files: vec![
+                File {
+                    name: "f".repeat(999),
+                    ..Default::default()
+                };
+                9000
+            ],
+            ..full.clone()
+        };
+        let mut objects = vec![
+            ("a/backup.lock".to_owned(), vec![]),
+            ("a/backupmeta".to_owned(), large.encode_to_vec()),
+            (
+                "b/c/backupmeta".to_owned(),
+                BackupMeta {
+                    start_version: 3,
+                    ..full.clone()
+                }
+                .encode_to_vec(),
+            ),
+            (
+                "d/backupmeta".to_owned(),
+                BackupMeta {
+                    is_txn_kv: true,
+                    ..full.clone()
+                }
+                .encode_to_vec(),
+            ),
+            (
+                "e/backupmeta".to_owned(),
+                full.encode_to_vec()[..8].to_vec(),
+            ),
+            ("f/backup.lock".to_owned(), vec![]),
+        ];
+        objects.extend((0..2 * PAGE).map(|number| (format!("a/{number}_write.sst"), vec![])));
+        for (path, bytes) in objects {
+            storage.put(&path, bytes.into()).await.unwrap();
+        }
+        let kinds: Vec<_> = folders(&storage, &[])
+            .await
+            .unwrap()
+            .iter()
+            .map(|folder| folder.kind)
+            .collect();
+        assert_eq!(
+            kinds,
+            [
+                Kind::Full {
+                    cluster_id: 7,
+                    at: 9
+                },
+                Kind::Other,
+                Kind::Other,
+                Kind::Unreadable,
+                Kind::Unfinished
+            ]
+        );
+    }
+}

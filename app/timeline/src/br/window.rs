@@ -1,0 +1,243 @@
+//! The points in time that `br restore point` restores correctly. BR does not know the gaps of an archive, and reports success across them.
+
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
+use pitr_failure::Failure;
+use pitr_format::catalog::{UnloggedChange, UnloggedKind};
+use pitr_format::{EncodedRange, Ts, tidb_keys};
+use pitr_foundation::ranges;
+use pitr_foundation::storage::quoted;
+use pitr_foundation::time::{self, Shown};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Folder, Kind, Listing, pin};
+use crate::recovery_window::in_words;
+use crate::{Timeline, doubts};
+
+const IN_PATH: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'?').add(b'#');
+/// An ingest that comes later after a schema change is not taken for the build of an index.
+const MAX_INDEX_BUILD_MS: u64 = 24 * 60 * 60 * 1000;
+const NEW_BACKUP: &str = "run `br backup full` into a new folder below `br-backups`";
+
+/// What `br restore point` can restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BrWindow {
+    /// One period for each full backup, oldest first.
+    pub periods: Vec<BrPeriod>,
+    /// The periods in which BR would restore wrong data.
+    pub excluded: Vec<BrExclusion>,
+    /// Whether the last period ends at the checkpoint, and the log since the last snapshot lacks only what BR repairs.
+    pub replaces_snapshot: bool,
+    /// What needs attention; null if nothing does.
+    pub problem: Option<String>,
+    /// What to do about that.
+    pub action: Option<String>,
+}
+
+/// Points in time with the same full backup. Both ends are included.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BrPeriod {
+    /// The time of the backup.
+    pub from: Shown,
+    /// The last point in time.
+    pub to: Shown,
+    /// The value of `--full-backup-storage`, without credentials.
+    pub full_backup: String,
+}
+
+/// Points in time that BR must not restore. Both ends are included.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BrExclusion {
+    /// The first one.
+    pub from: Shown,
+    /// The last one.
+    pub to: Shown,
+    /// What the log lacks.
+    pub cause: String,
+}
+
+impl BrWindow {
+    /// Returns `None` if the log is not retained for BR.
+    pub(crate) async fn read(timeline: &Timeline, facts: &Facts) -> Result<Option<Self>, Failure> {
+        let archive = timeline.archive();
+        let Some(pin) = pin(archive) else {
+            return Ok(None);
+        };
+        let Some(listing) = Listing::read(archive)
+            .await?
+            .filter(|listing| listing.is_current(archive))
+        else {
+            let action = format!(
+                "see the log of `serve`. If you have removed `br-backups`, run `tikv-pitr release {pin} -s URL`"
+            );
+            return Ok(Some(
+                BrWindow::default().with_problem(
+                    "the full backups of BR are not being listed, and their pin blocks retention"
+                        .to_owned(),
+                    &action,
+                ),
+            ));
+        };
+        let keys = [tidb_keys::all_databases(), tidb_keys::all_tables()];
+        if keys
+            .iter()
+            .any(|keys| ranges::within(timeline.ranges(), keys) != [keys.clone()])
+        {
+            return Ok(Some(BrWindow::default().with_problem(
+                "BR cannot restore a log that lacks keys of TiDB".to_owned(),
+                "start a log of all keys",
+            )));
+        }
+        let lacks_only_ddl = facts
+            .present()
+            .gaps()
+            .all(|gap| is_repaired_by_br(gap, &listing, &archive.catalog().unlogged));
+        let mut facts = facts.clone().for_keys(EncodedRange::of_user_keys(&keys));
+        facts
+            .gaps
+            .retain(|gap| !is_repaired_by_br(gap, &listing, &archive.catalog().unlogged));
+        let mut usable = listing.usable(archive);
+        let unconfirmed = usable.pop_if(|(_, folder)| folder.is_unconfirmed);
+        usable.retain(|(_, folder)| !folder.is_unconfirmed);
+        let mut window = BrWindow::of(&facts, &usable, &listing.url);
+        window.replaces_snapshot &= lacks_only_ddl;
+        if let Some((_, folder)) = unconfirmed {
+            let problem = format!(
+                "the full backup in {} is not offered: it was taken while `serve` was interrupted, and a rollback may have discarded its data",
+                url_of(&listing.url, &folder.path)
+            );
+            return Ok(Some(window.with_problem(problem, NEW_BACKUP)));
+        }
+        let unreadable = listing
+            .folders
+            .iter()
+            .find(|folder| folder.kind == Kind::Unreadable);
+        let problem = match (usable.last(), unreadable, window.excluded.last()) {
+            (None, Some(folder), _) => format!(
+                "the full backup in {} is encrypted or damaged, so no log is deleted",
+                url_of(&listing.url, &folder.path)
+            ),
+            (None, ..) => format!(
+                "{} has no full backup that this log continues, so BR can restore nothing, and no log is deleted",
+                listing.url
+            ),
+            (_, _, Some(gap)) if Some(gap.to.ts()) == facts.log_end => {
+                format!("BR must not restore the latest state: {}", gap.cause)
+            }
+            (Some((at, _)), ..) if at.get() < listing.retained_from => {
+                format!(
+                    "the newest full backup of BR is from {}, so log outside the retention period is retained",
+                    time::show(*at).to_second()
+                )
+            }
+            _ => return Ok(Some(window)),
+        };
+        Ok(Some(window.with_problem(problem, NEW_BACKUP)))
+    }
+
+    fn of(facts: &Facts, backups: &[(Ts, &Folder)], url: &str) -> Self {
+        let (mut window, log_end) = (BrWindow::default(), facts.log_end.unwrap_or_default());
+        for (index, (at, folder)) in backups.iter().enumerate() {
+            let last = backups
+                .get(index + 1)
+                .map_or(log_end, |(next, _)| next.prev().min(log_end));
+            if last < *at {
+                continue;
+            }
+            let verdict = facts.from_origin(Origin::snapshot(*at, *at), last);
+            let gap = verdict.gaps().min_by_key(|gap| gap.after);
+            // A range delete or an ingest also changes what a running backup reads.
+            let is_affected = gap.is_some_and(|gap| {
+                gap.after.get() < folder.finished_by
+                    && gap
+                        .cause
+                        .change()
+                        .is_some_and(|change| change.kind != UnloggedKind::SchemaChange)
+            });
+            let intact = if is_affected {
+                at.prev()
+            } else {
+                gap.map_or(last, |gap| gap.after)
+            };
+            if *at <= intact {
+                window.periods.push(BrPeriod {
+                    from: time::show(*at),
+                    to: time::show(intact),
+                    full_backup: url_of(url, &folder.path),
+                });
+            }
+            window.excluded.extend(gap.map(|gap| BrExclusion {
+                from: time::show(intact.next().max(*at)),
+                to: time::show(last),
+                cause: doubts::describe(gap),
+            }));
+            window.replaces_snapshot = gap.is_none();
+        }
+        window
+    }
+
+    fn with_problem(self, problem: String, action: &str) -> Self {
+        BrWindow {
+            problem: Some(problem),
+            action: Some(action.to_owned()),
+            ..self
+        }
+    }
+
+    /// Describes the window, with the command for its last point in time.
+    pub fn lines(&self, archive: &str) -> Vec<String> {
+        let joined = pitr_format::ts::joined(
+            self.periods
+                .iter()
+                .map(|period| (period.from.ts(), period.to.ts().next())),
+        );
+        let periods: Vec<_> = joined
+            .into_iter()
+            .map(|(from, end)| (from, end.prev()))
+            .collect();
+        let mut lines = Vec::new();
+        if let Some(last) = self.periods.last() {
+            lines.push(format!(
+                "BR can restore SQL data {}, with the newest full backup before that time:",
+                in_words(&periods)
+            ));
+            lines.push(format!("  br restore point --pd NEW_PD:2379 --storage {} --full-backup-storage {} --restored-ts {}", quoted(archive), quoted(&last.full_backup), last.to.tso));
+        }
+        lines.extend(self.excluded.iter().map(|gap| {
+            format!(
+                "BR must not restore from {} to {}: {}.",
+                gap.from.local, gap.to.local, gap.cause
+            )
+        }));
+        lines
+    }
+}
+
+/// BR replays the schema and rebuilds ingested indexes. Other tools register their ingests, which are gaps of another cause.
+fn is_repaired_by_br(gap: &Gap, listing: &Listing, changes: &[UnloggedChange]) -> bool {
+    match &gap.cause {
+        Cause::Unlogged(change) if change.kind == UnloggedKind::SchemaChange => {
+            gap.up_to.get() > listing.has_rewrites_since
+        }
+        Cause::Unlogged(ingest) if ingest.kind == UnloggedKind::Ingest => {
+            changes.iter().any(|ddl| {
+                ddl.kind == UnloggedKind::SchemaChange
+                    && ddl.from <= ingest.to
+                    && ingest.to.earlier(MAX_INDEX_BUILD_MS) <= ddl.to
+            })
+        }
+        Cause::Unlogged(_) => false,
+        cause => cause.is_lack_of_proof(),
+    }
+}
+
+fn url_of(location: &str, folder: &str) -> String {
+    let (root, query) = location.split_at(location.find('?').unwrap_or(location.len()));
+    let path = format!(
+        "{}/{}",
+        root.trim_end_matches('/'),
+        utf8_percent_encode(folder, IN_PATH)
+    );
+    format!("{}{query}", path.trim_end_matches('/'))
+}

@@ -1,0 +1,326 @@
+//! Keeps the [catalog](pitr_format::catalog) of an archive in step with the objects beside it.
+//!
+//! Older versions and stock tools know only those objects. What they add is adopted; what they remove is believed only where that cannot
+//! be mistaken for a loss. An archive without a catalog gets one with the first change, and is readable without.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use pitr_archive::encryption::stored_key_rings;
+use pitr_archive::truncation::{Truncation, delete};
+use pitr_archive::{Archive, Env, coverage};
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_format::catalog::{Catalog, LogStart, SnapshotEntry, digest};
+use pitr_format::cipher::DataKey;
+use pitr_format::object_name::snapshot_file;
+use pitr_format::snapshot_meta::SnapshotMeta;
+use pitr_format::start_probe::StartProbe;
+use pitr_foundation::ranges::RawRange;
+use pitr_storage::{SharedStorage, StorageError};
+use tokio::time::timeout;
+
+use super::archive::refuse_lost_ranges;
+use super::snapshot_folders::{self, folder_of, list_path};
+use super::{base, holds};
+
+/// The newest unlogged changes before the start of the log remain. A flush of their time may outlast the truncation, and a copy that lags
+/// must not take it without them.
+const EXPIRED_CHANGES: usize = 64;
+/// How long a reader waits to record what it has found.
+const READER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Opens an archive for [`record`].
+pub async fn open(storage: &SharedStorage) -> Result<Archive, Failure> {
+    Ok(Archive::open(storage.clone(), Env::default()).await?)
+}
+
+/// Changes the catalog, and returns the result. `change` may be called several times, also on its own result.
+pub async fn record(archive: &Archive, change: impl Fn(&mut Catalog)) -> Result<Catalog, Failure> {
+    let info = &archive.info;
+    let start = info.backup_meta.as_ref().map(|meta| LogStart {
+        cluster_id: meta.cluster_id,
+        start_ts: meta.start_ts,
+        probe: info.start_probe.clone(),
+    });
+    let identity = |start: &LogStart| (start.cluster_id, start.start_ts);
+    let apply = |catalog: &mut Catalog| {
+        let recorded = catalog.start.as_ref().map(identity);
+        if recorded.is_some() && recorded != start.as_ref().map(identity) {
+            if archive.catalog().start.is_some() {
+                // A new log has begun in the storage since the archive was opened.
+                return;
+            }
+            *catalog = Catalog::default();
+        }
+        if catalog.start.is_none() {
+            catalog.truncated_to = catalog.truncated_to.max(info.truncate_safepoint);
+        }
+        if catalog
+            .start
+            .as_ref()
+            .is_none_or(|known| known.probe.is_none())
+        {
+            catalog.start.clone_from(&start);
+        }
+        change(catalog);
+    };
+    let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
+    Ok(pitr_archive::catalog::update(storage, clock, apply).await?)
+}
+
+/// [`record`] for a reader, which needs no right to write.
+pub(super) async fn record_if_writable(archive: &Archive, change: impl Fn(&mut Catalog)) {
+    let recorded = timeout(READER_TIMEOUT, record(archive, change)).await;
+    if !matches!(recorded, Ok(Ok(_))) {
+        tracing::info!(
+            "cannot record the findings in the catalog: {:?}",
+            recorded.map(Result::err)
+        );
+    }
+}
+
+/// Adopts what other versions and tools have added to the archive. This is also the migration of an archive without a catalog.
+pub async fn reconcile(archive: &Archive) -> Result<Catalog, Failure> {
+    if archive.info.backup_meta.is_none() {
+        return Ok(archive.catalog().clone());
+    }
+    reconcile_with(archive, &base::list(archive.storage()).await?).await
+}
+
+/// [`reconcile`] for a caller that has listed the `finished` snapshots since it opened the archive.
+pub async fn reconcile_with(
+    archive: &Archive,
+    finished: &[(Ts, String)],
+) -> Result<Catalog, Failure> {
+    let (storage, known) = (archive.storage(), archive.catalog());
+    if archive.info.backup_meta.is_none() {
+        return Ok(known.clone());
+    }
+    let held = holds::stored(storage).await?;
+    let notes = coverage::ingested(storage.as_ref(), archive.env().clock.as_ref()).await?;
+    let (rings, _) = stored_key_rings(storage.as_ref(), archive.env().clock.as_ref()).await?;
+    let mut snapshots = Vec::new();
+    for (at, folder) in finished {
+        let is_known = known
+            .snapshot(folder)
+            .is_some_and(|entry| entry.list_digest.is_some());
+        if !is_known && !known.is_foreign(folder) && *at >= archive.info.log_min() {
+            snapshots.extend(describe_snapshot(storage, folder).await?);
+        }
+    }
+    // The safepoint has no checksum. It counts for good once the log and the snapshots before it are really gone.
+    let safepoint = archive.info.truncate_safepoint;
+    let is_truncated = safepoint > known.truncated_to
+        && Some(safepoint) <= archive.info.log_max
+        && !has_objects_before(archive, finished, safepoint).await?;
+    record(archive, |catalog| {
+        for hold in held.iter().filter_map(|(_, hold)| hold.as_ref().ok()) {
+            if catalog.holds.iter().all(|known| known.name != hold.name) {
+                catalog.holds.push(hold.clone());
+            }
+        }
+        notes.iter().for_each(|note| catalog.put_gap(note));
+        rings.iter().for_each(|ring| catalog.put_key_ring(ring));
+        if let Some(end) = archive.closed_at() {
+            catalog.close(end);
+        }
+        snapshots
+            .iter()
+            .for_each(|entry| adopt_snapshot(catalog, entry, false));
+        truncate(catalog, if is_truncated { safepoint } else { Ts::ZERO });
+    })
+    .await
+}
+
+/// Whether a snapshot or a flush exists that a truncation to `until` removes.
+pub(super) async fn has_objects_before(
+    archive: &Archive,
+    finished: &[(Ts, String)],
+    until: Ts,
+) -> Result<bool, Failure> {
+    let known = &archive.catalog().snapshots;
+    let is_used = |folder: &String| {
+        known
+            .iter()
+            .any(|entry| entry.at >= until && entry.uses.contains(folder))
+    };
+    // Its list may be lost.
+    for entry in known
+        .iter()
+        .filter(|entry| entry.at < until && !is_used(&entry.folder))
+    {
+        if !archive.storage().list(&entry.folder).await?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(finished.iter().any(|(at, _)| *at < until)
+        || !Truncation::plan(archive, until).await?.metas.is_empty())
+}
+
+/// What the coordinator of a running task does: [`reconcile`], and it records the `ranges` of the task if the archive has lost them.
+pub async fn maintain(
+    storage: &SharedStorage,
+    task: &str,
+    ranges: &[RawRange],
+) -> Result<(), Failure> {
+    let archive = open(storage).await?;
+    reconcile(&archive).await?;
+    match refuse_lost_ranges(&archive).await {
+        Err(lost) if lost.code == Code::ArchiveDamaged => {
+            adopt_ranges(&archive, task, ranges).await
+        }
+        checked => checked,
+    }
+}
+
+/// Records the ranges of a running task for an archive that has lost `tikv-pitr/start.json` before it had a catalog. Whether they were
+/// empty is not known any more.
+async fn adopt_ranges(archive: &Archive, task: &str, ranges: &[RawRange]) -> Result<(), Failure> {
+    let adopt = |catalog: &mut Catalog| {
+        if let Some(start) = &mut catalog.start {
+            start.probe.get_or_insert(StartProbe {
+                task: task.to_owned(),
+                start_ts: start.start_ts,
+                ranges: ranges.to_vec(),
+                empty: false,
+            });
+        }
+    };
+    record(archive, adopt).await.map(drop)
+}
+
+/// Moves the start of the log up to `until`, and drops the entries that concern only earlier times. Gaps stay as long as their
+/// notes do, which could otherwise be damaged with nothing to stand in for them.
+pub fn truncate(catalog: &mut Catalog, until: Ts) {
+    let until = until.max(catalog.truncated_to);
+    catalog.truncated_to = until;
+    catalog.snapshots.retain(|entry| entry.at >= until);
+    let expired = catalog
+        .unlogged
+        .iter()
+        .filter(|change| change.to <= until)
+        .count();
+    let mut excess = EXPIRED_CHANGES..expired;
+    catalog
+        .unlogged
+        .retain(|change| change.to > until || excess.next().is_none());
+    catalog.seals.truncate(until);
+    if let Some(copy) = &mut catalog.copy {
+        copy.missed.retain(|(_, to)| *to > until.get());
+    }
+    let is_retained = |folder: &String| folder_of(folder).is_some_and(|(at, _)| at >= until);
+    catalog.moved_out.snapshots.retain(is_retained);
+    let snapshots = &catalog.snapshots;
+    catalog
+        .damage
+        .retain(|damage| match folder_of(&damage.object) {
+            Some((at, folder)) => {
+                at >= until || snapshots.iter().any(|entry| entry.uses.contains(&folder))
+            }
+            None => damage.log_until > until,
+        });
+}
+
+/// Makes a folder of the archive a snapshot. `read_until`: when the cluster was read last for it. Returns false if another process has
+/// published the same one.
+pub async fn publish_snapshot(
+    archive: &Archive,
+    folder: &str,
+    meta: &SnapshotMeta,
+    read_until: Ts,
+    written_by: &str,
+    key: Option<&DataKey>,
+) -> Result<bool, Failure> {
+    let (storage, opened) = (archive.storage(), archive.catalog());
+    if opened.is_foreign(folder) {
+        delete(storage, &list_path(folder)).await?;
+    }
+    // The snapshot may be of the history that a take-over has removed since. One that comes later finds the entry.
+    let is_taken_over = |catalog: &Catalog| catalog.moved_out.claims != opened.moved_out.claims;
+    // First, so that no reader finds the list without it.
+    let recorded = record(archive, |catalog| {
+        if is_taken_over(catalog) {
+            return;
+        }
+        catalog.moved_out.snapshots.remove(folder);
+        let mut entry = catalog.snapshot(folder).cloned().unwrap_or_default();
+        (entry.at, entry.folder) = (meta.ts, folder.to_owned());
+        entry.read_until = entry.read_until.max(read_until);
+        catalog.put_snapshot(entry);
+    })
+    .await?;
+    if is_taken_over(&recorded) {
+        let what = "`log start --take-over` has changed the history of the archive meanwhile";
+        return Err(Failure::new(Code::SnapshotNotTaken, what)
+            .at(storage.uri())
+            .effect("the snapshot was not published")
+            .action("run the command again"));
+    }
+    let is_own = snapshot_folders::publish(storage, folder, meta, written_by, key).await?;
+    if let Some(entry) = describe_snapshot(storage, folder).await? {
+        record(archive, |catalog| adopt_snapshot(catalog, &entry, is_own)).await?;
+    }
+    Ok(is_own)
+}
+
+/// Removes the entries of snapshots, before their lists are removed on purpose.
+pub async fn forget_snapshots(
+    archive: &Archive,
+    is_removed: impl Fn(&SnapshotEntry) -> bool,
+) -> Result<(), Failure> {
+    let forget = |catalog: &mut Catalog| catalog.snapshots.retain(|entry| !is_removed(entry));
+    record(archive, forget).await.map(drop)
+}
+
+/// `is_new`: the list was just written, so it replaces one that the catalog may know.
+fn adopt_snapshot(catalog: &mut Catalog, found: &SnapshotEntry, is_new: bool) {
+    let known = catalog.snapshot(&found.folder).cloned().unwrap_or_default();
+    if is_new || known.list_digest.is_none() {
+        catalog.put_snapshot(SnapshotEntry {
+            read_until: known.read_until,
+            ..found.clone()
+        });
+    }
+}
+
+/// `None` if its list is gone or cannot be decoded.
+pub async fn describe_snapshot(
+    storage: &SharedStorage,
+    folder: &str,
+) -> Result<Option<SnapshotEntry>, Failure> {
+    let Some(bytes) = read_optional(storage, &list_path(folder)).await? else {
+        return Ok(None);
+    };
+    let Ok(meta) = snapshot_folders::decode(folder, &bytes) else {
+        return Ok(None);
+    };
+    let paths = meta
+        .files
+        .iter()
+        .map(|file| snapshot_file(folder, &file.name));
+    let folders: BTreeSet<_> = paths.filter_map(|path| Some(folder_of(&path)?.1)).collect();
+    Ok(Some(SnapshotEntry {
+        at: meta.ts,
+        folder: folder.to_owned(),
+        read_until: Ts::ZERO,
+        list_digest: Some(digest(&bytes)),
+        uses: folders
+            .into_iter()
+            .filter(|other| other != folder)
+            .collect(),
+    }))
+}
+
+/// `None` if the object is missing, or in a tier that cannot be read.
+pub(super) async fn read_optional(
+    storage: &SharedStorage,
+    path: &str,
+) -> Result<Option<Bytes>, StorageError> {
+    match storage.get(path).await {
+        Err(error) if error.is_not_found() || error.is_archived() => Ok(None),
+        read => read.map(Some),
+    }
+}

@@ -1,0 +1,475 @@
+//! The state of an archive at one point in time, after all checks that need no records. The others run while it is read.
+
+use std::fmt;
+use std::ops::Deref;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use pitr_archive::verdict::{Gap, Grade, Verdict};
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_failure::restore::{restore_failure, stopped, target_error};
+use pitr_format::catalog::{UnloggedChange, UnloggedKind};
+use pitr_format::{EncodedRange, Ts, r_keys};
+use pitr_foundation::cluster::{Cluster, scan};
+use pitr_foundation::{ranges, time};
+use pitr_proto::backup::File;
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::restore::{
+    KnownFiles, Ledger, MemoryLedger, Outcome, PartitionIndex, SharedRestore, Versions,
+};
+use pitr_restore_worker::sst::SstFile;
+use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
+use pitr_restore_worker::{Env, Progress, RestoreError, RestoreOptions};
+
+use super::meanwhile::Watch;
+use super::plan::RestorePlan;
+use super::recovery_window::DamagedSnapshot;
+use super::volumes_read::VolumesRead;
+use super::{RequestedTime, Timeline, doubts, summary};
+
+/// What the user of a state has to know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Warning {
+    /// Another program seems to have rounded the requested TSO.
+    Rounded(String),
+    /// A newer snapshot is damaged, so more of the log is read.
+    AvoidedSnapshot(DamagedSnapshot),
+    /// Only the changes since this time are read.
+    ChangesOnly(Ts),
+    /// Changes are missing, which the policy accepts.
+    AcceptedGaps(String),
+    /// Nothing proves that the log has every change: when, and why.
+    UnknownCompleteness(String),
+    /// The cluster was changed past the log.
+    Unlogged(UnloggedChange),
+    /// The latest time that can be restored is much older than the log.
+    StaleCheckpoint(String),
+}
+
+impl Warning {
+    /// Whether the user has asked for what it warns of.
+    pub fn is_accepted_risk(&self) -> bool {
+        matches!(self, Warning::ChangesOnly(_) | Warning::AcceptedGaps(_))
+    }
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Warning::Rounded(text) | Warning::StaleCheckpoint(text) => f.write_str(text),
+            Warning::UnknownCompleteness(why) => write!(f, "completeness is unknown {why}"),
+            Warning::Unlogged(change) => write!(
+                f,
+                "{}. {} in a restore to a later time, up to the next snapshot of the cluster",
+                doubts::describe_unlogged(change),
+                doubts::effect_of(change)
+            ),
+            Warning::AvoidedSnapshot(DamagedSnapshot { at, what }) => {
+                write!(
+                    f,
+                    "the snapshot of {} is damaged and is not used: {what}",
+                    at.local
+                )
+            }
+            Warning::ChangesOnly(from) => write!(
+                f,
+                "only the changes since {} were restored. Data that was written before is missing, and applications may not start.",
+                time::show(*from).local
+            ),
+            Warning::AcceptedGaps(what) => write!(f, "the result may be wrong: {what}"),
+        }
+    }
+}
+
+/// How a state is written to a target.
+#[derive(Clone, Copy)]
+pub struct Writing<'a> {
+    /// Which versions of each key.
+    pub versions: Versions,
+    /// What is left to do; everything if `None`.
+    pub ledger: Option<&'a dyn Ledger>,
+    /// How large the regions of the target should be; as large as a batch if `None`.
+    pub region_bytes: Option<u64>,
+    /// The result of [`CheckedState::index`].
+    pub index: Option<&'a PartitionIndex>,
+    /// Files of the snapshot that were read before.
+    pub known_files: Option<&'a KnownFiles>,
+    /// Whether the target outlasts a failure, which then has to state what it holds.
+    pub is_durable: bool,
+    /// Whether the scan digest of the result is shown or stored. If not, only its count and its cheaper forms are computed.
+    pub needs_scan_digest: bool,
+}
+
+impl Default for Writing<'_> {
+    fn default() -> Self {
+        Writing {
+            versions: Versions::Newest,
+            ledger: None,
+            region_bytes: None,
+            index: None,
+            known_files: None,
+            is_durable: false,
+            needs_scan_digest: true,
+        }
+    }
+}
+
+/// See the module. Only [`Timeline::at`] makes one of a log.
+pub struct CheckedState {
+    plan: RestorePlan,
+    /// `None` for a snapshot that lies by itself.
+    origin: Option<Origin>,
+    volumes: Arc<VolumesRead>,
+    found_damaged_snapshot: AtomicBool,
+}
+
+/// What was decided when a state was taken from a timeline.
+pub(super) struct Origin {
+    pub timeline: Timeline,
+    pub watch: Watch,
+    pub verdict: Verdict,
+    pub warnings: Vec<Warning>,
+    pub accept_destroyed: bool,
+    /// The snapshot was found to be damaged before, and nothing can replace it. It may have been repaired.
+    pub is_snapshot_in_doubt: bool,
+}
+
+/// What a state passes on to the one that replaces it.
+pub(super) struct Predecessor {
+    requested: RequestedTime,
+    /// A [`Progress`] takes only one observer.
+    volumes: Arc<VolumesRead>,
+}
+
+impl Deref for CheckedState {
+    type Target = RestorePlan;
+
+    fn deref(&self) -> &RestorePlan {
+        &self.plan
+    }
+}
+
+impl CheckedState {
+    pub(super) fn new(plan: RestorePlan, origin: Option<Origin>) -> Self {
+        CheckedState {
+            plan,
+            origin,
+            volumes: Arc::default(),
+            found_damaged_snapshot: AtomicBool::new(false),
+        }
+    }
+
+    /// All keys of a snapshot that belongs to no log.
+    pub async fn of_snapshot(base: Base, env: Env) -> Result<Self, Failure> {
+        Ok(Self::new(RestorePlan::of_snapshot(base, env).await?, None))
+    }
+
+    /// What its user has to know.
+    pub fn warnings(&self) -> &[Warning] {
+        self.origin.as_ref().map_or(&[], |origin| &origin.warnings)
+    }
+
+    /// The verdict on it; `None` for a snapshot that belongs to no log.
+    pub fn verdict(&self) -> Option<&Verdict> {
+        self.origin.as_ref().map(|origin| &origin.verdict)
+    }
+
+    /// Whether the verdict proves that it equals the cluster.
+    pub fn is_exact(&self) -> bool {
+        self.verdict()
+            .is_none_or(|verdict| verdict.grade == Grade::Exact)
+    }
+
+    /// What the restored data lacks for certain: a gap that was accepted, or a change past the log that was not.
+    pub fn missing_changes(&self) -> Option<Failure> {
+        let origin = self.origin.as_ref()?;
+        let is_accepted = |gap: &Gap| {
+            origin.accept_destroyed
+                && gap
+                    .cause
+                    .change()
+                    .is_some_and(|change| change.kind == UnloggedKind::RangeDelete)
+        };
+        let mut findings = origin.verdict.findings.iter();
+        let unlogged = findings
+            .find(|(grade, gap)| *grade == Grade::Inexact && !is_accepted(gap))
+            .map(|(_, gap)| doubts::describe(gap));
+        let missing = unlogged
+            .or_else(|| self.uncaptured_changes())
+            .map(|what| Failure::new(Code::RestoredAroundGaps, what).at(&self.slices.uri));
+        self.refuse_gaps().err().or(missing)
+    }
+
+    /// Looks for keys that begin with `r` in the restored cluster, if their changes may be missing. No process reads all records of a
+    /// restore that is resumed, shared, or fetched by the stores.
+    pub async fn find_r_keys(&self, target: &Cluster) -> Result<(), Failure> {
+        let keys = ranges::unproven(&self.target_keys());
+        if self.why_uncaptured().is_some() && !scan::is_empty(target, &keys, self.restored).await? {
+            self.volumes.note_r_key();
+        }
+        Ok(())
+    }
+
+    fn why_uncaptured(&self) -> Option<&str> {
+        self.log.as_ref()?.completeness.why_uncaptured()
+    }
+
+    /// Most clusters have no keys that begin with `r`, so without evidence of one their omission is only a warning.
+    fn uncaptured_changes(&self) -> Option<String> {
+        let why = self.why_uncaptured()?;
+        let recorded = &self.origin.as_ref()?.timeline.archive().catalog().unlogged;
+        let had_r_keys = self.volumes.has_r_keys() || recorded.iter().any(r_keys::is_loss);
+        // The records of a volume are read under its new name, but the report covers only its old keys.
+        (self.volume.is_some() || had_r_keys).then(|| why.to_owned())
+    }
+
+    /// The JuiceFS volumes among the records that were read so far.
+    pub fn volumes(&self) -> &Arc<VolumesRead> {
+        &self.volumes
+    }
+
+    /// The summary of its snapshot. One that was found to be damaged before is read again instead.
+    pub async fn summary(&self) -> KnownFiles {
+        match self.base.as_ref().filter(|_| !self.is_snapshot_in_doubt()) {
+            Some(snapshot) => summary::read(snapshot).await,
+            None => summary::empty(),
+        }
+    }
+
+    /// Whether its verdict depends on keys that no summary describes, so that a verification has to read all records.
+    pub fn needs_all_records(&self) -> bool {
+        self.why_uncaptured().is_some()
+    }
+
+    /// Whether its snapshot was found to be damaged before.
+    pub fn is_snapshot_in_doubt(&self) -> bool {
+        let origin = self.origin.as_ref();
+        origin.is_some_and(|origin| origin.is_snapshot_in_doubt)
+    }
+
+    /// Whether reading it has shown that a file of its snapshot is damaged.
+    pub fn found_damaged_snapshot(&self) -> bool {
+        self.found_damaged_snapshot.load(Relaxed)
+    }
+
+    /// Its plan, for a reader that narrows it.
+    pub fn plan_mut(&mut self) -> &mut RestorePlan {
+        &mut self.plan
+    }
+
+    pub(super) fn into_predecessor(self) -> Predecessor {
+        Predecessor {
+            requested: self.plan.requested,
+            volumes: self.volumes,
+        }
+    }
+
+    pub(super) fn after(mut self, predecessor: Predecessor) -> Self {
+        self.plan.requested = predecessor.requested;
+        self.volumes = predecessor.volumes;
+        self
+    }
+
+    /// Into how many partitions it is divided.
+    pub fn partitions(&self, writing: Writing<'_>, options: &RestoreOptions) -> usize {
+        let defaults = Default::default();
+        let restore = self.restore(writing, options, &defaults);
+        restore.partitions(options).len()
+    }
+
+    /// Finds what has to be read for each partition. The result stays in `dir`.
+    pub async fn index(
+        &self,
+        writing: Writing<'_>,
+        options: &RestoreOptions,
+        dir: &Path,
+    ) -> Result<PartitionIndex, Failure> {
+        let defaults = Default::default();
+        let restore = self.restore(writing, options, &defaults);
+        let index = restore.index(options, dir).await;
+        index.map_err(|error| restore_failure(&error, false, 0))
+    }
+
+    /// Like [`CheckedState::index`], for a reader of a few partitions.
+    pub async fn index_for_lookups(
+        &self,
+        writing: Writing<'_>,
+        options: &RestoreOptions,
+        dir: &Path,
+    ) -> Result<PartitionIndex, Failure> {
+        let defaults = Default::default();
+        let index = self
+            .restore(writing, options, &defaults)
+            .index_for_lookups(options, dir)
+            .await;
+        index.map_err(|error| restore_failure(&error, false, 0))
+    }
+
+    /// Reads all records, and writes them to a target.
+    pub async fn write_to(
+        &self,
+        target: &dyn Target,
+        writing: Writing<'_>,
+        options: RestoreOptions,
+        progress: Arc<Progress>,
+    ) -> Result<Outcome, Failure> {
+        self.volumes.watch(&progress);
+        let guarded = GuardedTarget {
+            target,
+            state: self,
+        };
+        let defaults = Default::default();
+        let restore = self.restore(writing, &options, &defaults);
+        let ended = if writing.needs_scan_digest {
+            Box::pin(restore.run(&guarded, options, progress.clone())).await
+        } else {
+            Box::pin(restore.run_without_sha256(&guarded, options, progress.clone())).await
+        };
+        let is_touched = writing.is_durable && progress.target_touched();
+        let (_, records) = progress.ingested_amount();
+        if let Err(refusal) = self.refuse_replaced_volume() {
+            return Err(stopped(refusal, is_touched, records));
+        }
+        match ended {
+            Ok(outcome) => Ok(outcome),
+            Err(error) => Err(self.failure_of(&error, is_touched, records).await),
+        }
+    }
+
+    /// Explains why it could not be read, and records a damaged object. Later readers avoid a damaged snapshot.
+    pub async fn failure_of(
+        &self,
+        error: &RestoreError,
+        is_touched: bool,
+        records: u64,
+    ) -> Failure {
+        let failure = self
+            .explain(restore_failure(error, is_touched, records))
+            .await;
+        if let (RestoreError::Damage(damage), Some(origin)) = (error, &self.origin) {
+            Box::pin(origin.timeline.record_log_damage(damage, &failure)).await;
+        }
+        let (RestoreError::Damage(damage), Some(origin), Some(base)) =
+            (error, &self.origin, &self.base)
+        else {
+            return failure;
+        };
+        let is_in_archive = base.storage.uri() == origin.timeline.storage().uri();
+        let is_of_snapshot = base
+            .files
+            .iter()
+            .any(|file| base.path_of(file) == damage.object);
+        if failure.code != Code::ArchiveDamaged || !is_in_archive || !is_of_snapshot {
+            return failure;
+        }
+        origin.timeline.record_snapshot_damage(damage).await;
+        self.found_damaged_snapshot.store(true, Relaxed);
+        let retry = if is_touched {
+            "restore into an empty target"
+        } else {
+            "run the command again"
+        };
+        failure.action(format!(
+            "recover the object with `tikv-pitr archive repair -s URL --from COPY`, and run the command again. If an older snapshot or the log alone covers \
+             this time, {retry}: the damaged snapshot is skipped from now on, provided that this process can write to \
+             the archive"
+        ))
+    }
+
+    /// Names a truncation as the cause of a failure, if one has removed what was being read.
+    pub async fn explain(&self, failure: Failure) -> Failure {
+        match &self.origin {
+            Some(origin) => origin.watch.explain(failure).await,
+            None => failure,
+        }
+    }
+
+    fn refuse_replaced_volume(&self) -> Result<(), Failure> {
+        let origin = self.origin.as_ref();
+        if origin.is_some_and(|origin| origin.accept_destroyed) {
+            return Ok(());
+        }
+        self.volumes.refuse_replaced()
+    }
+
+    fn restore<'a>(
+        &'a self,
+        writing: Writing<'a>,
+        options: &RestoreOptions,
+        (ledger, known_files): &'a (MemoryLedger, KnownFiles),
+    ) -> SharedRestore<'a> {
+        SharedRestore {
+            base: self.base.as_ref(),
+            plan: &self.slices,
+            storage: self.storage.clone(),
+            region_bytes: writing.region_bytes.unwrap_or(options.batch_bytes),
+            versions: writing.versions,
+            ledger: writing.ledger.unwrap_or(ledger),
+            index: writing.index,
+            known_files: writing.known_files.unwrap_or(known_files),
+        }
+    }
+}
+
+/// Passes nothing on once a volume is known to have been replaced.
+struct GuardedTarget<'a> {
+    target: &'a dyn Target,
+    state: &'a CheckedState,
+}
+
+impl GuardedTarget<'_> {
+    fn check(&self) -> Result<(), TargetError> {
+        let checked = self.state.refuse_replaced_volume();
+        checked.map_err(|refusal| target_error(&refusal))
+    }
+}
+
+#[async_trait]
+#[warn(clippy::missing_trait_methods)]
+impl Target for GuardedTarget<'_> {
+    async fn regions(&self, range: &EncodedRange) -> Result<Vec<TargetRegion>, TargetError> {
+        self.check()?;
+        self.target.regions(range).await
+    }
+
+    async fn prepare(&self, starts: &[Bytes]) -> Result<(), TargetError> {
+        self.check()?;
+        self.target.prepare(starts).await
+    }
+
+    async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
+        self.target.ingest(region, ssts).await
+    }
+
+    async fn can_fetch(&self, snapshot: &Base) -> bool {
+        self.target.can_fetch(snapshot).await
+    }
+
+    async fn prefetch(
+        &self,
+        region: &TargetRegion,
+        keys: &EncodedRange,
+        snapshot: &Base,
+        files: &[&File],
+    ) -> Result<(), TargetError> {
+        self.target.prefetch(region, keys, snapshot, files).await
+    }
+
+    fn parallelism(&self) -> usize {
+        self.target.parallelism()
+    }
+
+    async fn fetch(
+        &self,
+        region: &TargetRegion,
+        keys: &EncodedRange,
+        snapshot: &Base,
+        files: &[&File],
+    ) -> Result<(), TargetError> {
+        self.target.fetch(region, keys, snapshot, files).await
+    }
+}

@@ -1,0 +1,383 @@
+//! What of a log a restore reads. Some small requests are enough to know it, however long the log is.
+
+use std::collections::BTreeSet;
+
+use futures::future::OptionFuture;
+use pitr_archive::inventory::checkpoint;
+use pitr_archive::plan::{JudgedPlan, PlanError, WorkFiles};
+use pitr_archive::verdict::{self, Cause, Facts, Gap};
+use pitr_archive::{Archive, Damage};
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_failure::restore::plan_failure;
+use pitr_format::EncodedRange;
+use pitr_foundation::cluster::raw_keys;
+use pitr_foundation::ranges::{self, RawRange};
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::{Plan, Window};
+
+use super::checked_state::Origin;
+use super::completeness::CompletenessReport;
+use super::meanwhile::Watch;
+use super::plan::{LogState, RestorePlan};
+use super::snapshot_head::Head;
+use super::{
+    Begin, CheckedState, Choice, KeySelection, LogSource, Policy, RequestedTime, Timeline,
+    VolumeRename, Warning, When, base, begin, doubts, rounded,
+};
+
+/// See the module.
+pub struct ChosenLog {
+    origin: Origin,
+    facts: Facts,
+    begin: verdict::Origin,
+    accept_gaps: bool,
+    changes_only: bool,
+    /// The snapshot with which the restore begins: with all files, and with those of the keys.
+    whole_base: Option<Base>,
+    base: Option<Base>,
+    window: Window,
+    requested: RequestedTime,
+    volume: Option<VolumeRename>,
+    /// The same state from a snapshot that was avoided. It may have been repaired, and be the only way past a gap.
+    fallback: Option<LogSource>,
+    /// The result of [`ChosenLog::plan_by_keys`].
+    planned: Option<JudgedPlan>,
+}
+
+impl ChosenLog {
+    /// Resolves the moment, and chooses the snapshot with which a restore to it begins.
+    pub async fn of(
+        timeline: &Timeline,
+        when: &When,
+        keys: &KeySelection,
+        policy: &Policy,
+    ) -> Result<Self, Failure> {
+        let mut timeline = timeline.clone();
+        let is_extended = policy.accept_gaps
+            && !matches!(policy.begin, Begin::After(_))
+            && checkpoint::lost_end(timeline.archive()).await?.is_some();
+        if is_extended {
+            timeline.archive = checkpoint::with_proven_end(timeline.archive()).await?;
+        }
+        let timeline = &timeline;
+        let (archive, logged) = (timeline.archive(), timeline.ranges());
+        let uri = &archive.info.uri;
+        let (ranges, volume) = match keys {
+            KeySelection::Logged => (logged.to_vec(), None),
+            KeySelection::Ranges(keys) if base::has_all(logged, keys) => (keys.clone(), None),
+            KeySelection::Ranges(keys) => return Err(not_logged(keys, logged, uri)),
+            KeySelection::Volume(volume) => (
+                vec![logged_volume(volume, logged, uri)?],
+                Some(volume.clone()),
+            ),
+        };
+        let is_latest = RequestedTime::of(when.point.as_ref()) == RequestedTime::Latest;
+        let (watch, stale, rounded, start) = tokio::join!(
+            Watch::of(archive),
+            OptionFuture::from(is_latest.then(|| doubts::stale_checkpoint(archive))),
+            rounded::warning(archive, when.point.as_ref()),
+            begin::choose(timeline, &ranges, when, &policy.begin),
+        );
+        let watch = watch?;
+        let start = watch.explained(start).await?;
+        let is_narrowed = ranges != logged;
+        let base = match &start.base {
+            Some(whole) => {
+                let head = Head::read(&whole.storage, &whole.folder).await?;
+                Some(base_of(
+                    whole,
+                    head.as_ref(),
+                    archive,
+                    &ranges,
+                    is_narrowed,
+                )?)
+            }
+            None => None,
+        };
+        let log_only = matches!(policy.begin, Begin::LogOnly);
+        let changes_only = log_only && !archive.info.proven_empty();
+        let fallback = start.fallback.map(|at| LogSource {
+            timeline: timeline.clone(),
+            when: when.clone(),
+            keys: keys.clone(),
+            policy: Policy {
+                begin: Begin::Preferred(at),
+                ..policy.clone()
+            },
+        });
+        let warnings = [
+            rounded.map(Warning::Rounded),
+            start.avoided.map(Warning::AvoidedSnapshot),
+            changes_only.then(|| Warning::ChangesOnly(archive.info.log_min())),
+is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, so the log is read as far as its metadata proves it. Later changes may be lost".to_owned())),
+            stale.flatten().map(Warning::StaleCheckpoint),
+        ];
+        let after = match policy.begin {
+            Begin::After(at) => Some(at),
+            _ => base.as_ref().map(|base| base.ts),
+        };
+        let verdict = start.facts.from_origin(start.origin, start.restored);
+        let mut kinds = BTreeSet::new();
+        let changes = verdict.gaps().filter_map(|gap| gap.cause.change());
+        let unlogged: Vec<_> = changes.filter(|change| kinds.insert(change.kind)).collect();
+        // All other keys of the target are ignored.
+        let is_part = is_narrowed || !ranges.iter().any(ranges::is_everything);
+        let window = Window {
+            start: after,
+            restored: start.restored,
+            ranges: if is_part {
+                EncodedRange::of_user_keys(&ranges)
+            } else {
+                Vec::new()
+            },
+            log_only: log_only || after.is_some(),
+        };
+        Ok(ChosenLog {
+            origin: Origin {
+                timeline: timeline.clone(),
+                watch,
+                verdict,
+                warnings: warnings
+                    .into_iter()
+                    .flatten()
+                    .chain(unlogged.into_iter().map(Warning::Unlogged))
+                    .collect(),
+                accept_destroyed: policy.accept_destroyed,
+                is_snapshot_in_doubt: start.is_in_doubt,
+            },
+            facts: start.facts,
+            begin: start.origin,
+            accept_gaps: policy.accept_gaps,
+            changes_only,
+            whole_base: start.base,
+            base,
+            window,
+            requested: RequestedTime::of(when.point.as_ref()),
+            volume,
+            fallback,
+            planned: None,
+        })
+    }
+
+    /// The archive.
+    pub fn archive(&self) -> &Archive {
+        self.origin.timeline.archive()
+    }
+
+    /// The snapshot with which the restore begins.
+    pub fn base(&self) -> Option<&Base> {
+        self.base.as_ref()
+    }
+
+    /// What was chosen, without anything that could be read.
+    pub(super) fn into_choice(self) -> Choice {
+        Choice {
+            restored: self.window.restored,
+            base: self.base,
+            warnings: self.origin.warnings,
+        }
+    }
+
+    /// The times and keys.
+    pub fn window(&self) -> &Window {
+        &self.window
+    }
+
+    /// Tries to plan from at most `max_bytes` of metadata about the selected keys, which saves [`ChosenLog::check`] from reading all.
+    pub async fn plan_by_keys(&mut self, max_bytes: u64) -> bool {
+        // Both need to know of missing log files in advance.
+        if !self.accept_gaps && self.fallback.is_none() && self.planned.is_none() {
+            let mut limits = self.origin.timeline.key_index;
+            limits.max_bytes = max_bytes;
+            let planning = JudgedPlan::by_keys(
+                self.archive(),
+                &self.window,
+                self.facts.clone(),
+                self.begin,
+                self.work_files(),
+                limits,
+            );
+            self.planned = Box::pin(planning).await;
+        }
+        self.planned.is_some()
+    }
+
+    fn work_files(&self) -> WorkFiles<'_> {
+        let timeline = &self.origin.timeline;
+        WorkFiles {
+            temp_dir: timeline.temp_dir.as_deref(),
+            proof_cache: timeline.completeness_cache.as_deref(),
+        }
+    }
+
+    /// Reads the metadata of the log, and refuses gaps that the policy does not accept.
+    pub async fn check(mut self) -> Result<CheckedState, Failure> {
+        let fallback = self.fallback.take();
+        match (self.check_chosen().await, fallback) {
+            (Err(refusal), Some(fallback)) => {
+                let checking = async { fallback.choose().await?.check_chosen().await };
+                Box::pin(checking).await.or(Err(refusal))
+            }
+            (checked, _) => checked,
+        }
+    }
+
+    async fn check_chosen(mut self) -> Result<CheckedState, Failure> {
+        let planned = self.planned.take();
+        let (slices, log) = self
+            .origin
+            .watch
+            .explained(self.plan(planned).await)
+            .await?;
+        if let Err(missing) = log.completeness.judge() {
+            if !self.accept_gaps {
+                let refusal = self.origin.watch.explain(missing).await;
+                let (verdict, until) = (&log.completeness.answer, self.window.restored);
+                Box::pin(self.origin.timeline.record_gaps(verdict, until, &refusal)).await;
+                return Err(refusal);
+            }
+            let what = format!("{} ({})", missing.what, missing.place);
+            self.origin.warnings.push(Warning::AcceptedGaps(what));
+        }
+        self.origin.verdict = log.completeness.answer.clone();
+        let doubt = log.completeness.why_unknown();
+        self.origin
+            .warnings
+            .extend(doubt.map(Warning::UnknownCompleteness));
+        Ok(self.into_state(slices, Some(log)))
+    }
+
+    /// The state with slices that [`ChosenLog::check`] has found to be complete before, in the same objects, unless it had a `doubt`.
+    pub fn with_cached_slices(mut self, slices: Plan, doubt: Option<String>) -> CheckedState {
+        // The cached proof replaces what earlier checks have recorded.
+        self.facts.gaps.retain(|gap| gap.cause.change().is_some());
+        let times = (self.begin.at, self.window.restored);
+        self.facts
+            .gaps
+            .extend(doubt.is_some().then(|| Gap::new(times, Cause::Unsealed)));
+        self.origin.verdict = self.facts.from_origin(self.begin, self.window.restored);
+        self.origin
+            .warnings
+            .extend(doubt.map(Warning::UnknownCompleteness));
+        self.into_state(slices, None)
+    }
+
+    async fn plan(&self, planned: Option<JudgedPlan>) -> Result<(Plan, LogState), Failure> {
+        let (timeline, archive) = (&self.origin.timeline, self.archive());
+        let judged = match planned {
+            Some(judged) => judged,
+            None => {
+                let (facts, files) = (self.facts.clone(), self.work_files());
+                match JudgedPlan::new(archive, &self.window, facts, self.begin, files).await {
+                    Err(PlanError::Damage(damage)) => {
+                        return Err(Box::pin(self.refuse_damage(damage)).await);
+                    }
+                    judged => judged.map_err(plan_failure)?,
+                }
+            }
+        };
+        let completeness = CompletenessReport::of(
+            archive,
+            judged.proof,
+            &self.facts,
+            self.begin,
+            judged.verdict,
+        )
+        .await?;
+        let log = LogState {
+            changes_only: self.changes_only,
+            raw_keys: raw_keys::kept(archive.storage()).await,
+            completeness,
+            whole_base: self.whole_base.clone(),
+            timeline: timeline.clone(),
+        };
+        Ok((judged.plan, log))
+    }
+
+    async fn refuse_damage(&self, damage: Damage) -> Failure {
+        let refusal = self
+            .origin
+            .watch
+            .explain(plan_failure(damage.clone().into()))
+            .await;
+        self.origin
+            .timeline
+            .record_log_damage(&damage, &refusal)
+            .await;
+        refusal
+    }
+
+    fn into_state(self, slices: Plan, log: Option<LogState>) -> CheckedState {
+        let archive = self.origin.timeline.archive();
+        let plan = RestorePlan {
+            slices,
+            storage: archive.storage().clone(),
+            env: archive.env().clone(),
+            base: self.base,
+            restored: self.window.restored,
+            requested: self.requested,
+            volume: self.volume,
+            log,
+        };
+        CheckedState::new(plan, Some(self.origin))
+    }
+}
+
+/// The part of a snapshot that the restore of these ranges of a log begins with.
+fn base_of(
+    base: &Base,
+    head: Option<&Head>,
+    archive: &Archive,
+    ranges: &[RawRange],
+    is_narrowed: bool,
+) -> Result<Base, Failure> {
+    let meta = archive.info.backup_meta.as_ref();
+    let source = meta.map(|meta| meta.cluster_id);
+    if source != Some(base.cluster_id) {
+        let what = format!(
+            "the snapshot belongs to cluster {}, the log to cluster {}",
+            base.cluster_id,
+            source.unwrap_or_default()
+        );
+        return Err(Failure::new(Code::OtherClustersArchive, what).at(base.storage.uri()));
+    }
+    base::refuse_fewer_keys(base, head, ranges)?;
+    let mut base = base.clone();
+    base.ranges = EncodedRange::of_user_keys(ranges);
+    if is_narrowed {
+        base.files.retain(|file| {
+            let held = (file.start_key.clone(), file.end_key.clone());
+            ranges::overlap(ranges, &held)
+        });
+    }
+    Ok(base)
+}
+
+fn not_logged(keys: &[RawRange], logged: &[RawRange], uri: &str) -> Failure {
+    let what = format!("the log does not cover {}", ranges::show_all_as_text(keys));
+    Failure::new(Code::OtherRanges, what)
+        .at(uri)
+        .effect("the archive has no data for these keys")
+        .action(format!(
+            "choose keys among {}",
+            ranges::show_all_as_text(logged)
+        ))
+}
+
+/// The keys of the volume, if the log covers them.
+fn logged_volume(
+    volume: &VolumeRename,
+    logged: &[RawRange],
+    uri: &str,
+) -> Result<RawRange, Failure> {
+    let keys = volume.source();
+    if base::has_all(logged, std::slice::from_ref(&keys)) {
+        return Ok(keys);
+    }
+    let what = format!("the log does not cover the volume {:?}", volume.from);
+    Err(Failure::new(Code::OtherRanges, what)
+        .at(uri)
+        .effect("nothing was written")
+        .action("specify the path from the volume's metadata URL, as `tikv-pitr volumes -s URL` shows it"))
+}

@@ -1,0 +1,114 @@
+//! Explains to people why a state is not exact, and what to do.
+
+use pitr_archive::verdict::{Cause, Gap};
+use pitr_archive::{Archive, strays};
+use pitr_format::catalog::{UnloggedChange, UnloggedKind};
+use pitr_format::object_name::REPLICATION_STATE;
+use pitr_format::{Ts, difference, r_keys};
+use pitr_foundation::time;
+
+/// How to get a snapshot of the cluster.
+pub(crate) const TAKE_SNAPSHOT: &str = "`tikv-pitr snapshot create -u PD:2379`";
+
+/// What a gap is, and when it was.
+pub fn describe(gap: &Gap) -> String {
+    let local = |ts| time::show(ts).local;
+    match &gap.cause {
+        Cause::Unlogged(change) | Cause::Diverged(change) => describe_unlogged(change),
+        cause @ (Cause::NoSnapshot
+        | Cause::OutsideLog
+        | Cause::Damaged(_)
+        | Cause::UncapturedInSnapshot) => cause.to_string(),
+        cause if gap.after.is_zero() && gap.up_to == Ts::MAX => cause.to_string(),
+        cause if gap.after.is_zero() => format!("{cause} up to {}", local(gap.up_to)),
+        cause if gap.up_to == Ts::MAX => format!("{cause} after {}", local(gap.after)),
+        cause => format!(
+            "{cause} between {} and {}",
+            local(gap.after),
+            local(gap.up_to)
+        ),
+    }
+}
+
+/// How to make later times exact again.
+pub(super) fn remedy(gap: &Gap) -> String {
+    match &gap.cause {
+        Cause::NoCheckpoint => "if the log is running, wait for its next flush. Otherwise recover `v1/global_checkpoint/` with \
+            `tikv-pitr archive repair -s URL --from COPY`, or restore with `--accept-gaps`, which reads as far as the log is proven".to_owned(),
+        cause if cause.is_loss() => format!("`tikv-pitr gaps -s URL` lists what is lost. Recover it with `tikv-pitr archive repair -s URL --from COPY`, or take a snapshot with {TAKE_SNAPSHOT}"),
+        Cause::Imported if gap.up_to == Ts::MAX => "wait until it has ended; `serve` then takes a snapshot".to_owned(),
+        _ => format!("take a snapshot with {TAKE_SNAPSHOT}"),
+    }
+}
+
+/// What happened, and when.
+pub fn describe_unlogged(change: &UnloggedChange) -> String {
+    if r_keys::is_loss(change) {
+        return format!(
+            "sidecars of an older version did not log the cluster's keys that begin with `r` until {}",
+            time::show(change.to).local
+        );
+    }
+    let what = match change.kind {
+        _ if difference::is_entry(change) => {
+            "`verify live` found that the archive differs from the cluster, by a change"
+        }
+        UnloggedKind::RangeDelete => "a range of keys was deleted, bypassing the log,",
+        UnloggedKind::Ingest => "files were ingested, bypassing the log,",
+        UnloggedKind::SchemaChange => "the schema of TiDB changed",
+    };
+    let (from, to) = (time::show(change.from).local, time::show(change.to).local);
+    format!("{what} between {from} and {to}")
+}
+
+/// What may be wrong in a restore across such a change.
+pub(super) fn effect_of(change: &UnloggedChange) -> &'static str {
+    match change.kind {
+        _ if r_keys::is_loss(change) => "Their changes are missing",
+        _ if difference::is_entry(change) => "Some keys are wrong",
+        UnloggedKind::RangeDelete => "The deleted keys reappear",
+        UnloggedKind::Ingest => {
+            "The ingested keys are missing, such as imported rows or a new index of TiDB"
+        }
+        UnloggedKind::SchemaChange => "A new index or a changed column may lack its data",
+    }
+}
+
+/// Why nothing proves the log after `from` and up to `to`.
+pub(super) fn why_unproven(archive: &Archive, (from, to): (Ts, Ts)) -> String {
+    let seals = &archive.catalog().seals;
+    let mut uncounted = seals.uncounted.iter();
+    if let Some(found) = uncounted.find(|it| it.from < to && from < it.to) {
+        return found.reason.clone();
+    }
+    let reason = if seals.from <= from && to <= seals.until {
+        "a seal in `tikv-pitr/seals/` is missing or damaged, or another tool has compacted the log"
+    } else {
+        "no coordinator has sealed this interval, and its metas contain no proof of completeness"
+    };
+    reason.to_owned()
+}
+
+/// A warning if the log goes on far beyond its checkpoint. A storage that fails ends the reader anyway.
+pub(super) async fn stale_checkpoint(archive: &Archive) -> Option<String> {
+    if let Some(unconfirmed) = archive.unconfirmed_checkpoint() {
+        return Some(format!(
+            "the log has a checkpoint at {}, but `{REPLICATION_STATE}` confirms this bucket only until {}, and nothing later can be \
+             restored. If this is the source of a replication that has ended, delete that object",
+            time::show(unconfirmed).local,
+            time::show(archive.info.log_max?).local
+        ));
+    }
+    let newest = strays::flush_beyond_checkpoint(archive).await.ok()??;
+    let advice = if archive.catalog().copy.is_some() {
+        "The copy was interrupted, or its source lacks objects: run `tikv-pitr archive copy -s URL --to COPY` again"
+    } else {
+        "If this is a copy of an archive, copy `v1/global_checkpoint/` again; otherwise `tikv-pitr status -u PD:2379` shows what blocks \
+         the checkpoint"
+    };
+    Some(format!(
+        "the log was flushed until {}, but its checkpoint is {}, and nothing later can be restored. {advice}",
+        time::show(newest).local,
+        time::show(archive.info.log_max?).local
+    ))
+}

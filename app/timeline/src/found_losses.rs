@@ -1,0 +1,76 @@
+//! Records the losses in the log that a restore finds, so that monitoring stops offering the times that need those objects.
+
+use pitr_archive::Damage;
+use pitr_archive::inventory::gaps::last_dependent_commit;
+use pitr_archive::open::meta_paths;
+use pitr_archive::verdict::Verdict;
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_format::catalog::DamagedObject;
+use pitr_format::object_name::{MetaName, oldest_change};
+use pitr_format::sorted_part::SORTED_DIR;
+
+use super::Timeline;
+use super::last_proof::{self, LastCheck, Look};
+
+impl Timeline {
+    /// `failure` has another code if a truncation has removed the object.
+    fn records(&self, failure: &Failure) -> bool {
+        self.records_log_losses
+            && matches!(failure.code, Code::ArchiveDamaged | Code::ArchiveIncomplete)
+    }
+
+    /// Records a log file or a meta that is missing or damaged, and ignores other objects.
+    pub(super) async fn record_log_damage(&self, damage: &Damage, failure: &Failure) {
+        let object = &damage.object;
+        let is_of_log = MetaName::parse(object).is_ok()
+            || (oldest_change(object).is_some() && !object.starts_with(SORTED_DIR));
+        if !is_of_log || !self.records(failure) {
+            return;
+        }
+        // Without the names of the metas, all later commits count as affected.
+        let paths = meta_paths(self.storage()).await.unwrap_or_default();
+        let metas: Vec<_> = paths
+            .iter()
+            .filter_map(|path| MetaName::parse(path).ok())
+            .collect();
+        let Some(log_until) = last_dependent_commit(object, &metas).or(self.info().log_max) else {
+            return;
+        };
+        // The first entry of the catalog would supersede damage that only the last check knows.
+        if self
+            .known_damage()
+            .iter()
+            .all(|known| known.log_until.is_zero())
+            && let Ok(Some(mut check)) = LastCheck::read(self.storage()).await
+            && let Some((_, up_to)) = check.damaged_interval()
+        {
+            check.damaged_time = Some((0, up_to.max(log_until.get())));
+            return last_proof::replace(self.storage(), &check).await;
+        }
+        let found = DamagedObject {
+            object: object.clone(),
+            what: damage.what.clone(),
+            log_until,
+        };
+        self.record_damage(|_| false, vec![found]).await;
+    }
+
+    /// Records the times for which the proof of a restore to `until` lacks metadata.
+    pub(super) async fn record_gaps(&self, verdict: &Verdict, until: Ts, failure: &Failure) {
+        let losses = verdict.gaps().filter(|gap| gap.cause.is_loss());
+        let holes: Vec<_> = losses
+            .map(|gap| (gap.after, gap.up_to.min(until)))
+            .collect();
+        if !holes.is_empty() && self.records(failure) {
+            let look = Look {
+                verb: "restore",
+                until,
+                outcome: "gaps",
+                holes,
+            };
+            last_proof::keep(self.storage(), look).await;
+        }
+    }
+}

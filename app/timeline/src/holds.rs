@@ -1,0 +1,318 @@
+//! Moments that are held against retention: `keep` and `release`. Each is in the catalog, and in a small object for older
+//! versions, named by its user:
+//!
+//! ```json
+//! {"at":470630700887572481,"made":470630700887572481}
+//! ```
+//!
+//! Stock `br log truncate` does not know them. Objects of snapshots that refer to files of others lie beside them, and hold nothing here:
+//! see [`references`].
+
+use pitr_archive::Archive;
+use pitr_archive::open::truncated_to;
+use pitr_archive::verdict::{Cause, Grade};
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_format::catalog::{Catalog, HoldEntry};
+use pitr_format::object_name::HOLDS_DIR;
+use pitr_foundation::json;
+use pitr_foundation::time;
+use pitr_storage::{SharedStorage, StorageErrorKind};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::assessment::{self, Content};
+use super::running::running;
+use super::{Timeline, When, catalog, doubts, references, resolve};
+
+/// Letters of a name at most.
+const LONGEST: usize = 64;
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    at: u64,
+    made: u64,
+}
+
+/// A moment that is held.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct Hold {
+    /// What its user calls it.
+    pub name: String,
+    /// Every moment from here on stays restorable.
+    pub at: time::Shown,
+    /// When it was made.
+    pub made: time::Shown,
+}
+
+/// Pins a point in time, unless a restore to it would be refused. A name that pins an earlier time covers this one too, and stays as
+/// it is; one that pins a later time is an error.
+pub async fn keep(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure> {
+    path(name)?;
+    let timeline = Timeline::of(archive.clone()).await?;
+    let until = at
+        .min(archive.info.log_max.unwrap_or_default())
+        .max(archive.info.log_min());
+    let mut facts = assessment::assess(&timeline, until, Content::AsLastRead)
+        .await?
+        .inventory
+        .facts;
+    resolve(archive, &facts, &When::at(at))?;
+    // An archive that has never had a snapshot is restored with an external one.
+    let needs_external =
+        !facts.starts_empty && archive.catalog().snapshots.is_empty() && facts.snapshots.is_empty();
+    facts.starts_empty |= needs_external;
+    match facts.at(at).findings.first() {
+        Some((Grade::Refused, gap)) => {
+            let code = match gap.cause {
+                Cause::OutsideLog | Cause::NoSnapshot => Code::OutsideWindow,
+                _ => Code::ArchiveIncomplete,
+            };
+            let what = format!(
+                "{} cannot be protected: {}",
+                time::line(at),
+                doubts::describe(gap)
+            );
+            return Err(Failure::new(code, what).at(&archive.info.uri).effect("no pin was created").action("choose a time that `tikv-pitr gaps -s URL` shows as restorable; a pin also retains everything after its time"));
+        }
+        Some((_, gap)) => tracing::warn!(
+            "a restore of the pinned time may be wrong: {}",
+            doubts::describe(gap)
+        ),
+        None if needs_external => {
+            tracing::warn!("a restore of the pinned time needs an external snapshot")
+        }
+        None => {}
+    }
+    keep_log(archive, name, at).await
+}
+
+/// Like [`keep`], for a reader that has the state at that time, and needs only the log since then.
+pub async fn keep_log(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure> {
+    let (info, storage) = (&archive.info, archive.storage());
+    if info.backup_meta.is_none() || at < info.log_min() {
+        let what = format!(
+            "{} cannot be protected: the log does not reach back to it",
+            time::line(at)
+        );
+        return Err(Failure::new(Code::OutsideWindow, what).at(&info.uri));
+    }
+    let there = list(archive).await?;
+    let is_taken = there.iter().any(|hold| hold.name == name);
+    if let Some(hold) = there
+        .into_iter()
+        .find(|hold| hold.name == name && hold.at.tso <= at.get())
+    {
+        catalog::reconcile(archive).await?;
+        return Ok(hold);
+    }
+    if is_taken {
+        return Err(holds_later_time(storage, name));
+    }
+    let entry = write(storage, name, at).await?;
+    let add = |catalog: &mut Catalog| {
+        catalog.holds.retain(|hold| hold.name != name);
+        catalog.holds.push(entry.clone());
+    };
+    let recorded = catalog::record(archive, add).await?;
+    // A truncation looks at what is held once it has its lock, so that one of the two sees the other.
+    if let Some(truncation) = running(storage).await? {
+        remove(archive, name).await?;
+        let who = truncation.who();
+        let what =
+            format!("the archive is being truncated by {who}, which may delete this point in time");
+        return Err(Failure::new(Code::TruncationRunning, what)
+            .at(&info.uri)
+            .effect("no pin was created")
+            .action(truncation.action()));
+    }
+    // One may have ended since the archive was opened.
+    let stored = truncated_to(storage.as_ref(), archive.env().clock.as_ref()).await?;
+    let begin = recorded.truncated_to.max(stored);
+    if at < begin {
+        remove(archive, name).await?;
+        let what = format!(
+            "{} cannot be protected: the archive has just been truncated, and begins at {}",
+            time::line(at),
+            time::line(begin)
+        );
+        return Err(Failure::new(Code::OutsideWindow, what)
+            .at(&info.uri)
+            .effect("no pin was created"));
+    }
+    Ok(Hold::of(&entry))
+}
+
+/// Returns the pins whose names begin with `prefix`, earliest first.
+pub async fn with_prefix(archive: &Archive, prefix: &str) -> Result<Vec<Hold>, Failure> {
+    let mut pins = list(archive).await?;
+    pins.retain(|pin| pin.name.starts_with(prefix));
+    Ok(pins)
+}
+
+/// Replaces the pins whose names begin with `prefix` by one at `at`. The log is pinned throughout.
+pub async fn move_pin(archive: &Archive, prefix: &str, at: Ts) -> Result<(), Failure> {
+    let name = format!("{prefix}{at}");
+    let mut old = with_prefix(archive, prefix).await?;
+    old.retain(|pin| pin.name != name);
+    // Where pins cannot be deleted, no more are added.
+    for pin in old.iter().skip(1) {
+        release(archive, &pin.name).await?;
+    }
+    if archive.catalog().holds.iter().all(|pin| pin.name != name) {
+        keep_log(archive, &name, at).await?;
+    }
+    match old.first() {
+        Some(pin) => release(archive, &pin.name).await,
+        None => Ok(()),
+    }
+}
+
+impl Hold {
+    fn of(entry: &HoldEntry) -> Self {
+        Hold {
+            name: entry.name.clone(),
+            at: time::show(entry.at),
+            made: time::show(entry.made),
+        }
+    }
+}
+
+fn holds_later_time(archive: &SharedStorage, name: &str) -> Failure {
+    Failure::new(
+        Code::ObjectExists,
+        format!("the pin {name} already protects a later point in time"),
+    )
+    .at(archive.uri())
+    .effect("nothing was changed")
+    .action("choose another name, or release that pin first")
+}
+
+async fn write(archive: &SharedStorage, name: &str, at: Ts) -> Result<HoldEntry, Failure> {
+    let made = time::local_now();
+    let stored = Stored {
+        at: at.get(),
+        made: made.get(),
+    };
+    let text = json::encode(&stored);
+    let written = archive.put_new(&path(name)?, text.into()).await;
+    written.map_err(|error| match error.kind {
+        StorageErrorKind::AlreadyExists => holds_later_time(archive, name),
+        _ => error.into(),
+    })?;
+    Ok(HoldEntry {
+        name: name.to_owned(),
+        at,
+        made,
+    })
+}
+
+/// Lets go of a moment.
+pub async fn release(archive: &Archive, name: &str) -> Result<(), Failure> {
+    let is_recorded = archive.catalog().holds.iter().any(|hold| hold.name == name);
+    if archive.storage().head(&path(name)?).await?.is_none() && !is_recorded {
+        return Err(Failure::new(
+            Code::ObjectNotFound,
+            format!("there is no pin named {name}"),
+        )
+        .at(&archive.info.uri)
+        .action("`tikv-pitr keep -s URL` lists the pins"));
+    }
+    remove(archive, name).await
+}
+
+/// The object first: the catalog would adopt it again.
+async fn remove(archive: &Archive, name: &str) -> Result<(), Failure> {
+    archive.storage().delete(&path(name)?).await?;
+    let remove = |catalog: &mut Catalog| catalog.holds.retain(|hold| hold.name != name);
+    catalog::record(archive, remove).await.map(drop)
+}
+
+/// All that are held, earliest first. Where the catalog and an object differ, the earlier time counts. An object that cannot be read and
+/// that the catalog does not know is an error: what it holds must not go.
+pub async fn list(archive: &Archive) -> Result<Vec<Hold>, Failure> {
+    let mut holds = archive.catalog().holds.clone();
+    for (name, stored) in stored(archive.storage()).await? {
+        match (holds.iter_mut().find(|hold| hold.name == name), stored) {
+            (Some(recorded), Ok(stored)) if stored.at < recorded.at => *recorded = stored,
+            (Some(_), _) => {}
+            (None, stored) => holds.push(stored?),
+        }
+    }
+    holds.sort_by_key(|hold| hold.at);
+    Ok(holds.iter().map(Hold::of).collect())
+}
+
+/// The name of each object, and its content.
+pub(super) async fn stored(
+    archive: &SharedStorage,
+) -> Result<Vec<(String, Result<HoldEntry, Failure>)>, Failure> {
+    let mut holds = Vec::new();
+    for object in archive.list(HOLDS_DIR).await? {
+        if references::is_guard(&object.path) {
+            continue;
+        }
+        let Some(found) = json::read(archive, &object.path).await? else {
+            // It was released since the listing.
+            continue;
+        };
+        let damaged = |error: serde_json::Error| {
+            Failure::from_error(Code::ArchiveDamaged, &error)
+                .at(format!("{}/{}", archive.uri(), object.path))
+                .action("delete the object if the pin is not needed")
+        };
+        let file = object.path.trim_start_matches(HOLDS_DIR);
+        let name = file.strip_suffix(".json").unwrap_or(file).to_owned();
+        let entry = |stored: Stored| HoldEntry {
+            name: name.clone(),
+            at: Ts::new(stored.at),
+            made: Ts::new(stored.made),
+        };
+        let content = found.map(entry).map_err(damaged);
+        holds.push((name, content));
+    }
+    Ok(holds)
+}
+
+fn path(name: &str) -> Result<String, Failure> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    let is_name = !name.is_empty() && name.len() <= LONGEST && !name.starts_with('.');
+    match is_name && name.chars().all(is_plain) {
+        true => Ok(format!("{HOLDS_DIR}{name}.json")),
+        false => Err(Failure::new(
+            Code::BadArguments,
+            format!(
+                "`{name}` is not a valid pin name: use at most {LONGEST} letters, digits, `-`, `_` and `.`"
+            ),
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pitr_failure::Exit;
+
+    #[tokio::test]
+    async fn a_name_holds_one_moment_until_it_is_released() {
+        let archive = pitr_storage::open_url("memory://").unwrap();
+        let (late, early) = (Ts::compose(9_000_000, 0), Ts::compose(5_000_000, 0));
+        write(&archive, "before.json", late).await.unwrap();
+        write(&archive, "audit_2026", early).await.unwrap();
+        let again = write(&archive, "audit_2026", late).await.unwrap_err();
+        assert_eq!(again.exit(), Exit::Conflict);
+        let opened = catalog::open(&archive).await.unwrap();
+        let held = list(&opened).await.unwrap();
+        let names: Vec<_> = held.iter().map(|hold| &hold.name[..]).collect();
+        assert_eq!(names, ["audit_2026", "before.json"]);
+        assert_eq!(held[0].at.tso, early.get());
+        release(&opened, "audit_2026").await.unwrap();
+        let gone = release(&opened, "audit_2026").await.unwrap_err();
+        assert_eq!(gone.exit(), Exit::NotFound);
+        for name in ["", "../claim", "a/b", ".hidden", &"x".repeat(65)] {
+            let refused = write(&archive, name, late).await.unwrap_err();
+            assert_eq!(refused.exit(), Exit::Usage, "{name}");
+        }
+    }
+}

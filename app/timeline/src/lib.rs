@@ -1,0 +1,223 @@
+//! An archive as a timeline: which points in time it can restore, and the only way to read one.
+//!
+//! ```text
+//! Timeline::at(time, keys, policy)
+//! ├─ begin.rs          resolves the time, and opens the snapshot that the verdict chooses
+//! ├─ chosen_log.rs     plans what is read of the log
+//! ├─ completeness.rs   reports what the plan lacks
+//! └─ CheckedState      writes the records to a target; refuses a replaced volume, and records the damage that it finds
+//! ```
+//!
+//! All decisions are those of [`pitr_archive::verdict`]; [`recovery_window`] presents them in `gaps` and `status`.
+
+pub mod archive;
+pub mod archive_cost;
+pub mod assessment;
+pub mod base;
+mod begin;
+pub mod br;
+pub mod catalog;
+mod checked_state;
+pub mod chosen_log;
+pub mod completeness;
+pub mod derivation;
+pub mod doubts;
+#[cfg(test)]
+mod fixture;
+mod found_losses;
+pub mod holds;
+pub mod ingest_notes;
+pub mod last_proof;
+pub mod last_runs;
+pub mod lineage;
+pub mod meanwhile;
+pub mod no_target;
+pub mod past_log;
+pub mod plan;
+pub mod recovery_window;
+pub mod references;
+pub mod repair;
+mod request;
+pub mod restore_time;
+mod rounded;
+pub mod running;
+pub mod snapshot_folders;
+pub mod summary;
+pub mod volumes_read;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use pitr_archive::inventory::{Inventory, Query};
+use pitr_archive::open::ArchiveInfo;
+use pitr_archive::plan::KeyIndexLimits;
+use pitr_archive::{Archive, Damage, Env};
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_format::catalog::DamagedObject;
+use pitr_foundation::ranges::RawRange;
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::sst::Tables;
+use pitr_storage::SharedStorage;
+
+pub use pitr_archive::snapshots::head as snapshot_head;
+
+pub use self::begin::{checkpoint_or, latest, resolve};
+pub use self::checked_state::{CheckedState, Warning, Writing};
+use self::chosen_log::ChosenLog;
+pub use self::request::{
+    Begin, KeySelection, LogSource, Policy, RequestedTime, VolumeRename, When,
+};
+
+/// See the module. Clones share the damage that they find.
+#[derive(Clone)]
+pub struct Timeline {
+    archive: Archive,
+    ranges: Vec<RawRange>,
+    /// What the catalog had, and what was found since: the archive may be read-only.
+    damage: Arc<Mutex<Vec<DamagedObject>>>,
+    /// The file in which proofs cache what they have read of the metas.
+    pub completeness_cache: Option<PathBuf>,
+    /// Where the list of slices waits that has no room in memory; without it, a long log is refused.
+    pub temp_dir: Option<PathBuf>,
+    /// What reads the files of its snapshots.
+    pub tables: Tables,
+    /// Damage that is found is not recorded in the catalog.
+    pub is_read_only: bool,
+    /// A reader that finds a loss in the log records it for `status`. Restores and their tests set this.
+    pub records_log_losses: bool,
+    /// When queries use the key sections of the index.
+    pub key_index: KeyIndexLimits,
+}
+
+/// See [`Timeline::choice_for`].
+pub struct Choice {
+    /// The point in time.
+    pub restored: Ts,
+    /// The snapshot; `None` for the log alone.
+    pub base: Option<Base>,
+    /// What its user has to know.
+    pub warnings: Vec<Warning>,
+}
+
+impl Timeline {
+    /// Opens an archive.
+    pub async fn open(storage: SharedStorage, env: Env) -> Result<Self, Failure> {
+        Timeline::of(Archive::open(storage, env).await?).await
+    }
+
+    /// See [`Archive::ignore_sorted_parts`].
+    pub fn ignore_sorted_parts(&mut self) {
+        self.archive.ignore_sorted_parts();
+    }
+
+    /// Fails if it is not known which keys the log covers.
+    pub async fn of(archive: Archive) -> Result<Self, Failure> {
+        archive::refuse_lost_ranges(&archive).await?;
+        Ok(Timeline {
+            ranges: archive.info.logged_ranges().unwrap_or_default(),
+            damage: Arc::new(Mutex::new(archive.catalog().damage.clone())),
+            completeness_cache: None,
+            temp_dir: None,
+            tables: Tables::rocks(),
+            is_read_only: false,
+            records_log_losses: false,
+            key_index: KeyIndexLimits::default(),
+            archive,
+        })
+    }
+
+    /// The state of some keys at a point in time. Fails if it could be wrong, unless `policy` accepts that risk.
+    pub async fn at(
+        &self,
+        when: &When,
+        keys: &KeySelection,
+        policy: &Policy,
+    ) -> Result<CheckedState, Failure> {
+        // Boxed, or every caller's future would hold this large one.
+        Box::pin(ChosenLog::of(self, when, keys, policy).await?.check()).await
+    }
+
+    /// What [`Timeline::at`] would begin with. Nothing is proven by this.
+    pub async fn choice_for(
+        &self,
+        when: &When,
+        keys: &KeySelection,
+        policy: &Policy,
+    ) -> Result<Choice, Failure> {
+        Ok(ChosenLog::of(self, when, keys, policy).await?.into_choice())
+    }
+
+    /// Loads the input of the verdict for all keys of the log. With a `time`, it answers only for that and for the latest one.
+    pub async fn inventory(&self, time: Option<Ts>) -> Result<Inventory, Failure> {
+        Ok(Inventory::load(&self.archive, &self.query(&self.ranges, time)).await?)
+    }
+
+    /// What the inventory of these keys is loaded with.
+    pub fn query(&self, keys: &[RawRange], time: Option<Ts>) -> Query {
+        let mut query = Query::all(&self.archive);
+        (query.keys, query.damage, query.time) = (keys.to_vec(), self.known_damage(), time);
+        query
+    }
+
+    /// The snapshot in a folder of the archive.
+    pub async fn open_snapshot(&self, folder: &str) -> Result<Base, Failure> {
+        Ok(Base {
+            tables: self.tables.clone(),
+            ..base::open_in(&self.archive, folder).await?
+        })
+    }
+
+    /// The archive.
+    pub fn archive(&self) -> &Archive {
+        &self.archive
+    }
+
+    /// Its storage.
+    pub fn storage(&self) -> &SharedStorage {
+        self.archive.storage()
+    }
+
+    /// Its start and end.
+    pub fn info(&self) -> &ArchiveInfo {
+        &self.archive.info
+    }
+
+    /// The keys that the log covers; none if it holds nothing yet.
+    pub fn ranges(&self) -> &[RawRange] {
+        &self.ranges
+    }
+
+    /// The objects that are known to be damaged.
+    pub fn known_damage(&self) -> Vec<DamagedObject> {
+        self.damage.lock().clone()
+    }
+
+    /// Records that a file of a snapshot is damaged.
+    pub async fn record_snapshot_damage(&self, damage: &Damage) {
+        let found = DamagedObject {
+            object: damage.object.clone(),
+            what: damage.what.clone(),
+            log_until: Ts::ZERO,
+        };
+        self.record_damage(|_| false, vec![found]).await;
+    }
+
+    /// Records that the objects for which `was_read` is true were read completely, and that of these only `found` are damaged.
+    pub async fn record_damage(&self, was_read: impl Fn(&str) -> bool, found: Vec<DamagedObject>) {
+        let (mut intact, others): (Vec<_>, Vec<_>) = self
+            .known_damage()
+            .into_iter()
+            .partition(|known| was_read(&known.object));
+        intact.retain(|known| !found.contains(known));
+        *self.damage.lock() = [&others[..], &found].concat();
+        if !self.is_read_only && (!intact.is_empty() || !found.is_empty()) {
+            catalog::record_if_writable(&self.archive, |catalog| {
+                catalog.damage.retain(|known| !intact.contains(known));
+                found.iter().for_each(|damage| catalog.put_damage(damage));
+            })
+            .await;
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The [`Inventory`] of an archive, with what status documents show of it.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pitr_archive::inventory::Inventory;
+use pitr_archive::verdict::{Cause, Facts};
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_foundation::time;
+
+use super::{ArchiveState, DamagedSnapshot, Pin, RecoverableReport, VerdictReport};
+use crate::base::Snapshot;
+use crate::br::BrWindow;
+use crate::last_proof::{Hole, LastProof, joined};
+use crate::last_runs::{self, Kind, LastRun, Outcome};
+use crate::{Timeline, archive_cost};
+
+/// The state of an archive. Reading it takes no meta, no log file and no SST file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ArchiveFacts {
+    /// What status documents contain.
+    pub state: ArchiveState,
+    /// The input of the verdict, and the snapshots.
+    pub inventory: Inventory,
+    /// Size of the newest snapshot with which a restore can begin; 0 if there is none.
+    pub newest_snapshot_bytes: u64,
+}
+
+impl ArchiveFacts {
+    /// Reads the facts for all keys of the log, with the results of verifications and the cost.
+    pub async fn read(timeline: &Timeline) -> Result<Self, Failure> {
+        let storage = timeline.storage();
+        let (inventory, verifications, cost) = tokio::join!(
+            timeline.inventory(None),
+            last_runs::read(storage),
+            archive_cost::last(storage)
+        );
+        let mut facts = ArchiveFacts::of(timeline, inventory?);
+        (facts.state.verifications, facts.state.cost) = (verifications?, cost?);
+        facts.state.restore_seconds = restore_seconds(&facts.state, facts.newest_snapshot_bytes);
+        facts.state.br = BrWindow::read(timeline, &facts.inventory.facts).await?;
+        Ok(facts)
+    }
+
+    pub(crate) fn of(timeline: &Timeline, inventory: Inventory) -> Self {
+        let facts = &inventory.facts;
+        let mut state = ArchiveState {
+            last_proof: inventory.last_check.as_ref().map(LastProof::of),
+            snapshots: inventory
+                .usable()
+                .map(|snapshot| time::show(snapshot.at))
+                .collect(),
+            damaged_snapshots: inventory
+                .snapshots
+                .iter()
+                .filter_map(DamagedSnapshot::of)
+                .collect(),
+            bypasses: bypasses(facts),
+            pins: timeline
+                .archive()
+                .catalog()
+                .holds
+                .iter()
+                .map(|pin| Pin {
+                    name: pin.name.clone(),
+                    at: time::show(pin.at),
+                })
+                .collect(),
+            ..ArchiveState::default()
+        };
+        if timeline.info().backup_meta.is_some() {
+            state.recoverable = recoverable(facts);
+            state.verdict = Some(VerdictReport::of(facts, &state.damaged_snapshots));
+            state.facts = Some(Arc::new(facts.clone()));
+        }
+        let newest_snapshot_bytes = inventory
+            .usable()
+            .next_back()
+            .map_or(0, |snapshot| snapshot.bytes);
+        ArchiveFacts {
+            state,
+            inventory,
+            newest_snapshot_bytes,
+        }
+    }
+
+    /// The snapshots with which a restore can begin, ascending.
+    pub fn usable(&self) -> impl DoubleEndedIterator<Item = &Snapshot> {
+        self.inventory.usable()
+    }
+}
+
+impl Deref for ArchiveFacts {
+    type Target = ArchiveState;
+
+    fn deref(&self) -> &ArchiveState {
+        &self.state
+    }
+}
+
+/// How long a restore to the end of the log takes that begins with the newest snapshot.
+fn restore_seconds(state: &ArchiveState, newest_bytes: u64) -> Option<u64> {
+    let measured = |run: &&LastRun| run.kind == Kind::Restore && run.outcome == Outcome::Passed;
+    let last = state.verifications.iter().find(measured)?;
+    let window = state.recoverable.as_ref()?;
+    let begin = state.snapshots.last().unwrap_or(&window.from).tso;
+    let log_lasts = time::lag(window.to.ts(), Ts::new(begin));
+    let took = Duration::from_millis(last.milliseconds);
+    let takes = last.read?.extrapolate(took, newest_bytes, log_lasts)?;
+    Some(takes.as_secs_f64().ceil() as u64)
+}
+
+/// From when to when the log and the snapshots reach.
+fn recoverable(facts: &Facts) -> Option<RecoverableReport> {
+    let first = facts
+        .origins()
+        .find(|origin| origin.is_snapshot || facts.log_end.is_some())
+        .map(|origin| origin.at);
+    let (from, to) = (first.unwrap_or(facts.log_start), facts.log_end.or(first)?);
+    Some(RecoverableReport {
+        from: time::show(from),
+        to: time::show(to.max(from)),
+        needs_full_copy: first.is_none(),
+    })
+}
+
+/// The intervals that restores and other tools have noted. One that begins at 0 stands for an unreadable note.
+fn bypasses(facts: &Facts) -> Vec<Hole> {
+    let relevant = facts
+        .gaps
+        .iter()
+        .filter(|gap| gap.up_to > facts.log_start && facts.concerns(&gap.keys));
+    let times = relevant.filter_map(|gap| match gap.cause {
+        Cause::Imported | Cause::Removed => Some((gap.after.max(facts.log_start), gap.up_to)),
+        Cause::Damaged(_) if gap.up_to == Ts::MAX => Some((gap.after, gap.up_to)),
+        _ => None,
+    });
+    joined(times.map(|(after, up_to)| (after.get(), up_to.get())))
+        .into_iter()
+        .map(Hole::from)
+        .collect()
+}

@@ -1,0 +1,145 @@
+//! Writes the small objects of an archive again from its [catalog](super::catalog), after they were lost or damaged.
+
+use pitr_archive::coverage::{self, Coverage, ProofScope};
+use pitr_archive::open::truncated_to;
+use pitr_archive::{Archive, Damage};
+use pitr_failure::Failure;
+use pitr_format::catalog::CATALOG_DIR;
+use pitr_format::object_name::{START_PROBE, TRUNCATE_SAFEPOINT};
+use pitr_format::{Ts, start_probe, truncate_safepoint, ts};
+use pitr_foundation::time;
+
+use super::base;
+use super::catalog::{has_objects_before, read_optional, reconcile, record_if_writable};
+
+/// Finds the objects that the catalog stands in for, and writes them again where that is possible: older versions depend on them.
+/// Returns a warning for each.
+pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
+    let storage = archive.storage();
+    let stored =
+        pitr_archive::catalog::read(storage.as_ref(), archive.env().clock.as_ref()).await?;
+    let catalog = archive.catalog();
+    let mut wrong = Vec::new();
+    if let Some(probe) = catalog
+        .start
+        .as_ref()
+        .and_then(|start| start.probe.as_ref())
+    {
+        let found = read_optional(storage, START_PROBE).await?;
+        if found.is_none_or(|bytes| start_probe::decode(&bytes).as_ref() != Ok(probe)) {
+            wrong.extend(start_probe::encode(probe).map(|bytes| (START_PROBE.to_owned(), bytes)));
+        }
+    }
+    if let Some(ring) = &catalog.key_ring
+        && read_optional(storage, &ring.path()).await? != Some(ring.encode())
+    {
+        wrong.push((ring.path(), ring.encode()));
+    }
+    let mut warnings = Vec::new();
+    let safepoint = truncated_to(storage.as_ref(), archive.env().clock.as_ref()).await?;
+    let begin = archive.info.truncate_safepoint;
+    if safepoint != catalog.truncated_to
+        && has_objects_before(archive, &base::list(storage).await?, begin).await?
+    {
+        let advice = if safepoint < begin {
+            format!("If they were restored from a copy, delete `{CATALOG_DIR}` to use them")
+        } else {
+            format!(
+                "Unless another tool is truncating the log, {TRUNCATE_SAFEPOINT} is damaged: delete it to use them"
+            )
+        };
+        warnings.push(format!(
+            "the archive has objects from before its start at {}. {advice}",
+            time::line(begin)
+        ));
+    } else if safepoint < catalog.truncated_to {
+        let text = truncate_safepoint::encode(catalog.truncated_to);
+        wrong.push((TRUNCATE_SAFEPOINT.to_owned(), text.into()));
+    }
+    // An open note may be ended at any time, and a copy has each note as it was first seen.
+    for note in catalog
+        .gaps
+        .iter()
+        .filter(|note| note.end.is_some() && catalog.copy.is_none())
+    {
+        if read_optional(storage, &note.path()).await? != Some(note.encode()) {
+            wrong.push((note.path(), note.encode()));
+        }
+    }
+    let outcome = |is_repaired| {
+        if is_repaired {
+            "it was written again"
+        } else {
+            "it could not be written again"
+        }
+    };
+    for (path, bytes) in wrong {
+        let outcome = outcome(storage.put(&path, bytes.into()).await.is_ok());
+        warnings.push(format!(
+            "{path} was missing or damaged. The catalog has its content; {outcome}"
+        ));
+    }
+    let reconciled = reconcile(archive).await;
+    if let Some(Damage { object, what }) = stored.bad_copy {
+        let outcome = outcome(reconciled.is_ok());
+        warnings.push(format!(
+            "{object}: {what}. The other copy of the catalog is intact; {outcome}"
+        ));
+    }
+    Ok(warnings)
+}
+
+/// Returns whether a proof covers the times that a copy had missed.
+pub fn is_filled((from, to): (Ts, Ts), proof: &Coverage) -> bool {
+    // No object can fill the hole of an import, which has its own record.
+    let imports = ts::joined(
+        proof
+            .ingested
+            .iter()
+            .map(|note| (note.begin, note.end.unwrap_or(Ts::MAX))),
+    );
+    let holes = proof
+        .holes
+        .iter()
+        .flat_map(|hole| ts::without((hole.from, hole.to), &imports));
+    let unproven = proof
+        .unproven
+        .iter()
+        .map(|stretch| (stretch.from, stretch.to));
+    to <= proof.until
+        && holes
+            .chain(unproven)
+            .chain(proof.damage_times.iter().copied())
+            .all(|(after, up_to)| up_to <= from || to <= after)
+}
+
+/// Drops the recorded gaps of a copy whose objects have come back, and returns the archive without them.
+pub async fn close_filled_gaps(archive: Archive) -> Result<Archive, Failure> {
+    let mut catalog = archive.catalog().clone();
+    let mut filled = catalog
+        .copy
+        .as_mut()
+        .map(|copy| std::mem::take(&mut copy.missed))
+        .unwrap_or_default();
+    let (Some(end), false) = (archive.info.log_max, filled.is_empty()) else {
+        return Ok(archive);
+    };
+    let found = coverage::examine(
+        &archive.assuming(catalog, end),
+        &ProofScope::up_to(end),
+        None,
+    )
+    .await?
+    .objects;
+    filled.retain(|(from, to)| is_filled((Ts::new(*from), Ts::new(*to)), &found));
+    if filled.is_empty() {
+        return Ok(archive);
+    }
+    record_if_writable(&archive, |catalog| {
+        if let Some(copy) = &mut catalog.copy {
+            copy.missed.retain(|times| !filled.contains(times));
+        }
+    })
+    .await;
+    Ok(Archive::open(archive.storage().clone(), archive.env().clone()).await?)
+}

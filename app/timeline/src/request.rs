@@ -1,0 +1,214 @@
+//! What a reader asks of a [`Timeline`]: the time, the keys, and the risks that its user accepts.
+
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_foundation::ranges::RawRange;
+use pitr_foundation::time::{self, Point};
+use pitr_restore_worker::base::Base;
+use pitr_restore_worker::rewrite::Rewrite;
+use pitr_volume::ranges::{SEPARATOR, range_of};
+use serde::{Deserialize, Serialize};
+
+use super::chosen_log::ChosenLog;
+use super::{CheckedState, Timeline};
+
+/// A point in time as it was given. The default is the latest one that can be restored.
+#[derive(Clone, Debug, Default)]
+pub struct When {
+    /// The latest one if `None`.
+    pub point: Option<Point>,
+    /// For times such as `-10m`.
+    pub now: Ts,
+}
+
+impl When {
+    /// Exactly this one.
+    pub fn at(ts: Ts) -> Self {
+        When::given(Some(Point::Tso(ts)))
+    }
+
+    /// A relative one counts back from the clock of this machine.
+    pub fn given(point: Option<Point>) -> Self {
+        When {
+            point,
+            now: time::local_now(),
+        }
+    }
+}
+
+/// How the point in time was given. A relative one resolves to another time when the command is repeated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RequestedTime {
+    /// A TSO, or a date and a time.
+    Absolute,
+    /// The end of the archive.
+    Latest,
+    /// That many milliseconds before the command.
+    AgoMs(u64),
+}
+
+impl RequestedTime {
+    /// The form of `--restored-ts`.
+    pub fn of(point: Option<&Point>) -> Self {
+        match point {
+            Some(Point::Tso(_) | Point::Instant(_)) => Self::Absolute,
+            Some(Point::Ago(span)) => Self::AgoMs(span.as_millis().try_into().unwrap_or(u64::MAX)),
+            Some(Point::Latest) | None => Self::Latest,
+        }
+    }
+}
+
+/// The keys that are read.
+#[derive(Clone, Debug, Default)]
+pub enum KeySelection {
+    /// All that the log covers.
+    #[default]
+    Logged,
+    /// These, which the log has to cover.
+    Ranges(Vec<RawRange>),
+    /// One JuiceFS volume, which may get another name.
+    Volume(VolumeRename),
+}
+
+impl KeySelection {
+    /// These ranges, or all keys of the log if there are none.
+    pub fn of(ranges: Vec<RawRange>) -> Self {
+        if ranges.is_empty() {
+            KeySelection::Logged
+        } else {
+            KeySelection::Ranges(ranges)
+        }
+    }
+
+    /// One key.
+    pub fn key(key: &[u8]) -> Self {
+        KeySelection::Ranges(vec![pitr_foundation::ranges::of_key(key)])
+    }
+}
+
+/// Which volume is restored, and its name in the target. Names are paths in metadata URLs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VolumeRename {
+    /// The volume in the archive.
+    pub from: String,
+    /// The volume in the target.
+    pub to: String,
+}
+
+impl VolumeRename {
+    /// Its keys in the archive.
+    pub fn source(&self) -> RawRange {
+        range_of(&self.from)
+    }
+
+    /// Its keys in the target.
+    pub fn target(&self) -> RawRange {
+        range_of(&self.to)
+    }
+
+    /// From one to the other.
+    pub fn rewrite(&self) -> Rewrite {
+        let prefix = |name: &str| [name.as_bytes(), &[SEPARATOR]].concat();
+        Rewrite::prefix(prefix(&self.from), prefix(&self.to))
+    }
+}
+
+/// What provides the data that is older than the log which is read.
+#[derive(Clone, Default)]
+pub enum Begin {
+    /// The newest usable snapshot in the archive, or nothing if the log has everything.
+    #[default]
+    Newest,
+    /// The snapshot of this time in the archive, as long as it has all of its files; else [`Begin::Newest`].
+    Preferred(Ts),
+    /// This snapshot.
+    Given(Box<Base>),
+    /// Nothing, although the archive may not prove that there was nothing before.
+    LogOnly,
+    /// What the reader already has of this time: only later changes are read.
+    After(Ts),
+}
+
+impl Begin {
+    /// What `--base` and `--log-only` ask for.
+    pub fn of(base: Option<Base>, log_only: bool) -> Self {
+        match base {
+            Some(base) => Begin::Given(Box::new(base)),
+            None if log_only => Begin::LogOnly,
+            None => Begin::Newest,
+        }
+    }
+}
+
+/// How a state is put together, and which risks are accepted. The default accepts none.
+#[derive(Clone, Default)]
+pub struct Policy {
+    /// What it begins with.
+    pub begin: Begin,
+    /// Read although changes are missing from the archive.
+    pub accept_gaps: bool,
+    /// Read although the files of a destroyed JuiceFS volume come back among those of its successor.
+    pub accept_destroyed: bool,
+}
+
+/// A timeline with the arguments of [`Timeline::at`].
+#[derive(Clone)]
+pub struct LogSource {
+    /// The archive.
+    pub timeline: Timeline,
+    /// The point in time.
+    pub when: When,
+    /// The keys.
+    pub keys: KeySelection,
+    /// The accepted risks.
+    pub policy: Policy,
+}
+
+impl LogSource {
+    /// Everything in the archive, up to its end.
+    pub fn whole(timeline: Timeline) -> Self {
+        LogSource::at(timeline, When::default())
+    }
+
+    /// All keys at a point in time.
+    pub fn at(timeline: Timeline, when: When) -> Self {
+        LogSource {
+            timeline,
+            when,
+            keys: KeySelection::Logged,
+            policy: Policy::default(),
+        }
+    }
+
+    /// Calls [`Timeline::at`].
+    pub async fn open(&self) -> Result<CheckedState, Failure> {
+        self.timeline.at(&self.when, &self.keys, &self.policy).await
+    }
+
+    /// The first half of [`LogSource::open`], which reads no metadata of the log.
+    pub async fn choose(&self) -> Result<ChosenLog, Failure> {
+        ChosenLog::of(&self.timeline, &self.when, &self.keys, &self.policy).await
+    }
+
+    /// After `failed` could not be read: the same state from other objects, if its snapshot was damaged and the archive has another
+    /// complete way there. Returns `failure` otherwise.
+    pub async fn reopen(
+        &self,
+        failed: CheckedState,
+        failure: Failure,
+    ) -> Result<CheckedState, Failure> {
+        if !failed.found_damaged_snapshot() || matches!(self.policy.begin, Begin::Given(_)) {
+            return Err(failure);
+        }
+        let policy = Policy {
+            accept_destroyed: self.policy.accept_destroyed,
+            ..Policy::default()
+        };
+        let (when, predecessor) = (When::at(failed.restored), failed.into_predecessor());
+        match self.timeline.at(&when, &self.keys, &policy).await {
+            Ok(state) if !state.is_snapshot_in_doubt() => Ok(state.after(predecessor)),
+            _ => Err(failure),
+        }
+    }
+}

@@ -1,0 +1,402 @@
+//! `truncating.lock`: one truncation of an archive at a time, of `br log truncate` or ours.
+//!
+//! | written by | name | ends |
+//! |---|---|---|
+//! | us | `truncating.lock` | with its process, else at `expire_at`, which its holder renews |
+//! | BR | `truncating.lock` | when somebody deletes it |
+//! | newer BR | `truncating.lock.<32 hex>` | at `expire_at` |
+//!
+//! All of them first write an intent, `<name>.INTENT.<32 hex>`, then look whether another object begins with
+//! `truncating.lock`, and write the lock only if there is none: of two that begin at once, at least one sees the other. Source:
+//! pingcap/tidb `pkg/objstore/locking.go`.
+
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
+use jiff::Timestamp;
+use pitr_archive::truncation::delete;
+use pitr_authority::process::{ProcessName, host_name};
+use pitr_failure::Code;
+use pitr_failure::Failure;
+use pitr_format::lock;
+use pitr_foundation::json;
+use pitr_foundation::storage::if_exists;
+use pitr_storage::{SharedStorage, StorageErrorKind};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+/// How long a lock is valid after it was renewed.
+const LEASE: Duration = Duration::from_secs(10 * 60);
+/// How old it may be before it is renewed: little, so that the storage may fail for some minutes.
+const RENEW_AFTER: Duration = Duration::from_secs(2 * 60);
+/// Clocks of machines differ: a lock is taken over only so long after its end.
+const GRACE: Duration = Duration::from_secs(5 * 60);
+/// The same for locks of BR, as BR has it.
+const GRACE_OF_BR: Duration = Duration::from_secs(30 * 60);
+/// How often the locks are listed again because one of them went meanwhile.
+const MAX_REPEATED_LISTINGS: u32 = 10;
+/// Part of the name of an intent.
+const INTENT: &str = ".INTENT.";
+
+/// The object, as BR writes it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Content {
+    locked_at: String,
+    locker_host: String,
+    locker_pid: u32,
+    /// Base64, as BR reads it.
+    txn_id: String,
+    hint: String,
+    /// RFC 3339. BR writes the year 1 where there is no end.
+    #[serde(default)]
+    expire_at: String,
+    /// Written by us only: shows on the same machine that the holder has died.
+    #[serde(default)]
+    process: Option<ProcessName>,
+}
+
+impl Content {
+    fn new(now: Timestamp) -> Self {
+        Content {
+            locked_at: now.to_string(),
+            locker_host: host_name(),
+            locker_pid: std::process::id(),
+            txn_id: BASE64_STANDARD.encode(Uuid::new_v4()),
+            hint:
+                "`tikv-pitr log truncate -s URL --until TIME` deletes data that is no longer needed"
+                    .to_owned(),
+            expire_at: (now + LEASE).to_string(),
+            process: ProcessName::own(),
+        }
+    }
+
+    /// When it ends by itself.
+    fn end(&self) -> Option<Timestamp> {
+        let end = self.expire_at.parse().ok();
+        end.filter(|end| *end > Timestamp::UNIX_EPOCH)
+    }
+}
+
+/// A lock, or the intent to take it, that was found in an archive.
+#[derive(Debug)]
+pub struct Standing {
+    path: String,
+    /// `None` for intents of BR, which are empty.
+    content: Option<Content>,
+}
+
+impl Standing {
+    async fn read(storage: &SharedStorage, path: String) -> Result<Option<Standing>, Failure> {
+        let found = json::read(storage, &path).await?;
+        Ok(found.map(|content| Standing {
+            path,
+            content: content.ok(),
+        }))
+    }
+
+    /// When others may remove it; `None` = never.
+    fn over_at(&self) -> Option<Timestamp> {
+        let is_newer_br = self.path != lock::TRUNCATING && !self.path.contains(INTENT);
+        let grace = if is_newer_br { GRACE_OF_BR } else { GRACE };
+        Some(self.content.as_ref()?.end()? + grace)
+    }
+
+    /// Returns whether its holder is gone.
+    fn is_over(&self, now: Timestamp) -> bool {
+        let process = self.content.as_ref().and_then(|lock| lock.process.as_ref());
+        process.is_some_and(ProcessName::is_dead) || self.over_at().is_some_and(|end| end < now)
+    }
+
+    /// Who truncates the archive.
+    pub fn who(&self) -> String {
+        self.content.as_ref().map_or("somebody".to_owned(), |lock| {
+            format!(
+                "process {} at {}, since {}",
+                lock.locker_pid, lock.locker_host, lock.locked_at
+            )
+        })
+    }
+
+    /// What to do about it.
+    pub fn action(&self) -> String {
+        match self.over_at() {
+            Some(end) => {
+                format!("wait for it to finish. If its machine was lost, the lock expires at {end}")
+            }
+            None => format!(
+                "wait for it to finish. If it is no longer running, delete `{}`",
+                self.path
+            ),
+        }
+    }
+
+    /// The failure of a command that cannot run beside this truncation.
+    pub fn refusal(&self) -> Failure {
+        let what = format!("the archive is being truncated by {}", self.who());
+        Failure::new(Code::TruncationRunning, what).action(self.action())
+    }
+}
+
+/// Returns who truncates the archive now, if anybody does.
+pub async fn running(storage: &SharedStorage) -> Result<Option<Standing>, Failure> {
+    let (living, _) = look(storage, "", Timestamp::now()).await?;
+    Ok(living)
+}
+
+/// Returns the first lock or intent that is valid, and those whose holders are gone. `own` is ignored.
+async fn look(
+    storage: &SharedStorage,
+    own: &str,
+    now: Timestamp,
+) -> Result<(Option<Standing>, Vec<Standing>), Failure> {
+    let mut repeated = 0;
+    'list: loop {
+        let (mut living, mut dead) = (None, Vec::new());
+        for object in storage.list(lock::TRUNCATING).await? {
+            if object.path == own {
+                continue;
+            }
+            match Standing::read(storage, object.path).await? {
+                Some(standing) if standing.is_over(now) => dead.push(standing),
+                Some(standing) => living = living.or(Some(standing)),
+                // An intent goes when its owner has the lock, which may have replaced one that was read above as expired.
+                None if repeated < MAX_REPEATED_LISTINGS => {
+                    repeated += 1;
+                    continue 'list;
+                }
+                None => {}
+            }
+        }
+        return Ok((living, dead));
+    }
+}
+
+/// The lock of this process.
+pub struct Lock {
+    content: Content,
+    /// When it was renewed last.
+    renewed: Timestamp,
+}
+
+impl Lock {
+    /// Takes the lock, also in place of one whose holder is gone.
+    pub async fn take(storage: &SharedStorage, now: Timestamp) -> Result<Self, Failure> {
+        let content = Content::new(now);
+        let intent = format!("{}{INTENT}{}", lock::TRUNCATING, Uuid::new_v4().simple());
+        storage
+            .put_new(&intent, json::encode(&content).into())
+            .await?;
+        let taken = Lock::take_as(storage, &intent, &content, now).await;
+        if let Err(error) = delete(storage, &intent).await {
+            tracing::warn!(%error, "cannot delete {intent}: other processes wait until it expires");
+        }
+        taken?;
+        Ok(Lock {
+            content,
+            renewed: now,
+        })
+    }
+
+    async fn take_as(
+        storage: &SharedStorage,
+        intent: &str,
+        content: &Content,
+        now: Timestamp,
+    ) -> Result<(), Failure> {
+        let (living, dead) = look(storage, intent, now).await?;
+        if let Some(living) = living {
+            let place = format!("{} in {}", living.path, storage.uri());
+            return Err(living.refusal().at(place));
+        }
+        for standing in dead {
+            tracing::info!(
+                lock = standing.path,
+                "the truncation by {} was interrupted",
+                standing.who()
+            );
+            delete(storage, &standing.path).await?;
+        }
+        match storage
+            .put_new(lock::TRUNCATING, json::encode(content).into())
+            .await
+        {
+            Err(error) if error.kind == StorageErrorKind::AlreadyExists => {
+                let what = "other processes are truncating the archive at the same time";
+                Err(Failure::new(Code::TruncationRunning, what).at(storage.uri()))
+            }
+            put => Ok(put?),
+        }
+    }
+
+    /// Fails if this process no longer holds the lock, and renews it in time. To be called before each batch of deletions.
+    pub async fn hold(&mut self, storage: &SharedStorage, now: Timestamp) -> Result<(), Failure> {
+        let there = if_exists(storage.get(lock::TRUNCATING).await)?.unwrap_or_default();
+        let standing = serde_json::from_slice::<Content>(&there).ok();
+        let is_ours = standing.is_some_and(|lock| lock.txn_id == self.content.txn_id);
+        if !is_ours || self.content.end().is_none_or(|end| end <= now) {
+            return Err(self.lost(storage));
+        }
+        if now.duration_since(self.renewed).unsigned_abs() < RENEW_AFTER {
+            return Ok(());
+        }
+        let next = Content {
+            expire_at: (now + LEASE).to_string(),
+            ..self.content.clone()
+        };
+        let bytes = Bytes::from(json::encode(&next));
+        match storage
+            .replace(lock::TRUNCATING, &there, bytes.clone().into())
+            .await
+        {
+            Ok(()) => {}
+            // This storage cannot replace an object on a condition.
+            Err(error) if error.kind == StorageErrorKind::InvalidConfig => {
+                storage.put(lock::TRUNCATING, bytes.into()).await?;
+            }
+            Err(error) if error.kind == StorageErrorKind::AlreadyExists => {
+                return Err(self.lost(storage));
+            }
+            Err(error) => return Err(error.into()),
+        }
+        (self.content, self.renewed) = (next, now);
+        Ok(())
+    }
+
+    fn lost(&self, storage: &SharedStorage) -> Failure {
+        let what = "this truncation lost its lock: the lock was deleted, or the storage was slow for minutes and another \
+         truncation may have started";
+        Failure::new(Code::TruncationRunning, what)
+            .at(format!("{} in {}", lock::TRUNCATING, storage.uri()))
+            .effect("some objects were deleted; every retained point in time can be restored")
+            .action("run the command again: it continues")
+    }
+
+    /// Removes the lock, unless somebody else holds it by now.
+    pub async fn release(self, storage: &SharedStorage) {
+        let removed = async {
+            let there = Standing::read(storage, lock::TRUNCATING.to_owned())
+                .await?
+                .and_then(|standing| standing.content);
+            if there.is_some_and(|lock| lock.txn_id == self.content.txn_id) {
+                Ok(delete(storage, lock::TRUNCATING).await?)
+            } else {
+                Ok::<_, Failure>(())
+            }
+        };
+        if let Err(failure) = removed.await {
+            let reason = failure.one_line();
+            tracing::warn!(reason, "{} remains until it expires", lock::TRUNCATING);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::storage;
+
+    const NEWER_BR: &str = "truncating.lock.00112233445566778899aabbccddeeff";
+
+    fn now() -> Timestamp {
+        "2026-12-21T07:00:00Z".parse().unwrap()
+    }
+
+    /// Of a process on another machine, so that nobody knows whether it lives.
+    async fn put(storage: &SharedStorage, path: &str, expire_at: &str) {
+        let text = format!(
+            r#"{{"locked_at":"x","locker_host":"h","locker_pid":1,"txn_id":"AA==","hint":"","expire_at":"{expire_at}"}}"#
+        );
+        storage.put(path, text.into_bytes().into()).await.unwrap();
+    }
+
+    async fn take(storage: &SharedStorage) -> Result<Lock, Failure> {
+        Lock::take(storage, now()).await
+    }
+
+    async fn objects(storage: &SharedStorage) -> Vec<String> {
+        let listed = storage.list(lock::TRUNCATING).await.unwrap();
+        listed.into_iter().map(|object| object.path).collect()
+    }
+
+    #[tokio::test]
+    async fn one_truncation_runs_at_a_time_and_a_dead_one_holds_nobody_up() {
+        let storage = storage();
+        let lock = take(&storage).await.unwrap();
+        let refused = take(&storage).await.err().unwrap();
+        assert_eq!(refused.code, Code::TruncationRunning);
+        assert_eq!(objects(&storage).await, [lock::TRUNCATING]);
+        lock.release(&storage).await;
+        assert!(objects(&storage).await.is_empty());
+        let dead = take(&storage).await.unwrap();
+        let mut dead = serde_json::to_value(&dead.content).unwrap();
+        let began = dead["process"]["began"].as_u64().unwrap();
+        dead["process"]["began"] = (began - 1).into();
+        let dead = serde_json::to_vec(&dead).unwrap();
+        storage.put(lock::TRUNCATING, dead.into()).await.unwrap();
+        take(&storage).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_lock_whose_machine_was_lost_ends_by_itself() {
+        for (path, expire_at, is_over) in [
+            (lock::TRUNCATING, "2026-12-21T06:54:59Z", true),
+            (lock::TRUNCATING, "2026-12-21T06:55:01Z", false),
+            (NEWER_BR, "2026-12-21T06:29:59.123+00:00", true),
+            (NEWER_BR, "2026-12-21T06:31:00Z", false),
+            ("truncating.lock.INTENT.00", "2026-12-21T06:50:00Z", true),
+            // BR's way to say that there is no end.
+            (lock::TRUNCATING, "0001-01-01T00:00:00Z", false),
+            (lock::TRUNCATING, "", false),
+        ] {
+            let storage = storage();
+            put(&storage, path, expire_at).await;
+            let taken = take(&storage).await;
+            assert_eq!(taken.is_ok(), is_over, "{path} {expire_at}");
+            let left = if is_over { lock::TRUNCATING } else { path };
+            assert_eq!(objects(&storage).await, [left]);
+        }
+    }
+
+    #[tokio::test]
+    async fn whatever_br_writes_before_it_truncates_is_respected() {
+        for path in [
+            NEWER_BR.to_owned(),
+            "truncating.lock.INTENT.00112233445566778899aabbccddeeff".to_owned(),
+            format!("{NEWER_BR}.INTENT.ffeeddccbbaa99887766554433221100"),
+        ] {
+            let storage = storage();
+            storage.put(&path, Bytes::new().into()).await.unwrap();
+            let refused = take(&storage).await.err().unwrap();
+            assert!(refused.place.starts_with(&path), "{refused}");
+            assert!(refused.action.contains(&path), "{refused}");
+            assert!(running(&storage).await.unwrap().is_some());
+            assert_eq!(objects(&storage).await, [path]);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_holder_renews_its_lock_and_stops_once_it_is_no_longer_its_own() {
+        let storage = storage();
+        let mut lock = take(&storage).await.unwrap();
+        let minutes = |minutes: u64| now() + Duration::from_secs(60 * minutes);
+        for minute in [1, 3, 9, 18, 27] {
+            lock.hold(&storage, minutes(minute)).await.unwrap();
+        }
+        assert!(Lock::take(&storage, minutes(41)).await.is_err());
+        let slow = lock.hold(&storage, minutes(38)).await.unwrap_err();
+        assert_eq!(slow.code, Code::TruncationRunning);
+
+        // The process lives, but its time is over.
+        let mut lock = Lock::take(&storage, minutes(43)).await.unwrap();
+        put(&storage, lock::TRUNCATING, "2026-12-21T09:00:00Z").await;
+        assert!(lock.hold(&storage, minutes(44)).await.is_err());
+        lock.release(&storage).await;
+        assert_eq!(
+            objects(&storage).await,
+            [lock::TRUNCATING],
+            "another's lock stays"
+        );
+    }
+}
