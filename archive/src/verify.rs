@@ -185,7 +185,7 @@ pub async fn verify_objects_with_progress(
     if let Some(file) = newest_plaintext.filter(|_| archive.catalog().key_ring.is_some()) {
         check.report.warnings.push(format!(
             "the archive is encrypted, but its log contains plaintext up to TSO {}, most recently in {}. Unless encryption was \
-             enabled after that, a writer ignored the key: run `tikv-pitr check -u PD:2379`",
+             enabled after that, a writer ignored the key: run `tikv-pitr check`",
             file.max_ts, file.object
         ));
     }

@@ -75,7 +75,7 @@ async fn measure(day: u64, rows: u64, storage: SharedStorage) -> Result<()> {
     if plan
         .log
         .as_ref()
-        .is_none_or(|log| log.completeness.completeness != Verdict::Proven)
+        .is_none_or(|log| log.completeness.verdict() != Verdict::Proven)
     {
         return Err(format!("the log of {day} days is not proven").into());
     }

@@ -7,8 +7,7 @@ use pitr_archive::lineage::evidence::Depth;
 use pitr_archive::lineage::{self, History, Lineage, Witness};
 use pitr_archive::open::StandingClaim;
 use pitr_archive::{Archive, ArchiveError};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::catalog::{Catalog, CopyState, LogStart, UnloggedChange};
 use pitr_format::claim::{self, Claim};
 use pitr_format::ingested::Ingested;
@@ -272,19 +271,22 @@ async fn check_lineage(
         }
         Lineage::Ahead => (
             "the copy reaches further than the archive does".to_owned(),
-            "if the archive has lost objects, recover them with `tikv-pitr archive repair -s URL --from COPY`; if the cluster was rolled \
-             back too, copy the archive to an empty storage",
+            advice![
+                "if the archive has lost objects, recover them with ",
+                NextCommand::archive_repair(),
+                "; if the cluster was rolled back too, copy the archive to an empty storage"
+            ],
         ),
         Lineage::ForkedAt(at) => (
             format!(
                 "the history of the archive after {} was replaced by a rollback or a take-over",
                 time::line(at)
             ),
-            begin_again,
+            begin_again.into(),
         ),
         _ => (
             "nothing shows that the archive continues the history of the copy".to_owned(),
-            begin_again,
+            begin_again.into(),
         ),
     };
     Err(refusal(transfer, &what).action(action))

@@ -1,8 +1,7 @@
 //! What a copy has reached.
 
 use pitr_archive::Damage;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
 use pitr_foundation::time::Shown;
 use pitr_timeline::recovery_window::Stretch;
@@ -68,8 +67,8 @@ impl CopyReport {
             return Err(Failure::new(Code::CopyIncomplete, format!("an object of the copy is damaged, and could not be copied again: {}", first.what))
                 .at(format!("{} in {}", first.object, self.copy))
                 .action(
-                    "recover it with `tikv-pitr archive repair -s COPY --from URL` from any archive that has it, and copy again. Otherwise run \
-                     `tikv-pitr snapshot create -u PD:2379`, copy again, and truncate the copy up to that snapshot",
+                    advice!["recover it with `tikv-pitr archive repair -s COPY --from URL` from any archive that has it, and copy again. \
+                 Otherwise run ", NextCommand::snapshot_create(), ", copy again, and truncate the copy up to that snapshot"],
                 ));
         }
         let (what, place) = match (self.damaged.first(), self.missed.first()) {

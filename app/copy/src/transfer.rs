@@ -12,8 +12,7 @@ use parking_lot::Mutex;
 use pitr_archive::fetch::{ATTEMPTS, FetchError, get};
 use pitr_archive::stored::{PIECE, PieceSink, StoredObject};
 use pitr_archive::{Damage, Env};
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_storage::{MAX_BUFFERED, Payload, Segment, SharedStorage, StorageError, StorageErrorKind};
 use tokio::time::{Instant, sleep_until};
 

@@ -1,12 +1,18 @@
-//! Replaces the placeholders of suggested commands by known values, so that the commands can be pasted.
+//! Completes suggested commands with the arguments of this process, so that they can be pasted.
 
+use pitr_failure::{Advice, Argument, NextCommand};
 use pitr_foundation::storage::quoted;
 use pitr_storage::Location;
 use pitr_storage::redact::redact_url;
 
-const PROGRAM: &str = "tikv-pitr ";
 /// The `-u` of these commands is a target or a standby; that of all others is the protected cluster.
-const FOR_TARGET: [&str; 4] = ["restore ", "standby ", "verify scan ", "volumes hide "];
+const FOR_TARGET: [&str; 5] = [
+    "restore ",
+    "standby ",
+    "verify scan ",
+    "volumes hide ",
+    "volumes undelete ",
+];
 /// The `-s` of these may be another storage than the archive at hand.
 const WITH_OTHER_STORAGE: [&str; 6] = [
     "serve ",
@@ -25,8 +31,14 @@ pub struct KnownArguments {
     storage: Option<String>,
 }
 
+/// Whether the `-u` of a command is the target of a restore or a standby.
+pub fn has_target(command: &str) -> bool {
+    is_among(command, &FOR_TARGET)
+}
+
 fn is_among(command: &str, names: &[&str]) -> bool {
-    names.iter().any(|name| command.starts_with(name))
+    let words = format!("{command} ");
+    names.iter().any(|name| words.starts_with(name))
 }
 
 fn without_credentials(url: String) -> Option<String> {
@@ -44,16 +56,15 @@ fn without_credentials(url: String) -> Option<String> {
 impl KnownArguments {
     /// `value` returns the value of a long flag of `command`.
     pub fn of(command: &str, value: impl Fn(&str) -> Option<String>) -> Self {
-        let command = format!("{command} ");
         let tls = ["ca", "cert", "key", "tls-domain-name"]
             .into_iter()
             .filter_map(|flag| Some(format!(" --{flag} {}", quoted(&value(flag)?))));
-        let storage = value("storage").filter(|_| !is_among(&command, &WITH_OTHER_STORAGE));
+        let storage = value("storage").filter(|_| !is_among(command, &WITH_OTHER_STORAGE));
         KnownArguments {
             cluster: value("pd")
                 .filter(|pd| !pd.contains('@'))
                 .map(|pd| format!("-u {}{}", quoted(&pd), tls.collect::<String>())),
-            is_target: is_among(&command, &FOR_TARGET),
+            is_target: has_target(command),
             storage: storage
                 .and_then(without_credentials)
                 .map(|url| format!("-s {}", quoted(&url))),
@@ -65,33 +76,30 @@ impl KnownArguments {
         self.cluster.as_deref()
     }
 
-    /// Completes the commands between backticks.
-    pub fn fill(&self, text: &str) -> String {
-        let fill = |span: &str| {
-            let mut filled = span.to_owned();
-            if let Some(command) = span.strip_prefix(PROGRAM) {
-                if let Some(cluster) = self
-                    .cluster()
-                    .filter(|_| is_among(command, &FOR_TARGET) == self.is_target)
-                {
-                    filled = filled.replace("-u PD:2379", cluster);
-                }
-                if let Some(storage) = self
-                    .storage
-                    .as_ref()
-                    .filter(|_| !is_among(command, &WITH_OTHER_STORAGE))
-                {
-                    filled = filled.replace("-s URL", storage);
-                }
-            }
-            filled
-        };
-        text.split('`').map(fill).collect::<Vec<_>>().join("`")
+    /// Returns the advice with the values that have the same role in its commands.
+    pub fn render(&self, advice: &Advice) -> String {
+        advice.map_commands(|command| self.complete(command)).into()
+    }
+
+    fn complete(&self, mut command: NextCommand) -> NextCommand {
+        if let Some(cluster) = &self.cluster
+            && has_target(&command.name) == self.is_target
+        {
+            command = command.with(&Argument::Cluster, cluster);
+        }
+        if let Some(storage) = &self.storage
+            && !is_among(&command.name, &WITH_OTHER_STORAGE)
+        {
+            command = command.with(&Argument::Archive, storage);
+        }
+        command
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use pitr_failure::{advice, command};
+
     use super::*;
 
     #[test]
@@ -107,17 +115,20 @@ mod tests {
                 .find(|(flag, _)| *flag == name)
                 .map(|(_, value)| (*value).to_owned())
         };
-        let advice =
-            "`tikv-pitr restore point -u PD:2379 -s URL` or `tikv-pitr serve -u PD:2379 -s URL`";
+        let advice = advice![
+            command!["restore point", Cluster, Archive],
+            " or ",
+            command!["serve", Cluster, Archive]
+        ];
         let [of_target, of_source] = ["restore point", "check"]
-            .map(|command| KnownArguments::of(command, value).fill(advice));
+            .map(|command| KnownArguments::of(command, value).render(&advice));
         assert!(
             of_target.contains("point -u a:1 --ca 'my ca' -s s3://b/p`")
-                && of_target.ends_with("serve -u PD:2379 -s URL`"),
+                && of_target.ends_with(&command!["serve", Cluster, Archive].to_string()),
             "{of_target}"
         );
         assert!(
-            of_source.contains("point -u PD:2379 -s s3://b/p`")
+            of_source.starts_with(&command!["restore point", Cluster, "-s s3://b/p"].to_string())
                 && of_source.ends_with("serve -u a:1 --ca 'my ca' -s URL`"),
             "{of_source}"
         );

@@ -1,6 +1,6 @@
 //! Opens storages with the credentials that the environment has, and knows where this user keeps caches.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use pitr_archive::{Archive, Env};
@@ -8,12 +8,14 @@ use pitr_encryption::Keys;
 use pitr_failure::Failure;
 use pitr_format::cipher::DataKey;
 use pitr_format::sha256::Sha256;
+use pitr_foundation::StorageUrl;
 use pitr_foundation::storage::keys_of_task;
-use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo};
+use pitr_foundation::storage_url::environment;
+use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_restore::store_access::StoreAccess;
 use pitr_restore_worker::base::Base;
 use pitr_storage::cloud::CloudAccess;
-use pitr_storage::{Location, SharedStorage, StorageError};
+use pitr_storage::{SharedStorage, StorageError};
 use pitr_timeline::{Timeline, base, lineage, snapshot_folders};
 
 use crate::config::{Config, StorageConfig};
@@ -23,14 +25,14 @@ use crate::serve::OpenStorage;
 /// Begins the variables with the credentials of the second copy, as in `TIKV_PITR_COPY_AWS_ACCESS_KEY_ID`.
 const COPY_PREFIX: &str = "TIKV_PITR_COPY_";
 
-/// Opens an archive that exists, for reading.
-pub fn open_existing(url: &str) -> Result<SharedStorage, Failure> {
-    Ok(environment().open_existing(&Location::parse(url)?)?)
-}
-
-/// Opens the snapshot of `--base`, unless it belongs to another history than the log.
-pub async fn open_base(url: &str, key: Option<&DataKey>, log: &Timeline) -> Result<Base, Failure> {
-    let base = base::open_alone(&open_existing(url)?, key).await?;
+/// Opens the snapshot of `--snapshot`, unless it belongs to another history than the log.
+pub async fn open_base(
+    url: &StorageUrl,
+    key: Option<&DataKey>,
+    log: &Timeline,
+) -> Result<Base, Failure> {
+    let base = base::open_alone(&url.open_existing()?, key).await?;
+    let url = url.with_credentials();
     let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));
     let path = format!("{}/", path.trim_end_matches('/'));
     let mut home = None;
@@ -38,7 +40,7 @@ pub async fn open_base(url: &str, key: Option<&DataKey>, log: &Timeline) -> Resu
         let opening = async {
             Ok::<_, Failure>(
                 Archive::open(
-                    open_existing(&format!("{root}{query}"))?,
+                    StorageUrl::from(format!("{root}{query}")).open_existing()?,
                     log.archive().env().clone(),
                 )
                 .await?,
@@ -57,26 +59,10 @@ pub async fn open_base(url: &str, key: Option<&DataKey>, log: &Timeline) -> Resu
     Ok(base)
 }
 
-/// Opens a storage for writing; a directory is made by the first write.
-pub fn open(url: &str) -> Result<SharedStorage, Failure> {
-    Ok(environment().open(&Location::parse(url)?)?)
-}
-
-/// What the stores are told of a storage into which they write, with the region of its bucket; and how this process
-/// reaches it, with the authority that only the URL names.
-pub async fn for_stores(url: &str) -> Result<(StorageBackend, CloudAccess), Failure> {
-    let (mut place, mut clouds) = (Location::parse(url)?, environment());
-    if let Location::Cloud(cloud) = &mut place {
-        cloud.settle_region(&clouds).await;
-        clouds.network.ca_path = cloud.ca_path().map(Path::to_owned);
-    }
-    Ok((place.to_backend()?, clouds))
-}
-
 /// How the stores of a target reach the snapshot at this URL; `None` if its files have to be sent to them.
-pub async fn snapshot_access(url: &str, key: Option<&DataKey>) -> Option<StoreAccess> {
+pub async fn snapshot_access(url: &StorageUrl, key: Option<&DataKey>) -> Option<StoreAccess> {
     let access = async {
-        let (backend, clouds) = for_stores(url).await?;
+        let (backend, clouds) = url.for_stores().await?;
         StoreAccess::new(backend, &clouds, key)
     };
     let access: Result<_, Failure> = access.await;
@@ -187,13 +173,6 @@ fn cache_path(kind: &str, uri: &str) -> Option<PathBuf> {
     Some(cache.join("tikv-pitr").join(kind).join(name))
 }
 
-/// How this process reaches clouds: credentials and proxies in the variables that the clouds' own tools read. A variable
-/// that is not UTF-8 is an error where it is needed: without it, another identity would be used.
-pub fn environment() -> CloudAccess {
-    let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
-    CloudAccess::from_variables(&variable)
-}
-
 /// How this process reaches the second copy. If any variable begins with [`COPY_PREFIX`], those variables replace all that the clouds'
 /// tools read, so that two identities are never mixed.
 pub fn copy_environment() -> CloudAccess {
@@ -218,13 +197,13 @@ pub fn copy_environment() -> CloudAccess {
 }
 
 /// Opens the second copy for writing.
-pub fn open_copy(url: &str) -> Result<SharedStorage, Failure> {
-    Ok(copy_environment().open(&Location::parse(url)?)?)
+pub fn open_copy(url: &StorageUrl) -> Result<SharedStorage, Failure> {
+    Ok(copy_environment().open(url.location()?)?)
 }
 
 /// Opens a second copy that exists, for reading.
-pub fn open_existing_copy(url: &str) -> Result<SharedStorage, Failure> {
-    Ok(copy_environment().open_existing(&Location::parse(url)?)?)
+pub fn open_existing_copy(url: &StorageUrl) -> Result<SharedStorage, Failure> {
+    Ok(copy_environment().open_existing(url.location()?)?)
 }
 
 /// Opens the timeline of an archive, with the cache of this machine for its proofs.

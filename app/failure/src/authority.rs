@@ -4,8 +4,7 @@ use pitr_authority::AuthorityError;
 use pitr_format::Ts;
 use pitr_format::backup_meta::BackupMetaError;
 
-use crate::Code;
-use crate::Failure;
+use crate::{Code, Failure, NextCommand, advice, command};
 
 impl From<AuthorityError> for Failure {
     fn from(error: AuthorityError) -> Self {
@@ -63,8 +62,7 @@ impl From<AuthorityError> for Failure {
                 .at(uri)
                 .effect("changes are still read, and will be written later")
                 .action(
-                    "check that the storage accepts writes (`tikv-pitr check -u PD:2379`), and that the sidecars can reach \
-                     each other",
+                    advice!["check that the storage accepts writes (", command!["check", Cluster], "), and that the sidecars can reach each other"],
                 ),
             AuthorityError::Contended { uri, .. } => Failure::new(Code::NotReady, what).at(uri),
             AuthorityError::OtherCluster { uri, .. } => {
@@ -77,9 +75,7 @@ impl From<AuthorityError> for Failure {
                 .at(uri)
                 .effect("nothing is written there; the checkpoint does not advance")
                 .action(
-                    "mount the storage. If `backupmeta` was lost, or another tool started the task: run \
-                     `tikv-pitr log stop -u PD:2379 --task-name NAME`, then \
-                     `tikv-pitr log start -u PD:2379 --task-name NAME -s URL` with the same storage",
+                    advice!["mount the storage. If `backupmeta` was lost, or another tool started the task: run ", NextCommand::log_stop("NAME"), ", then ", command!["log start", Cluster, "--task-name NAME", Archive], " with the same storage"],
                 ),
             AuthorityError::TaskReplaced => Failure::new(Code::TaskReplaced, what),
         }

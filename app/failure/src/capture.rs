@@ -6,9 +6,7 @@ use pitr_capture::members::Member;
 use pitr_capture::{CaptureError, gc_holds};
 use pitr_format::Ts;
 
-use crate::Code;
-use crate::Failure;
-use crate::code_of_cause;
+use crate::{Code, Failure, code_of_cause};
 
 impl From<Failure> for Interruption {
     fn from(failure: Failure) -> Self {

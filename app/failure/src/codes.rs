@@ -7,6 +7,11 @@
 
 use std::fmt;
 
+/// Stands for the cluster in a suggested command, here and in every other message.
+pub(crate) const CLUSTER_PLACEHOLDER: &str = "-u PD:2379";
+/// The same for the storage.
+pub(crate) const ARCHIVE_PLACEHOLDER: &str = "-s URL";
+
 /// What a reader wants to know about one code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Page {
@@ -325,7 +330,7 @@ codes! {
         title: "GC removed history that the log needs",
         cause: "The GC safepoint passed the checkpoint: `serve` was down until its service safepoints expired, or a client advances GC regardless of service safepoints.",
         effect: "The archive can be restored only up to its checkpoint. A log that continues from there has a gap.",
-        action: "If sidecars or embedded stores write the log, a running task continues after the gap automatically, and a paused task with `tikv-pitr log resume -u PD:2379 --task-name NAME --accept-gap`. Otherwise stop the task and start a new log in an empty storage, without `--start-ts`: `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`. Retain the old archive for times up to its checkpoint. If a clone of this cluster wrote to the archive, shut down the clone, stop the task, and run `log start` with `--take-over`, which removes the clone's data from the log. If another tool logged this same cluster there, run `log start` with `--same-history` to continue the archive."
+        action: "If sidecars or embedded stores write the log, a running task continues after the gap automatically, and a paused task with `tikv-pitr log resume -u PD:2379 --task-name NAME --accept-gaps`. Otherwise stop the task and start a new log in an empty storage, without `--start-ts`: `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`. Retain the old archive for times up to its checkpoint. If a clone of this cluster wrote to the archive, shut down the clone, stop the task, and run `log start` with `--take-over`, which removes the clone's data from the log. If another tool logged this same cluster there, run `log start` with `--same-history` to continue the archive."
     }
     LagOverLimit = 1311 {
         title: "The lag exceeds the limit",
@@ -499,7 +504,7 @@ codes! {
         title: "The log alone may be incomplete",
         cause: "The log contains only changes since its start, and the key ranges are not known to have been empty then.",
         effect: "Nothing was written.",
-        action: "Choose a time after a snapshot in the archive; `tikv-pitr snapshot create -u PD:2379` takes one. Commands that restore or read data also accept `--base URL` for a snapshot that is stored elsewhere, and `--log-only` for the logged changes without the older data."
+        action: "Choose a time after a snapshot in the archive; `tikv-pitr snapshot create -u PD:2379` takes one. Commands that restore or read data also accept `--snapshot URL` for a snapshot that is stored elsewhere, and `--log-only` for the logged changes without the older data."
     }
     TargetIsSource = 1503 {
         title: "The target is the source cluster of the archive",
@@ -517,7 +522,7 @@ codes! {
         title: "The target is not empty",
         cause: "The key ranges to restore contain other data, a snapshot that was restored separately, or remains of deleted data: tombstones and locks that reads do not show, but that would hide restored keys.",
         effect: "Nothing was written.",
-        action: "Restore into a new, empty cluster. To restore a volume next to the live one, add `--as NEW_NAME`. Do not restore a snapshot separately before its log: `restore point` with `--base URL` restores both."
+        action: "Restore into a new, empty cluster. To restore a volume next to the live one, add `--as NEW_NAME`. Do not restore a snapshot separately before its log: `restore point` with `--snapshot URL` restores both."
     }
     RestoredInPart = 1506 {
         title: "The restore was interrupted",
@@ -563,7 +568,7 @@ codes! {
     }
     NothingToAbort = 1513 {
         title: "No restored volume has this name",
-        cause: "`--abort` deletes a volume that `restore point` restored with `--volume`. No volume was restored under this name, or another volume has been formatted there since.",
+        cause: "`--remove-volume` deletes a volume that `restore point` restored with `--volume`. No volume was restored under this name, or another volume has been formatted there since.",
         effect: "Nothing was deleted.",
         action: "Check the name with `tikv-pitr volumes -u PD:2379`. Never run `juicefs destroy` on a restored copy: it shares its bucket with the live volume, whose files would be deleted."
     }
@@ -571,13 +576,13 @@ codes! {
         title: "Another restore was interrupted",
         cause: "The target, or the name of the restored volume, contains an unfinished restore from another archive, to another point in time, or by another version.",
         effect: "Nothing was written.",
-        action: "Run the interrupted command again, which resumes that restore. Or abort it with `tikv-pitr restore abort -u PD:2379 --yes`; for a volume, add `--abort --yes` to the interrupted command."
+        action: "Run the interrupted command again, which resumes that restore. Or abort it with `tikv-pitr restore abort -u PD:2379 --yes`; for a volume, add `--remove-volume --yes` to the interrupted command."
     }
     VolumeReplaced = 1515 {
         title: "A JuiceFS volume was destroyed in the period to restore",
         cause: "`juicefs destroy` deletes a volume without logging the deletion. Another volume was later formatted at the same path, so its changes would be applied on top of the old volume's files.",
         effect: "Nothing was written, because the files of both volumes would be mixed.",
-        action: "Choose a point in time before the volume was destroyed, or start from a snapshot taken after the new volume was formatted. Commands that restore or read data accept `--base URL` for such a snapshot, and `--accept-destroyed` to use both volumes, mixed."
+        action: "Choose a point in time before the volume was destroyed, or start from a snapshot taken after the new volume was formatted. Commands that restore or read data accept `--snapshot URL` for such a snapshot, and `--accept-destroyed` to use both volumes, mixed."
     }
     StagingInTheWay = 1516 {
         title: "The staging storage is already in use",
@@ -593,7 +598,7 @@ codes! {
     }
     RestoredVolumeInUse = 1518 {
         title: "The restored volume is in use",
-        cause: "`--abort` deletes a volume that `restore point` restored with `--volume`. This volume is mounted, or has been modified since the restore.",
+        cause: "`--remove-volume` deletes a volume that `restore point` restored with `--volume`. This volume is mounted, or has been modified since the restore.",
         effect: "Nothing was deleted.",
         action: "Unmount the volume on all clients. Add `--discard-changes` to delete it together with the changes made since the restore."
     }
@@ -613,7 +618,7 @@ codes! {
         title: "There is no unfinished restore",
         cause: "`restore status` and `restore abort` apply to a running or interrupted restore of a whole cluster. There is no such restore, or it has written all data.",
         effect: "None.",
-        action: "To abort the restore of a JuiceFS volume, add `--abort` to its `restore point` command."
+        action: "To abort the restore of a JuiceFS volume, add `--remove-volume` to its `restore point` command."
     }
     RestoreAborted = 1522 {
         title: "The restore was aborted",

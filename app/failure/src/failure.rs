@@ -14,7 +14,7 @@ use rustix::io::Errno;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::Code;
+use crate::{Advice, Code};
 
 /// Exit codes of the binary. The numbers are a promise to scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +161,7 @@ pub struct Failure {
     /// What that means for the data.
     pub effect: String,
     /// What the reader can do.
-    pub action: String,
+    pub action: Advice,
 }
 
 impl Failure {
@@ -205,7 +205,7 @@ impl Failure {
             what,
             place: String::new(),
             effect: code.page().effect.to_owned(),
-            action: advice.page().action.to_owned(),
+            action: Advice::parse(advice.page().action),
         }
     }
 
@@ -230,7 +230,7 @@ impl Failure {
 
     /// Says what to do more precisely than the code's page.
     #[must_use]
-    pub fn action(mut self, action: impl Into<String>) -> Self {
+    pub fn action(mut self, action: impl Into<Advice>) -> Self {
         self.action = action.into();
         self
     }
@@ -241,7 +241,7 @@ impl Failure {
         if !self.place.is_empty() {
             line.push_str(&format!(" ({})", self.place));
         }
-        for part in [&self.effect, &self.action] {
+        for part in [&*self.effect, &*self.action] {
             line.push_str("; ");
             line.push_str(part.trim_end_matches('.'));
         }
@@ -258,7 +258,7 @@ impl Failure {
                 message: self.what.clone(),
                 place: self.place.clone(),
                 effect: self.effect.clone(),
-                hint: self.action.clone(),
+                hint: self.action.to_string(),
                 class: match exit {
                     Exit::TryAgain => FailureClass::Retry,
                     _ => FailureClass::Permanent,
@@ -331,9 +331,9 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "error[{}]: {}", self.code, self.what)?;
         for (label, text) in [
-            ("where", &self.place),
-            ("effect", &self.effect),
-            ("do", &self.action),
+            ("where", &*self.place),
+            ("effect", &*self.effect),
+            ("do", &*self.action),
         ] {
             if !text.is_empty() {
                 write!(f, "\n  {label}: {text}")?;

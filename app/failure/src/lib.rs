@@ -2,15 +2,19 @@
 //!
 //! The errors of the libraries are converted into a [`Failure`] here, so that each has the same code in every command.
 
+mod advice;
 mod authority;
 mod capture;
 mod cluster;
 pub mod codes;
 mod failure;
+mod next_command;
 pub mod restore;
 mod storage;
 
+pub use advice::Advice;
 pub use cluster::code_of_cluster;
 pub use codes::Code;
 pub use failure::{Exit, Failure, FailureBody, FailureClass, FailureDocument, chain, code_of};
+pub use next_command::{Argument, NextCommand};
 pub use storage::{code_of_cause, code_of_storage};

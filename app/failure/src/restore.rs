@@ -4,9 +4,7 @@ use pitr_format::Class;
 use pitr_restore_worker::target::TargetError;
 use pitr_restore_worker::{PlanError, RestoreError};
 
-use crate::Code;
-use crate::code_of_storage;
-use crate::{Exit, Failure, code_of};
+use crate::{Code, Exit, Failure, NextCommand, advice, code_of, code_of_storage, command};
 
 /// What to do with a target that holds a part of the data.
 const RESUME: &str = "run the command again, which resumes the restore";
@@ -31,12 +29,15 @@ pub fn plan_failure(error: PlanError) -> Failure {
                 pitr_time::line(min),
                 pitr_time::line(max)
             ))
-            .action("choose a time inside the window, or `latest`; `tikv-pitr log metadata -s URL` shows the times that can be restored"),
+            .action(advice![
+                "choose a time inside the window, or `latest`; ",
+                command!["log metadata", Archive],
+                " shows the times that can be restored"
+            ]),
         PlanError::NoCheckpoint { uri } => {
             let what = "waiting for the first flush: the archive has no checkpoint yet";
             Failure::new(code, what).at(uri).effect("nothing can be checked or restored yet").action(
-                "try again after the first flush; `tikv-pitr log status -u PD:2379` shows the progress. If this is \
-                 a copy of an archive, also copy `v1/global_checkpoint/`",
+                advice!["try again after the first flush; ", command!["log status", Cluster], " shows the progress. If this is a copy of an archive, also copy `v1/global_checkpoint/`"],
             )
         }
         // The planner reports its temporary files as a storage without a URL.
@@ -47,9 +48,12 @@ pub fn plan_failure(error: PlanError) -> Failure {
                 .effect("nothing was written")
                 .action("set `--temp-dir` to a writable directory with enough free space")
         }
-        PlanError::Damage(_) => {
-            failure.action("`tikv-pitr verify data -s URL` lists all damaged objects, and `tikv-pitr archive repair -s URL --from COPY` replaces them")
-        }
+        PlanError::Damage(_) => failure.action(advice![
+            command!["verify data", Archive],
+            " lists all damaged objects, and ",
+            NextCommand::archive_repair(),
+            " replaces them"
+        ]),
         _ => failure,
     }
 }
@@ -75,8 +79,8 @@ pub fn restore_failure(error: &RestoreError, touched: bool, written: u64) -> Fai
     };
     let failure = partial(failure, touched, written);
     // A disk or a limit of this machine would end the next restore as well.
-    if touched && first != code.page().action {
-        let then = format!("{first} Then {}", failure.action);
+    if touched && *first != *code.page().action {
+        let then = advice![first, " Then ", &failure.action];
         return failure.action(then);
     }
     failure
@@ -99,8 +103,10 @@ pub fn interrupted(touched: bool, written: u64) -> Failure {
 
 /// The same failure for a restore of one volume: others use the cluster, and the restore can be resumed.
 pub fn of_volume(failure: Failure, volume: &str) -> Failure {
-    let resume = format!("{RESUME}, or remove the volume: `--abort --yes`");
-    let action = failure.action.replace(RESUME, &resume);
+    let mut action = failure.action.clone();
+    if action.ends_with(RESUME) {
+        action = action.then(", or remove the volume: `--remove-volume --yes`");
+    }
     let effect = format!("the volume {volume:?} may be partially restored: do not mount it");
     failure.effect(effect).action(action)
 }

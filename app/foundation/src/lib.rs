@@ -10,7 +10,9 @@ pub mod ranges;
 pub mod size;
 pub mod source;
 pub mod storage;
+pub mod storage_url;
 pub mod tikv_version;
 pub mod time;
 
 pub use source::Source;
+pub use storage_url::StorageUrl;

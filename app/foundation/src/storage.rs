@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use pitr_encryption::Keys;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_proto::backup::{StorageBackend, StreamBackupTaskInfo, storage_backend::Backend};
 use pitr_storage::cloud::CloudAccess;
 pub use pitr_storage::if_exists;

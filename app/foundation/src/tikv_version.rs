@@ -5,8 +5,7 @@ pub mod table;
 
 use pitr_proto::metapb::Store;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use table::{
     CAPTURE_ABORTS, Limitation, NO_CHANGE_STREAM, NO_LOG_BACKUP, OLD_COMMITS_ABORT, UNSAFE_INGEST,
 };

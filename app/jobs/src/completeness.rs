@@ -39,8 +39,8 @@ impl<H: Host> Job<H> for Completeness {
         let (storage, name) = (host.open_archive()?, host.task_name().to_owned());
         let checking = host.execute(Load::Data, async move |workspace| {
             let timeline = workspace.timeline(storage).await?;
-            let report = assessment::find_gaps(&timeline, &When::default()).await?;
-            if let Err(gaps) = report.judge() {
+            let found = assessment::find_gaps(&timeline, &When::default()).await?;
+            if let Err(gaps) = found.completeness.require() {
                 tracing::warn!(
                     task = name,
                     reason = gaps.one_line(),

@@ -7,8 +7,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_volume::path::VolumePath;

@@ -10,9 +10,8 @@ use pitr_format::key::{decode_prefix, split_versioned};
 use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
 use pitr_restore_worker::restore::Versions;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
 use pitr_failure::restore::plan_failure;
+use pitr_failure::{Code, Failure};
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time::Point;
 use pitr_operations::past::scan::{Entry, Found, Scan};

@@ -1,8 +1,7 @@
 //! Finds paths and their versions in the whole time that an archive covers.
 
 use glob::{MatchOptions, Pattern};
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Point};
 use pitr_operations::past::Options;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::stream::{StreamExt as _, iter};
 use parking_lot::Mutex;
 use pitr_cluster::tasks::Task;
-use pitr_failure::Failure;
+use pitr_failure::{Failure, advice, command};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::juicefs::kept::KeptContents;
@@ -73,11 +73,17 @@ pub async fn list(
         let mut volume = Volume::new(path, setting, contents, window_or_none, size);
         if window.is_none() {
             let path = &volume.path;
-            let warning = format!(
-                "no log covers it, so it cannot be restored: \
-                 `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --volume {path}`"
-            );
-            volume.warnings.insert(0, warning);
+            let warning = advice![
+                "no log covers it, so it cannot be restored: ",
+                command![
+                    "log start",
+                    Cluster,
+                    "--task-name NAME",
+                    Archive,
+                    "--volume {path}"
+                ]
+            ];
+            volume.warnings.insert(0, warning.into());
         }
         volumes.push(volume);
     }
@@ -217,7 +223,7 @@ pub async fn of_archive(
             trash_days: setting.trash_days,
             keeps_deleted: None,
             kept_days: None,
-            problem: Some("`tikv-pitr volumes -u PD:2379` checks it".to_owned()),
+            problem: Some(format!("{} checks it", command!["volumes", Cluster])),
         };
         let (setting, contents) = (Some(setting), Some(contents));
         // A volume that was destroyed by transactions has no key left.

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pitr_failure::{advice, command};
 use serde_json::{Value, json};
 use url::form_urlencoded;
 
@@ -161,9 +162,8 @@ impl Import<'_> {
             self.made.manifests.push(location);
             self.note(
                 object,
-                "its archive contains no snapshot, so a Restore from it is refused. Restore it with `br`, or, if you \
-                 have a snapshot taken by `br backup txn`, with `tikv-pitr restore point -u PD:2379 -s URL --base \
-                 SNAPSHOT_URL`",
+                &advice!["its archive contains no snapshot, so a Restore from it is refused. Restore it with `br`, or, if you have a \
+                 snapshot taken by `br backup txn`, with ", command!["restore point", Cluster, Archive, "--snapshot SNAPSHOT_URL"]],
             );
         }
         Ok(())

@@ -4,8 +4,7 @@ use std::fmt::Display;
 
 use k8s_openapi::api::core::v1::Secret;
 use pitr_encryption::{Keys, MasterKey};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_storage::cloud::CloudAccess;
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;

@@ -29,7 +29,7 @@ impl From<Failure> for Problem {
         };
         Problem {
             what: format!("{}: {}{place}", failure.code, failure.what),
-            next_step: failure.action,
+            next_step: failure.action.into(),
         }
     }
 }

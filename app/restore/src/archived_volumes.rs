@@ -9,9 +9,8 @@ use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
 use pitr_archive::records::{self, ReadError};
-use pitr_failure::Code;
-use pitr_failure::Failure;
 use pitr_failure::restore::{plan_failure, restore_failure};
+use pitr_failure::{Code, Failure};
 use pitr_format::record::RecordIter;
 use pitr_format::{Cf, Ts};
 use pitr_foundation::juicefs;

@@ -7,8 +7,7 @@ use std::collections::BTreeSet;
 
 use pitr_cluster::kv::{Leftover, LeftoverKind};
 use pitr_cluster::tasks::imports;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::write_cf::WriteType;
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, reachability};

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Advice, Code, Failure};
 use pitr_format::EncodedRange;
 use pitr_foundation::json;
 use pitr_foundation::time;
@@ -55,7 +54,7 @@ pub struct RestoredDirectory {
     #[serde(skip)]
     pub has_doubts: bool,
     /// What must be read before the directory is used.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Advice>,
 }
 
 /// Restores a log into a new directory, or again into one in which the same restore was interrupted.
@@ -131,7 +130,7 @@ async fn write(
         verified: plan.missing_changes().is_none(),
         completeness: plan.completeness(),
         has_doubts: !plan.is_exact(),
-        warnings: plan.warnings().iter().map(ToString::to_string).collect(),
+        warnings: plan.warnings().iter().map(Advice::from).collect(),
     })
 }
 

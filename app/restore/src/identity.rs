@@ -176,7 +176,7 @@ impl Identity {
                 ts => format!("the snapshot of {}", line(ts)),
             });
             return Some(format!(
-                "it begins with {own}, not with {other} (if `--base` or `--log-only` can no longer select that, abort \
+                "it begins with {own}, not with {other} (if `--snapshot` or `--log-only` can no longer select that, abort \
                  it and restore into an empty target)"
             ));
         }

@@ -121,7 +121,7 @@ impl LastRestore {
         if let Some(volume) = &self.volume {
             return Some(format!(
                 "the volume {volume:?} contains part of an unfinished restore ({} to {}): run the same `restore point` \
-                 again, which resumes it, or remove the volume with `--abort --yes`",
+                 again, which resumes it, or remove the volume with `--remove-volume --yes`",
                 self.archive,
                 time::line(Ts::new(self.restored_ts))
             ));

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, Shared};
 use pitr_cluster::tls::Security;
-use pitr_failure::Code;
-use pitr_failure::Failure;
 use pitr_failure::restore::{self, interrupted};
+use pitr_failure::{Advice, Code, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::raw_keys::RawKeys;
 use pitr_foundation::cluster::{Cluster, tidb};
@@ -143,7 +142,7 @@ pub struct Restored {
     /// What readers of the target see; `None` if it could not be read.
     pub proof: Option<Proof>,
     /// What must be read before the target is used.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Advice>,
     /// Whether the target shows what the archive holds, and nothing is known to be wrong with that.
     pub is_verified: bool,
     /// Why the restore is no success all the same.
@@ -502,23 +501,23 @@ fn warnings(
     target: &TargetCluster,
     volumes: &BTreeSet<String>,
     keeps_counters: bool,
-) -> Vec<String> {
-    let describe = |warning: &Warning| match warning {
+) -> Vec<Advice> {
+    let describe = |warning: &Warning| {
+        match warning {
         // Next to live data, a full copy would overwrite it.
         Warning::ChangesOnly(_) if plan.volume.is_none() => format!(
             "{warning} If `br backup txn` took a snapshot of the source between then and {}, restore it now into this \
              same target to complete the data:\n  br restore txn -u {} -s SNAPSHOT_URL",
             time::show(plan.restored).local,
-            target.endpoints.join(",")
-        ),
-        _ => warning.to_string(),
+target.endpoints.join(",")).into(),
+_ => Advice::from(warning),
+    }
     };
     let mut warnings: Vec<_> = plan.warnings().iter().map(describe).collect();
-    warnings.extend(juicefs::warning_of_restored(
-        volumes,
-        &target.metadata_urls,
-        keeps_counters,
-    ));
+    warnings.extend(
+        juicefs::warning_of_restored(volumes, &target.metadata_urls, keeps_counters)
+            .map(Advice::from),
+    );
     warnings
 }
 
@@ -530,7 +529,7 @@ impl Restored {
             // Others use the cluster.
             Some(volume) => failure
                 .effect(format!("do not use the volume {:?}", volume.to))
-                .action("remove it with `--abort --yes` and restore it again; make sure that no client mounts it meanwhile"),
+                .action("remove it with `--remove-volume --yes` and restore it again; make sure that no client mounts it meanwhile"),
             None => failure,
         })?;
         let Some(missing) = self.plan.missing_changes() else {
@@ -546,7 +545,7 @@ async fn judge_tidb(cluster: &Cluster, restored: &mut Restored) -> Result<(), Fa
     let Some(schema) = cluster.kv().tidb_schema().await? else {
         return Ok(());
     };
-    restored.warnings.push(tidb::BEFORE_START.to_owned());
+    restored.warnings.push(tidb::BEFORE_START.into());
     tidb::judge(&schema, restored.plan.base.as_ref().map(|base| base.ts))
 }
 

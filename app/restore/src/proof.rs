@@ -10,8 +10,7 @@ use std::thread::available_parallelism;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use pitr_failure::Code;
-use pitr_failure::{Failure, chain};
+use pitr_failure::{Code, Failure, advice, chain, command};
 use pitr_format::Ts;
 use pitr_format::digest::{PairChecksum, QuickDigest, ScanDigest};
 use pitr_foundation::cluster::Cluster;
@@ -288,10 +287,14 @@ pub fn unverified(
         ..failure
     }
     .effect("the record digests match; the data visible to clients was not compared")
-    .action(format!(
-        "run `tikv-pitr verify scan -u PD:2379{at}{part}` on the target; it must show {expected} over {}",
-        counted(expected.count(), "key")
-    ))
+    .action(advice![
+        "run ",
+        command!["verify scan", Cluster, "{at}{part}"],
+        format!(
+            " on the target; it must show {expected} over {}",
+            counted(expected.count(), "key")
+        )
+    ])
 }
 
 #[cfg(test)]

@@ -14,8 +14,7 @@ use pitr_authority::process::{ProcessName, host_name};
 use pitr_cluster::etcd::{compare, op};
 use pitr_cluster::tasks::imports::{self, RestoreKey};
 use pitr_cluster::tasks::{Task, keys};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::json;
@@ -378,7 +377,11 @@ fn import_running(key: &str) -> Failure {
     if key.starts_with(&imports::key_of(imports::STANDBY_NAME)) {
         return Failure::new(Code::ImportRunning, "the cluster is a standby")
             .effect("nothing was written")
-            .action("to use it instead of its source, run `tikv-pitr standby promote -u PD:2379` first. Otherwise specify the PD of another cluster");
+            .action(advice![
+                "to use it instead of its source, run ",
+                command!["standby promote", Cluster],
+                " first. Otherwise specify the PD of another cluster"
+            ]);
     }
     Failure::new(Code::ImportRunning, "an import or a restore is running")
         .at(key)

@@ -1,5 +1,6 @@
 //! What is printed about a restore: the documents of `restore point` and `restore txn`.
 
+use pitr_failure::Advice;
 use pitr_foundation::cluster::raw_keys::RawKeys;
 use pitr_foundation::time;
 use pitr_restore_worker::filter::Filtered;
@@ -50,7 +51,7 @@ pub struct PlanReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub estimate: Option<Estimate>,
     /// What must be read before anything is restored.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Advice>,
 }
 
 /// What was restored.
@@ -106,7 +107,7 @@ pub struct RestoreReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub base: Option<BaseReport>,
     /// What must be read before the target is used.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Advice>,
     /// RawKV data of the source, which the archive does not hold; absent if `log start` found none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raw_keys: Option<RawKeys>,
@@ -167,11 +168,11 @@ impl PlanReport {
             objects: slices.reads.objects(),
             requests: slices.reads.len(),
             changes_only: log.changes_only,
-            completeness: log.completeness.completeness,
+            completeness: log.completeness.verdict(),
             base: plan.base.as_ref().map(BaseReport::of),
             raw_keys: log.raw_keys.clone(),
             estimate: None,
-            warnings: plan.warnings().iter().map(ToString::to_string).collect(),
+            warnings: plan.warnings().iter().map(Advice::from).collect(),
         }
     }
 }
@@ -202,7 +203,7 @@ impl RestoreReport {
             keys: proof.then.count(),
             verified: restored.is_verified,
             verified_by: written.verified_by,
-            completeness: log.completeness.completeness,
+            completeness: log.completeness.verdict(),
             changes_only: log.changes_only,
             base: restored.plan.base.as_ref().map(BaseReport::of),
             warnings: restored.warnings.clone(),

@@ -1,11 +1,10 @@
-//! `restore point --volume … --abort`: removes a restored volume, whole or in part.
+//! `restore point --volume … --remove-volume`: removes a restored volume, whole or in part.
 //!
 //! Its metadata is removed past transactions, so nothing brings it back. Therefore a volume that is mounted is refused, and so
 //! is one that was written to since it was restored, unless the changes may be lost. Files in the bucket stay: they belong to
 //! the living volume too.
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::juicefs;
@@ -19,7 +18,7 @@ use super::registration::{self, RegisteredRestore, Registration};
 use super::volume_restore::{VolumeOrigin, VolumeRestore};
 use super::volume_use::{changed_counter, refuse_sessions, written_since};
 
-/// What `--abort` removes.
+/// What `--remove-volume` removes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct RemovalPlan {
     /// The volume that would be removed, by the path in its metadata URL.

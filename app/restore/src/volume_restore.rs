@@ -1,14 +1,13 @@
 //! One JuiceFS volume next to live data, in a cluster that is in use.
 //!
 //! The volume may get another name: its keys differ in their prefix only. PD keeps where a restored volume comes from
-//! ([`VolumeOrigin`]), so that the same command resumes a restore that was interrupted, and `--abort` removes a copy
+//! ([`VolumeOrigin`]), so that the same command resumes a restore that was interrupted, and `--remove-volume` removes a copy
 //! ([`super::volume_removal`]). Logs that cover the keys are informed first ([`super::ingest_notes`]).
 
 use pitr_authority::process::ProcessName;
 use pitr_cluster::etcd::op;
 use pitr_cluster::tasks::imports;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::json;
@@ -53,7 +52,7 @@ impl VolumeRestore {
             "a restore to {volume:?} was interrupted, and the volume was written to since: {written}"
         );
         Err(Failure::new(Code::TargetNotEmpty, what).action(
-            "copy the files that you need and remove the volume with `--abort --yes --discard-changes`; or restore \
+            "copy the files that you need and remove the volume with `--remove-volume --yes --discard-changes`; or restore \
              under another name",
         ))
     }

@@ -4,8 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Advice, Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_timeline::Timeline;
@@ -22,7 +21,15 @@ use crate::{LoadOptions, Source, Standby, clients};
 /// How often a follower without the seat asks for it.
 const SEAT_POLL: Duration = Duration::from_secs(1);
 
-pub(crate) const RESUME_OR_CANCEL: &str = "run `tikv-pitr standby promote -u PD:2379` again, or cancel it with `tikv-pitr standby reload -u PD:2379`";
+/// What ends an interrupted promotion.
+pub(crate) fn resume_or_cancel() -> Advice {
+    advice![
+        "run ",
+        command!["standby promote", Cluster],
+        " again, or cancel it with ",
+        command!["standby reload", Cluster]
+    ]
+}
 const WAITING_FOR_SNAPSHOT: &str = "waiting for a later point in time that the archive can restore completely, usually its next snapshot";
 
 /// How a standby follows.
@@ -212,8 +219,11 @@ pub(crate) fn promoted(state: &State) -> Failure {
     if matches!(state.role, Role::Promoted(_)) {
         return failure;
     }
-    failure
-        .action("the promotion was interrupted: run `tikv-pitr standby promote -u PD:2379` again")
+    failure.action(advice![
+        "the promotion was interrupted: run ",
+        command!["standby promote", Cluster],
+        " again"
+    ])
 }
 
 /// The work of the process that has the seat.
@@ -316,14 +326,19 @@ impl Follower<'_> {
         let (seat, damage) = (self.executor.seat, self.damage.take());
         let state = seat.state();
         if let Some(client) = state.data.doubt(Cause::Client) {
-            return Ok(Progress::Blocked(format!(
-                "{client}; stop it, and run `tikv-pitr standby reload -u PD:2379`"
-            )));
+            return Ok(Progress::Blocked(
+                advice![
+                    "{client}; stop it, and run ",
+                    command!["standby reload", Cluster]
+                ]
+                .into(),
+            ));
         }
         if let Role::Requested(request) = state.role {
             return Ok(Progress::Blocked(format!(
-                "the promotion to {} was interrupted; {RESUME_OR_CANCEL}",
-                time::line(request.at)
+                "the promotion to {} was interrupted; {}",
+                time::line(request.at),
+                resume_or_cancel()
             )));
         }
         let timeline = self.executor.standby.open(self.source).await?;

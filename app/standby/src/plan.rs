@@ -5,8 +5,7 @@ use std::time::Duration;
 use pitr_archive::inventory::gaps;
 use pitr_archive::lineage::Lineage;
 use pitr_archive::verdict::Origin;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_timeline::{Begin, CheckedState, KeySelection, Policy, Timeline, Warning, When, doubts};
@@ -287,10 +286,10 @@ pub(crate) async fn changes(
         let unsealed = log
             .unproven
             .iter()
-            .filter(|gap| gap.to.ts() > sealed_until)
-            .map(|gap| gap.from.ts().max(sealed_until))
+            .filter(|gap| gap.up_to > sealed_until)
+            .map(|gap| gap.after.max(sealed_until))
             .min();
-        if let Err(missing) = log.judge() {
+        if let Err(missing) = log.require() {
             let first = log.holes().into_iter().map(|(from, _)| from).min();
             to = first
                 .filter(|first| *first < to && begun.is_none())

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Advice, Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::{ranges, time};
 use tokio::time::timeout;
@@ -41,7 +40,7 @@ pub(crate) struct Readiness {
 /// Records a client in the state of the seat.
 pub(crate) async fn check(seat: &Seat<'_>, freshness: Freshness) -> Result<Readiness, Failure> {
     let (health, mut readiness) = (seat.cluster.health().await?, Readiness::default());
-    let mut refuse = |what: String, action: &str| {
+    let mut refuse = |what: String, action: Advice| {
         readiness
             .obstacles
             .push(Failure::new(Code::NotPromoted, what).action(action))
@@ -49,7 +48,13 @@ pub(crate) async fn check(seat: &Seat<'_>, freshness: Freshness) -> Result<Readi
     if seat.state().at().is_none() {
         refuse(
             "the first load of the standby is not complete".to_owned(),
-            "let `tikv-pitr standby follow -u PD:2379 -s URL` run until `tikv-pitr standby status -u PD:2379` shows a position",
+            advice![
+                "let ",
+                command!["standby follow", Cluster, Archive],
+                " run until ",
+                command!["standby status", Cluster],
+                " shows a position"
+            ],
         );
     }
     let (now, wall_clock) = (seat.cluster.now().await?, seat.cluster.wall_clock());
@@ -60,7 +65,7 @@ pub(crate) async fn check(seat: &Seat<'_>, freshness: Freshness) -> Result<Readi
                 health.unwritable_regions,
                 health.impaired.join("; ")
             ),
-            "start the stores that are down, and add disk space to those that are full",
+            "start the stores that are down, and add disk space to those that are full".into(),
         );
     } else {
         readiness.warnings = health.impaired;

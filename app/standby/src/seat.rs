@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use tokio::time::sleep;
 
 use crate::cluster::{Lease, StandbyCluster};

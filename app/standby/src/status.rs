@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Advice, Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::cluster::StandbyCluster;
-use crate::follow::RESUME_OR_CANCEL;
+use crate::follow::resume_or_cancel;
 use crate::readiness::{self, Freshness, Readiness};
 use crate::seat::Seat;
 use crate::state::{Role, State, StepKind};
@@ -118,7 +117,7 @@ pub struct StandbyStatus {
     /// What prevents a promotion at any point in time, such as stores that are down or full.
     pub obstacles: Vec<String>,
     #[serde(skip)]
-    remedy: Option<String>,
+    remedy: Option<Advice>,
     /// What else has to be known.
     pub warnings: Vec<String>,
 }
@@ -238,10 +237,13 @@ impl StandbyStatus {
             (Phase::Promoting, _) => {
                 let failure = Failure::new(Code::StandbyBehind, "the promotion is not complete");
                 return Err(failure.action(if self.lag_seconds.is_some() {
-                    format!("unless it is still running, {RESUME_OR_CANCEL}")
+                    advice!["unless it is still running, ", resume_or_cancel()]
                 } else {
-                    "unless it is still running, run `tikv-pitr standby promote -u PD:2379` again"
-                        .to_owned()
+                    advice![
+                        "unless it is still running, run ",
+                        command!["standby promote", Cluster],
+                        " again"
+                    ]
                 }));
             }
             (_, Some(_)) if !self.obstacles.is_empty() => {

@@ -2,23 +2,25 @@
 
 use pitr_archive::coverage::{self, ProofScope};
 use pitr_archive::inventory::{Inventory, LastCheck, gaps};
-use pitr_archive::verdict::{Cause, Gap, Origin};
-use pitr_failure::Failure;
+use pitr_archive::verdict::{Cause, Gap, Grade, Origin};
+use pitr_failure::{Advice, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::ranges::RawRange;
 use pitr_storage::ObjectVersion;
 
-use super::completeness::{CompletenessReport, Verdict};
+use super::completeness::{Completeness, Verdict};
 use super::last_proof::{self, Look};
 use super::recovery_window::ArchiveFacts;
 use super::{Timeline, When, begin, doubts, snapshot_folders};
 
 /// The result of [`assess`].
 pub struct Assessment {
-    /// What `gaps` prints.
-    pub report: CompletenessReport,
-    /// The facts, including those of the proof.
-    pub inventory: Inventory,
+    /// What a restore to the assessed time lacks.
+    pub completeness: Completeness,
+    /// The facts about all times, including those of the proof.
+    pub archive: ArchiveFacts,
+    /// A warning that the log continues far beyond its checkpoint. Only [`find_gaps`] checks that.
+    pub stale_checkpoint: Option<Advice>,
     /// The objects in the folders of snapshots, on which all of this is based.
     pub listed: Vec<ObjectVersion>,
     /// The completeness of the log, whatever the state of the snapshots is.
@@ -37,7 +39,7 @@ pub enum Content {
     AsLastRead,
 }
 
-/// Finds all points in time that can be restored. The report judges a restore to `until`.
+/// Finds all points in time that can be restored. The completeness is that of a restore to `until`.
 pub async fn assess(
     timeline: &Timeline,
     until: Ts,
@@ -69,26 +71,58 @@ pub async fn assess(
     let (facts, log_alone) = (&inventory.facts, Origin::state(inventory.facts.log_start));
     let first = facts.origins().next().unwrap_or(log_alone);
     let verdict = facts.from_origin(facts.at(until).origin.unwrap_or(first), until);
-    let mut report = CompletenessReport::of(archive, proof, facts, first, verdict).await?;
-    let (log, shown) = (report.completeness, ArchiveFacts::of(timeline, inventory));
-    report.add_other_times(&shown, first);
+    let mut completeness = Completeness::of(archive, proof, facts, first, verdict).await?;
+    let log = completeness.verdict();
+    let archive = ArchiveFacts::of(timeline, inventory);
+    completeness.add_other_times(&archive, first);
     Ok(Assessment {
-        report,
-        inventory: shown.inventory,
+        completeness,
+        archive,
+        stale_checkpoint: None,
         listed,
         log,
     })
 }
 
 impl Assessment {
+    /// The result of a restore to the assessed time, or to a newer snapshot at the end of the log.
+    pub fn grade(&self) -> Grade {
+        let facts = &self.archive.inventory.facts;
+        let until = Some(self.completeness.until);
+        let time = if until == facts.log_end {
+            self.archive.window().latest()
+        } else {
+            until
+        };
+        time.map_or(Grade::Refused, |time| facts.at(time).grade)
+    }
+
+    /// The changes that bypassed the log before the assessed time, or that affect a restore to it.
+    pub fn unlogged_changes(&self) -> impl Iterator<Item = &Gap> {
+        let log = &self.completeness;
+        self.archive.inventory.facts.gaps.iter().filter(move |gap| {
+            let is_relevant =
+                gap.after < log.until || log.findings.gaps().any(|found| found == *gap);
+            gap.cause.change().is_some() && is_relevant
+        })
+    }
+
+    /// Whether objects are missing or damaged, although the assessed time can be restored.
+    pub fn has_earlier_losses(&self) -> bool {
+        let log = &self.completeness;
+        let is_damaged = !log.damage.is_empty() || !self.archive.damaged_snapshots.is_empty();
+        let is_lost = log.missing.iter().any(|interval| !interval.is_ingested);
+        log.verdict() != Verdict::Gaps && (is_damaged || is_lost)
+    }
+
     /// Records it as the last check of the whole archive, if the caller may write. `found_damage`: the command has read damaged records.
     pub async fn record(&self, timeline: &Timeline, verb: &str, found_damage: bool) {
-        let (facts, archive) = (&self.inventory.facts, timeline.archive());
+        let (facts, archive) = (&self.archive.inventory.facts, timeline.archive());
         let mut check = self.look(verb).into_check();
         if found_damage
             || self
-                .report
-                .answer
+                .completeness
+                .findings
                 .gaps()
                 .any(|gap| gap.cause == Cause::Corrupt)
         {
@@ -102,7 +136,8 @@ impl Assessment {
             .map(times);
         check.damaged_time = corrupt.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
         check.damaged_snapshots.extend(
-            self.inventory
+            self.archive
+                .inventory
                 .last_check
                 .iter()
                 .flat_map(|last| &last.damaged_snapshots),
@@ -132,15 +167,15 @@ impl Assessment {
     fn look<'a>(&self, verb: &'a str) -> Look<'a> {
         Look {
             verb,
-            until: self.report.until.ts(),
+            until: self.completeness.until,
             outcome: self.log.as_str(),
-            holes: self.report.holes(),
+            holes: self.completeness.holes(),
         }
     }
 }
 
 /// `gaps`: [`assess`] up to a time, or up to the end of the log. The result is recorded for `status`.
-pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<CompletenessReport, Failure> {
+pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<Assessment, Failure> {
     let archive = timeline.archive();
     if archive.info.log_max.is_none() {
         begin::latest(archive, &timeline.inventory(Some(Ts::MAX)).await?.facts)?;
@@ -148,19 +183,16 @@ pub async fn find_gaps(timeline: &Timeline, when: &When) -> Result<CompletenessR
     let until = begin::checkpoint_or(archive, when.point.as_ref(), when.now)?;
     let mut assessed = assess(timeline, until, Content::AsLastRead).await?;
     // The report lists a lost snapshot, but has no place for a lost checkpoint.
-    if assessed.inventory.facts.lost_end.is_some() {
-        begin::resolve(archive, &assessed.inventory.facts, when)?;
+    if assessed.archive.inventory.facts.lost_end.is_some() {
+        begin::resolve(archive, &assessed.archive.inventory.facts, when)?;
     }
-    assessed
-        .report
-        .warnings
-        .extend(doubts::stale_checkpoint(archive).await);
+    assessed.stale_checkpoint = doubts::stale_checkpoint(archive).await;
     if when.point.is_none() {
         assessed.record(timeline, "gaps", false).await;
     } else {
         last_proof::keep(timeline.storage(), assessed.look("gaps")).await;
     }
-    Ok(assessed.report)
+    Ok(assessed)
 }
 
 /// Fails if the plan with this scope lacks changes of `keys` after a time.
@@ -175,7 +207,7 @@ pub async fn refuse_gaps(
     let mut facts = gaps::of_catalog(archive, EncodedRange::of_user_keys(keys));
     gaps::add_proof(&mut facts, &proof);
     let verdict = facts.from_origin(origin, proof.objects.until);
-    CompletenessReport::of(archive, proof, &facts, origin, verdict)
+    Completeness::of(archive, proof, &facts, origin, verdict)
         .await?
-        .judge()
+        .require()
 }

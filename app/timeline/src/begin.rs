@@ -4,9 +4,8 @@ use pitr_archive::inventory::{Inventory, checkpoint, gaps};
 use pitr_archive::open::ArchiveInfo;
 use pitr_archive::verdict::{Cause, Facts, Origin};
 use pitr_archive::{Archive, PlanError};
-use pitr_failure::Code;
-use pitr_failure::Failure;
 use pitr_failure::restore::plan_failure;
+use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time::{self, Point};
@@ -219,8 +218,7 @@ fn no_usable_snapshot(info: &ArchiveInfo, damaged: &DamagedSnapshot) -> Failure 
         .at(format!("{}, the snapshot of {at}", info.uri))
         .effect("nothing was written")
         .action(
-            "recover the object with `tikv-pitr archive repair -s URL --from COPY` or from an older version of the bucket, or specify an external snapshot with \
-             `--base URL`. If the cluster is still running, `tikv-pitr snapshot create -u PD:2379` takes a new one. \
-             With `--log-only` only the changes are restored, and older data is missing",
+            advice!["recover the object with ", NextCommand::archive_repair(), " or from an older version of the bucket, or specify an external snapshot with `--snapshot URL`. If the cluster is \
+                 still running, ", NextCommand::snapshot_create(), " takes a new one. With `--log-only` only the changes are restored, and older data is missing"],
         )
 }

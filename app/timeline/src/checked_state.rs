@@ -9,9 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_archive::verdict::{Gap, Grade, Verdict};
-use pitr_failure::Code;
-use pitr_failure::Failure;
 use pitr_failure::restore::{restore_failure, stopped, target_error};
+use pitr_failure::{Advice, Code, Failure, NextCommand, advice};
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::{EncodedRange, Ts, r_keys};
 use pitr_foundation::cluster::{Cluster, scan};
@@ -25,6 +24,7 @@ use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_restore_worker::{Env, Progress, RestoreError, RestoreOptions};
 
+use super::completeness::Interval;
 use super::meanwhile::Watch;
 use super::plan::RestorePlan;
 use super::recovery_window::DamagedSnapshot;
@@ -47,7 +47,7 @@ pub enum Warning {
     /// The cluster was changed past the log.
     Unlogged(UnloggedChange),
     /// The latest time that can be restored is much older than the log.
-    StaleCheckpoint(String),
+    StaleCheckpoint(Advice),
 }
 
 impl Warning {
@@ -60,7 +60,8 @@ impl Warning {
 impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Warning::Rounded(text) | Warning::StaleCheckpoint(text) => f.write_str(text),
+            Warning::Rounded(text) => f.write_str(text),
+            Warning::StaleCheckpoint(text) => f.write_str(text),
             Warning::UnknownCompleteness(why) => write!(f, "completeness is unknown {why}"),
             Warning::Unlogged(change) => write!(
                 f,
@@ -81,6 +82,15 @@ impl fmt::Display for Warning {
                 time::show(*from).local
             ),
             Warning::AcceptedGaps(what) => write!(f, "the result may be wrong: {what}"),
+        }
+    }
+}
+
+impl From<&Warning> for Advice {
+    fn from(warning: &Warning) -> Self {
+        match warning {
+            Warning::StaleCheckpoint(advice) => advice.clone(),
+            other => other.to_string().into(),
         }
     }
 }
@@ -194,13 +204,16 @@ impl CheckedState {
                     .change()
                     .is_some_and(|change| change.kind == UnloggedKind::RangeDelete)
         };
-        let mut findings = origin.verdict.findings.iter();
+        let findings = &origin.verdict.findings;
         let unlogged = findings
-            .find(|(grade, gap)| *grade == Grade::Inexact && !is_accepted(gap))
-            .map(|(_, gap)| doubts::describe(gap));
-        let missing = unlogged
-            .or_else(|| self.uncaptured_changes())
-            .map(|what| Failure::new(Code::RestoredAroundGaps, what).at(&self.slices.uri));
+            .iter()
+            .find(|(grade, gap)| *grade == Grade::Inexact && !is_accepted(gap));
+        let what = match unlogged {
+            Some((_, gap)) => Some(doubts::describe(gap)),
+            None => self.lost_r_keys().and_then(|lost| lost.reason.clone()),
+        };
+        let missing =
+            what.map(|what| Failure::new(Code::RestoredAroundGaps, what).at(&self.slices.uri));
         self.refuse_gaps().err().or(missing)
     }
 
@@ -208,23 +221,23 @@ impl CheckedState {
     /// restore that is resumed, shared, or fetched by the stores.
     pub async fn find_r_keys(&self, target: &Cluster) -> Result<(), Failure> {
         let keys = ranges::unproven(&self.target_keys());
-        if self.why_uncaptured().is_some() && !scan::is_empty(target, &keys, self.restored).await? {
+        if self.uncaptured().is_some() && !scan::is_empty(target, &keys, self.restored).await? {
             self.volumes.note_r_key();
         }
         Ok(())
     }
 
-    fn why_uncaptured(&self) -> Option<&str> {
-        self.log.as_ref()?.completeness.why_uncaptured()
+    fn uncaptured(&self) -> Option<&Interval> {
+        self.log.as_ref()?.completeness.uncaptured()
     }
 
     /// Most clusters have no keys that begin with `r`, so without evidence of one their omission is only a warning.
-    fn uncaptured_changes(&self) -> Option<String> {
-        let why = self.why_uncaptured()?;
+    fn lost_r_keys(&self) -> Option<&Interval> {
+        let uncaptured = self.uncaptured()?;
         let recorded = &self.origin.as_ref()?.timeline.archive().catalog().unlogged;
         let had_r_keys = self.volumes.has_r_keys() || recorded.iter().any(r_keys::is_loss);
         // The records of a volume are read under its new name, but the report covers only its old keys.
-        (self.volume.is_some() || had_r_keys).then(|| why.to_owned())
+        (self.volume.is_some() || had_r_keys).then_some(uncaptured)
     }
 
     /// The JuiceFS volumes among the records that were read so far.
@@ -242,7 +255,7 @@ impl CheckedState {
 
     /// Whether its verdict depends on keys that no summary describes, so that a verification has to read all records.
     pub fn needs_all_records(&self) -> bool {
-        self.why_uncaptured().is_some()
+        self.uncaptured().is_some()
     }
 
     /// Whether its snapshot was found to be damaged before.
@@ -373,11 +386,8 @@ impl CheckedState {
         } else {
             "run the command again"
         };
-        failure.action(format!(
-            "recover the object with `tikv-pitr archive repair -s URL --from COPY`, and run the command again. If an older snapshot or the log alone covers \
-             this time, {retry}: the damaged snapshot is skipped from now on, provided that this process can write to \
-             the archive"
-        ))
+        failure.action(advice!["recover the object with ", NextCommand::archive_repair(), ", and run the command again. If an older snapshot or the log alone covers this time, {retry}: the damaged \
+                 snapshot is skipped from now on, provided that this process can write to the archive"])
     }
 
     /// Names a truncation as the cause of a failure, if one has removed what was being read.

@@ -7,9 +7,8 @@ use pitr_archive::inventory::checkpoint;
 use pitr_archive::plan::{JudgedPlan, PlanError, WorkFiles};
 use pitr_archive::verdict::{self, Cause, Facts, Gap};
 use pitr_archive::{Archive, Damage};
-use pitr_failure::Code;
-use pitr_failure::Failure;
 use pitr_failure::restore::plan_failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::EncodedRange;
 use pitr_foundation::cluster::raw_keys;
 use pitr_foundation::ranges::{self, RawRange};
@@ -17,7 +16,7 @@ use pitr_restore_worker::base::Base;
 use pitr_restore_worker::{Plan, Window};
 
 use super::checked_state::Origin;
-use super::completeness::CompletenessReport;
+use super::completeness::Completeness;
 use super::meanwhile::Watch;
 use super::plan::{LogState, RestorePlan};
 use super::snapshot_head::Head;
@@ -110,7 +109,7 @@ impl ChosenLog {
             rounded.map(Warning::Rounded),
             start.avoided.map(Warning::AvoidedSnapshot),
             changes_only.then(|| Warning::ChangesOnly(archive.info.log_min())),
-is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, so the log is read as far as its metadata proves it. Later changes may be lost".to_owned())),
+is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, so the log is read as far as its metadata proves it. Later changes may be lost".into())),
             stale.flatten().map(Warning::StaleCheckpoint),
         ];
         let after = match policy.begin {
@@ -230,17 +229,17 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
             .watch
             .explained(self.plan(planned).await)
             .await?;
-        if let Err(missing) = log.completeness.judge() {
+        if let Err(missing) = log.completeness.require() {
             if !self.accept_gaps {
                 let refusal = self.origin.watch.explain(missing).await;
-                let (verdict, until) = (&log.completeness.answer, self.window.restored);
+                let (verdict, until) = (&log.completeness.findings, self.window.restored);
                 Box::pin(self.origin.timeline.record_gaps(verdict, until, &refusal)).await;
                 return Err(refusal);
             }
             let what = format!("{} ({})", missing.what, missing.place);
             self.origin.warnings.push(Warning::AcceptedGaps(what));
         }
-        self.origin.verdict = log.completeness.answer.clone();
+        self.origin.verdict = log.completeness.findings.clone();
         let doubt = log.completeness.why_unknown();
         self.origin
             .warnings
@@ -277,7 +276,7 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
                 }
             }
         };
-        let completeness = CompletenessReport::of(
+        let completeness = Completeness::of(
             archive,
             judged.proof,
             &self.facts,
@@ -379,5 +378,9 @@ fn logged_volume(
     Err(Failure::new(Code::OtherRanges, what)
         .at(uri)
         .effect("nothing was written")
-        .action("specify the path from the volume's metadata URL, as `tikv-pitr volumes -s URL` shows it"))
+        .action(advice![
+            "specify the path from the volume's metadata URL, as ",
+            command!["volumes", Archive],
+            " shows it"
+        ]))
 }

@@ -22,7 +22,7 @@ pub struct Derivation {
 
 impl Derivation {
     /// `None` if its head does not say that it was made of the archive.
-    pub(crate) fn of(snapshot: &Snapshot) -> Option<Self> {
+    pub fn of(snapshot: &Snapshot) -> Option<Self> {
         let derived = snapshot.derivation.as_ref()?;
         Some(Derivation {
             at: time::show(snapshot.at),

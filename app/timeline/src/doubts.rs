@@ -2,13 +2,11 @@
 
 use pitr_archive::verdict::{Cause, Gap};
 use pitr_archive::{Archive, strays};
+use pitr_failure::{Advice, NextCommand, advice, command};
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::object_name::REPLICATION_STATE;
 use pitr_format::{Ts, difference, r_keys};
 use pitr_foundation::time;
-
-/// How to get a snapshot of the cluster.
-pub(crate) const TAKE_SNAPSHOT: &str = "`tikv-pitr snapshot create -u PD:2379`";
 
 /// What a gap is, and when it was.
 pub fn describe(gap: &Gap) -> String {
@@ -31,13 +29,24 @@ pub fn describe(gap: &Gap) -> String {
 }
 
 /// How to make later times exact again.
-pub(super) fn remedy(gap: &Gap) -> String {
+pub fn remedy(gap: &Gap) -> Advice {
     match &gap.cause {
-        Cause::NoCheckpoint => "if the log is running, wait for its next flush. Otherwise recover `v1/global_checkpoint/` with \
-            `tikv-pitr archive repair -s URL --from COPY`, or restore with `--accept-gaps`, which reads as far as the log is proven".to_owned(),
-        cause if cause.is_loss() => format!("`tikv-pitr gaps -s URL` lists what is lost. Recover it with `tikv-pitr archive repair -s URL --from COPY`, or take a snapshot with {TAKE_SNAPSHOT}"),
-        Cause::Imported if gap.up_to == Ts::MAX => "wait until it has ended; `serve` then takes a snapshot".to_owned(),
-        _ => format!("take a snapshot with {TAKE_SNAPSHOT}"),
+        Cause::NoCheckpoint => advice![
+            "if the log is running, wait for its next flush. Otherwise recover `v1/global_checkpoint/` with ",
+            NextCommand::archive_repair(),
+            ", or restore with `--accept-gaps`, which reads as far as the log is proven"
+        ],
+        cause if cause.is_loss() => advice![
+            command!["gaps", Archive],
+            " lists what is lost. Recover it with ",
+            NextCommand::archive_repair(),
+            ", or take a snapshot with ",
+            NextCommand::snapshot_create()
+        ],
+        Cause::Imported if gap.up_to == Ts::MAX => {
+            "wait until it has ended; `serve` then takes a snapshot".into()
+        }
+        _ => advice!["take a snapshot with ", NextCommand::snapshot_create()],
     }
 }
 
@@ -90,25 +99,33 @@ pub(super) fn why_unproven(archive: &Archive, (from, to): (Ts, Ts)) -> String {
 }
 
 /// A warning if the log goes on far beyond its checkpoint. A storage that fails ends the reader anyway.
-pub(super) async fn stale_checkpoint(archive: &Archive) -> Option<String> {
+pub(super) async fn stale_checkpoint(archive: &Archive) -> Option<Advice> {
     if let Some(unconfirmed) = archive.unconfirmed_checkpoint() {
         return Some(format!(
             "the log has a checkpoint at {}, but `{REPLICATION_STATE}` confirms this bucket only until {}, and nothing later can be \
              restored. If this is the source of a replication that has ended, delete that object",
             time::show(unconfirmed).local,
             time::show(archive.info.log_max?).local
-        ));
+        ).into());
     }
     let newest = strays::flush_beyond_checkpoint(archive).await.ok()??;
     let advice = if archive.catalog().copy.is_some() {
-        "The copy was interrupted, or its source lacks objects: run `tikv-pitr archive copy -s URL --to COPY` again"
+        advice![
+            "The copy was interrupted, or its source lacks objects: run ",
+            command!["archive copy", Archive, "--to COPY"],
+            " again"
+        ]
     } else {
-        "If this is a copy of an archive, copy `v1/global_checkpoint/` again; otherwise `tikv-pitr status -u PD:2379` shows what blocks \
-         the checkpoint"
+        advice![
+            "If this is a copy of an archive, copy `v1/global_checkpoint/` again; otherwise ",
+            command!["status", Cluster],
+            " shows what blocks the checkpoint"
+        ]
     };
-    Some(format!(
-        "the log was flushed until {}, but its checkpoint is {}, and nothing later can be restored. {advice}",
-        time::show(newest).local,
-        time::show(archive.info.log_max?).local
-    ))
+    let flushed = time::show(newest).local;
+    let checkpoint = time::show(archive.info.log_max?).local;
+    Some(advice![
+        "the log was flushed until {flushed}, but its checkpoint is {checkpoint}, and nothing later can be restored. ",
+        advice
+    ])
 }

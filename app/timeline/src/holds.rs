@@ -11,8 +11,7 @@
 use pitr_archive::Archive;
 use pitr_archive::open::truncated_to;
 use pitr_archive::verdict::{Cause, Grade};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, HoldEntry};
 use pitr_format::object_name::HOLDS_DIR;
@@ -56,6 +55,7 @@ pub async fn keep(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure
         .max(archive.info.log_min());
     let mut facts = assessment::assess(&timeline, until, Content::AsLastRead)
         .await?
+        .archive
         .inventory
         .facts;
     resolve(archive, &facts, &When::at(at))?;
@@ -74,7 +74,14 @@ pub async fn keep(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure
                 time::line(at),
                 doubts::describe(gap)
             );
-            return Err(Failure::new(code, what).at(&archive.info.uri).effect("no pin was created").action("choose a time that `tikv-pitr gaps -s URL` shows as restorable; a pin also retains everything after its time"));
+            return Err(Failure::new(code, what)
+                .at(&archive.info.uri)
+                .effect("no pin was created")
+                .action(advice![
+                    "choose a time that ",
+                    command!["gaps", Archive],
+                    " shows as restorable; a pin also retains everything after its time"
+                ]));
         }
         Some((_, gap)) => tracing::warn!(
             "a restore of the pinned time may be wrong: {}",
@@ -217,7 +224,7 @@ pub async fn release(archive: &Archive, name: &str) -> Result<(), Failure> {
             format!("there is no pin named {name}"),
         )
         .at(&archive.info.uri)
-        .action("`tikv-pitr keep -s URL` lists the pins"));
+        .action(advice![command!["keep", Archive], " lists the pins"]));
     }
     remove(archive, name).await
 }

@@ -8,8 +8,7 @@
 
 use std::time::Duration;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::{Ts, object_name};
 use pitr_foundation::json;
 use pitr_foundation::time;

@@ -4,7 +4,7 @@
 //! Timeline::at(time, keys, policy)
 //! ├─ begin.rs          resolves the time, and opens the snapshot that the verdict chooses
 //! ├─ chosen_log.rs     plans what is read of the log
-//! ├─ completeness.rs   reports what the plan lacks
+//! ├─ completeness/     finds what the plan lacks
 //! └─ CheckedState      writes the records to a target; refuses a replaced volume, and records the damage that it finds
 //! ```
 //!

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use pitr_archive::Archive;
 use pitr_archive::open::truncated_to;
 use pitr_env::SystemClock;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Advice, Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::object_name::{REFERRING_SNAPSHOTS_DIR, SNAPSHOTS_DIR};
 use pitr_foundation::time;
@@ -85,7 +84,7 @@ impl Watch {
         }
     }
 
-    async fn reason(&self, failure: &Failure) -> Result<Option<(String, String)>, Failure> {
+    async fn reason(&self, failure: &Failure) -> Result<Option<(String, Advice)>, Failure> {
         // Only a truncation that has moved the begin of the archive makes a time unavailable.
         let is_of_time = failure.code == Code::OutsideWindow;
         let now = truncated_to(self.storage.as_ref(), &SystemClock::new()).await?;
@@ -100,7 +99,7 @@ impl Watch {
         if let Some(truncation) = running(&self.storage).await? {
             let reason = format!("the archive is being truncated by {}", truncation.who());
             let action = format!("{}; then run the command again", truncation.action());
-            return Ok(Some((reason, action)));
+            return Ok(Some((reason, action.into())));
         }
         if let Some(truncation) = &self.at_work {
             let reason = format!(
@@ -137,10 +136,12 @@ impl Watch {
     }
 }
 
-fn again(first: &str) -> String {
-    format!(
-        "{first}run the command again. `tikv-pitr keep NAME -s URL` protects a point in time from deletion while it is read"
-    )
+fn again(first: &str) -> Advice {
+    advice![
+        "{first}run the command again. ",
+        command!["keep", "NAME", Archive],
+        " protects a point in time from deletion while it is read"
+    ]
 }
 
 /// The moment and the folder of the snapshot whose object a text names.

@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::raw_keys::RawKeys;
 use pitr_foundation::ranges::RawRange;
@@ -13,7 +12,7 @@ use pitr_restore_worker::restore::target_ranges;
 use pitr_restore_worker::{Env, Plan, RestoreOptions};
 use pitr_storage::SharedStorage;
 
-use super::completeness::{CompletenessReport, Verdict};
+use super::completeness::{Completeness, Verdict};
 use super::snapshot_head::{Head, wanted};
 use super::{RequestedTime, Timeline, VolumeRename};
 
@@ -46,7 +45,7 @@ pub struct LogState {
     /// RawKV data that `log start` found.
     pub raw_keys: Option<RawKeys>,
     /// Whether everything is there.
-    pub completeness: CompletenessReport,
+    pub completeness: Completeness,
     /// The snapshot with which the restore begins, with the files of all volumes.
     pub whole_base: Option<Base>,
 }
@@ -54,7 +53,7 @@ pub struct LogState {
 impl LogState {
     /// Whether nothing is known to be missing.
     pub fn is_complete(&self) -> bool {
-        self.completeness.completeness != Verdict::Gaps
+        self.completeness.verdict() != Verdict::Gaps
     }
 }
 
@@ -80,7 +79,7 @@ impl RestorePlan {
     /// Whether the archive holds every change that is read. A snapshot that is restored alone does.
     pub fn completeness(&self) -> Verdict {
         let log = self.log.as_ref();
-        log.map_or(Verdict::Proven, |log| log.completeness.completeness)
+        log.map_or(Verdict::Proven, |log| log.completeness.verdict())
     }
 
     /// Whether the archive has nothing that could be restored.
@@ -102,7 +101,7 @@ impl RestorePlan {
     pub fn refuse_gaps(&self) -> Result<(), Failure> {
         self.log
             .as_ref()
-            .map_or(Ok(()), |log| log.completeness.judge())
+            .map_or(Ok(()), |log| log.completeness.require())
     }
 
     /// The encoded keys of the target that the restore writes to.

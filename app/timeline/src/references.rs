@@ -5,8 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
 use pitr_format::object_name::HOLDS_DIR;
@@ -59,10 +58,11 @@ impl References {
                 }
                 // What it refers to is not known, so nothing may go.
                 Err(failure) => {
-                    let action = format!(
-                        "recover `{}` with `tikv-pitr archive repair -s URL --from COPY`, or delete it, which loses the snapshot",
-                        list_path(&folder)
-                    );
+                    let action = advice![
+                        format!("recover `{}` with ", list_path(&folder)),
+                        NextCommand::archive_repair(),
+                        ", or delete it, which loses the snapshot"
+                    ];
                     return Err(failure.effect("nothing was removed").action(action));
                 }
                 Ok(snapshot) => snapshot,

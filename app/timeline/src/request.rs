@@ -131,7 +131,7 @@ pub enum Begin {
 }
 
 impl Begin {
-    /// What `--base` and `--log-only` ask for.
+    /// What `--snapshot` and `--log-only` ask for.
     pub fn of(base: Option<Base>, log_only: bool) -> Self {
         match base {
             Some(base) => Begin::Given(Box::new(base)),

@@ -1,8 +1,7 @@
 //! Reads and publishes the file lists in the [folders of snapshots](pitr_archive::snapshots::folders).
 
 pub use pitr_archive::snapshots::folders::*;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::cipher::DataKey;
 use pitr_format::snapshot_files;
 use pitr_format::snapshot_meta::{self, SnapshotMeta};

@@ -9,8 +9,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::cipher::{IV_LEN, derive_iv};
 use pitr_format::file_digests::FileDigests;
 use pitr_format::object_name::{FILE_DIGESTS, SNAPSHOT_SUMMARY};

@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use parking_lot::Mutex;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::key::{decode_prefix, split_versioned};
 use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_format::{Cf, EncodedKey, EncodedRange, Ts, r_keys};

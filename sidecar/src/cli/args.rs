@@ -6,9 +6,10 @@ use std::time::Duration;
 use clap::Args;
 use pitr_cluster::net::pd_address;
 use pitr_cluster::tls::{Security, TlsConfig};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_daemon::config::ByteSize;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_foundation::StorageUrl;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::juicefs::{self, MetadataUrls};
 use pitr_foundation::ranges::{self, RawRange};
@@ -100,7 +101,7 @@ pub struct TaskArgs {
 pub struct StorageArgs {
     /// Storage URL, for example `s3://BUCKET/prod` or `local:///backup/log`.
     #[arg(short = 's', long = "storage", value_name = "URL")]
-    pub storage: String,
+    pub storage: StorageUrl,
 }
 
 /// Which keys are meant.
@@ -174,6 +175,36 @@ impl OutputArgs {
             false => output::data(&text()),
         }
         Ok(())
+    }
+}
+
+/// Reads `--ratelimit` as bytes per second. As in BR, a number without a unit means MiB.
+pub fn rate(text: &str) -> Result<u64, String> {
+    match text.parse::<u64>() {
+        Ok(mebibytes) => Ok(mebibytes.saturating_mul(1 << 20)),
+        Err(_) => text
+            .parse()
+            .map(ByteSize::get)
+            .map_err(|error| error.to_string()),
+    }
+}
+
+/// The rate of a command that only uses storages.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct RateArgs {
+    /// Limit on the average data transferred per second: a number of MiB, or a size such as `500KiB`. Default: no limit.
+    #[arg(long, value_name = "RATE", value_parser = rate)]
+    ratelimit: Option<u64>,
+    /// Not an alias, because a number without a unit means bytes here.
+    #[arg(long, hide = true, conflicts_with = "ratelimit")]
+    rate_limit: Option<ByteSize>,
+}
+
+impl RateArgs {
+    /// 0 if there is no limit.
+    pub fn bytes_per_second(self) -> u64 {
+        let limit = self.ratelimit.or(self.rate_limit.map(ByteSize::get));
+        limit.unwrap_or_default()
     }
 }
 

@@ -4,10 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use indicatif::ProgressBar;
-use pitr_daemon::storage;
 use pitr_encryption::Keys;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::time::{self, Point};
@@ -41,13 +39,13 @@ pub struct Args {
     /// Point in time of the snapshot: a date and time, `-10m` or a TSO. It must not be before the GC safepoint. Default: now.
     #[arg(
         long,
-        visible_alias = "backupts",
+        alias = "backupts",
         value_name = "TIME",
         allow_hyphen_values = true
     )]
     at: Option<String>,
-    /// Maximum write rate of each store, in MiB/s. 0 means no limit.
-    #[arg(long, value_name = "MIB", default_value_t = 0)]
+    /// Maximum write rate of each store: MiB per second, or a size such as `500KiB`. 0 means no limit.
+    #[arg(long, value_name = "RATE", value_parser = super::args::rate, default_value_t = 0)]
     ratelimit: u64,
     #[command(flatten)]
     key: SnapshotKeyArgs,
@@ -63,7 +61,7 @@ pub async fn run(args: Args) -> Outcome {
         data: args.key.read()?,
         ..Keys::default()
     };
-    let (backend, clouds) = storage::for_stores(&args.storage.storage).await?;
+    let (backend, clouds) = args.storage.storage.for_stores().await?;
     let cluster = args.pd.connect().await?;
     let at = match point {
         Some(point) => Some(snapshot_time(&cluster, point).await?),
@@ -77,14 +75,14 @@ pub async fn run(args: Args) -> Outcome {
         at,
         archive: None,
         keys,
-        rate_limit: Arc::new(AtomicU64::new(args.ratelimit << 20)),
+        rate_limit: Arc::new(AtomicU64::new(args.ratelimit)),
         written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
     };
     announce(&cluster, &request).await;
     let how_far = Progress::default();
     let report = shown(backup::take(&cluster, request, &how_far), &how_far).await?;
     output::say(
-        "to restore it, run `tikv-pitr restore txn -u PD:2379 -s URL` or `br restore txn`, or pass it to `restore point` as `--base`",
+        "to restore it, run `tikv-pitr restore txn -u PD:2379 -s URL` or `br restore txn`, or pass it to `restore point` as `--snapshot`",
     );
     args.output.show(&report, || {
         if args.output.verbose {

@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use indicatif::ProgressBar;
 use pitr_archive::Archive;
-use pitr_daemon::storage;
 use pitr_failure::Exit;
+use pitr_foundation::StorageUrl;
 use pitr_foundation::time;
 use pitr_operations::snapshot::snapshot_export::{
     Copied, Export, ExportEncryption, ExportedSnapshot,
@@ -37,7 +37,7 @@ pub struct Args {
     storage: StorageArgs,
     /// Destination, which must be empty: `s3://BUCKET/copy` or `local:///backup/copy`.
     #[arg(long, value_name = "URL")]
-    to: String,
+    to: StorageUrl,
     #[command(flatten)]
     keys: KeyArgs,
     #[command(flatten)]
@@ -66,7 +66,7 @@ pub async fn run(args: Args) -> Outcome {
     let export = Export {
         archive: archive.clone(),
         at,
-        to: storage::open(&args.to)?,
+        to: args.to.open()?,
         encryption: match args.export_key.read()? {
             Some(key) => ExportEncryption::Key(key),
             None if args.decrypt => ExportEncryption::Plaintext,

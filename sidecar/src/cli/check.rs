@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 
 use pitr_cluster::tls::Security;
 use pitr_daemon::config::{Config, findings};
-use pitr_daemon::storage::{environment, environment_of};
+use pitr_daemon::storage::environment_of;
 use pitr_failure::{Exit, Failure};
 use pitr_foundation::Source;
+use pitr_foundation::StorageUrl;
+use pitr_foundation::storage_url::environment;
 use pitr_operations::preflight::report::{Report, Verdict};
 use pitr_operations::status::check::{self, ConfiguredKey, Request};
-use pitr_storage::Location;
 
 use super::Outcome;
 use super::args::{OutputArgs, PdArgs};
@@ -30,7 +31,7 @@ pub struct Args {
     config: Option<PathBuf>,
     /// Also check a storage that no task uses yet.
     #[arg(short = 's', long = "storage", value_name = "URL")]
-    storage: Option<String>,
+    storage: Option<StorageUrl>,
     /// Use the exit codes of Nagios plugins: 0 for OK, 1 for a warning, 2 for a failure.
     #[arg(long, hide_short_help = true)]
     nagios: bool,
@@ -43,7 +44,12 @@ pub async fn run(args: Args) -> Outcome {
     let mut request = Request {
         endpoints: args.pd.endpoints(),
         security: args.pd.security()?,
-        storage: args.storage.as_deref().map(Location::parse).transpose()?,
+        storage: args
+            .storage
+            .as_ref()
+            .map(StorageUrl::location)
+            .transpose()?
+            .cloned(),
         clouds: environment(),
         key: None,
     };
@@ -54,7 +60,7 @@ pub async fn run(args: Args) -> Outcome {
                 seen = findings::look(&config, &security);
                 request.clouds = environment_of(&config.storage);
                 if let (None, Some(url)) = (&request.storage, &config.storage.url) {
-                    request.storage = Some(Location::parse(url.with_credentials())?);
+                    request.storage = Some(url.location()?.clone());
                 }
                 match configured_key(&config) {
                     Ok(key) => request.key = key,
@@ -91,9 +97,7 @@ fn configured_key(config: &Config) -> Result<Option<ConfiguredKey>, Failure> {
 fn read(file: &Path) -> Result<(Config, Security), Failure> {
     let config = Config::load(file).map_err(|error| super::config::bad(file, &error))?;
     let security = config.security.load()?;
-    config
-        .encryption
-        .load(pitr_daemon::storage::environment())?;
+    config.encryption.load(environment())?;
     Ok((config, security))
 }
 

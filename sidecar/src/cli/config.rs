@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 
 use pitr_daemon::config::effective::{self, Setting, Source};
 use pitr_daemon::config::{self, Config, ConfigError, findings};
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -61,7 +60,7 @@ pub fn check(args: FileArgs) -> Outcome {
     let security = config.security.load()?;
     config
         .encryption
-        .load(pitr_daemon::storage::environment())?;
+        .load(pitr_foundation::storage_url::environment())?;
     let report = Checked {
         file: args.config.display().to_string(),
         warnings: findings::warnings(&config, &security),

@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 
 use pitr_daemon::json;
-use pitr_daemon::storage::environment;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
+use pitr_foundation::storage_url::environment;
 use pitr_foundation::time;
 use pitr_operations::status::check::Request;
 use pitr_operations::status::diagnose::collect;

@@ -20,9 +20,9 @@ use super::{Outcome, archive, output};
 
 const EXAMPLES: &str = "\
 Examples:
-  tikv-pitr diff --from -1h -s s3://BUCKET/prod
-  tikv-pitr diff --from 20:00 --to 21:00 --volume photos -s s3://BUCKET/prod
-  tikv-pitr diff --from -1d --deleted /projects -s s3://BUCKET/prod
+  tikv-pitr diff --since -1h -s s3://BUCKET/prod
+  tikv-pitr diff --since 20:00 --until 21:00 --volume photos -s s3://BUCKET/prod
+  tikv-pitr diff --since -1d --deleted /projects -s s3://BUCKET/prod
 
 Files of JuiceFS volumes are shown by path. The last example finds the point in time just before
 the folder was deleted.";
@@ -36,10 +36,20 @@ const SORTED_FILES: usize = 50_000;
 pub struct Args {
     /// Start of the comparison: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix time, a TSO,
     /// `today` or `yesterday`.
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(
+        long = "since",
+        alias = "from",
+        value_name = "TIME",
+        allow_hyphen_values = true
+    )]
     from: String,
     /// End of the comparison, in the same formats. Default: `latest`.
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(
+        long = "until",
+        alias = "to",
+        value_name = "TIME",
+        allow_hyphen_values = true
+    )]
     to: Option<String>,
     /// Find the last point in time at which this folder of a JuiceFS volume was complete.
     #[arg(long, value_name = "PATH", value_parser = volume_path(), conflicts_with_all = ["ranges", "prefixes", "by_key", "count"])]
@@ -257,7 +267,7 @@ pub async fn run(args: Args) -> Outcome {
             })?;
     if starts_later {
         output::say(&format!(
-            "note: `--from` is before the earliest restorable point in time; comparing from {}",
+            "note: `--since` is before the earliest restorable point in time; comparing from {}",
             time::line(differences.moments()[0])
         ));
     }
@@ -350,7 +360,7 @@ async fn find_deleted(
     let (found, others) = differences.find_deleted(path, volume).await?;
     if found.may_begin_before {
         output::say(
-            "note: the deletion may have started earlier: search again with an earlier `--from`",
+            "note: the deletion may have started earlier: search again with an earlier `--since`",
         );
     }
     Ok(Line::DeletedFolder(DeletedFolder {

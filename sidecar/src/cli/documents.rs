@@ -16,17 +16,16 @@ use pitr_operations::verification::Verified;
 use pitr_restore::ledger::progress::RestoreProgress;
 use pitr_restore::report::SnapshotRestored;
 use pitr_timeline::archive_cost::ArchiveCost;
-use pitr_timeline::completeness::CompletenessReport;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema};
 use serde_json::{Map, Value};
 
 use super::{
-    archive, backup_ratelimit, completions, config, diagnose, diff, explain, get, history, keep,
-    log_list, log_metadata, log_pause, log_resume, scan,
+    archive, completions, config, diagnose, diff, explain, get, history, keep, log_list,
+    log_metadata, log_pause, log_resume, scan,
 };
 use super::{log_start, log_status, log_stop, logs, man, restore_point, speed_test, status};
-use super::{restore_ratelimit, restore_status, verify_data, verify_scan, version, view, volumes};
+use super::{ratelimit, restore_status, verify_data, verify_scan, version, view, volumes};
 use super::{
     volumes_check, volumes_find, volumes_hide, volumes_history, volumes_ls, volumes_recover,
     volumes_undelete,
@@ -69,9 +68,12 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         ("error", schema::<FailureDocument>()),
         ("estimate", schema::<ArchiveCost>()),
         ("explain", schema::<explain::Report>()),
-        ("backup-ratelimit", schema::<backup_ratelimit::Report>()),
+        ("backup-ratelimit", schema::<ratelimit::Report>()),
         ("backup-txn", schema::<SnapshotReport>()),
-        ("gaps", schema::<CompletenessReport>()),
+        (
+            "gaps",
+            schema::<super::completeness_report::CompletenessReport>(),
+        ),
         ("get", schema::<get::Report>()),
         ("history", schema::<history::Version>()),
         ("keep", schema::<keep::Report>()),
@@ -109,7 +111,7 @@ pub fn schemas() -> Vec<(&'static str, Schema)> {
         ("operator-run", schema::<logs::Line>()),
         ("restore-abort", schema::<restore_status::Aborted>()),
         ("restore-point", schema::<restore_point::Printed>()),
-        ("restore-ratelimit", schema::<restore_ratelimit::Report>()),
+        ("restore-ratelimit", schema::<ratelimit::Report>()),
         ("restore-status", schema::<RestoreProgress>()),
         ("restore-txn", schema::<SnapshotRestored>()),
         ("scan", schema::<scan::Entry>()),
@@ -235,7 +237,7 @@ mod tests {
             *page += "| Argument | Description |\n|---|---|\n";
             for arg in command
                 .get_arguments()
-                .filter(|arg| !arg.is_hide_set() && arg.get_id() != "help")
+                .filter(|arg| !arg.is_hide_set() && !arg.is_global_set() && arg.get_id() != "help")
             {
                 let short = arg
                     .get_short()

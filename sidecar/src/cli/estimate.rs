@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use indicatif::HumanCount;
-use pitr_daemon::storage;
 use pitr_failure::Exit;
 use pitr_foundation::storage::quoted;
 use pitr_timeline::archive_cost::{ArchiveCost, Confidence, Price, Rates};
@@ -41,7 +40,7 @@ pub struct Args {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let storage = storage::open_existing(&args.storage.storage)?;
+    let storage = args.storage.storage.open_existing()?;
     let bar = progress::spinner("listing the archive");
     let rates = Rates {
         gib_month: args.storage_price,

@@ -1,8 +1,6 @@
 //! `explain`: the page of an error code, or the list of all codes.
 
-use pitr_failure::Code;
-use pitr_failure::codes;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure, codes};
 use schemars::JsonSchema;
 use serde::Serialize;
 

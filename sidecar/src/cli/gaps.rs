@@ -2,11 +2,12 @@
 
 use pitr_archive::Env;
 use pitr_daemon::storage;
-use pitr_failure::Exit;
+use pitr_failure::{Exit, NextCommand};
 use pitr_timeline::When;
 use pitr_timeline::assessment;
 
 use super::args::{OutputArgs, StorageArgs, optional_point};
+use super::completeness_report::{self, CompletenessReport};
 use super::{Outcome, output, progress};
 
 const EXAMPLES: &str = "\
@@ -39,24 +40,26 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let point = optional_point(args.at.as_deref())?;
     let url = &args.storage.storage;
-    let timeline = storage::timeline(
-        storage::open_existing(url)?,
-        Env::default(),
-        std::env::temp_dir(),
-    )
-    .await?;
+    let timeline =
+        storage::timeline(url.open_existing()?, Env::default(), std::env::temp_dir()).await?;
     let bar = progress::spinner("reading metadata");
     let found = assessment::find_gaps(&timeline, &When::given(point)).await;
     bar.finish_and_clear();
-    let report = &found?;
-    args.output.show(report, || report.text())?;
+    let found = &found?;
+    args.output.show(&CompletenessReport::of(found), || {
+        completeness_report::text(found)
+    })?;
     if !args.output.json {
         for warning in timeline.info().warnings() {
             output::say(&format!("warning: {warning}"));
         }
     }
-    if let Some(warning) = report.warning() {
-        output::say(&format!("warning: {warning}"));
+    if found.has_earlier_losses() {
+        output::say(&format!(
+            "warning: parts of the archive are missing or damaged. Points in time that need them cannot be restored, unless the \
+             objects are recovered with {} or from an older version of the bucket",
+            output::advice(NextCommand::archive_repair())
+        ));
     }
-    report.judge().map(|()| Exit::Ok)
+    found.completeness.require().map(|()| Exit::Ok)
 }

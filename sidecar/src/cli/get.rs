@@ -2,8 +2,7 @@
 
 use std::io::{self, Write};
 
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_foundation::time;
 use pitr_operations::past::Access;
 use pitr_operations::past::PastData;

@@ -4,14 +4,17 @@ use clap::Command;
 
 const GROUPS: &[(&str, &[&str])] = &[
     (
-        "Protect",
-        &["serve", "status", "check", "snapshot", "keep", "release"],
+        "Start here",
+        &["serve", "status", "restore", "verify", "volumes"],
     ),
-    ("Recover", &["restore", "standby", "volumes", "view"]),
+    (
+        "Protect",
+        &["check", "snapshot", "keep", "release", "standby"],
+    ),
     (
         "Inspect",
         &[
-            "gaps", "verify", "get", "scan", "history", "diff", "archive", "estimate",
+            "gaps", "view", "get", "scan", "history", "diff", "archive", "estimate",
         ],
     ),
     (
@@ -29,12 +32,25 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Help", &["explain", "completions", "man", "version"]),
 ];
 
+const CHECKS: &str = "\
+Which check answers which question:
+  status          Is the cluster protected now, and which times can be restored?
+  log status      How far has the log of each task and store come?
+  check           Are the cluster, the storage and the configuration set up correctly?
+  gaps            Is anything missing from the archive? Reads only its metadata.
+  verify data     Is every byte of the archive intact?
+  verify restore  Does a restore work? Needs no cluster.
+  verify live     Does a restore equal the running cluster?
+  verify scan     Do two clusters hold the same data? Prints a digest to compare.
+  diagnose        What should a bug report include?";
+
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr serve -u PD:2379 -s s3://BUCKET/prod --retention 7d
   tikv-pitr restore point -u NEW_PD:2379 -s s3://BUCKET/prod --at '2026-11-22 10:00:00+0000'
   tikv-pitr volumes recover /projects/alpha --to ./recovered -s s3://BUCKET/prod
 
+TIKV_PITR_PD and TIKV_PITR_STORAGE replace `-u` and `-s` where a command needs them, but never name a target.
 After a command, `-h` shows its common flags and examples, and `--help` shows all flags.";
 
 /// A method for `#[command(…)]`, which calls it after adding the subcommands. Building them takes most of the start-up time, so the
@@ -65,7 +81,7 @@ fn overview(program: &Command) -> String {
             text.push_str(&format!("  {:13}{about}\n", command.get_name()));
         }
     }
-    format!("{text}\nOptions:\n{{options}}\n\n{EXAMPLES}\n")
+    format!("{text}\n{CHECKS}\n\nOptions:\n{{options}}\n\n{EXAMPLES}\n")
 }
 
 #[cfg(test)]

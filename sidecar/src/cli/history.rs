@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_operations::past;
 
 use super::args::{OutputArgs, optional_point};
@@ -61,7 +60,7 @@ pub async fn run(args: Args) -> Outcome {
         .await?;
     let uri = source.timeline.info().uri.clone();
     let mut history = past::history::History::open(source, &key, args.past.options()).await?;
-    output::warn_of(&history.warnings());
+    output::warn_of(history.warnings());
     let (limit, mut shown) = (args.limit.unwrap_or(u64::MAX), 0);
     let mut out = Lines::new(args.output.json);
     while shown < limit
@@ -79,7 +78,10 @@ pub async fn run(args: Args) -> Outcome {
         let what = "the archive has no version of the key";
         let failure = Failure::new(Code::KeyHadNoValue, what).at(uri);
         if args.key.starts_with('/') {
-            return Err(failure.action("check the key. For a file of a JuiceFS volume, run `tikv-pitr volumes history PATH -s URL`"));
+            return Err(failure.action(advice![
+                "check the key. For a file of a JuiceFS volume, run ",
+                command!["volumes history", "PATH", Archive]
+            ]));
         }
         return Err(archive::key::with_spelling_hint(failure, &args.key));
     }

@@ -5,8 +5,7 @@ use std::fs;
 use futures::FutureExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_restore::StopSignal;
 
 /// All three, from [`Interrupt::listen`] on: they no longer end the process by themselves.

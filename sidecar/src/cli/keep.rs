@@ -1,7 +1,6 @@
 //! `keep` and `release`: hold a moment of an archive against `log truncate`, and let go of it.
 
 use pitr_archive::{Archive, Env};
-use pitr_daemon::storage;
 use pitr_failure::Exit;
 use pitr_format::Ts;
 use pitr_timeline::holds::{self, Hold};
@@ -69,7 +68,7 @@ pub(super) struct Report {
 
 /// Runs `keep`.
 pub async fn run(args: Args) -> Outcome {
-    let storage = storage::open_existing(&args.storage.storage)?;
+    let storage = args.storage.storage.open_existing()?;
     let archive = Archive::open(storage, Env::default()).await?;
     if let Some(name) = &args.name {
         let at = optional_point(args.at.as_deref())?;
@@ -86,11 +85,7 @@ pub async fn run(args: Args) -> Outcome {
 
 /// Runs `release`.
 pub async fn release(args: ReleaseArgs) -> Outcome {
-    let archive = Archive::open(
-        storage::open_existing(&args.storage.storage)?,
-        Env::default(),
-    )
-    .await?;
+    let archive = Archive::open(args.storage.storage.open_existing()?, Env::default()).await?;
     holds::release(&archive, &args.name).await?;
     let text = |remaining: &[Hold]| format!("released {}\n{}", args.name, list(remaining));
     show(archive.storage(), args.output, text).await

@@ -5,8 +5,7 @@ use pitr_authority::{AuthorityError, archive_identity};
 use pitr_daemon::storage;
 use pitr_encryption::{Keys, MasterKey, rotation};
 use pitr_env::SystemClock;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure, NextCommand, advice};
 use pitr_format::key_ring::KeyRing;
 use pitr_foundation::storage::{keys_of_task, uri_of_task};
 use pitr_proto::backup::StreamBackupTaskInfo;
@@ -112,10 +111,7 @@ pub async fn run(command: Command) -> Outcome {
     let (Command::List(args)
     | Command::Add(AddArgs { archive: args, .. })
     | Command::Remove(RemoveArgs { archive: args, .. })) = &command;
-    let (storage, keys) = (
-        storage::open_existing(&args.storage.storage)?,
-        args.keys.read()?,
-    );
+    let (storage, keys) = (args.storage.storage.open_existing()?, args.keys.read()?);
     if archive::info(storage.as_ref()).await?.backup_meta.is_none() {
         return Err(
             Failure::new(Code::NoBackupMeta, "the storage holds no archive")
@@ -169,10 +165,17 @@ pub async fn run(command: Command) -> Outcome {
     };
     args.output.show(&report, || text(&report))?;
     if !encrypted && !keys.is_empty() {
-        return Err(Failure::new(Code::BadKeyFile, "a key was specified, but the archive is not encrypted")
-            .at(report.archive)
-            .effect("the archive can be read without a key")
-            .action("to encrypt new objects, stop the log with `tikv-pitr log stop -u PD:2379 --task-name NAME`, and start it with `--master-key`"));
+        return Err(Failure::new(
+            Code::BadKeyFile,
+            "a key was specified, but the archive is not encrypted",
+        )
+        .at(report.archive)
+        .effect("the archive can be read without a key")
+        .action(advice![
+            "to encrypt new objects, stop the log with ",
+            NextCommand::log_stop("NAME"),
+            ", and start it with `--master-key`"
+        ]));
     }
     Ok(Exit::Ok)
 }
@@ -207,9 +210,16 @@ async fn remove_key(
                     .iter()
                     .any(|used| used.is_same_key(&old))
             {
-                return Err(Failure::new(Code::TaskExists, format!("task {:?} still encrypts with {old}", task.name)).effect("the key ring is unchanged").action(
-                    format!("run `tikv-pitr log stop -u PD:2379 --task-name {}`, start the log with the new key, and run this command again", task.name),
-                ));
+                return Err(Failure::new(
+                    Code::TaskExists,
+                    format!("task {:?} still encrypts with {old}", task.name),
+                )
+                .effect("the key ring is unchanged")
+                .action(advice![
+                    "run ",
+                    NextCommand::log_stop(&task.name),
+                    ", start the log with the new key, and run this command again"
+                ]));
             }
         }
     }

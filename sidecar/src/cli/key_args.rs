@@ -4,10 +4,11 @@ use std::path::PathBuf;
 
 use clap::Args;
 use pitr_daemon::config::EncryptionConfig;
-use pitr_daemon::storage;
 use pitr_encryption::{Keys, read_data_key};
 use pitr_failure::Failure;
 use pitr_format::cipher::DataKey;
+use pitr_foundation::StorageUrl;
+use pitr_foundation::storage_url::environment;
 use pitr_storage::SharedStorage;
 
 /// Replaces `--master-key` if no key is specified.
@@ -70,12 +71,12 @@ impl KeyArgs {
 
     /// Reads the keys. A KMS is not contacted yet.
     pub fn read(&self) -> Result<Keys, Failure> {
-        Ok(or_environment(self.clone().into_config()).load(storage::environment())?)
+        Ok(or_environment(self.clone().into_config()).load(environment())?)
     }
 
     /// Opens an existing archive with these keys.
-    pub fn open_existing(&self, url: &str) -> Result<SharedStorage, Failure> {
-        Ok(self.read()?.open(storage::open_existing(url)?))
+    pub fn open_existing(&self, url: &StorageUrl) -> Result<SharedStorage, Failure> {
+        Ok(self.read()?.open(url.open_existing()?))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use pitr_archive::Archive;
 use pitr_archive::sorted::pace::Limits;
-use pitr_daemon::config::{ByteSize, Percent};
+use pitr_daemon::config::Percent;
 use pitr_failure::Exit;
 use pitr_operations::log::compact::{self, CompactReport};
 
@@ -14,7 +14,7 @@ use super::{Outcome, output, progress};
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr log compact -s s3://BUCKET/prod
-  tikv-pitr log compact --rate-limit 50MiB -s s3://BUCKET/prod
+  tikv-pitr log compact --ratelimit 50MiB -s s3://BUCKET/prod
 
 `serve` does this in the background if `log-sorting.enable` is set.";
 
@@ -27,9 +27,8 @@ pub struct Args {
     /// CPU limit as a share of one core, for example `50%`. Default: no limit.
     #[arg(long, value_name = "SHARE")]
     cpu_limit: Option<Percent>,
-    /// Limit on the average bytes read and written per second. Default: no limit.
-    #[arg(long, value_name = "SIZE")]
-    rate_limit: Option<ByteSize>,
+    #[command(flatten)]
+    rate: crate::cli::args::RateArgs,
     /// Limit on storage requests per second. Default: no limit.
     #[arg(long, value_name = "N", hide_short_help = true)]
     max_requests: Option<u32>,
@@ -47,7 +46,7 @@ pub async fn run(args: Args) -> Outcome {
     let archive = Archive::open(storage, args.room.env()).await?;
     let limits = Limits {
         cpu_percent: args.cpu_limit.map_or(0, Percent::get),
-        bytes_per_second: args.rate_limit.map_or(0, ByteSize::get),
+        bytes_per_second: args.rate.bytes_per_second(),
         requests_per_second: args.max_requests.unwrap_or_default(),
     };
     let bar = progress::steps("flushes");

@@ -1,8 +1,8 @@
 //! `log list`: the registered tasks, one line each.
 
-use pitr_daemon::storage::environment;
 use pitr_failure::Exit;
 use pitr_format::Ts;
+use pitr_foundation::storage_url::environment;
 use pitr_foundation::time;
 use pitr_operations::log::status::{self, TaskReport};
 use schemars::JsonSchema;

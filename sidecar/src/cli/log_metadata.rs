@@ -1,8 +1,6 @@
 //! `log metadata`: the window that an archive covers. Needs the storage alone.
 
-use pitr_daemon::storage;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_foundation::storage::quoted;
 use pitr_foundation::time;
@@ -54,7 +52,7 @@ pub(super) struct Report {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let storage = storage::open_existing(&args.storage.storage)?;
+    let storage = args.storage.storage.open_existing()?;
     let timeline = Timeline::open(storage.clone(), Default::default()).await?;
     let info = timeline.info();
     let Some(meta) = &info.backup_meta else {

@@ -1,9 +1,9 @@
 //! `log resume`: the sidecars read on from the checkpoint, as `br log resume` does. Refused when
 //! GC has removed what they would have to read.
 
-use pitr_daemon::storage::environment;
 use pitr_failure::Exit;
 use pitr_foundation::cluster::pause_key::Pause;
+use pitr_foundation::storage_url::environment;
 use pitr_foundation::time;
 use pitr_operations::log;
 use schemars::JsonSchema;
@@ -16,7 +16,7 @@ use super::unsafe_version_args::UnsafeVersionArgs;
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr log resume --task-name pitr -u PD:2379
-  tikv-pitr log resume --task-name pitr --accept-gap -u PD:2379";
+  tikv-pitr log resume --task-name pitr --accept-gaps -u PD:2379";
 
 /// Arguments of `log resume`.
 #[derive(Debug, clap::Args)]
@@ -26,7 +26,7 @@ pub struct Args {
     task: TaskArgs,
     /// Resume even if GC has removed history that the log needs. The log continues from now in the same archive, and `serve` takes a new
     /// snapshot. Points in time in the gap cannot be restored.
-    #[arg(long)]
+    #[arg(long = "accept-gaps", alias = "accept-gap")]
     accept_gap: bool,
     #[command(flatten)]
     unsafe_version: UnsafeVersionArgs,

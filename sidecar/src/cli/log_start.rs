@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_foundation::Source;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::raw_keys::RawKeys;
@@ -94,7 +93,7 @@ pub struct Args {
     /// MiB per second that each store may write for the snapshot. Default: no limit.
     #[arg(
         long,
-        value_name = "MIB",
+        value_name = "RATE", value_parser = super::args::rate,
         default_value_t = 0,
         requires = "with_base",
         hide_short_help = true
@@ -159,7 +158,7 @@ pub async fn run(args: Args) -> Outcome {
     let request = Request {
         task: args.task_name.clone(),
         storage_url: args.storage.storage.clone(),
-        clouds: pitr_daemon::storage::environment(),
+        clouds: pitr_foundation::storage_url::environment(),
         start,
         end,
         ranges: wanted,
@@ -209,7 +208,7 @@ async fn snapshot(
     request: Request,
 ) -> Result<Option<SnapshotReport>, Failure> {
     let how_far = Progress::default();
-    let (mut storage, clouds) = pitr_daemon::storage::for_stores(&request.storage_url).await?;
+    let (mut storage, clouds) = request.storage_url.for_stores().await?;
     if request.sends_credentials {
         start::send_credentials(&clouds, &mut storage)?;
     }
@@ -221,7 +220,7 @@ async fn snapshot(
         ranges: request.ranges,
         at: None,
         archive: None,
-        rate_limit: Arc::new(AtomicU64::new(args.ratelimit << 20)),
+        rate_limit: Arc::new(AtomicU64::new(args.ratelimit)),
         written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
     };
     let Some(due) = due::find_due(cluster, &request, None).await? else {

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use pitr_daemon::storage::environment;
-use pitr_failure::Exit;
+use pitr_failure::{Advice, Exit};
 use pitr_format::Ts;
 use pitr_foundation::cluster::raw_keys::RawKeys;
 use pitr_foundation::cluster::{advancer, gc_holds, members, task_state};
+use pitr_foundation::storage_url::environment;
 use pitr_foundation::time;
 use pitr_operations::log::lost_history;
 use pitr_operations::log::status::{self, TaskReport};
@@ -91,7 +91,7 @@ fn text(report: &Report) -> String {
         lines.push(format!("ranges: {}", task.shown_ranges));
         let no_keys = task.note_of_no_keys.iter();
         lines.extend(no_keys.map(|note| format!("note: {note}")));
-        lines.extend(task.note_of_older_data());
+        lines.extend(task.note_of_older_data().map(super::output::advice));
         lines.extend(task.note_of_unproven());
         let note = task.raw_keys.as_ref().and_then(RawKeys::note);
         lines.extend(note.map(|note| format!("note: {note}")));
@@ -102,12 +102,14 @@ fn text(report: &Report) -> String {
         if let Some(pause) = &task.extra_pause_information {
             lines.push(format!("paused: {}", pause.one_line()));
         }
-        lines.extend(task.note_of_lost_history());
+        lines.extend(task.note_of_lost_history().map(super::output::advice));
         let errors = task.last_errors.iter();
-        lines.extend(errors.map(|error| format!("error{error}")));
+        lines.extend(
+            errors.map(|error| super::output::advice(Advice::parse(&format!("error{error}")))),
+        );
         lines.extend(task_state::table(&task.stores, &lines[0]));
         lines.extend(task_state::holds(&task.stores));
     }
     lines.extend(report.notes.iter().map(|note| format!("note: {note}")));
-    super::output::known_arguments().fill(&lines.join("\n"))
+    lines.join("\n")
 }

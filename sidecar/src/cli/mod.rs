@@ -4,13 +4,14 @@
 
 mod archive;
 mod args;
-mod backup_ratelimit;
 mod backup_txn;
 mod base_export;
 mod base_make;
 mod check;
+mod completeness_report;
 mod completions;
 mod config;
+mod defaults;
 mod diagnose;
 mod diff;
 #[cfg(test)]
@@ -45,12 +46,12 @@ mod progress;
 mod progress_log;
 #[cfg(test)]
 mod quoted_command_tests;
+mod ratelimit;
 mod reading;
 mod repeated_warnings;
 mod restore_abort;
 mod restore_display;
 mod restore_point;
-mod restore_ratelimit;
 mod restore_status;
 mod restore_txn;
 mod result_file;
@@ -87,11 +88,11 @@ use std::time::Duration;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use help::WithOverview;
 use pitr_daemon::stderr::FlushAtEnd;
+use pitr_foundation::cluster::rate::Limited;
 
 use self::interrupt::Interrupt;
 use self::reading::reading;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_foundation::time;
 
 /// How long a verb may take to notice a signal.
@@ -108,6 +109,10 @@ struct Cli {
     /// a pod.
     #[arg(long, value_name = "FILE", hide_short_help = true)]
     result_file: Option<PathBuf>,
+    /// Take the cluster, the archive, the certificates and the keys from this configuration file of `serve`. Flags take precedence.
+    // `defaults` has read it before the command line is parsed.
+    #[arg(long, value_name = "FILE", global = true, hide_short_help = true)]
+    config: Option<PathBuf>,
     #[command(subcommand)]
     verb: Verb,
 }
@@ -248,7 +253,8 @@ enum BackupVerb {
     /// Take a snapshot of a running cluster, in the format of `br backup txn`.
     Txn(Box<backup_txn::Args>),
     /// Change the rate limit of snapshots in progress.
-    Ratelimit(backup_ratelimit::Args),
+    #[command(after_help = ratelimit::BACKUP_EXAMPLES)]
+    Ratelimit(ratelimit::Args),
 }
 
 #[derive(Debug, Subcommand)]
@@ -280,7 +286,8 @@ enum RestoreVerb {
     /// Abort a restore. Data that it has written remains.
     Abort(restore_status::AbortArgs),
     /// Change the rate limit of running restores.
-    Ratelimit(restore_ratelimit::Args),
+    #[command(after_help = ratelimit::RESTORE_EXAMPLES)]
+    Ratelimit(ratelimit::Args),
 }
 
 #[derive(Debug, Subcommand)]
@@ -308,7 +315,12 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     // Looked for here as well, since a command line that cannot be parsed has to be answered too.
     let json = args.iter().any(|arg| arg == "--json");
-    let matches = Cli::command()
+    let program = Cli::command();
+    let args = match defaults::complete(&program, args, |name| std::env::var_os(name)) {
+        Ok(args) => args,
+        Err(failure) => return end(Err(failure), json),
+    };
+    let matches = program
         .try_get_matches_from(args)
         .inspect(output::set_arguments);
     let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
@@ -369,7 +381,7 @@ async fn dispatch(verb: Verb) -> Outcome {
         Verb::Log(LogVerb::Truncate(args)) => interruptible(|| log_truncate::run(args)).await,
         Verb::Backup(BackupVerb::Txn(args)) => interruptible(|| backup_txn::run(*args)).await,
         Verb::Backup(BackupVerb::Ratelimit(args)) => {
-            interruptible(|| backup_ratelimit::run(args)).await
+            interruptible(|| ratelimit::run(Limited::Snapshots, args)).await
         }
         Verb::Snapshot(SnapshotVerb::Create(args)) => {
             interruptible(|| snapshot_create::run(*args)).await
@@ -390,7 +402,7 @@ async fn dispatch(verb: Verb) -> Outcome {
             interruptible(|| restore_status::abort(args)).await
         }
         Verb::Restore(RestoreVerb::Ratelimit(args)) => {
-            interruptible(|| restore_ratelimit::run(args)).await
+            interruptible(|| ratelimit::run(Limited::Restores, args)).await
         }
         Verb::Keep(args) => interruptible(|| keep::run(args)).await,
         Verb::Release(args) => interruptible(|| keep::release(args)).await,

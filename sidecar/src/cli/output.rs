@@ -12,8 +12,7 @@ use serde::Serialize;
 use pitr_daemon::advice::KnownArguments;
 use pitr_daemon::json;
 use pitr_daemon::stderr;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Advice, Code, Failure};
 pub use pitr_foundation::size::bytes;
 
 use super::{Outcome, result_file};
@@ -42,7 +41,12 @@ pub(super) fn set_arguments(mut matches: &clap::ArgMatches) {
     ARGUMENTS.get_or_init(|| KnownArguments::of(&names.join(" "), value));
 }
 
-pub(super) fn known_arguments() -> &'static KnownArguments {
+/// Completes the commands in some advice with the arguments of this one.
+pub(super) fn advice(advice: impl Into<Advice>) -> String {
+    known_arguments().render(&advice.into())
+}
+
+fn known_arguments() -> &'static KnownArguments {
     ARGUMENTS.get_or_init(KnownArguments::default)
 }
 
@@ -157,7 +161,7 @@ pub fn new_screen() {
 /// Prints a failure to stderr: four lines for people, or one line of JSON, always the last.
 pub fn failure(failure: &Failure, as_json: bool) {
     let failure = Failure {
-        action: known_arguments().fill(&failure.action),
+        action: advice(&failure.action).into(),
         ..failure.clone()
     };
     result_file::keep(&failure.document());
@@ -174,9 +178,9 @@ pub fn lively_stderr() -> bool {
 }
 
 /// Prints warnings about what is read, whatever the form of the result.
-pub fn warn_of(warnings: &[impl std::fmt::Display]) {
+pub fn warn_of(warnings: impl IntoIterator<Item = impl Into<Advice>>) {
     for warning in warnings {
-        say(&known_arguments().fill(&format!("WARNING: {warning}")));
+        say(&format!("WARNING: {}", advice(warning)));
     }
 }
 

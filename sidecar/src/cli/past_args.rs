@@ -8,6 +8,7 @@ use pitr_budget::MemoryBudget;
 use pitr_daemon::config::ByteSize;
 use pitr_daemon::storage;
 use pitr_failure::Failure;
+use pitr_foundation::StorageUrl;
 use pitr_foundation::time::Point;
 use pitr_operations::past::Access;
 use pitr_operations::past::Options;
@@ -25,8 +26,13 @@ pub(super) struct PastArgs {
     #[command(flatten)]
     pub storage: StorageArgs,
     /// Start from the snapshot at this URL. Default: the newest snapshot in the archive at or before the point in time.
-    #[arg(long, value_name = "URL", hide_short_help = true)]
-    base: Option<String>,
+    #[arg(
+        long = "snapshot",
+        alias = "base",
+        value_name = "URL",
+        hide_short_help = true
+    )]
+    base: Option<StorageUrl>,
     /// Use no snapshot, and show only data written after the log started, even if older data existed.
     #[arg(long, conflicts_with = "base", hide_short_help = true)]
     log_only: bool,
@@ -63,7 +69,7 @@ pub(super) struct PastArgs {
 
 impl PastArgs {
     /// The archive.
-    pub fn url(&self) -> String {
+    pub fn url(&self) -> StorageUrl {
         self.storage.storage.clone()
     }
 
@@ -94,7 +100,7 @@ impl PastArgs {
             temp_dir: self.temp_dir.clone().unwrap_or_else(std::env::temp_dir),
             cache_bytes: self.cache_size.get(),
             access: Access::Scan,
-            index_dir: storage::index_dir(&self.storage.storage),
+            index_dir: storage::index_dir(self.storage.storage.with_credentials()),
         }
     }
 }

@@ -65,6 +65,21 @@ fn readable_text(file: &Path) -> String {
     })
 }
 
+/// The commands that the source builds with `command![…]`.
+fn built_commands(text: &str) -> Vec<String> {
+    let calls = text.split("command![").skip(1);
+    let words = |call: &str| {
+        let arguments = call.split(']').next().unwrap();
+        arguments
+            .replace("Cluster", "-u PD")
+            .replace("Archive", "-s URL")
+            .replace(['"', ',', '\n'], " ")
+    };
+    calls
+        .map(|call| format!("{NAME} {}", words(call)))
+        .collect()
+}
+
 /// Why the words are no command.
 fn problem(program: &Command, line: &str, is_complete: bool) -> Option<String> {
     let Some(mut words) = shlex::split(line) else {
@@ -107,7 +122,9 @@ fn every_command_in_a_message_or_in_the_manual_parses() {
             &mut found,
         );
     }
-    found.retain(|file| !file.ends_with("quoted_command_tests.rs"));
+    found.retain(|file| {
+        !file.ends_with("quoted_command_tests.rs") && !file.ends_with("next_command.rs")
+    });
     let (program, prefix) = (Cli::command(), format!("{NAME} "));
     let (mut checked, mut problems) = (0, Vec::new());
     for file in found {
@@ -118,6 +135,8 @@ fn every_command_in_a_message_or_in_the_manual_parses() {
             .split('`')
             .skip(1)
             .filter(|part| part.starts_with(&prefix));
+        let built = built_commands(&text);
+        let quoted = quoted.chain(built.iter().map(String::as_str));
         for (line, is_complete) in complete
             .map(|line| (line, true))
             .chain(quoted.map(|line| (line, false)))

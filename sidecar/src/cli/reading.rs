@@ -4,8 +4,8 @@ use std::future::pending;
 use std::time::Duration;
 
 use futures::FutureExt;
-use pitr_daemon::storage;
 use pitr_failure::Code;
+use pitr_foundation::StorageUrl;
 use pitr_restore::StopSignal;
 use pitr_timeline::meanwhile::Watch;
 use tokio::time::timeout;
@@ -16,19 +16,19 @@ use super::Outcome;
 const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs a verb that reads the archive at `url`. If objects are missing because it was truncated meanwhile, the failure says so.
-pub(super) async fn reading(url: String, verb: impl Future<Output = Outcome>) -> Outcome {
+pub(super) async fn reading(url: StorageUrl, verb: impl Future<Output = Outcome>) -> Outcome {
     reading_until(pending().boxed().shared(), url, verb).await
 }
 
 /// [`reading`] for a verb that ends by itself at a signal.
 pub(super) async fn reading_until(
     stop: StopSignal,
-    url: String,
+    url: StorageUrl,
     verb: impl Future<Output = Outcome>,
 ) -> Outcome {
     let watching = async {
         // An archive that cannot be read has its own failure, from the verb.
-        let storage = storage::open_existing(&url).ok()?;
+        let storage = url.open_existing().ok()?;
         let watch = timeout(WATCH_TIMEOUT, Watch::begin(&storage)).await;
         watch.ok()?.ok()
     };

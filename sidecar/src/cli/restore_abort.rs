@@ -1,10 +1,9 @@
-//! `restore point --abort`: removes a volume that was restored next to live data.
+//! `restore point --remove-volume`: removes a volume that was restored next to live data.
 
-use pitr_daemon::storage;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::storage::quoted;
+use pitr_foundation::storage_url::environment;
 use pitr_juicefs::contents::hide::hide;
 use pitr_restore::volume_removal::{self, RemovalPlan};
 use pitr_storage::cloud::CloudAccess;
@@ -15,7 +14,7 @@ use super::args::OutputArgs;
 use super::output;
 use super::restore_point::Printed;
 
-/// The result of `--abort --yes`.
+/// The result of `--remove-volume --yes`.
 #[derive(Debug, Serialize, JsonSchema)]
 pub(super) struct Aborted {
     /// The deleted volume, named by the path in its metadata URL.
@@ -46,7 +45,7 @@ pub(super) async fn run(
         output::say("nothing was deleted yet: run the command again with `--yes`");
         return Ok(());
     }
-    let clouds = storage::environment();
+    let clouds = environment();
     volume_removal::remove(cluster, &clouds, &plan, confirmed.loss_of_changes).await?;
     let aborted = Aborted {
         hidden_objects: hide_contents(cluster, &clouds, &plan).await,

@@ -58,7 +58,7 @@ pub(super) async fn run(job: Job, lines: Lines) -> Result<Restored, Failure> {
 /// Ends the verb. Warnings come last, where they are seen.
 pub(super) fn end(restored: Restored) -> Outcome {
     for warning in &restored.warnings {
-        output::say(&output::known_arguments().fill(&format!("\nWARNING: {warning}")));
+        output::say(&format!("\nWARNING: {}", output::advice(warning)));
     }
     match restored.problem {
         None => Ok(Exit::Ok),

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 use pitr_budget::MemoryBudget;
 use pitr_daemon::config::ByteSize;
 use pitr_daemon::storage;
-use pitr_failure::Code;
 use pitr_failure::restore::interrupted;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::cipher::DataKey;
+use pitr_foundation::StorageUrl;
 use pitr_foundation::cluster::now_or_local;
 use pitr_foundation::cluster::raw_keys::RawKeys;
+use pitr_foundation::storage_url::environment;
 use pitr_foundation::time::{self, Point};
 use pitr_restore::directory::{self, RestoredDirectory};
 use pitr_restore::estimate::Estimate;
@@ -26,7 +27,6 @@ use pitr_restore::{Job, Options, Restored, Source, StopSignal, TargetCluster};
 use pitr_restore::{Preview, preview};
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{Env, Progress};
-use pitr_storage::backend_of_url;
 use pitr_timeline::LogSource;
 use pitr_timeline::VolumeRename;
 use pitr_timeline::base;
@@ -68,7 +68,7 @@ pub struct Args {
     /// TSO or `latest`. Default: `latest`.
     #[arg(
         long,
-        visible_alias = "restored-ts",
+        alias = "restored-ts",
         value_name = "TIME",
         allow_hyphen_values = true
     )]
@@ -80,12 +80,13 @@ pub struct Args {
     /// Start from the snapshot at this URL, taken by `backup txn` or `br backup txn` after the log started. Default: the newest snapshot in
     /// the archive at or before the point in time.
     #[arg(
-        long,
+        long = "snapshot",
+        alias = "base",
         value_name = "URL",
         conflicts_with = "log_only",
         hide_short_help = true
     )]
-    base: Option<String>,
+    base: Option<StorageUrl>,
     /// Restore even if changes are missing from the archive. The exit code is then 23.
     #[arg(long, hide_short_help = true)]
     accept_gaps: bool,
@@ -110,9 +111,14 @@ pub struct Args {
     wait_for_imports: Duration,
     /// Delete the complete or partial copy that a restore with `--volume` created. Files in the bucket are not deleted. Without `--yes`,
     /// only print the plan.
-    #[arg(long, requires = "volume", hide_short_help = true)]
+    #[arg(
+        long = "remove-volume",
+        alias = "abort",
+        requires = "volume",
+        hide_short_help = true
+    )]
     abort: bool,
-    /// Confirm `--abort` and delete the copy.
+    /// Confirm `--remove-volume` and delete the copy.
     #[arg(short, long, requires = "abort", hide_short_help = true)]
     yes: bool,
     /// Delete the copy even if it was modified after the restore. The modifications are lost.
@@ -127,7 +133,7 @@ pub struct Args {
     /// Transfer files through this storage, from which the target stores download and rewrite them. Every store must be able to reach this
     /// URL, and it must not be the archive. Default: send files directly to the stores.
     #[arg(long, value_name = "URL", hide_short_help = true)]
-    staging: Option<String>,
+    staging: Option<StorageUrl>,
     /// Restore on this machine, even if the stores of the target have restore workers (`serve --restore-addr`).
     #[arg(long, hide_short_help = true)]
     no_workers: bool,
@@ -150,8 +156,8 @@ pub struct Args {
 /// How the target is written to; `restore txn` has the same flags.
 #[derive(Debug, clap::Args)]
 pub(super) struct WriteArgs {
-    /// Maximum rate at which data is sent to each store, in MiB/s. 0 means no limit.
-    #[arg(long, value_name = "MIB", default_value_t = 0)]
+    /// Maximum rate at which data is sent to each store: MiB per second, or a size such as `500KiB`. 0 means no limit.
+    #[arg(long, value_name = "RATE", value_parser = super::args::rate, default_value_t = 0)]
     ratelimit: u64,
     /// Keep the ID counters of restored JuiceFS volumes, so that new objects in the bucket get the same names as those of the original
     /// volume. Use only if the original is permanently lost.
@@ -184,7 +190,7 @@ impl WriteArgs {
         let defaults = Options::default();
         Options {
             temp_dir: temp_dir.cloned().unwrap_or(defaults.temp_dir),
-            rate_limit: self.ratelimit << 20,
+            rate_limit: self.ratelimit,
             keep_counters: self.keep_counters,
             verification: self.verify,
             versions: match self.versions {
@@ -198,7 +204,7 @@ impl WriteArgs {
     /// How the stores reach the snapshot at this URL; `None` if its files have to be sent to them.
     pub(super) async fn snapshot_access(
         &self,
-        url: &str,
+        url: &StorageUrl,
         key: Option<&DataKey>,
     ) -> Option<StoreAccess> {
         if self.send_snapshot {
@@ -222,19 +228,19 @@ pub(super) fn target_of(pd: &PdArgs) -> Result<TargetCluster, Failure> {
         endpoints: pd.endpoints(),
         security: pd.security()?,
         metadata_urls: pd.metadata_urls(),
-        clouds: storage::environment(),
+        clouds: environment(),
     })
 }
 
-/// The plan with `--dry-run`, the deleted volume with `--abort`, otherwise the result of the restore.
+/// The plan with `--dry-run`, the deleted volume with `--remove-volume`, otherwise the result of the restore.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(untagged)]
 pub(super) enum Printed {
     /// With `--dry-run`.
     Plan(PlanReport),
-    /// With `--abort`, without `--yes`.
+    /// With `--remove-volume`, without `--yes`.
     ToAbort(RemovalPlan),
-    /// With `--abort --yes`.
+    /// With `--remove-volume --yes`.
     Aborted(Aborted),
     /// With `--to`.
     Directory(RestoredDirectory),
@@ -388,9 +394,12 @@ impl Args {
             return Ok(None);
         };
         let read = [Some(&self.storage.storage), self.base.as_ref()];
-        let read = read.into_iter().flatten().map(|url| backend_of_url(url));
+        let read = read
+            .into_iter()
+            .flatten()
+            .map(|url| url.location()?.to_backend());
         let read = read.collect::<Result<Vec<_>, _>>()?;
-        let (backend, clouds) = storage::for_stores(url).await?;
+        let (backend, clouds) = url.for_stores().await?;
         Staging::open(backend, &clouds, &read).await.map(Some)
     }
 }
@@ -430,7 +439,7 @@ async fn show_plan(args: &Args) -> Outcome {
         .warnings()
         .iter()
         .filter(|warning| !warning.is_accepted_risk());
-    output::warn_of(&warnings.collect::<Vec<_>>());
+    output::warn_of(warnings);
     if let Some(log) = &plan.log {
         let mut report = PlanReport::new(&plan, log);
         let changes_only = report.changes_only;

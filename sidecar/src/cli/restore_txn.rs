@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use pitr_budget::MemoryBudget;
 use pitr_daemon::config::ByteSize;
-use pitr_daemon::storage;
 use pitr_failure::Failure;
 use pitr_failure::restore::interrupted;
 use pitr_foundation::time;
@@ -85,7 +84,7 @@ pub async fn run(args: Args) -> Outcome {
 impl Args {
     async fn open(&self) -> Result<(Base, Option<StoreAccess>), Failure> {
         let url = &self.storage.storage;
-        let (storage, key) = (storage::open_existing(url)?, self.keys.read()?);
+        let (storage, key) = (url.open_existing()?, self.keys.read()?);
         let base = base::open_alone(&storage, key.as_ref()).await?;
         Ok((base, self.write.snapshot_access(url, key.as_ref()).await))
     }

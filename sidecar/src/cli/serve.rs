@@ -5,8 +5,7 @@ use std::path::PathBuf;
 
 use pitr_daemon::config::{self, Config, EncryptionConfig, Overrides};
 use pitr_daemon::serve;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use tokio::sync::watch;
 
 use super::Outcome;

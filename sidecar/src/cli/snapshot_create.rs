@@ -5,16 +5,14 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use pitr_cluster::tasks::Task;
-use pitr_daemon::storage;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
-use pitr_format::place::is_same_place;
+use pitr_failure::{Code, Exit, Failure, advice, command};
+use pitr_foundation::StorageUrl;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::storage::keys_of_task;
+use pitr_foundation::storage_url::environment;
 use pitr_operations::log;
 use pitr_operations::snapshot::backup::{Progress, Request};
 use pitr_operations::snapshot::due;
-use pitr_storage::Location;
 
 use super::args::{OutputArgs, PdArgs};
 use super::key_args::KeyArgs;
@@ -39,7 +37,7 @@ pub struct Args {
     task_name: Option<String>,
     /// The archive that gets the snapshot.
     #[arg(short = 's', long, value_name = "URL")]
-    storage: Option<String>,
+    storage: Option<StorageUrl>,
     /// Build the snapshot from the previous one and the log, without the cluster. It lacks changes that are in no log.
     #[arg(long, requires = "storage", conflicts_with_all = ["pd", "task_name", "ratelimit"])]
     from_archive: bool,
@@ -51,8 +49,8 @@ pub struct Args {
         requires = "from_archive"
     )]
     at: Option<String>,
-    /// MiB per second that each store may write. Default: no limit.
-    #[arg(long, value_name = "MIB")]
+    /// Maximum write rate of each store: MiB per second, or a size such as `500KiB`. Default: no limit.
+    #[arg(long, value_name = "RATE", value_parser = super::args::rate)]
     ratelimit: Option<u64>,
     #[command(flatten)]
     keys: KeyArgs,
@@ -64,7 +62,7 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
-    if let Some(url) = args.storage.as_deref().filter(|_| args.from_archive) {
+    if let Some(url) = args.storage.as_ref().filter(|_| args.from_archive) {
         return Box::pin(base_make::make(
             args.keys.open_existing(url)?,
             args.at.as_deref(),
@@ -75,11 +73,11 @@ pub async fn run(args: Args) -> Outcome {
     }
     let cluster = args.pd.connect().await?;
     let task = choose_task(&cluster, &args).await?;
-    let rate_limit = args.ratelimit.unwrap_or_default().saturating_mul(1 << 20);
+    let rate_limit = args.ratelimit.unwrap_or_default();
     let request = Request {
         keys: keys_of_task(&task.info, &args.keys.read()?)?,
         storage: task.info.storage.unwrap_or_default(),
-        clouds: storage::environment(),
+        clouds: environment(),
         ranges: task.ranges,
         at: None,
         archive: None,
@@ -110,15 +108,8 @@ async fn choose_task(cluster: &Cluster, args: &Args) -> Result<Task, Failure> {
     };
     let mut missing = "no log is running".to_owned();
     if let Some(url) = &args.storage {
-        let location = Location::parse(url)?;
-        let wanted = location.to_backend()?;
-        tasks.retain(|task| {
-            task.info
-                .storage
-                .as_ref()
-                .is_some_and(|used| is_same_place(used, &wanted))
-        });
-        missing = format!("no such task writes to {}", location.uri());
+        missing = format!("no such task writes to {}", url.location()?.uri());
+        tasks.retain(|task| url.is_storage_of(task));
     }
     if tasks.len() > 1 {
         let names: Vec<_> = tasks.iter().map(|task| &task.name).collect();
@@ -126,8 +117,11 @@ async fn choose_task(cluster: &Cluster, args: &Args) -> Result<Task, Failure> {
         return Err(Failure::new(Code::BadArguments, what).action("choose one with `--task-name`"));
     }
     tasks.pop().ok_or_else(|| {
-        Failure::new(Code::TaskNotFound, missing).action(
-            "`tikv-pitr serve -u PD:2379 -s URL` starts a log with a snapshot; `tikv-pitr backup txn -u PD:2379 -s URL` takes a snapshot without a log",
-        )
+        Failure::new(Code::TaskNotFound, missing).action(advice![
+            command!["serve", Cluster, Archive],
+            " starts a log with a snapshot; ",
+            command!["backup txn", Cluster, Archive],
+            " takes a snapshot without a log"
+        ])
     })
 }

@@ -81,7 +81,7 @@ impl Entry {
 
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
-    let archive = storage::open_existing(&args.storage.storage)?;
+    let archive = args.storage.storage.open_existing()?;
     let timeline = storage::timeline(archive, Env::default(), std::env::temp_dir()).await?;
     let inventory = timeline.inventory(None).await?;
     let snapshots = inventory.snapshots.iter();

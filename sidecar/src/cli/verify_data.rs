@@ -6,11 +6,11 @@ use pitr_failure::Exit;
 use pitr_operations::verification::data::{self, DataCheck, Stage};
 use pitr_operations::verification::snapshots::SnapshotCheck;
 use pitr_restore_worker::Env;
-use pitr_timeline::completeness::CompletenessReport;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::args::{OutputArgs, StorageArgs};
+use super::completeness_report::{self, CompletenessReport};
 use super::key_args::{KeyArgs, SnapshotKeyArgs};
 use super::{Outcome, output, progress};
 
@@ -58,7 +58,7 @@ pub(super) struct Report<'a> {
     /// Warnings about the archive.
     warnings: &'a [String],
     /// Whether the archive contains every change; null if it has no checkpoint.
-    completeness: Option<&'a CompletenessReport>,
+    completeness: Option<CompletenessReport>,
 }
 
 /// One damaged object.
@@ -89,7 +89,7 @@ pub async fn run(args: Args) -> Outcome {
     bar.finish_and_clear();
     let report = report(&checked);
     args.output
-        .show(&report, || text(&report, args.output.verbose))?;
+        .show(&report, || text(&checked, args.output.verbose))?;
     if !args.output.json {
         for warning in report.warnings {
             output::say(&format!("warning: {warning}"));
@@ -131,11 +131,12 @@ fn report(checked: &DataCheck) -> Report<'_> {
             .collect(),
         unreferenced: &found.unreferenced,
         warnings: &found.warnings,
-        completeness: checked.completeness.as_ref(),
+        completeness: checked.assessment.as_ref().map(CompletenessReport::of),
     }
 }
 
-fn text(report: &Report, verbose: bool) -> String {
+fn text(checked: &DataCheck, verbose: bool) -> String {
+    let report = report(checked);
     let mut lines = vec![
         format!("storage: {}", report.storage),
         format!(
@@ -162,6 +163,6 @@ fn text(report: &Report, verbose: bool) -> String {
     }
     let unreferenced = report.unreferenced.iter();
     lines.extend(unreferenced.map(|object| format!("unreferenced: {object}")));
-    lines.extend(report.completeness.map(CompletenessReport::text));
+    lines.extend(checked.assessment.as_ref().map(completeness_report::text));
     lines.join("\n")
 }

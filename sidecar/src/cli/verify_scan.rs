@@ -2,8 +2,7 @@
 //! the same have the same digest: that is how a restore is compared with its source.
 
 use bytes::Bytes;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, scan};
 use pitr_foundation::ranges::RawRange;

@@ -1,6 +1,6 @@
 //! Versions of keys as `get`, `scan` and `history` print them.
 
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_operations::past::scan::Found;
@@ -8,7 +8,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::archive::key;
-use pitr_failure::Code;
 
 /// Bytes of a value that lists show.
 const SHOWN_BYTES: usize = 64;

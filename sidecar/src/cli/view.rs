@@ -4,8 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 
 use pitr_cluster::tls::{Security, TlsConfig};
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Point, Shown};
 use pitr_juicefs::diff::Differences;

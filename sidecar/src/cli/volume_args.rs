@@ -43,11 +43,17 @@ impl ArchivedVolume {
 #[derive(Debug, clap::Args)]
 pub(super) struct Interval {
     /// Start of the search: a date and time, `20:48`, `-10m`, `yesterday`, Unix time, a TSO. Default: the earliest restorable time.
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(
+        long = "since",
+        alias = "from",
+        value_name = "TIME",
+        allow_hyphen_values = true
+    )]
     from: Option<String>,
     /// End of the search. Default: `latest`.
     #[arg(
-        long,
+        long = "until",
+        alias = "to",
         value_name = "TIME",
         allow_hyphen_values = true,
         hide_short_help = true
@@ -74,14 +80,13 @@ impl Interval {
             .open_since(from, &volume.past.options().with_access(access))
             .await?;
         output::warn_of(
-            &log.warnings()
+            log.warnings()
                 .iter()
-                .filter(|warning| !matches!(warning, Warning::Rounded(_)))
-                .collect::<Vec<_>>(),
+                .filter(|warning| !matches!(warning, Warning::Rounded(_))),
         );
         if log.moments()[0] > from {
             output::say(&format!(
-                "warning: only the time since {} is searched, because changes are missing before it; `--to` selects an earlier period",
+                "warning: only the time since {} is searched, because changes are missing before it; `--until` selects an earlier period",
                 time::line(log.moments()[0])
             ));
         }

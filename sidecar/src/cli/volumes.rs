@@ -5,6 +5,8 @@ use std::sync::Arc;
 use pitr_archive::Env;
 use pitr_daemon::storage;
 use pitr_failure::{Exit, Failure};
+use pitr_foundation::StorageUrl;
+use pitr_foundation::storage_url::environment;
 use pitr_operations::volumes::{self, Volume};
 use pitr_restore_worker::Progress;
 use pitr_timeline::LogSource;
@@ -43,7 +45,7 @@ pub struct Args {
         value_name = "URL",
         conflicts_with = "pd"
     )]
-    storage: Option<String>,
+    storage: Option<StorageUrl>,
     /// With `--storage`: continue even if changes are missing from the archive.
     #[arg(long, requires = "storage", hide_short_help = true)]
     accept_gaps: bool,
@@ -118,10 +120,8 @@ async fn list(args: Args) -> Outcome {
         None => {
             let cluster = args.pd.connect().await?;
             let bar = progress::counter("keys read");
-            let volumes = volumes::list(&cluster, args.count, &storage::environment(), |keys| {
-                bar.inc(keys)
-            })
-            .await?;
+            let volumes =
+                volumes::list(&cluster, args.count, &environment(), |keys| bar.inc(keys)).await?;
             bar.finish_and_clear();
             volumes
         }
@@ -131,7 +131,7 @@ async fn list(args: Args) -> Outcome {
     Ok(Exit::Ok)
 }
 
-async fn of_archive(url: &str, args: &Args) -> Result<Vec<Volume>, Failure> {
+async fn of_archive(url: &StorageUrl, args: &Args) -> Result<Vec<Volume>, Failure> {
     let timeline = storage::timeline(
         args.keys.open_existing(url)?,
         Env::default(),

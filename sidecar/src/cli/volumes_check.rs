@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use pitr_daemon::storage;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_foundation::juicefs;
 use pitr_foundation::plural::counted;
+use pitr_foundation::storage_url::environment;
 use pitr_foundation::time;
 use pitr_juicefs::contents::check::{BucketOptions, CheckedFile, Contents, State};
 use pitr_juicefs::diff::Differences;
@@ -74,7 +73,7 @@ impl BucketArgs {
         BucketOptions {
             url: self.bucket.clone(),
             accepts_newer_objects: self.accept_newer_objects,
-            clouds: storage::environment(),
+            clouds: environment(),
         }
     }
 }

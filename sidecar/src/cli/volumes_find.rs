@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_foundation::time;
 use pitr_juicefs::model::lifetimes::Lifetime;
 use pitr_juicefs::search::PathPattern;
@@ -19,7 +18,7 @@ use super::{Outcome, output, progress};
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr volumes find '*plan*' -i -s s3://BUCKET/prod
-  tikv-pitr volumes find '/photos/**/*.jpg' --deleted --from yesterday -s s3://BUCKET/prod
+  tikv-pitr volumes find '/photos/**/*.jpg' --deleted --since yesterday -s s3://BUCKET/prod
 
 Each line ends with the arguments of `volumes recover`.";
 

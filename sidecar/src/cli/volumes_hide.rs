@@ -1,7 +1,7 @@
 //! `volumes hide`: hides contents again that `volumes undelete` showed.
 
-use pitr_daemon::storage;
 use pitr_failure::Exit;
+use pitr_foundation::storage_url::environment;
 use pitr_juicefs::contents::hide::{HiddenAgain, hide};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -49,11 +49,7 @@ pub(super) struct Report {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let cluster = args.pd.connect().await?;
-    let (copy, bucket, clouds) = (
-        args.copy.as_deref(),
-        args.bucket.as_deref(),
-        storage::environment(),
-    );
+    let (copy, bucket, clouds) = (args.copy.as_deref(), args.bucket.as_deref(), environment());
     let HiddenAgain {
         objects,
         used,

@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_foundation::time;
 use pitr_juicefs::contents::check::Contents;
 use pitr_operations::past::Access;
@@ -117,7 +116,9 @@ pub async fn run(args: Args) -> Outcome {
                 out.flush();
             }
             if versions.len() > limit {
-                output::say("note: there are older versions; raise `--limit`, or specify `--to`");
+                output::say(
+                    "note: there are older versions; raise `--limit`, or specify `--until`",
+                );
             }
             Ok(Exit::Ok)
         })

@@ -1,7 +1,6 @@
 //! `volumes undelete`: shows contents again that were deleted, in a bucket that keeps them.
 
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time::Point;
 use pitr_juicefs::contents::check::State;

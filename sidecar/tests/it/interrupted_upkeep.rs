@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use pitr_archive::sorted::pace::Limits;
 use pitr_archive::{Archive, Env};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::lock::TRUNCATING;
 use pitr_operations::log::compact::compact;

@@ -1,7 +1,6 @@
 //! Judges the answer of a reader: its time, its data, and whether its warning or refusal has a cause.
 
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::digest::ScanDigest;
 use pitr_format::object_name::{CHECKPOINT_DIR, MetaName};
 use pitr_format::{Ts, checkpoint_ts};

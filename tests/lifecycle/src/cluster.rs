@@ -9,8 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use pitr_cluster::kv::KvClient;
 use pitr_cluster::tls::Security;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::Cluster;
 use pitr_playground::{Playground, PlaygroundConfig};
 use pitr_restore::{Event, Job, Options, Source, TargetCluster};
@@ -107,7 +106,7 @@ impl ClusterTarget {
             problem => Ok(Answer {
                 at: restored.plan.restored,
                 data: Data::Pairs(self.read().await),
-                warnings: restored.warnings,
+                warnings: restored.warnings.into_iter().map(String::from).collect(),
                 is_inexact: problem.is_some(),
             }),
         }

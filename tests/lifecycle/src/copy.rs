@@ -1,8 +1,7 @@
 //! A copy of the cluster writes into the archive, until the original takes the archive back with `log start --take-over`.
 
 use pitr_authority::claim::object;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::claim::{Claim, short_name};
 use pitr_format::object_name::META_DIR;

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use pitr_archive::Archive;
 use pitr_archive::verdict::Grade;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::ranges;
 use pitr_operations::past::{self, Access, PastData};
@@ -88,8 +87,9 @@ impl World {
                 let timeline = self.timeline(seen).await?;
                 let of_gaps = assessment::find_gaps(&timeline, &When::default())
                     .await?
-                    .restorable
-                    .unwrap_or_default();
+                    .archive
+                    .window()
+                    .restorable();
                 Ok([
                     of_gaps,
                     ArchiveFacts::read(&timeline).await?.window().restorable(),
@@ -269,7 +269,7 @@ impl World {
         Ok(Answer {
             at: verified.moment.ts(),
             data: Data::Digest(verified.scan_digest),
-            warnings: verified.warnings,
+            warnings: verified.warnings.into_iter().map(String::from).collect(),
             is_inexact: false,
         })
     }

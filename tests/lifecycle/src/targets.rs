@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::key::DATA_PREFIX;
 use pitr_foundation::time::Point;
@@ -316,7 +315,7 @@ async fn restore_directory(
     Ok(Answer {
         at: restored.restored.ts(),
         data: Data::Pairs(read_directory(directory)),
-        warnings: restored.warnings,
+        warnings: restored.warnings.into_iter().map(String::from).collect(),
         is_inexact: !restored.verified,
     })
 }

@@ -5,8 +5,7 @@ use pitr_archive::encryption::key_rings;
 use pitr_archive::fetch::FetchError;
 use pitr_archive::lineage::History;
 use pitr_archive::{ArchiveError, Damage, catalog};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::backup_meta;
 use pitr_format::catalog::Catalog;
 use pitr_format::object_name::{BACKUP_META, START_PROBE, TRUNCATE_SAFEPOINT};
@@ -67,10 +66,16 @@ pub(super) async fn make_readable(repair: &Repair) -> Result<(), Failure> {
     ];
     let count = |vote| votes.iter().filter(|cast| **cast == Some(vote)).count();
     if count(true) + count(false) == 0 {
-        return Err(Failure::new(Code::NoBackupMeta, "nothing of an archive is left in the storage")
-            .at(storage.uri())
-            .effect("nothing was changed")
-            .action("check the URL. If the archive is lost, restore from the copy with `tikv-pitr restore point -u PD:2379 -s COPY`"));
+        return Err(Failure::new(
+            Code::NoBackupMeta,
+            "nothing of an archive is left in the storage",
+        )
+        .at(storage.uri())
+        .effect("nothing was changed")
+        .action(advice![
+            "check the URL. If the archive is lost, restore from the copy with ",
+            command!["restore point", Cluster, "-s COPY"]
+        ]));
     }
     if count(true) <= count(false) {
         return Err(

@@ -15,8 +15,7 @@ use pitr_archive::lineage::Lineage;
 use pitr_archive::lineage::evidence::Depth;
 use pitr_archive::stored::StoredObject;
 use pitr_archive::{Archive, Damage};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_operations::verification::data;
@@ -67,7 +66,11 @@ pub struct RepairReport {
 impl RepairReport {
     /// Fails if the archive is still damaged.
     pub fn judge(&self) -> Result<(), Failure> {
-        let advice = "try another copy, or run `tikv-pitr snapshot create -u PD:2379`: later times do not need these objects";
+        let advice = advice![
+            "try another copy, or run ",
+            NextCommand::snapshot_create(),
+            ": later times do not need these objects"
+        ];
         let failure = match (self.unrepaired.first(), self.repaired.first(), &self.gap) {
             (Some(first), ..) => Failure::new(Code::ArchiveDamaged, &first.what)
                 .at(format!("{} in {}", first.object, self.archive))
@@ -159,13 +162,23 @@ impl Repair {
         match forks::compare(first, second, Depth::Full).await? {
             found if found.is_one_history() => Ok(None),
             Lineage::ForkedAt(at) => {
-                tracing::warn!(after = time::line(at), "the archive and the copy have different histories; only the common part is repaired");
+                tracing::warn!(
+                    after = time::line(at),
+                    "the archive and the copy have different histories; only the common part is repaired"
+                );
                 Ok(Some(at))
             }
-            _ => Err(Failure::new(Code::NotACopy, "nothing shows that the archive and the copy have the same history")
-                .at(&self.copy.info.uri)
-                .effect("the log and the snapshots are unchanged")
-                .action("restore the earlier times from the copy, and run `tikv-pitr snapshot create -u PD:2379` for the later ones")),
+            _ => Err(Failure::new(
+                Code::NotACopy,
+                "nothing shows that the archive and the copy have the same history",
+            )
+            .at(&self.copy.info.uri)
+            .effect("the log and the snapshots are unchanged")
+            .action(advice![
+                "restore the earlier times from the copy, and run ",
+                NextCommand::snapshot_create(),
+                " for the later ones"
+            ])),
         }
     }
 
@@ -255,17 +268,16 @@ impl Repair {
             return Ok(());
         };
         // Damage that digests do not show stays on record until `verify data` has looked again.
-        let completeness = if report.repaired_objects > 0
+        let assessed = if report.repaired_objects > 0
             && report.unrepaired.is_empty()
             && timeline.known_damage().is_empty()
         {
             data::assess(&timeline, until, true, Vec::new()).await?
         } else {
-            assessment::assess(&timeline, until, Content::AsLastRead)
-                .await?
-                .report
+            assessment::assess(&timeline, until, Content::AsLastRead).await?
         };
-        self.report.lock().gap = completeness.judge().err().map(|failure| failure.what);
+        let refusal = assessed.completeness.require().err();
+        self.report.lock().gap = refusal.map(|failure| failure.what);
         Ok(())
     }
 

@@ -106,7 +106,7 @@ impl CopySeries {
                 tracing::warn!(
                     copy = record.copy,
                     reason = failure.one_line(),
-                    action = failure.action,
+                    action = &*failure.action,
                     "the copy is not up to date"
                 );
                 (record.failures, record.problem) =

@@ -48,7 +48,7 @@ impl CopyConfig {
         let Some(url) = &self.url else {
             return Ok(());
         };
-        url.check("copy.url")?;
+        super::check_url(url, "copy.url")?;
         let copy = String::from(url.clone());
         match archive.cloned().map(String::from) {
             None => refuse(

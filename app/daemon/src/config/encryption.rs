@@ -33,9 +33,14 @@ impl EncryptionConfig {
         !self.master_keys.is_empty() || self.data_key_file.is_some()
     }
 
+    /// The method of data keys.
+    pub fn method_or_default(&self) -> &str {
+        self.method.as_deref().unwrap_or(DEFAULT_METHOD)
+    }
+
     /// Reads and checks the key files. `clouds` is how a KMS is reached later.
     pub fn load(&self, clouds: CloudAccess) -> Result<Keys, KeyError> {
-        let name = self.method.as_deref().unwrap_or(DEFAULT_METHOD);
+        let name = self.method_or_default();
         let method = parse_method(name).map_err(|error| KeyError::Wrong(error.to_string()))?;
         // Either mistake would leave the archive in plaintext without a word.
         match (method, self.has_keys()) {
@@ -77,6 +82,13 @@ impl EncryptionConfig {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub struct MasterKeyUrl(String);
+
+impl MasterKeyUrl {
+    /// The URL as it was given.
+    pub fn with_credentials(&self) -> &str {
+        &self.0
+    }
+}
 
 impl From<String> for MasterKeyUrl {
     fn from(url: String) -> Self {

@@ -10,7 +10,6 @@ mod overrides;
 mod restore;
 mod schema;
 mod security;
-mod storage_url;
 mod syntax;
 mod units;
 
@@ -25,6 +24,7 @@ use pitr_foundation::Source;
 use pitr_foundation::time::Schedule;
 use pitr_operations::preflight::Exception;
 use pitr_operations::retention::period::MIN_PERIOD;
+use pitr_storage::Location;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -32,10 +32,10 @@ pub use copy::CopyConfig;
 pub use encryption::EncryptionConfig;
 pub use keys::{KEYS, KeyDoc, help};
 pub use overrides::Overrides;
+pub use pitr_foundation::StorageUrl;
 pub use restore::RestoreConfig;
 pub use schema::schema;
 pub use security::SecurityConfig;
-pub use storage_url::StorageUrl;
 pub use units::{ByteSize, Percent, Span};
 
 /// Unless `snapshot-interval` is set, a protected archive gets this many snapshots in a retention period.
@@ -484,7 +484,7 @@ impl Config {
             return;
         };
         if self.storage.ca_path.is_none() {
-            self.storage.ca_path = url.ca_path();
+            self.storage.ca_path = url.ca_path().map(Path::to_owned);
         }
         if !self.coordinator {
             return;
@@ -508,11 +508,11 @@ impl Config {
 
     fn check_protection(&self) -> Result<(), ConfigError> {
         if let Some(url) = &self.storage.url {
-            url.check("storage.url")?;
+            check_url(url, "storage.url")?;
         }
         self.copy.check(self.storage.url.as_ref())?;
         if let Some(url) = &self.br_backups {
-            url.check("br-backups")?;
+            check_url(url, "br-backups")?;
             if self.storage.url.is_none() {
                 return Err(ConfigError::Value {
                     key: "br-backups",
@@ -624,6 +624,13 @@ impl Config {
             return refuse("log-backup.num-threads", value, "1 to 64");
         }
         Ok(())
+    }
+}
+
+fn check_url(url: &StorageUrl, key: &'static str) -> Result<(), ConfigError> {
+    match url.location().and_then(Location::to_backend) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(ConfigError::Storage(key, error.to_string())),
     }
 }
 
@@ -889,5 +896,28 @@ mod tests {
             }
         });
         found
+    }
+
+    #[test]
+    fn credentials_in_the_url_are_never_shown() {
+        let file = |scheme: &str| {
+            format!(
+                "pd-endpoints = [\"pd\"]\nstorage.url = \"{scheme}://bucket/prod?access-key=a&secret-access-key=hunter2\"\n"
+            )
+        };
+        let shown = format!(
+            "{:?} {:?}",
+            effective::of_file(&file("s3")),
+            Config::parse(&file("s3"))
+        );
+        assert!(
+            shown.contains("s3://bucket/prod") && !shown.contains("hunter2"),
+            "{shown}"
+        );
+        let refused = Config::parse(&file("s4")).unwrap_err().to_string();
+        assert!(
+            refused.contains("storage.url") && !refused.contains("hunter2"),
+            "{refused}"
+        );
     }
 }

@@ -114,7 +114,7 @@ impl RestoreConfig {
             _ => self
                 .storages
                 .iter()
-                .try_for_each(|url| url.check("restore.storages")),
+                .try_for_each(|url| super::check_url(url, "restore.storages")),
         }
     }
 }

@@ -7,15 +7,13 @@ use std::time::{Duration, Instant};
 use pitr_cluster::tasks::Task;
 use pitr_cluster::tls::Security;
 use pitr_encryption::{KeyError, Keys, rotation};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::{juicefs, time};
 use pitr_operations::log::notes::Note;
 use pitr_operations::log::start::{self, Request, Started};
-use pitr_storage::Location;
 use pitr_timeline::archive::{self, Found};
 
 use super::reporting::Reports;
@@ -116,9 +114,7 @@ async fn register(
 ) -> Result<(), StepError> {
     let mut request = new_log(config, url)?;
     let Some(running) = running else {
-        let archive = request
-            .clouds
-            .open(&Location::parse(&request.storage_url)?)?;
+        let archive = request.clouds.open(request.storage_url.location()?)?;
         if let Found::Archive(info) = archive::look(&archive).await?
             && let Some(ranges) = info.logged_ranges()
         {
@@ -155,10 +151,11 @@ async fn register(
         );
         return Err(Failure::new(Code::TaskExists, what)
             .effect("new writes are not protected")
-            .action(format!(
-                "run `tikv-pitr log stop -u PD:2379 --task-name {}`, then start `serve` again",
-                running.name
-            ))
+            .action(advice![
+                "run ",
+                NextCommand::log_stop(&running.name),
+                ", then start `serve` again"
+            ])
             .into());
     }
     if !request.keys.is_empty() {
@@ -181,9 +178,8 @@ async fn register(
         Err(failure) => tracing::warn!(
             task = running.name,
             reason = failure.one_line(),
-            "the task continues with the settings that it was started with; to change them, run `tikv-pitr log stop -u PD:2379 \
-             --task-name {}` and start `serve` again",
-            running.name
+            "the task continues with the settings that it was started with; to change them, run {} and start `serve` again",
+            NextCommand::log_stop(&running.name)
         ),
     }
     Ok(())
@@ -205,12 +201,20 @@ async fn is_lost_race(
 /// Fails unless the configured keys protect what a running task writes: the user would rely on a key that opens nothing.
 async fn check_keys(config: &Config, task: &Task, keys: &Keys) -> Result<(), StepError> {
     if !task.is_encrypted() {
-        return Err(Failure::new(Code::TaskExists, format!("task {:?} writes to this storage without encryption", task.name))
-            .effect("`serve` does not run, because it was configured to encrypt")
-            .action(format!(
-                "run `tikv-pitr log stop -u PD:2379 --task-name {}`, then start `serve` again, which continues the archive with encryption",
+        return Err(Failure::new(
+            Code::TaskExists,
+            format!(
+                "task {:?} writes to this storage without encryption",
                 task.name
-            )).into());
+            ),
+        )
+        .effect("`serve` does not run, because it was configured to encrypt")
+        .action(advice![
+            "run ",
+            NextCommand::log_stop(&task.name),
+            ", then start `serve` again, which continues the archive with encryption"
+        ])
+        .into());
     }
     rotation::check(&storage::opener(config)(&task.info)?, keys)
         .await
@@ -241,7 +245,7 @@ fn new_log(config: &Config, url: &StorageUrl) -> Result<Request, StepError> {
             .as_deref()
             .unwrap_or(DEFAULT_TASK)
             .to_owned(),
-        storage_url: url.with_credentials().to_owned(),
+        storage_url: url.clone(),
         keys: load_keys(config)?,
         clouds,
         start: None,
@@ -263,10 +267,15 @@ fn advise(failure: Failure) -> Failure {
     {
         return failure;
     }
-    let action = format!(
-        "{}. A flag that `serve` lacks belongs to `tikv-pitr log start`: run that once with the same storage, then start `serve` again",
-        failure.action.trim_end_matches('.')
-    );
+    let stop = if failure.action.ends_with('.') {
+        ""
+    } else {
+        "."
+    };
+    let action = advice![
+        &failure.action,
+        "{stop} A flag that `serve` lacks belongs to `tikv-pitr log start`: run that once with the same storage, then start `serve` again"
+    ];
     failure.action(action)
 }
 

@@ -2,8 +2,7 @@
 //! advancer. Asked by `log start` and `log status`.
 
 use pitr_coordinator::advancers::{foreign_advancer, is_coordinated};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 
 use crate::cluster::Cluster;
 

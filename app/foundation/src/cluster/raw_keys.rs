@@ -13,8 +13,7 @@ use std::time::Duration;
 
 use pitr_cluster::kv::{RawScope, RawSearch, find_raw_keys};
 use pitr_cluster::stores::StoreChannels;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts, object_name};
 use pitr_storage::{SharedStorage, StorageError};
 use schemars::JsonSchema;

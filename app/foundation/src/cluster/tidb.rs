@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use pitr_cluster::kv::TidbSchema;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use tokio::time::timeout;
 

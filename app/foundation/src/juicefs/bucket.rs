@@ -1,8 +1,7 @@
 //! Finds the bucket of a JuiceFS volume. Its credentials come from the settings of the volume, or else from where this process has
 //! those of other storages.
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_storage::Location;
 use pitr_storage::cloud::{CloudAccess, ObjectHistory, Retention};
 use pitr_volume::setting::Setting;

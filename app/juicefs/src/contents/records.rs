@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::bucket::Bucket;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_foundation::json;
 
 /// Where they are, below the folder of the volume. JuiceFS lists the contents of files elsewhere.

@@ -6,8 +6,7 @@
 use std::collections::BTreeSet;
 
 use futures::TryStreamExt as _;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 
 use super::bucket::Bucket;
 use super::check::{Contents, HiddenObject};

@@ -5,8 +5,7 @@
 
 use std::cmp::Ordering;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::ranges::of_key;
 use pitr_operations::past::scan::Found;

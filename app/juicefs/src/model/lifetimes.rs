@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use pitr_failure::Failure;
+use pitr_failure::{Advice, Failure, advice, command};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::ranges::of_key;
 use pitr_operations::past::scan::{Entry, Scan};
@@ -78,11 +78,11 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns what to do about a path that did not exist up to `until`.
-    pub async fn advice_for(&self, path: &VolumePath, until: Ts) -> Result<String, Failure> {
+    pub async fn advice_for(&self, path: &VolumePath, until: Ts) -> Result<Advice, Failure> {
         let names = path.names();
         let similar = self.some_paths(Scope::Similar(path), until).await?;
         if !similar.is_empty() {
-            return Ok(format!("did you mean {}?", similar.join(" or ")));
+            return Ok(format!("did you mean {}?", similar.join(" or ")).into());
         }
         for first in 1..names.len() {
             if let Some(shorter) = self
@@ -92,10 +92,14 @@ impl<'a> Tree<'a> {
             {
                 return Ok(format!(
                     "paths start at the root of the volume, without the mount point: did you mean {shorter}?"
-                ));
+                ).into());
             }
         }
-        Ok("check the path, which starts at the root of the volume. `tikv-pitr volumes find NAME -s URL` shows where and when a name existed".to_owned())
+        Ok(advice![
+            "check the path, which starts at the root of the volume. ",
+            command!["volumes find", "NAME", Archive],
+            " shows where and when a name existed"
+        ])
     }
 
     async fn some_paths(&self, scope: Scope<'_>, until: Ts) -> Result<Vec<String>, Failure> {

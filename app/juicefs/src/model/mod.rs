@@ -19,8 +19,7 @@ pub mod saves;
 pub mod tree;
 pub mod volumes;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_volume::path::VolumePath;
 
 /// Deeper folders are taken for a loop.
@@ -37,5 +36,5 @@ fn too_many_changes(path: &VolumePath, limit: usize) -> Failure {
         Code::BadTime,
         format!("{path} has changed more than {limit} times in that interval"),
     )
-    .action("search a shorter interval with `--from` and `--to`")
+    .action("search a shorter interval with `--since` and `--until`")
 }

@@ -2,8 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_operations::past::PastData;
@@ -81,8 +80,10 @@ impl<'a> Tree<'a> {
                 self.volume,
                 time::line(self.at)
             );
-            return Err(Failure::new(Code::VolumeNotInArchive, what)
-                .action("`tikv-pitr volumes -s URL` lists the volumes of an archive"));
+            return Err(Failure::new(Code::VolumeNotInArchive, what).action(advice![
+                command!["volumes", Archive],
+                " lists the volumes of an archive"
+            ]));
         };
         let uuid = |value: &[u8]| Setting::parse(value).ok().map(|setting| setting.uuid);
         let newer = self.at(later).value(key).await?;

@@ -1,7 +1,6 @@
 //! Finds the JuiceFS volumes of an archive.
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_operations::past::{Access, Options, PastData};
 use pitr_restore_worker::restore::Versions;

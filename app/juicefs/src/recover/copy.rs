@@ -9,8 +9,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use futures::stream::{self, StreamExt as _};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_volume::keys::Kind;
 
 use super::client::Client;

@@ -24,8 +24,7 @@ use std::ffi::OsString;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::juicefs::range_of;
 use pitr_foundation::time::Point;
@@ -371,10 +370,11 @@ impl Recovery<'_> {
         .await
         {
             let (why, volume) = (failure.one_line(), latest.volume());
-            (self.events)(Event::Warning(&format!(
-                "undeleted objects may remain in the bucket ({why}): \
-                 `tikv-pitr volumes hide -u PD:2379 --volume {volume}` hides them"
-            )));
+            (self.events)(Event::Warning(&advice![
+                "undeleted objects may remain in the bucket ({why}): ",
+                command!["volumes hide", Cluster, "--volume {volume}"],
+                " hides them"
+            ]));
         }
     }
 }

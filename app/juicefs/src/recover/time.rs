@@ -1,7 +1,6 @@
 //! Finds the volume and the point in time of a recovery.
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::juicefs::range_of;
 use pitr_foundation::time::{self, Point};
@@ -111,10 +110,11 @@ async fn search(
                     ));
                 }
                 let (found, others) = result.map_err(|failure| {
-                    let action = format!(
-                        "specify the point in time with `--at`, for example from `tikv-pitr volumes history PATH -s URL`, or: {}",
-                        failure.action
-                    );
+                    let action = advice![
+                        "specify the point in time with `--at`, for example from ",
+                        command!["volumes history", "PATH", Archive],
+                        format!(", or: {}", failure.action)
+                    ];
                     failure.action(action)
                 })?;
                 events(Event::Found(&found, &others));

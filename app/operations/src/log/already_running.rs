@@ -4,8 +4,7 @@
 //! Flags that only matter while a log begins are not compared, such as `--allow-r`.
 
 use pitr_cluster::tasks::Task;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
 use pitr_format::place::is_same_place;
 use pitr_foundation::cluster::Cluster;
@@ -32,11 +31,11 @@ pub(super) async fn find(
         let refused = refuse(&task, difference);
         if request.source == Source::Builtin {
             // TiKV reads the registration only when it loads a task.
-            return Err(refused.action(format!(
-                "to change the credentials, run `tikv-pitr log stop -u PD:2379 --task-name {}`, then run this command \
-                 again, which continues the archive",
-                task.name
-            )));
+            return Err(refused.action(advice![
+                "to change the credentials, run ",
+                NextCommand::log_stop(&task.name),
+                ", then run this command again, which continues the archive"
+            ]));
         }
         return Err(refused);
     }
@@ -49,10 +48,11 @@ pub(super) async fn find(
         } else {
             "it is not encrypted"
         };
-        return Err(refuse(&task, difference.to_owned()).action(format!(
-            "run `tikv-pitr log stop -u PD:2379 --task-name {}`, then run this command again, which continues the archive",
-            task.name
-        )));
+        return Err(refuse(&task, difference.to_owned()).action(advice![
+            "run ",
+            NextCommand::log_stop(&task.name),
+            ", then run this command again, which continues the archive"
+        ]));
     }
     let now = cluster.now().await?;
     if let Some(difference) = compare_end(&task, request, now)? {
@@ -102,7 +102,7 @@ pub async fn find_with_same_keys(
     cluster: &Cluster,
     request: &Request,
 ) -> Result<Option<Started>, Failure> {
-    let uri = Location::parse(&request.storage_url)?.uri();
+    let uri = request.storage_url.location()?.uri();
     let (tasks, _) = cluster.tasks.list().await?;
     let is_same = |task: &Task| {
         let place = task.info.storage.as_ref().map(Location::from_backend);
@@ -184,7 +184,7 @@ mod tests {
         let url = "s3://bucket/log?region=eu-west-1&access-key=id&secret-access-key=secret";
         let request = Request {
             task: "t".to_owned(),
-            storage_url: url.to_owned(),
+            storage_url: url.to_owned().into(),
             clouds: Default::default(),
             start: None,
             end: None,

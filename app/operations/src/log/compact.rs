@@ -7,9 +7,7 @@ use pitr_archive::sorted::pace::Limits;
 use pitr_archive::sorted::{
     SortError, SortRequest, SortedReport, Unsorted, remove_useless, sort_next,
 };
-use pitr_failure::Code;
-use pitr_failure::code_of_storage;
-use pitr_failure::{Failure, code_of};
+use pitr_failure::{Code, Failure, code_of, code_of_storage};
 use pitr_foundation::time;
 use pitr_timeline::meanwhile::Watch;
 use schemars::JsonSchema;

@@ -2,8 +2,7 @@
 
 use pitr_archive::open::ArchiveInfo;
 use pitr_authority::{AuthorityError, history};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::{ranges, time};
@@ -57,10 +56,16 @@ pub(super) async fn inspect(
 ) -> Result<(), Failure> {
     let archive = catalog::open(storage).await?;
     if archive.catalog().copy.is_some() {
-        return Err(Failure::new(Code::NotACopy, "the storage contains a copy of an archive, in which no log can continue")
-            .at(&info.uri)
-            .effect("nothing was changed")
-            .action("start a new log with a snapshot in an empty storage: `tikv-pitr serve -u PD:2379 -s URL`"));
+        return Err(Failure::new(
+            Code::NotACopy,
+            "the storage contains a copy of an archive, in which no log can continue",
+        )
+        .at(&info.uri)
+        .effect("nothing was changed")
+        .action(advice![
+            "start a new log with a snapshot in an empty storage: ",
+            command!["serve", Cluster, Archive]
+        ]));
     }
     if let Some(reached) = archive.closed_at() {
         let uri = info.uri.clone();

@@ -4,17 +4,15 @@
 
 use std::time::Duration;
 
-use pitr_authority::claim::terms;
-use pitr_authority::history;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::gc_holds;
 use pitr_foundation::{storage, time};
 use pitr_storage::SharedStorage;
+use pitr_timeline::lineage;
 
 use crate::snapshot::request::{read, require_snapshot};
 
@@ -32,8 +30,7 @@ pub async fn skip(
     task: &Task,
     checkpoint: Ts,
 ) -> Result<Ts, Failure> {
-    terms::refuse_others(&*cluster.pd, &cluster.etcd, archive).await?;
-    history::check(&cluster.tasks, archive, task).await?;
+    lineage::check_cluster(cluster, archive).await?;
     let from = cluster.now().await?;
     if from >= task.end_ts() {
         let end = time::line(task.end_ts());

@@ -19,8 +19,7 @@ mod take_over;
 pub mod uncaptured_keys;
 
 use pitr_cluster::tasks::Task;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::pause_key::Pause;

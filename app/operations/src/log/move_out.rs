@@ -12,8 +12,7 @@ use pitr_archive::{ArchiveError, catalog, meta_index};
 use pitr_authority::AuthorityError;
 use pitr_authority::claim::object;
 use pitr_env::SystemClock;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::catalog::Catalog;
 use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::claim::Term;
@@ -47,8 +46,13 @@ pub async fn move_out_or_close(
                 archive.uri(),
                 time::line(log_min)
             ))
-            .effect("nothing was changed; the archive contains only the history of the other cluster")
-            .action("start a new log with a snapshot in an empty storage: `tikv-pitr serve -u PD:2379 -s URL`"));
+            .effect(
+                "nothing was changed; the archive contains only the history of the other cluster",
+            )
+            .action(advice![
+                "start a new log with a snapshot in an empty storage: ",
+                command!["serve", Cluster, Archive]
+            ]));
     }
     let later = metas_since(archive, begin).await?;
     let is_anonymous =

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::UNIX_EPOCH;
 
+use pitr_failure::{NextCommand, command};
 use pitr_format::Ts;
 use pitr_foundation::cluster::raw_keys::RawKeys;
 use pitr_foundation::source::Source;
@@ -84,9 +85,9 @@ impl Note {
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Note::OlderData => f.write_str(
+            Note::OlderData => write!(f,
                 "the ranges were not empty: the log contains only changes from now on. To protect the existing data, \
-                 take a snapshot: `tikv-pitr snapshot create -u PD:2379`",
+                 take a snapshot: {}", NextCommand::snapshot_create()
             ),
             Note::ContinuedFrom(end) => write!(
                 f,
@@ -108,7 +109,7 @@ impl fmt::Display for Note {
             ),
             Note::Paused { task } => write!(
                 f,
-                "it is paused: `tikv-pitr log resume -u PD:2379 --task-name {task}` resumes it"
+                "it is paused: {} resumes it", command!["log resume", Cluster, "--task-name {task}"]
             ),
             Note::Unmet(shortfall) => shortfall.fmt(f),
             Note::TemporaryCredentials { end, source } => {

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::keys;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::gc_holds;

@@ -2,8 +2,7 @@
 //! change of the storage needs a restart, and nothing holds back GC for a log that stays stopped.
 
 use pitr_encryption::{Keys, rotation};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::place::is_same_place;
 use pitr_foundation::cluster::{Cluster, advancer};
 use pitr_foundation::ranges;
@@ -25,7 +24,7 @@ pub async fn check(
 ) -> Result<(), Failure> {
     let request = Request {
         task: task.to_owned(),
-        storage_url: url.to_owned(),
+        storage_url: url.to_owned().into(),
         clouds: clouds.clone(),
         start: None,
         end: None,
@@ -51,10 +50,16 @@ pub async fn check(
             .and_then(|(task, _)| task.info.storage);
         // Whether its history is that of this cluster is known only after a stop.
         if !running.is_some_and(|running| is_same_place(&running, &destination.backend)) {
-            return Err(Failure::new(Code::TaskExists, "the storage contains a different archive than that of the running log")
-                .at(storage.uri())
-                .action(format!("specify an empty storage; or run `tikv-pitr log stop -u PD:2379 --task-name {task}` to try to \
-                 continue that archive")));
+            return Err(Failure::new(
+                Code::TaskExists,
+                "the storage contains a different archive than that of the running log",
+            )
+            .at(storage.uri())
+            .action(advice![
+                "specify an empty storage; or run ",
+                NextCommand::log_stop(task),
+                " to try to continue that archive"
+            ]));
         }
         advancer::refuse_for_log_from_the_past(cluster).await?;
         continued_archive::inspect(cluster, &request, storage, &info, &mut started).await?;

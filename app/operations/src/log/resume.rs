@@ -6,8 +6,7 @@ use std::time::Duration;
 use pitr_authority::CheckpointPermit;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::keys;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::gc_holds;
@@ -65,10 +64,10 @@ pub async fn resume(
                 time::line(checkpoint),
                 time::line(gc)
             ))
-            .action(
-                "`tikv-pitr log resume -u PD:2379 --task-name NAME --accept-gap` continues the log in the same \
-                 archive, with a gap up to now and a new snapshot",
-            ));
+            .action(advice![
+                command!["log resume", Cluster, "--task-name NAME --accept-gaps"],
+                " continues the log in the same archive, with a gap up to now and a new snapshot"
+            ]));
         };
         resumed.checkpoint = skip_gap(cluster, task, checkpoint, clouds).await?;
         resumed.lost_after = Some(checkpoint);

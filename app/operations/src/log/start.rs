@@ -14,10 +14,10 @@ use std::time::Duration;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::{MAX_RANGES, Task, TaskError, keys};
 use pitr_encryption::{Keys, rotation};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::start_probe::StartProbe;
+use pitr_foundation::StorageUrl;
 use pitr_foundation::cluster::raw_keys::{self, RawKeys};
 use pitr_foundation::cluster::reachability;
 use pitr_foundation::cluster::{Cluster, tidb};
@@ -60,7 +60,7 @@ pub struct Request {
     /// Name of the task.
     pub task: String,
     /// Where its log goes.
-    pub storage_url: String,
+    pub storage_url: StorageUrl,
     /// How this process reaches a storage in a cloud, and its credentials where the URL has none.
     pub clouds: CloudAccess,
     /// Begin of the log; now if `None`.
@@ -125,7 +125,7 @@ pub(super) struct Destination {
 
 impl Destination {
     pub async fn open(request: &Request) -> Result<Self, Failure> {
-        let mut place = Location::parse(&request.storage_url)?;
+        let mut place = request.storage_url.location()?.clone();
         let mut notes = Vec::new();
         if let Location::Cloud(cloud) = &mut place {
             cloud.settle_region(&request.clouds).await;
@@ -506,9 +506,10 @@ fn history_gone(start_ts: Ts, gc: Ts, now: Ts) -> Failure {
     Failure::new(KEPT_HISTORY.code, what)
         .at(format!("GC safepoint {}", time::line(gc)))
         .effect("nothing was changed; a log from that time would have a gap")
-        .action(
-            "start a new log with a snapshot in an empty storage, without `--start-ts`: `tikv-pitr serve -u PD:2379 -s URL`",
-        )
+        .action(advice![
+            "start a new log with a snapshot in an empty storage, without `--start-ts`: ",
+            command!["serve", Cluster, Archive]
+        ])
 }
 
 #[cfg(test)]

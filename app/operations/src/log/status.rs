@@ -12,8 +12,7 @@ pub use pitr_capture::broken_task::GAP_CODE;
 use pitr_cluster::kv::KvError;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Advice, Code, Failure, NextCommand, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::members::{self, StoreStatus};
@@ -147,36 +146,35 @@ impl TaskReport {
     }
 
     /// A line about a pause that has lasted for too long.
-    pub fn note_of_lost_history(&self) -> Option<String> {
+    pub fn note_of_lost_history(&self) -> Option<Advice> {
         self.lost_history.then(|| {
-            format!(
-                "note: GC has passed the checkpoint while the task was paused. The archive remains restorable up to \
-                 {}; `tikv-pitr log resume -u PD:2379 --task-name NAME --accept-gap` continues the log from now, with \
-                 a new snapshot",
-                self.checkpoint_time.local
-            )
+            advice![format!("note: GC has passed the checkpoint while the task was paused. The archive remains restorable up to {}; ", self.checkpoint_time.local), command!["log resume", Cluster, "--task-name NAME --accept-gaps"], " continues the log from now, with a new snapshot"]
         })
     }
 
     /// A line about data that no log holds.
-    pub fn note_of_older_data(&self) -> Option<String> {
+    pub fn note_of_older_data(&self) -> Option<Advice> {
         let is_whole = |window: &RecoverableReport| !window.needs_full_copy;
         let has_base = self.archive.recoverable.as_ref().is_some_and(is_whole);
         if let (Some(at), Some(false)) = (
             &self.truncated_to,
             self.archive.recoverable.as_ref().map(is_whole),
         ) {
-            return Some(format!(
-                "note: the log was truncated to {}, and there is no snapshot since: nothing can be restored without an \
-                 external snapshot. `tikv-pitr snapshot create -u PD:2379` takes one; if the archive had snapshots \
-                 before, the sidecars do so within minutes",
-                at.local
-            ));
+            return Some(advice![
+                format!(
+                    "note: the log was truncated to {}, and there is no snapshot since: nothing can be restored without an \
+                 external snapshot. ",
+                    at.local
+                ),
+                NextCommand::snapshot_create(),
+                " takes one; if the archive had snapshots before, the sidecars do so within minutes"
+            ]);
         }
         (self.needs_full_copy == Some(true) && !has_base).then(|| {
-            "note: the log holds changes only. To protect older data, take a snapshot: \
-             `tikv-pitr snapshot create -u PD:2379`"
-                .to_owned()
+            advice![
+                "note: the log holds changes only. To protect older data, take a snapshot: ",
+                NextCommand::snapshot_create()
+            ]
         })
     }
 

@@ -7,8 +7,7 @@ use pitr_archive::open::StandingClaim;
 use pitr_authority::claim::{ClaimObserver, ClaimState, object, terms};
 use pitr_authority::{AuthorityError, history};
 use pitr_cluster::pd::is_history_lost;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::claim::{Claim, Term};
 use pitr_format::object_name::MOVED_OUT_DIR;
@@ -115,7 +114,10 @@ async fn refuse_moved_out(cluster: &Cluster, storage: &SharedStorage) -> Result<
     Err(Failure::new(Code::HistoryForked, what)
         .at(storage.uri())
         .effect("nothing was changed")
-        .action("start a new log with a snapshot in an empty storage: `tikv-pitr serve -u PD:2379 -s URL`"))
+        .action(advice![
+            "start a new log with a snapshot in an empty storage: ",
+            command!["serve", Cluster, Archive]
+        ]))
 }
 
 /// Takes out what others wrote since the last claim of this cluster: how many metas, and up to where its own log
@@ -147,7 +149,10 @@ async fn take_out(
         return Err(Failure::new(Code::HistoryGone, what)
             .at(format!("GC safepoint {}", time::line(gc)))
             .effect("nothing was changed; a log from that time would have a gap")
-            .action("start a new log with a snapshot in an empty storage: `tikv-pitr serve -u PD:2379 -s URL`"));
+            .action(advice![
+                "start a new log with a snapshot in an empty storage: ",
+                command!["serve", Cluster, Archive]
+            ]));
     }
     let metas = move_out_or_close(storage, stands, others, proved).await?;
     history::continue_from(&cluster.tasks, &uri, proved).await?;

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use pitr_cluster::tasks::Task;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::{Ts, r_keys};
 use pitr_foundation::cluster::members::{self, StoreStatus};
 use pitr_foundation::cluster::{Cluster, scan};

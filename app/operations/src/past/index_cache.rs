@@ -142,7 +142,7 @@ impl IndexCache {
 
     /// Caches the index of a state that lacks nothing, and removes the entries that were used longest ago.
     pub fn store(&self, state: &CheckedState, index: &PartitionIndex) {
-        let is_reusable = match state.log.as_ref().map(|log| log.completeness.completeness) {
+        let is_reusable = match state.log.as_ref().map(|log| log.completeness.verdict()) {
             Some(Verdict::Proven) => true,
             // Without a proof, only the names show that a replica which lagged has caught up.
             Some(Verdict::Unknown) => self.names_all_objects,

@@ -33,8 +33,7 @@ use pitr_volume::ranges::{setting_key, volume_of};
 use index_cache::IndexCache;
 use partition_cache::PartitionCache;
 pub(crate) use partition_cache::remove_keys;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_foundation::ranges;
 use pitr_timeline::{CheckedState, KeySelection, LogSource, Writing, base};
 

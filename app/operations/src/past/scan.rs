@@ -2,8 +2,7 @@
 
 use std::collections::VecDeque;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_foundation::ranges::RawRange;
 use pitr_restore_worker::Env;

@@ -4,8 +4,7 @@
 use std::fmt;
 
 use pitr_cluster::tasks::Task;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::{Cluster, members};
 use pitr_foundation::source::Source;
 use pitr_proto::backup::StreamBackupTaskSecurityConfig;
@@ -84,7 +83,7 @@ pub async fn of_task(cluster: &Cluster, task: &Task) -> Result<Vec<Hazard>, Fail
         };
         let failure = refuse(&stores, limitation, Code::UnsafeTikvVersion).err()?;
         let action = if is_about_sidecars {
-            failure.action
+            failure.action.into()
         } else if *limitation == KMS_ABORTS {
             way_out(task).to_owned()
         } else {

@@ -83,8 +83,7 @@ pub struct Requirement {
 }
 
 use Consequence::{Ignore, Refuse, RefuseNewLog, Warn};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 
 /// Versions whose changes can be captured at all.
 pub static SUPPORTED_TIKV: Requirement = Requirement {

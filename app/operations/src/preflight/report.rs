@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Advice, Code, Failure};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -31,7 +30,7 @@ pub struct Finding {
     /// What was found.
     pub found: String,
     /// What to do; empty where there is nothing to do.
-    pub action: String,
+    pub action: Advice,
 }
 
 /// The whole list.
@@ -76,7 +75,7 @@ impl Report {
             name: name.into(),
             verdict: Verdict::Ok,
             found: found.into(),
-            action: String::new(),
+            action: Advice::default(),
         });
     }
 
@@ -86,7 +85,7 @@ impl Report {
         name: impl Into<String>,
         verdict: Verdict,
         found: impl Into<String>,
-        action: impl Into<String>,
+        action: impl Into<Advice>,
     ) {
         let finding = Finding {
             name: name.into(),

@@ -8,8 +8,7 @@
 //!   bucket forbids that, and would end the log at its second flush.
 //! * Whether objects can be deleted.
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::object_name::LOCK_PROBE;
 use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
 

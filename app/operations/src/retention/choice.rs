@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jiff::civil::Date;
 use pitr_archive::verdict::Facts;
+use pitr_failure::{advice, command};
 use pitr_format::Ts;
 use pitr_foundation::plural::counted;
 use pitr_foundation::time;
@@ -70,13 +71,17 @@ impl History {
                 .any(|origin| origin.at <= held_from && self.facts.is_clean(origin));
             let needed = self.snapshot_for(held_from).filter(|_| has_origin);
             if needed < choice.log_begins {
-                let note = format!(
-                    "the pin `{}` protects every point in time from {} on; `tikv-pitr release NAME -s URL` removes it",
-                    hold.name, hold.at
-                );
+                let note = advice![
+                    format!(
+                        "the pin `{}` protects every point in time from {} on; ",
+                        hold.name, hold.at
+                    ),
+                    command!["release", "NAME", Archive],
+                    " removes it"
+                ];
                 choice = Choice {
                     pinned_until: choice.log_begins,
-                    ..self.starting_at(needed, Some(note))
+                    ..self.starting_at(needed, Some(note.into()))
                 };
             }
         }
@@ -151,7 +156,7 @@ impl History {
         } else {
             let note = format!(
                 "there is no snapshot before {}: a restore to a time before the next one needs an external snapshot \
-                 (`--base URL`) that is not older than that",
+                 (`--snapshot URL`) that is not older than that",
                 time::line(ts)
             );
             (Some(ts), note)

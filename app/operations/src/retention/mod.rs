@@ -18,8 +18,7 @@ use pitr_archive::migrations::Migrations;
 use pitr_archive::open::truncated_to;
 use pitr_archive::sorted::remove_useless;
 use pitr_archive::truncation::{Truncation, delete};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::Catalog;
 use pitr_format::object_name::SNAPSHOT_HEAD;
@@ -119,9 +118,10 @@ impl Retention {
                 .effect("nothing was removed"));
         }
         let assessed = assessment::assess(&timeline, end, Content::AsLastRead).await?;
-        let facts = assessed.inventory.facts;
+        let facts = assessed.archive.inventory.facts;
         let (mut usable, mut damaged, mut distorted) = (Vec::new(), Vec::new(), Vec::new());
         for snapshot in assessed
+            .archive
             .inventory
             .snapshots
             .iter()

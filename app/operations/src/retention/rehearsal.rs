@@ -3,8 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::digest::ScanDigest;
 use pitr_foundation::time;
@@ -30,10 +29,11 @@ pub(super) async fn check_first_snapshot(
     Err(Failure::new(Code::ArchiveDamaged, what)
         .at(format!("{} in {}", damage.object, timeline.info().uri))
         .effect("nothing was removed")
-        .action(
-            "run the command again: it retains the data that can replace this snapshot. \
-         `tikv-pitr snapshot create --from-archive -s URL` creates a new snapshot from that data",
-        ))
+        .action(advice![
+            "run the command again: it retains the data that can replace this snapshot. ",
+            command!["snapshot create", "--from-archive", Archive],
+            " creates a new snapshot from that data"
+        ]))
 }
 
 /// Keeps the snapshots between two that stay, unless the earlier of these and the log give the same data as the last one between them.

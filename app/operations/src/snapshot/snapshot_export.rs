@@ -19,9 +19,8 @@ use pitr_archive::inventory::{Inventory, Query};
 use pitr_archive::plan::Read;
 use pitr_archive::scratch::Scratch;
 use pitr_archive::verdict::Grade;
-use pitr_failure::Code;
-use pitr_failure::Failure;
 use pitr_failure::restore::restore_failure;
+use pitr_failure::{Code, Failure, NextCommand, advice, command};
 use pitr_format::cipher::DataKey;
 use pitr_format::object_name::{BACKUP_LOCK, snapshot_file};
 use pitr_format::sha256::Sha256;
@@ -211,7 +210,15 @@ impl Export {
             tracing::warn!("{what}");
             return Ok(());
         }
-        Err(Failure::new(Code::LogNotProven, what).at(&self.archive.info.uri).effect("nothing was written").action("choose another snapshot from `tikv-pitr snapshot list -s URL`, or take one with `tikv-pitr snapshot create -u PD:2379`"))
+        Err(Failure::new(Code::LogNotProven, what)
+            .at(&self.archive.info.uri)
+            .effect("nothing was written")
+            .action(advice![
+                "choose another snapshot from ",
+                command!["snapshot list", Archive],
+                ", or take one with ",
+                NextCommand::snapshot_create()
+            ]))
     }
 
     /// The folder of the snapshot.
@@ -230,8 +237,12 @@ impl Export {
             Failure::new(Code::NoBackupMeta, what)
                 .at(self.archive.storage().uri())
                 .effect("nothing was written")
-                .action("take one with `tikv-pitr snapshot create -u PD:2379`, or create one from the log with \
-                 `tikv-pitr snapshot create --from-archive -s URL`")
+                .action(advice![
+                    "take one with ",
+                    NextCommand::snapshot_create(),
+                    ", or create one from the log with ",
+                    command!["snapshot create", "--from-archive", Archive]
+                ])
         })
     }
 
@@ -312,7 +323,11 @@ impl Export {
             return Err(Failure::new(Code::ArchiveDamaged, what)
                 .at(self.archive.storage().uri())
                 .effect("the copy is not finished")
-                .action("recover the object with `tikv-pitr archive repair -s URL --from COPY`, or export another snapshot"));
+                .action(advice![
+                    "recover the object with ",
+                    NextCommand::archive_repair(),
+                    ", or export another snapshot"
+                ]));
         }
         let content = Payload::new(vec![Segment::File {
             file: temp,

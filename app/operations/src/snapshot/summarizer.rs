@@ -5,9 +5,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use pitr_archive::Archive;
-use pitr_failure::Code;
-use pitr_failure::Failure;
 use pitr_failure::restore::restore_failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::catalog::Catalog;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::{summarize, unsummarized};

@@ -9,8 +9,7 @@ use pitr_authority::archive_identity;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::imports;
 use pitr_cluster::tls::Security;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, NextCommand, advice, command};
 use pitr_format::Ts;
 use pitr_format::object_name::LOCK_PROBE;
 use pitr_foundation::cluster::members::{self, Member, StoreStatus};
@@ -213,7 +212,16 @@ async fn of_cluster(
             format!("JuiceFS volume {volume:?}"),
             Verdict::Warn,
             "no log covers it, so it cannot be restored",
-            format!("`tikv-pitr log start -u PD:2379 --task-name NAME -s URL --volume {volume}`, with a separate storage"),
+            advice![
+                command![
+                    "log start",
+                    Cluster,
+                    "--task-name NAME",
+                    Archive,
+                    "--volume {volume}"
+                ],
+                ", with a separate storage"
+            ],
         );
     }
     for volume in volumes::contents_of_logged(cluster, &registered, now, clouds).await? {
@@ -239,7 +247,10 @@ async fn of_imports(report: &mut Report, cluster: &Cluster) -> Result<(), Failur
     }
     let tasks = cluster.tasks.list().await?.0;
     for note in lost_history::notes(cluster, &tasks).await? {
-        let action = "no action is needed if a sidecar is running; otherwise run `tikv-pitr snapshot create -u PD:2379`";
+        let action = advice![
+            "no action is needed if a sidecar is running; otherwise run ",
+            NextCommand::snapshot_create()
+        ];
         report.mend("snapshot", Verdict::Warn, note, action);
     }
     Ok(())
@@ -408,7 +419,11 @@ impl Writers<'_> {
                 "log writers",
                 Verdict::Warn,
                 "TiKV itself, but no coordinator is running",
-                "run one `tikv-pitr serve -u PD:2379 -s URL` for the whole cluster",
+                advice![
+                    "run one ",
+                    command!["serve", Cluster, Archive],
+                    " for the whole cluster"
+                ],
             );
         }
         if without.is_empty() {
@@ -418,8 +433,7 @@ impl Writers<'_> {
             "sidecars",
             Verdict::Warn,
             format!("none for store {}", without.join(", ")),
-            "run `tikv-pitr serve -u PD:2379 -s URL`: once for the cluster if TiKV writes the log, or with \
-             `--store-address` next to each TiKV",
+            advice!["run ", command!["serve", Cluster, Archive], ": once for the cluster if TiKV writes the log, or with `--store-address` next to each TiKV"],
         );
     }
 
@@ -439,7 +453,10 @@ impl Writers<'_> {
         let (found, action) = match coordinator {
             None => (
                 "the stores, but no coordinator is running".to_owned(),
-                "run one `tikv-pitr serve --source embedded -u PD:2379 -s URL`",
+                advice![
+                    "run one ",
+                    command!["serve", "--source embedded", Cluster, Archive]
+                ],
             ),
             Some(member) if without.is_empty() => {
                 return report.add(
@@ -449,7 +466,7 @@ impl Writers<'_> {
             }
             Some(_) => (
                 format!("none for store {}", without.join(", ")),
-                "start the store, or look for an error of `pitr_capture::join` in its log",
+                "start the store, or look for an error of `pitr_capture::join` in its log".into(),
             ),
         };
         report.mend("log writers", Verdict::Warn, found, action);
@@ -464,10 +481,8 @@ fn of_history(report: &mut Report, task: &TaskReport, safe_point: Ts) {
     }
     let what = "GC has removed history that the log still needs";
     let failure = Failure::new(Code::NotProtected, what).action(
-        "no action is needed if sidecars write the log: it continues after the gap, and a snapshot follows. If it is \
-         paused: `tikv-pitr log resume -u PD:2379 --task-name NAME --accept-gap`. If TiKV writes it: \
-         `tikv-pitr log stop -u PD:2379 --task-name NAME`, then `tikv-pitr serve -u PD:2379 -s URL` with an empty \
-         storage",
+        advice!["no action is needed if sidecars write the log: it continues after the gap, and a snapshot follows. If it is \
+                 paused: ", command!["log resume", Cluster, "--task-name NAME --accept-gaps"], ". If TiKV writes it: ", NextCommand::log_stop("NAME"), ", then ", command!["serve", Cluster, Archive], " with an empty storage"],
     );
     report.unmet(name, &KEPT_HISTORY, false, &failure);
 }
@@ -545,7 +560,7 @@ fn of_window(report: &mut Report, task: &TaskReport, now: u64) {
         name,
         Verdict::Warn,
         format!("{periods}; there is no snapshot of the last {OLD_SNAPSHOT} days, so a restore takes longer"),
-        "set `snapshot-interval`, or take a snapshot: `tikv-pitr snapshot create -u PD:2379`",
+        advice!["set `snapshot-interval`, or take a snapshot: ", NextCommand::snapshot_create()],
     );
 }
 

@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use pitr_archive::Env;
 use pitr_cluster::tasks::Task;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::storage::uri_of_task;

@@ -14,8 +14,7 @@ use pitr_authority::process::host_name;
 use pitr_cluster::net::is_loopback;
 use pitr_cluster::tasks::Task;
 use pitr_cluster::tls::Security;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::gc_holds;
 use pitr_foundation::cluster::members::{self, Member, StoreStatus};
@@ -254,7 +253,11 @@ async fn ask(
         && !request.ask_pd
         && let Some(problem) = &mut report.problem
     {
-        problem.push_str(" (`tikv-pitr status -u PD:2379` finds all sidecars, wherever they run)");
+        problem.push_str(&advice![
+            " (",
+            command!["status", Cluster],
+            " finds all sidecars, wherever they run)"
+        ]);
     }
     // Where PD knows no sidecar, none need run here.
     let expected = request.sidecar.is_some() || !request.ask_pd || report.page.is_some();

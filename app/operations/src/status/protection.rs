@@ -3,15 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Advice, Code, Failure, advice, command};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::health::{self, Cause, LAG_LIMIT, TaskFacts};
 use crate::log::status::TaskReport;
-
-const START_A_LOG: &str = "start a log: `tikv-pitr serve -u PD:2379 -s URL --retention 7d`";
 
 /// The answer and its reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -22,7 +19,7 @@ pub struct Protection {
     because: Option<String>,
     /// What helps.
     #[serde(skip)]
-    action: String,
+    action: Advice,
     /// The first finding that has an error code of its own.
     #[serde(skip)]
     specific: Option<Failure>,
@@ -68,22 +65,26 @@ impl Protection {
     }
 
     fn without_task(max_lag: Option<Duration>) -> Self {
+        let start_a_log = advice![
+            "start a log: ",
+            command!["serve", Cluster, Archive, "--retention 7d"]
+        ];
         let not_found = Failure::new(
             Code::TaskNotFound,
             "there is no task whose lag could be checked",
         )
         .effect("new writes are not backed up")
-        .action(START_A_LOG);
+        .action(&start_a_log);
         Protection {
             protected: false,
             because: Some("no log is started".to_owned()),
-            action: START_A_LOG.to_owned(),
+            action: start_a_log,
             specific: max_lag.is_some().then_some(not_found),
         }
     }
 
     /// Returns what to do if new writes are not protected.
-    pub fn action(&self) -> Option<&str> {
+    pub fn action(&self) -> Option<&Advice> {
         (!self.protected).then_some(&self.action)
     }
 
@@ -342,7 +343,7 @@ mod tests {
         tasks[0].lost_history = true;
         assert_eq!(judge(&tasks, None).unwrap_err().exit(), Exit::Gap);
         let note = tasks[0].note_of_lost_history().unwrap();
-        assert!(note.contains("--accept-gap"), "{note}");
+        assert!(note.contains("--accept-gaps"), "{note}");
     }
 
     #[test]

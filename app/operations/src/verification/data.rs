@@ -7,8 +7,7 @@ use pitr_archive::inventory::gaps::last_dependent_commit;
 use pitr_archive::open::meta_paths;
 use pitr_archive::verify::{VerifyOptions, VerifyReport, verify_objects_with_progress};
 use pitr_archive::{Archive, ArchiveError, Damage, Env};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::Ts;
 use pitr_format::catalog::{CATALOG_DIR, DamagedObject, MAX_DAMAGED_OBJECTS};
 use pitr_format::cipher::DataKey;
@@ -16,8 +15,7 @@ use pitr_format::object_name::{BACKUP_META, CHECKPOINT_DIR, MetaName, START_PROB
 use pitr_foundation::storage::if_exists;
 use pitr_restore_worker::RestoreOptions;
 use pitr_storage::SharedStorage;
-use pitr_timeline::assessment::{self, Content};
-use pitr_timeline::completeness::CompletenessReport;
+use pitr_timeline::assessment::{self, Assessment, Content};
 use pitr_timeline::meanwhile::Watch;
 use pitr_timeline::repair::{close_filled_gaps, repair};
 use pitr_timeline::{Timeline, base, latest};
@@ -44,7 +42,7 @@ pub struct DataCheck {
     /// The snapshots.
     pub snapshots: Vec<SnapshotCheck>,
     /// Whether every change is there; `None` without a checkpoint, which says up to when.
-    pub completeness: Option<CompletenessReport>,
+    pub assessment: Option<Assessment>,
     /// Why the end of the log is unknown.
     pub lost_checkpoint: Option<Failure>,
 }
@@ -63,9 +61,9 @@ impl DataCheck {
         let Some(first) = self.found.problems.first() else {
             self.lost_checkpoint.clone().map_or(Ok(()), Err)?;
             return self
-                .completeness
+                .assessment
                 .as_ref()
-                .map_or(Ok(()), CompletenessReport::judge);
+                .map_or(Ok(()), |found| found.completeness.require());
         };
         let others = match self.found.problems.len() - 1 {
             0 => String::new(),
@@ -75,7 +73,13 @@ impl DataCheck {
         Err(Failure::new(Code::ArchiveDamaged, what)
             .at(format!("{} in {}", first.object, self.storage))
             .effect("a restore that needs the object will fail")
-            .action("recover the object with `tikv-pitr archive repair -s URL --from COPY`. Without a copy, run `tikv-pitr snapshot create -u PD:2379`: later times do not need the object"))
+            .action(advice![
+                "recover the object with ",
+                NextCommand::archive_repair(),
+                ". Without a copy, run ",
+                NextCommand::snapshot_create(),
+                ": later times do not need the object"
+            ]))
     }
 }
 
@@ -117,7 +121,7 @@ pub async fn check_with_key(
         storage: storage.uri(),
         found: VerifyReport::default(),
         snapshots: Vec::new(),
-        completeness: None,
+        assessment: None,
         lost_checkpoint: None,
     };
     let of_snapshots = |done, total| progress(Stage::Snapshots(done, total));
@@ -211,8 +215,7 @@ pub async fn check_with_key(
             .iter()
             .filter(|snapshot| !snapshot.is_whole);
         let damaged_snapshots = damaged.map(|snapshot| snapshot.at.ts()).collect();
-        checked.completeness =
-            Some(assess(&timeline, until, is_log_sound, damaged_snapshots).await?);
+        checked.assessment = Some(assess(&timeline, until, is_log_sound, damaged_snapshots).await?);
     }
     if lost_end(timeline.archive()).await?.is_some() {
         checked.lost_checkpoint = latest(
@@ -230,11 +233,11 @@ pub async fn assess(
     until: Ts,
     is_log_sound: bool,
     damaged_snapshots: Vec<Ts>,
-) -> Result<CompletenessReport, Failure> {
+) -> Result<Assessment, Failure> {
     let assessed =
         assessment::assess(timeline, until, Content::JustRead { damaged_snapshots }).await?;
     assessed
         .record(timeline, "verify data", !is_log_sound)
         .await;
-    Ok(assessed.report)
+    Ok(assessed)
 }

@@ -1,18 +1,18 @@
 //! Makes a difference between an archive and its cluster known to all readers, and requests the snapshot that ends it.
 
 use pitr_archive::verdict::{Cause, Gap};
-use pitr_authority::claim::terms;
 use pitr_failure::Failure;
 use pitr_format::{Ts, difference};
 use pitr_foundation::cluster::Cluster;
 use pitr_timeline::last_runs::{self, Kind, Outcome};
+use pitr_timeline::lineage;
 use pitr_timeline::{CheckedState, Timeline, catalog};
 
 use crate::snapshot::request::require_snapshot;
 
-/// Reports that `state` differs from `cluster`. Fails if the archive belongs to another copy of that cluster.
+/// Reports that `state` differs from `cluster`. Fails if the archive has another history than that cluster.
 pub(super) async fn report(cluster: &Cluster, state: &CheckedState) -> Result<(), Failure> {
-    terms::refuse_others(&*cluster.pd, &cluster.etcd, &state.storage).await?;
+    lineage::check_cluster(cluster, &state.storage).await?;
     let now = cluster.now().await?;
     let recorded = record(state, now).await;
     // The snapshot is also needed if this process cannot write to the archive.

@@ -28,14 +28,14 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use uuid::Uuid;
 
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Advice, Code, Exit, Failure, advice, command};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::gc_holds;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time;
 use pitr_timeline::completeness::Verdict;
 use pitr_timeline::last_runs::{Kind, LastRun};
+use pitr_timeline::lineage;
 use pitr_timeline::recovery_window::ArchiveFacts;
 use pitr_timeline::restore_time::ReadAmounts;
 use pitr_timeline::{Begin, CheckedState, KeySelection, LogSource, Timeline, last_runs};
@@ -65,7 +65,7 @@ pub struct Verified {
     pub completeness: Verdict,
     /// What the user of a restore to that moment would have to know.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Advice>,
 }
 
 /// Reads a moment of a log as a restore does. `live`: a running cluster that has to show the same.
@@ -97,6 +97,12 @@ pub async fn run(
                 if let (Some(cluster), Begin::Newest) = (live, &source.policy.begin)
                     && let Err(error) = difference::report(cluster, &plan).await
                 {
+                    // The archive is right, so no failed verification is recorded either.
+                    if lineage::is_other_history(&error) {
+                        return Err(failure
+                            .effect(format!("the archive is not at fault: {}", error.what))
+                            .action(error.action));
+                    }
                     tracing::warn!(
                         reason = error.one_line(),
                         "the difference is not recorded in the archive, so restores will not report it"
@@ -167,13 +173,21 @@ async fn check(
     {
         return Err(missing
             .effect("a restore to this point in time would differ from the cluster")
-            .action("`tikv-pitr gaps -s URL` shows the times that can be restored"));
+            .action(advice![
+                command!["gaps", Archive],
+                " shows the times that can be restored"
+            ]));
     }
     // `verify restore` may have drawn a time before the first write, which is no failure.
     if live.is_some() && report.expected_scan.count() == 0 {
-        return Err(plan.nothing_to_read().effect("nothing was verified").action(
-            "check the time, and the spelling of the volume or the keys; `tikv-pitr volumes -s URL` lists the volumes",
-        ));
+        return Err(plan
+            .nothing_to_read()
+            .effect("nothing was verified")
+            .action(advice![
+                "check the time, and the spelling of the volume or the keys; ",
+                command!["volumes", Archive],
+                " lists the volumes"
+            ]));
     }
     Ok(Verified {
         archive: uri.clone(),
@@ -183,7 +197,7 @@ async fn check(
         seconds: 0.0,
         scan_digest: report.expected_scan.to_string(),
         completeness: plan.completeness(),
-        warnings: plan.warnings().iter().map(ToString::to_string).collect(),
+        warnings: plan.warnings().iter().map(Advice::from).collect(),
     })
 }
 

@@ -2,8 +2,7 @@
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::digest::QuickDigest;
 use pitr_format::{Class, EncodedRange, Ts};
 use pitr_foundation::plural::counted;
@@ -82,10 +81,12 @@ impl PartitionChecks {
             );
             return Err(Failure::new(Code::TargetDiffers, what)
                 .effect("a restore to this point in time would fail its verification")
-                .action(
-                    "run `tikv-pitr verify data -s URL`, and report the problem with the output of \
-                 `tikv-pitr diagnose -u PD:2379`",
-                ));
+                .action(advice![
+                    "run ",
+                    command!["verify data", Archive],
+                    ", and report the problem with the output of ",
+                    command!["diagnose", Cluster]
+                ]));
         }
         if let Some(live) = &self.live
             && live.digest(&restored.ranges).await? != seen

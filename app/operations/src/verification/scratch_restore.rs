@@ -4,8 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pitr_archive::scratch::Scratch;
-use pitr_failure::Code;
-use pitr_failure::{Failure, code_of};
+use pitr_failure::{Code, Failure, advice, code_of, command};
 use pitr_format::Class;
 use pitr_foundation::cluster::Cluster;
 use pitr_restore_worker::engine::rocks::RocksEngine;
@@ -60,11 +59,7 @@ impl ScratchRestore<'_> {
             Some(snapshot) if failure.code == Code::TargetDiffers && known.was_used() => {
                 summary::remove(snapshot).await;
                 let effect = "the summary of the snapshot may be wrong, and a restore that uses it may fail its verification";
-                Err(failure.effect(effect).action(format!(
-                    "delete {} if it still exists, and run the command again. Report the problem with the output of \
-                     `tikv-pitr diagnose -u PD:2379`",
-                    summary::path(&snapshot.folder)
-                )))
+                Err(failure.effect(effect).action(advice![format!("delete {} if it still exists, and run the command again. Report the problem with the output of ", summary::path(&snapshot.folder)), command!["diagnose", Cluster]]))
             }
             _ => Err(failure),
         }

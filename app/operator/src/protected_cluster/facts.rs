@@ -1,8 +1,7 @@
 //! What a ProtectedCluster depends on, as it was read. [`super::decide`] makes a plan of it.
 
 use jiff::Timestamp;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::members;
 use pitr_operations::log::status::{self, TaskReport};

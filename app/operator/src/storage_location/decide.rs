@@ -78,7 +78,7 @@ pub fn status(
 /// Returns the latest point in time as an argument of `--at`: its whole second if that is in the same restorable period, else its TSO.
 pub fn latest(window: &RecoveryWindow) -> Result<String, Problem> {
     let latest = window.latest().ok_or_else(|| match window.defect() {
-        Some(defect) => Problem::new(&defect.cause, &defect.action),
+        Some(defect) => Problem::new(&defect.cause, &*defect.action),
         None => Problem::new("the archive has no checkpoint", "wait for the first flush"),
     })?;
     let second = latest.physical_ms() / 1000;

@@ -18,8 +18,7 @@ pub mod progress;
 
 use pitr_cluster::etcd::op;
 use pitr_cluster::tasks::imports;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::json;
 use pitr_foundation::time;

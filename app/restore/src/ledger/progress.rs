@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use pitr_cluster::etcd::op;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::time;

@@ -2,8 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use tokio::sync::{Mutex, mpsc, watch};
 
 use super::protocol::{FromWorker, Step};

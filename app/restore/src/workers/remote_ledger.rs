@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Class;
 use pitr_restore_worker::restore::{Ledger, Partition, RestoredPartition};
 use pitr_restore_worker::target::TargetError;

@@ -7,8 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Class;
 use pitr_storage::{
     ObjectInfo, ObjectVersion, Payload, Result, SharedKeys, SharedStorage, Storage,

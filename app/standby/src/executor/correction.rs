@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::key_version::KeyVersion;
 use tokio::time::Instant;
 

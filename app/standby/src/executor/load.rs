@@ -1,7 +1,6 @@
 //! The first step of a standby, which is an ordinary restore.
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::{Ts, tidb_keys};
 use pitr_foundation::{ranges, time};
 use pitr_operations::past::{self, Access, PastData};

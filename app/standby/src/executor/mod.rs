@@ -9,8 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_archive::lineage::{self, evidence};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_restore_worker::restore::Versions;

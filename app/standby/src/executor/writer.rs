@@ -3,8 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use pitr_archive::scratch::Scratch;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::key_version::KeyVersion;
 use pitr_format::{Cf, EncodedKey, EncodedRange, Ts};
 use pitr_foundation::ranges;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
-use pitr_failure::Failure;
+use pitr_failure::{Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::cluster::raw_keys::{self, RawKeys};
 use pitr_foundation::{ranges, time};
@@ -223,8 +223,11 @@ impl Promoter<'_> {
             .doubt(Cause::Client)
             .or(state.data.doubt(Cause::Difference))
         {
-            return Err(switchover::lossy(doubt)
-                .action("run `tikv-pitr standby reload -u PD:2379`, and then this command again"));
+            return Err(switchover::lossy(doubt).action(advice![
+                "run ",
+                command!["standby reload", Cluster],
+                ", and then this command again"
+            ]));
         }
         switchover::require_writer(origin, &state, &timeline).await?;
         let since = switchover::wait_for_last_write(

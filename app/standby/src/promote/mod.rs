@@ -21,8 +21,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use pitr_cluster::kv::complement;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Advice, Code, Failure, command};
 use pitr_format::Ts;
 use pitr_foundation::cluster::tidb;
 use pitr_foundation::ranges;
@@ -163,7 +162,7 @@ pub fn archive_unreadable(failure: Failure) -> Failure {
         .action(action)
 }
 
-fn refusal(what: impl Into<String>, action: impl Into<String>) -> Failure {
+fn refusal(what: impl Into<String>, action: impl Into<Advice>) -> Failure {
     Failure::new(Code::NotPromoted, what).action(action)
 }
 
@@ -304,7 +303,7 @@ impl Promoter<'_> {
             self.seat.update(|state| state.pinned = None).await.ok()
         };
         if !matches!(timeout(OPTIONAL_TIMEOUT, releasing).await, Ok(Some(()))) {
-            self.warnings.push("the pin of the standby is still in the archive, and blocks its retention: `tikv-pitr keep -s URL` lists it".to_owned());
+            self.warnings.push(format!("the pin of the standby is still in the archive, and blocks its retention: {} lists it", command!["keep", Archive]));
         }
     }
 }

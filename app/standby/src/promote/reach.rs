@@ -1,7 +1,6 @@
 //! Brings a standby to an exact point in time.
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::sorted_part::SortedPartName;
 use pitr_timeline::no_target::NoTarget;

@@ -1,13 +1,12 @@
 //! Resolves the point in time of a promotion once, so that a repeated command means the same time.
 
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Point};
 use pitr_timeline::{RequestedTime, Timeline};
 
 use super::{Promoter, refusal};
-use crate::follow::{self, RESUME_OR_CANCEL};
+use crate::follow::{self, resume_or_cancel};
 use crate::state::{Promotion, Request, Role};
 
 /// For how long the same relative time is reused after a refusal, whose cause the user may be removing.
@@ -87,7 +86,8 @@ impl Promoter<'_> {
             return failure;
         }
         failure.effect(format!(
-            "the standby was not promoted, and its followers wait: {RESUME_OR_CANCEL}"
+            "the standby was not promoted, and its followers wait: {}",
+            resume_or_cancel()
         ))
     }
 

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use pitr_cluster::kv::complement;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_timeline::Timeline;
@@ -26,7 +25,11 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) fn lossy(reason: &str) -> Failure {
     refusal(
         format!("the standby cannot take over without a loss: {reason}"),
-        "wait until `tikv-pitr standby status -u PD:2379` reports no problem, and run the command again",
+        advice![
+            "wait until ",
+            command!["standby status", Cluster],
+            " reports no problem, and run the command again"
+        ],
     )
 }
 
@@ -95,7 +98,11 @@ pub(super) async fn check_coverage(
         Bypass::Pending => {
             return Err(refusal(
                 "a range delete or an import in the source has bypassed its log",
-                "wait until `tikv-pitr standby status -u PD:2379` shows that the standby has reloaded, and run the command again",
+                advice![
+                    "wait until ",
+                    command!["standby status", Cluster],
+                    " shows that the standby has reloaded, and run the command again"
+                ],
             ));
         }
     }
@@ -142,8 +149,7 @@ pub(super) async fn require_writer(
     }
     Err(refusal(
         "the cluster of `--source-pd` does not write this archive, so the standby may lack its data",
-        "if that cluster is a clone, specify the PD of the source. Otherwise, `tikv-pitr status -u PD:2379` on it shows whether its \
-         log was stopped or taken over; continue the log, and run the command again",
+        advice!["if that cluster is a clone, specify the PD of the source. Otherwise, ", command!["status", Cluster], " on it shows whether its log was stopped or taken over; continue the log, and run the command again"],
     ).at(&timeline.info().uri))
 }
 
@@ -178,6 +184,7 @@ async fn wait_until_archived(
     timeout(limit, waiting).await.unwrap_or_else(|_| {
         Err(Failure::new(Code::NotPromoted, format!("the archive has not reached {} in time", time::line(at)))
             .at(source.storage.uri())
-            .action("`tikv-pitr status -u PD:2379` on the source shows what blocks its log. Without `--source-pd`, the standby is promoted with what the archive has"))
+            .action(advice![command!["status", Cluster], " on the source shows what blocks its log. Without `--source-pd`, the standby is promoted with what the \
+                 archive has"]))
     })
 }

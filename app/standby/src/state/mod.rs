@@ -8,9 +8,8 @@ use std::collections::BTreeMap;
 
 use pitr_archive::PlanError;
 use pitr_archive::lineage::{History, Lineage, evidence};
-use pitr_failure::Code;
-use pitr_failure::Failure;
 use pitr_failure::restore::plan_failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::ranges::RawRange;
 use pitr_timeline::Timeline;

@@ -20,7 +20,16 @@ use crate::cluster::{Bypass, SourceCluster};
 #[async_trait]
 impl SourceCluster for Cluster {
     fn lineage<'a>(&'a self, archive: &'a Archive) -> LocalBoxFuture<'a, Result<Lineage, Failure>> {
-        Box::pin(lineage::of_cluster(self, archive))
+        Box::pin(async {
+            let (tasks, _) = self.tasks.list().await?;
+            match lineage::check_cluster(self, archive.storage()).await {
+                // The archive of a stopped log lacks the later writes.
+                Ok(()) if tasks.is_empty() => Ok(Lineage::Unknown),
+                Ok(()) => Ok(Lineage::Same),
+                Err(failure) if lineage::is_other_history(&failure) => Ok(Lineage::Unknown),
+                Err(failure) => Err(failure),
+            }
+        })
     }
 
     async fn flush(&self) -> bool {

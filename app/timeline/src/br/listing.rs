@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_storage::{ObjectInfo, SharedStorage};
 use prost::encoding::{WireType, decode_key, decode_varint};
 use serde::{Deserialize, Serialize};

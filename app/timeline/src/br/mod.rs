@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use pitr_archive::Archive;
 use pitr_archive::open::MetaNames;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::chain::ChainLink;
 use pitr_format::{Ts, r_keys};
 use pitr_foundation::json;

@@ -2,7 +2,7 @@
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
-use pitr_failure::Failure;
+use pitr_failure::{Advice, Failure, advice, command};
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::{EncodedRange, Ts, tidb_keys};
 use pitr_foundation::ranges;
@@ -32,7 +32,7 @@ pub struct BrWindow {
     /// What needs attention; null if nothing does.
     pub problem: Option<String>,
     /// What to do about that.
-    pub action: Option<String>,
+    pub action: Option<Advice>,
 }
 
 /// Points in time with the same full backup. Both ends are included.
@@ -68,9 +68,10 @@ impl BrWindow {
             .await?
             .filter(|listing| listing.is_current(archive))
         else {
-            let action = format!(
-                "see the log of `serve`. If you have removed `br-backups`, run `tikv-pitr release {pin} -s URL`"
-            );
+            let action = advice![
+                "see the log of `serve`. If you have removed `br-backups`, run ",
+                command!["release", "{pin}", Archive]
+            ];
             return Ok(Some(
                 BrWindow::default().with_problem(
                     "the full backups of BR are not being listed, and their pin blocks retention"
@@ -177,10 +178,10 @@ impl BrWindow {
         window
     }
 
-    fn with_problem(self, problem: String, action: &str) -> Self {
+    fn with_problem(self, problem: String, action: impl Into<Advice>) -> Self {
         BrWindow {
             problem: Some(problem),
-            action: Some(action.to_owned()),
+            action: Some(action.into()),
             ..self
         }
     }

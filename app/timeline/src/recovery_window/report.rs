@@ -1,6 +1,7 @@
 //! The answers of the verdict, in the form of status documents.
 
 use pitr_archive::verdict::{Cause, Facts, Gap, Grade, Period};
+use pitr_failure::Advice;
 use pitr_format::ts;
 use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
@@ -56,7 +57,7 @@ pub struct Defect {
     /// What happened, and when.
     pub cause: String,
     /// What to do.
-    pub action: String,
+    pub action: Advice,
 }
 
 /// Points in time that can be restored only with a warning. Both ends are included.

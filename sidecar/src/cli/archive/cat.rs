@@ -5,7 +5,6 @@ use std::fmt;
 
 use pitr_archive::Env;
 use pitr_archive::inspect::{self, Contents};
-use pitr_daemon::storage;
 use pitr_failure::Failure;
 use pitr_foundation::time;
 use schemars::JsonSchema;
@@ -71,7 +70,7 @@ pub enum Line {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let storage = storage::open_existing(&args.storage.storage)?;
+    let storage = args.storage.storage.open_existing()?;
     let storage = args.crypter.read()?.open(storage);
     let bar = progress::counter("metas read");
     let mut printer = Printer::new(args.output.json, bar.clone(), |out, record| {

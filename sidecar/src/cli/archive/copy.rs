@@ -8,9 +8,10 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use pitr_copy::{Copier, CopyReport, Options, Progress, Schedule};
 use pitr_daemon::admin::copy_metrics::CopyMetrics;
-use pitr_daemon::config::{ByteSize, RETENTION_RULE};
+use pitr_daemon::config::RETENTION_RULE;
 use pitr_daemon::storage;
 use pitr_failure::{Exit, Failure};
+use pitr_foundation::StorageUrl;
 use pitr_operations::retention::period::MIN_PERIOD;
 use pitr_operations::status::copies::CopyRecord;
 use prometheus::Registry;
@@ -40,7 +41,7 @@ pub struct Args {
     storage: StorageArgs,
     /// The copy: an empty storage, or an earlier copy of this archive.
     #[arg(long, value_name = "URL")]
-    to: String,
+    to: StorageUrl,
     /// Keep copying until interrupted.
     #[arg(long)]
     pub(super) follow: bool,
@@ -67,9 +68,8 @@ pub struct Args {
 /// The limits of a copy or a repair.
 #[derive(Debug, clap::Args)]
 pub(super) struct LimitArgs {
-    /// Limit on the average bytes read per second, for example `50MiB`. Default: no limit.
-    #[arg(long, value_name = "SIZE")]
-    rate_limit: Option<ByteSize>,
+    #[command(flatten)]
+    rate: crate::cli::args::RateArgs,
     /// Number of objects that are transferred at the same time.
     #[arg(long, value_name = "N", default_value_t = Options::CONCURRENCY as u16, value_parser = clap::value_parser!(u16).range(1..=256), hide_short_help = true)]
     concurrency: u16,
@@ -83,7 +83,7 @@ impl LimitArgs {
             env: self.room.env(),
             temp_dir: self.room.temp_dir(),
             concurrency: self.concurrency.into(),
-            bytes_per_second: self.rate_limit.map_or(0, ByteSize::get),
+            bytes_per_second: self.rate.bytes_per_second(),
         }
     }
 }
@@ -106,7 +106,7 @@ impl Args {
     /// The copier, and the URL of its copy without credentials.
     fn open(&self) -> Result<(Copier, String), Failure> {
         let (source, copy) = (
-            storage::open_existing(&self.storage.storage)?,
+            self.storage.storage.open_existing()?,
             storage::open_copy(&self.to)?,
         );
         let uri = copy.uri();

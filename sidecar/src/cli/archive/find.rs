@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use pitr_archive::Env;
 use pitr_archive::inspect::{self, Keys, Wanted};
-use pitr_daemon::storage;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_juicefs::folder_deletions::FolderDeletions;
@@ -24,7 +22,7 @@ use crate::cli::key_args::KeyArgs;
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr archive find user-0001 -s s3://BUCKET/prod
-  tikv-pitr archive find --contains photos --from -2h -s s3://BUCKET/prod
+  tikv-pitr archive find --contains photos --since -2h -s s3://BUCKET/prod
 
 JuiceFS stores each file or folder name in its own key. The second example shows when an entry
 named `photos` was created (put) and when it was deleted or renamed (delete). For a folder that
@@ -57,7 +55,7 @@ pub struct Args {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let keys = keys(&args).map_err(|error| Failure::from_error(Code::BadArguments, &error))?;
-    let storage = storage::open_existing(&args.storage.storage)?;
+    let storage = args.storage.storage.open_existing()?;
     let storage = args.crypter.read()?.open(storage);
     let span = args.window.resolve(&storage).await?;
     let (text, searched) = match keys {
@@ -142,7 +140,7 @@ fn show_deleted(folders: &FolderDeletions, from: Ts) {
         ));
         if folder.may_begin_before(from) {
             output::say(
-                "note: the deletion may have started earlier: search again with an earlier `--from`",
+                "note: the deletion may have started earlier: search again with an earlier `--since`",
             );
         }
     }
@@ -154,7 +152,7 @@ fn show_deleted(folders: &FolderDeletions, from: Ts) {
     }
     if folders.is_cut() {
         output::say(
-            "note: not all deleted folders were examined: narrow the time range with `--from` and `--to`",
+            "note: not all deleted folders were examined: narrow the time range with `--since` and `--until`",
         );
     }
 }

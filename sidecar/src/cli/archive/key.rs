@@ -1,7 +1,7 @@
 //! User keys on the command line: text with optional escapes, `hex:` of raw bytes, or `encoded:` hex as in metas, region bounds and data
 //! keys. [`parse`] reverses [`printed`].
 
-use pitr_failure::Failure;
+use pitr_failure::{Failure, advice};
 use pitr_format::EncodedKey;
 use pitr_format::key::{DATA_PREFIX, TS_LEN, check_prefix};
 
@@ -108,7 +108,7 @@ pub(in crate::cli) fn with_spelling_hint(failure: Failure, text: &str) -> Failur
     let Some(hint) = spelling_hint(text) else {
         return failure;
     };
-    let action = format!("{hint} Otherwise: {}", failure.action);
+    let action = advice!["{hint} Otherwise: ", &failure.action];
     failure.action(action)
 }
 

@@ -2,7 +2,6 @@
 //! names, so a span may be wider than the records are.
 
 use pitr_archive::inspect::{self, Kind, Name};
-use pitr_daemon::storage;
 use pitr_failure::Exit;
 use pitr_foundation::time;
 use pitr_storage::ObjectInfo;
@@ -16,7 +15,7 @@ use super::window::WindowArgs;
 const EXAMPLES: &str = "\
 Examples:
   tikv-pitr archive ls -s s3://BUCKET/prod
-  tikv-pitr archive ls --from -1h -s s3://BUCKET/prod";
+  tikv-pitr archive ls --since -1h -s s3://BUCKET/prod";
 
 /// Arguments of `archive ls`.
 #[derive(Debug, clap::Args)]
@@ -69,7 +68,7 @@ impl Object {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let storage = storage::open_existing(&args.storage.storage)?;
+    let storage = args.storage.storage.open_existing()?;
     let window = args.window.resolve(&storage).await?;
     let bar = progress::spinner("listing");
     let listed = inspect::list(&storage, window).await?;

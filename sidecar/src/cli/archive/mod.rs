@@ -21,8 +21,7 @@ use std::num::NonZeroUsize;
 use clap::Subcommand;
 use pitr_archive::Damage;
 use pitr_archive::inspect::InspectError;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure, advice, command};
 
 use super::reading::reading;
 use super::{Outcome, interruptible, output};
@@ -70,9 +69,10 @@ fn failure(error: InspectError, place: String) -> Failure {
     let what = error.to_string();
     let told = |code| Failure::new(code, what).at(place);
     match error {
-        InspectError::NoSuchObject => {
-            told(Code::ObjectNotFound).action("`tikv-pitr archive ls -s URL` lists the objects")
-        }
+        InspectError::NoSuchObject => told(Code::ObjectNotFound).action(advice![
+            command!["archive ls", Archive],
+            " lists the objects"
+        ]),
         InspectError::UnreferencedLog => told(Code::UnreferencedLog),
         InspectError::UnknownKind => told(Code::OpaqueObject),
         InspectError::Archive(error) => error.into(),

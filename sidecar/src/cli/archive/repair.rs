@@ -6,6 +6,7 @@ use pitr_copy::Progress;
 use pitr_copy::repair::{self, RepairReport, Request};
 use pitr_daemon::storage;
 use pitr_failure::Exit;
+use pitr_foundation::StorageUrl;
 
 use super::copy::{LimitArgs, with_progress};
 use crate::cli::args::{OutputArgs, StorageArgs};
@@ -27,7 +28,7 @@ pub struct Args {
     storage: StorageArgs,
     /// The copy that `archive copy` wrote.
     #[arg(long, value_name = "URL")]
-    from: String,
+    from: StorageUrl,
     /// List the objects that would be replaced, without writing anything.
     #[arg(long)]
     dry_run: bool,
@@ -40,7 +41,7 @@ pub struct Args {
 /// Runs the command.
 pub(super) async fn run(args: Args) -> Outcome {
     let request = Request {
-        archive: storage::open_existing(&args.storage.storage)?,
+        archive: args.storage.storage.open_existing()?,
         from: storage::open_existing_copy(&args.from)?,
         options: args.limits.options(),
         is_dry_run: args.dry_run,

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use pitr_archive::Env;
 use pitr_archive::inspect::{self, Amount, Objects, Totals};
 use pitr_archive::open::ArchiveInfo;
-use pitr_daemon::storage;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_timeline::Timeline;
@@ -102,7 +100,7 @@ struct Problem {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let storage = storage::open_existing(&args.storage.storage)?;
+    let storage = args.storage.storage.open_existing()?;
     let timeline = Timeline::open(storage.clone(), Env::default()).await?;
     let bar = progress::counter("metas read");
     let totals = inspect::totals(&storage, &Env::default(), || bar.inc(1)).await?;
@@ -111,9 +109,11 @@ pub async fn run(args: Args) -> Outcome {
         return Err(
             Failure::new(Code::NoBackupMeta, "the storage contains no log")
                 .at(storage.uri())
-                .action(
-                    "check the URL; `tikv-pitr log list -u PD:2379` shows the storage of each task",
-                ),
+                .action(advice![
+                    "check the URL; ",
+                    command!["log list", Cluster],
+                    " shows the storage of each task"
+                ]),
         );
     }
     let facts = ArchiveFacts::read(&timeline).await?;

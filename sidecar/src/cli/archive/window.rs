@@ -1,8 +1,7 @@
-//! `--from` and `--to` of the `archive` verbs: a span of timestamps, both ends included.
+//! `--since` and `--until` of the `archive` verbs: a span of timestamps, both ends included.
 
 use pitr_archive::inspect::Span;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Point};
 use pitr_storage::SharedStorage;
@@ -15,10 +14,20 @@ use super::super::args::optional_point;
 pub(super) struct WindowArgs {
     /// Omit data before this point in time: a date and time (`2026-11-22 09:10:28`, local unless it has an offset), `20:48`, `-10m`, Unix
     /// time, a TSO or `latest` (the newest checkpoint).
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(
+        long = "since",
+        alias = "from",
+        value_name = "TIME",
+        allow_hyphen_values = true
+    )]
     from: Option<String>,
     /// Omit data after this point in time, in the same formats.
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    #[arg(
+        long = "until",
+        alias = "to",
+        value_name = "TIME",
+        allow_hyphen_values = true
+    )]
     to: Option<String>,
 }
 
@@ -52,7 +61,7 @@ fn window(
         to: resolve(to, Ts::MAX)?,
     };
     if window.from > window.to {
-        let what = "the time range is empty: `--from` is after `--to`";
+        let what = "the time range is empty: `--since` is after `--until`";
         return Err(Failure::new(Code::BadTime, what));
     }
     Ok(window)

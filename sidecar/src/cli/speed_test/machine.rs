@@ -8,8 +8,7 @@ use pitr_format::{compress, digest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 
 /// Bytes that a stage works on at a time: more than a core's caches, as slices are.
 const SAMPLE: usize = 8 << 20;

@@ -10,9 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use pitr_daemon::storage;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
+use pitr_foundation::StorageUrl;
 use pitr_storage::{Location, SharedStorage};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -41,7 +40,7 @@ Temporary objects are written under a separate prefix and deleted afterwards.";
 pub struct Args {
     /// Storage to measure. Without it, only this machine is measured.
     #[arg(short = 's', long, value_name = "URL")]
-    storage: Option<String>,
+    storage: Option<StorageUrl>,
     /// Duration of each CPU and memory measurement.
     #[arg(long, value_name = "DURATION", default_value = "500ms", value_parser = crate::cli::args::duration, hide_short_help = true)]
     time: Duration,
@@ -85,8 +84,8 @@ struct StorageReport {
 pub async fn run(args: Args) -> Outcome {
     let mut interrupt = Interrupt::listen()?;
     // The storage is opened first: a wrong URL should not cost the time of the machine's part.
-    let storage = args.storage.as_deref().map(storage::open).transpose()?;
-    let missing = args.storage.as_deref().map(missing_directories);
+    let storage = args.storage.as_ref().map(StorageUrl::open).transpose()?;
+    let missing = args.storage.as_ref().map(missing_directories);
     let machine = measure_machine(args.time, &mut interrupt).await?;
     let storage = match storage {
         Some(storage) => {
@@ -105,8 +104,8 @@ pub async fn run(args: Args) -> Outcome {
 }
 
 /// The directories that a write to a storage would create, innermost first.
-fn missing_directories(url: &str) -> Vec<PathBuf> {
-    match Location::parse(url) {
+fn missing_directories(url: &StorageUrl) -> Vec<PathBuf> {
+    match url.location() {
         Ok(Location::Local(directory)) => {
             let missing = directory.ancestors().take_while(|above| !above.exists());
             missing.map(Path::to_owned).collect()

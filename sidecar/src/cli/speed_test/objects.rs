@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_storage::SharedStorage;
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use pitr_daemon::config::ByteSize;
 use pitr_daemon::storage;
 use pitr_failure::Failure;
+use pitr_foundation::StorageUrl;
 use pitr_restore_worker::sst::Tables;
 use pitr_standby::{INGEST_BYTES, Source, Standby};
 
@@ -71,7 +72,7 @@ impl WriterArgs {
         })
     }
 
-    fn open(&self, url: &str) -> Result<Source, Failure> {
+    fn open(&self, url: &StorageUrl) -> Result<Source, Failure> {
         let storage = self.keys.open_existing(url)?;
         Ok(Source {
             completeness_cache: storage::cache_file(&storage.uri()),

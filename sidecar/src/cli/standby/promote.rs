@@ -7,6 +7,7 @@ use std::time::Duration;
 use pitr_cluster::net::pd_address;
 use pitr_cluster::tls::{Security, TlsConfig};
 use pitr_failure::{Exit, Failure};
+use pitr_foundation::StorageUrl;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::storage::quoted;
 use pitr_foundation::time;
@@ -36,7 +37,7 @@ pub struct Args {
     writer: WriterArgs,
     /// The archive, or a copy of it. Default: the URL that the follower uses, with credentials from the environment.
     #[arg(short = 's', long = "storage", value_name = "URL")]
-    storage: Option<String>,
+    storage: Option<StorageUrl>,
     /// The point in time, as for `restore point`. One before the position takes a scan of all keys. Default: `latest`, except for a delayed
     /// standby.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
@@ -89,7 +90,7 @@ pub(super) async fn run(args: Args) -> Outcome {
     let url = args
         .storage
         .clone()
-        .unwrap_or(State::require(&*standby.cluster).await?.archive);
+        .unwrap_or(State::require(&*standby.cluster).await?.archive.into());
     let source = (!args.without_archive)
         .then(|| args.writer.open(&url))
         .transpose();
@@ -112,7 +113,11 @@ pub(super) async fn run(args: Args) -> Outcome {
         "\nthis command cannot stop clients of the old cluster: make sure that none is left before you use this one",
     );
     for volume in &promoted.volumes {
-        let (volume, url, at) = (quoted(volume), quoted(&url), promoted.promoted_at.tso);
+        let (volume, url, at) = (
+            quoted(volume),
+            quoted(&url.location()?.uri()),
+            promoted.promoted_at.tso,
+        );
         output::say(&format!(
             "to check that the bucket has the contents of all files, run `tikv-pitr volumes check --volume {volume} -s {url} --at {at}`"
         ));

@@ -6,8 +6,9 @@ mod summary;
 
 use std::time::Duration;
 
-use pitr_daemon::storage::{copy_environment, environment};
+use pitr_daemon::storage::copy_environment;
 use pitr_failure::{Exit, Failure};
+use pitr_foundation::storage_url::environment;
 use pitr_operations::status::health::LAG_LIMIT;
 use pitr_operations::status::{self, Report, Request, WithoutPd, copies};
 use schemars::JsonSchema;
@@ -162,5 +163,5 @@ fn text(args: &Args, report: &Report) -> String {
     if args.output.verbose || args.sidecar.is_some() {
         lines.extend(details::lines(report));
     }
-    output::known_arguments().fill(&lines.join("\n"))
+    lines.join("\n")
 }

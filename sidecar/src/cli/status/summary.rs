@@ -19,7 +19,7 @@ pub(super) fn lines(report: &Report, lag_limit: Duration) -> Vec<String> {
         report
             .protection
             .action()
-            .map(|action| format!("action:    {action}")),
+            .map(|action| format!("action:    {}", output::advice(action))),
     );
     let notes = report
         .restore
@@ -150,12 +150,14 @@ fn problems(task: &TaskReport, verdict: &str, lag_limit: Duration) -> Vec<String
     let mut causes = health::assess(&facts, lag_limit);
     // Every store may have recorded the same error.
     causes.dedup_by_key(|cause| std::mem::discriminant(cause));
-    for cause in causes.iter().filter(|cause| {
-        !verdict.contains(&cause.to_string()) || !verdict.contains(&cause.action(&facts))
-    }) {
-        lines.push(field("problem", cause));
-        if !verdict.contains(&cause.action(&facts)) {
-            lines.push(field("action", cause.action(&facts)));
+    for cause in &causes {
+        let action = output::advice(cause.action(&facts));
+        let is_action_new = !verdict.contains(&action);
+        if is_action_new || !verdict.contains(&cause.to_string()) {
+            lines.push(field("problem", cause));
+        }
+        if is_action_new {
+            lines.push(field("action", action));
         }
     }
     lines.extend(
@@ -170,6 +172,7 @@ fn problems(task: &TaskReport, verdict: &str, lag_limit: Duration) -> Vec<String
     );
     lines.extend(
         task.note_of_older_data()
+            .map(output::advice)
             .into_iter()
             .chain(task.note_of_unproven()),
     );

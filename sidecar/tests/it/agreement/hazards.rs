@@ -14,9 +14,11 @@ use pitr_timeline::{catalog, ingest_notes};
 use prost::Message;
 
 use super::scene::{Scene, block_on, connect, open};
+use crate::command::tikv_pitr;
 use crate::gaps::{metas, remove};
 use crate::modelled::flip_bit;
 use crate::r_keys::attribute_to_older_sidecar;
+use crate::system::{Client, Cluster, Storage};
 use crate::troubles::run_gc;
 
 pub fn lose_meta(scene: &mut Scene) {
@@ -153,6 +155,35 @@ pub fn close_history(scene: &mut Scene) {
             .unwrap();
         object::close(&storage, &claim, end).await.unwrap();
     });
+}
+
+/// The disks of the cluster are rolled back. Whatever is then run against it must leave the archive, and a copy of it, exact.
+pub fn roll_back_cluster(scene: &mut Scene) {
+    let take_cluster = |scene: &mut Scene| std::mem::replace(&mut scene.cluster, Cluster::start());
+    let disks;
+    (scene.cluster, disks) = take_cluster(scene).copied();
+    scene.client = Client::of(&scene.cluster);
+    scene.log_changes();
+    let copy = Storage::new();
+    scene.run(&["archive", "copy", "--to", &copy.url()]).json();
+
+    scene.cluster = take_cluster(scene).set_back(&disks);
+    scene.client = Client::of(&scene.cluster);
+
+    let at = scene.within.at.to_string();
+    for url in [copy.url(), scene.archive.url()] {
+        let ran = scene
+            .cluster
+            .run(&["verify", "live", "--at", &at, "-s", &url]);
+        assert_eq!(ran.code, 20, "{}", ran.stderr);
+        let verdict = tikv_pitr(&["gaps", "--json", "-s", &url]).json();
+        assert_eq!(verdict["verdict"], "exact", "{verdict}");
+        ran.fails_with(20, &["the archive is not at fault"]);
+    }
+    scene
+        .cluster
+        .run(&["snapshot", "create"])
+        .fails_with(11, &["PITR1412"]);
 }
 
 fn first_new_file(scene: &mut Scene, list: fn(&Scene) -> Vec<PathBuf>) -> PathBuf {

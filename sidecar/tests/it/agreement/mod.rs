@@ -67,6 +67,7 @@ hazards! {
     unsealed_log:             log_without_proof,       [Unproven, Unproven, Unproven], Manual;
     verify_live_differs:      find_difference,         [Exact,    Inexact,  Inexact],  Automatic;
     closed_history:           close_history,           [Exact,    Refused,  Exact],    Impossible;
+    rolled_back_cluster:      roll_back_cluster,       [Exact,    Exact,    Exact],    Impossible;
 }
 
 /// A log that was started without a snapshot is incomplete, but its objects and its process are intact.
@@ -85,7 +86,7 @@ fn examine(hazard: &Hazard, compare: impl Fn(&str, Grade, Vec<Answer>)) {
         ("before", before, &scene.before),
         ("within", within, &scene.within),
     ];
-    let newest = if hazard.remedy == Remedy::Impossible {
+    let newest = if hazard.remedy == Remedy::Impossible && within == Refused {
         &scene.before
     } else {
         &scene.within

@@ -18,6 +18,7 @@ use super::watch::Watch;
 use super::{rounds, seed, sidecar, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs python"]
 async fn soak_a_storage_that_fails_every_third_write_loses_nothing() {
     let seed = seed("faulty storage");
     for round in 0..rounds() {

@@ -17,6 +17,7 @@ use super::{PATIENCE, TASK, rounds, seed, wait_until};
 use crate::command::tikv_pitr;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs python"]
 async fn soak_a_killed_sidecar_loses_nothing_that_was_reported() {
     let seed = seed("kill rounds");
     let mut rng = StdRng::seed_from_u64(seed);

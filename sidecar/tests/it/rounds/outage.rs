@@ -15,6 +15,7 @@ use super::watch::Watch;
 use super::{seed, wait_until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs python"]
 async fn soak_the_sidecar_survives_the_absence_of_pd_and_store() {
     let seed = seed("outages");
     let mut source = Source::start();

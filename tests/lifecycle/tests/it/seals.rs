@@ -11,7 +11,7 @@ use pitr_format::{Ts, checkpoint_ts};
 use pitr_lifecycle::steps::{Command, Reader, Sealing, Time, UndatedName};
 use pitr_lifecycle::{Setup, Step, World};
 use pitr_timeline::assessment::find_gaps;
-use pitr_timeline::completeness::{CompletenessReport, Verdict};
+use pitr_timeline::completeness::{Completeness, Verdict};
 use pitr_timeline::{LogSource, Timeline, When};
 
 /// A log with one write in each flush.
@@ -43,10 +43,11 @@ fn timeline(world: &World) -> Timeline {
         .unwrap()
 }
 
-fn gaps(world: &World) -> CompletenessReport {
+fn gaps(world: &World) -> Completeness {
     world
         .block_on(find_gaps(&timeline(world), &When::default()))
         .unwrap()
+        .completeness
 }
 
 /// The warnings of a reader of the latest time.
@@ -58,7 +59,7 @@ fn open(world: &World) -> Result<String, Failure> {
 #[test]
 fn each_sealed_meta_that_is_lost_or_changed_is_named_with_its_keys() {
     let world = log(&[Sealing::AtOnce; 9]);
-    assert_eq!(gaps(&world).completeness, Verdict::Proven);
+    assert_eq!(gaps(&world).verdict(), Verdict::Proven);
     assert_eq!(open(&world).unwrap(), "");
     for meta in paths(&world, META_DIR) {
         let mut changed = decode_metadata(&world.storage.contents().objects[&meta].bytes).unwrap();
@@ -67,8 +68,12 @@ fn each_sealed_meta_that_is_lost_or_changed_is_named_with_its_keys() {
             world.storage.contents().harm(&meta, wrong);
             assert!(open(&world).unwrap_err().what.contains(&meta));
             let report = gaps(&world);
-            assert_eq!((report.completeness, report.gaps.len()), (Verdict::Gaps, 1));
-            assert!(report.gaps[0].ranges[0].len() < 20, "{:?}", report.gaps);
+            assert_eq!((report.verdict(), report.missing.len()), (Verdict::Gaps, 1));
+            assert!(
+                pitr_foundation::ranges::show(&report.missing[0].keys[0]).len() < 20,
+                "{:?}",
+                report.missing
+            );
             world.storage.contents().repair();
         }
     }
@@ -83,7 +88,7 @@ fn a_meta_that_is_lost_before_its_seal_is_a_gap_until_it_is_back() {
         let refusal = open(&world).unwrap_err();
         assert!(refusal.what.contains("that no meta names"), "{refusal}");
         world.run(&[Step::Repair]).unwrap();
-        assert_eq!(gaps(&world).completeness, Verdict::Proven);
+        assert_eq!(gaps(&world).verdict(), Verdict::Proven);
         world.run(&[Step::Write(70), Step::Flush]).unwrap();
         assert_eq!(open(&world).unwrap(), "");
     }
@@ -99,7 +104,7 @@ fn an_undated_meta_is_sealed_and_restored_and_its_loss_is_reported() {
     for undated in UNDATED {
         let mut world = log(&[Sealing::AtOnce, undated, undated, Sealing::AtOnce, undated]);
         assert_eq!(timeline(&world).archive().catalog().seals.losses, []);
-        assert_eq!(gaps(&world).completeness, Verdict::Proven);
+        assert_eq!(gaps(&world).verdict(), Verdict::Proven);
         assert_eq!(open(&world).unwrap(), "");
         world
             .run(&[Step::Read(Reader::Restore, Time::End)])
@@ -122,13 +127,13 @@ fn a_gap_recorded_for_an_overlooked_undated_meta_closes_only_with_the_counted_fi
             .unwrap();
         assert_eq!(timeline(&world).archive().catalog().seals.losses.len(), 1);
         world.storage.contents().unlisted.clear();
-        assert_eq!(gaps(&world).completeness, Verdict::Proven);
+        assert_eq!(gaps(&world).verdict(), Verdict::Proven);
 
         let mut other = decode_metadata(&world.storage.contents().objects[&meta].bytes).unwrap();
         other.store_id += 1;
         for wrong in [None, Some(encode_metadata(&other))] {
             world.storage.contents().harm(&meta, wrong);
-            assert_eq!(gaps(&world).completeness, Verdict::Gaps);
+            assert_eq!(gaps(&world).verdict(), Verdict::Gaps);
             world.storage.contents().repair();
         }
         world.run(&[Step::Write(66), Step::Flush]).unwrap();
@@ -268,7 +273,7 @@ fn a_lost_seal_makes_its_time_unknown() {
     let part = paths(&world, SEALS_DIR).remove(0);
     world.storage.contents().harm(&part, None);
     assert!(open(&world).unwrap().contains(SEALS_DIR));
-    assert_eq!(gaps(&world).completeness, Verdict::Unknown);
+    assert_eq!(gaps(&world).verdict(), Verdict::Unknown);
 }
 
 #[test]
@@ -317,7 +322,10 @@ fn a_copy_with_an_old_checkpoint_says_that_its_log_goes_on() {
         .contents()
         .set(&checkpoint_path(1), old.into());
     assert!(open(&world).unwrap().contains("v1/global_checkpoint/"));
-    assert_eq!(gaps(&world).warnings.len(), 1);
+    let found = world
+        .block_on(find_gaps(&timeline(&world), &When::default()))
+        .unwrap();
+    assert!(found.stale_checkpoint.is_some());
 }
 
 #[test]
@@ -380,10 +388,7 @@ fn thirty_days_of_flushes_are_opened_in_at_most_100_requests() {
 
     world.storage.contents().requests = 0;
     let report = gaps(&world);
-    assert_eq!(
-        (report.completeness, report.metas),
-        (Verdict::Proven, 14_401)
-    );
+    assert_eq!((report.verdict(), report.metas), (Verdict::Proven, 14_401));
     let requests = world.storage.contents().requests;
     assert!(requests <= 100, "{requests}");
 }

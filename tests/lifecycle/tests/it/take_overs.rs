@@ -125,7 +125,10 @@ fn a_meta_of_the_copy_that_comes_back_is_refused_until_it_is_deleted() {
     let gaps = || {
         world.block_on(async {
             let timeline = Timeline::open(world.shared(), Env::default()).await?;
-            find_gaps(&timeline, &When::default()).await?.judge()
+            find_gaps(&timeline, &When::default())
+                .await?
+                .completeness
+                .require()
         })
     };
     world.storage.contents().set(&path, object.bytes);

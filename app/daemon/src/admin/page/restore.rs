@@ -82,7 +82,7 @@ fn draw_command(out: &mut Html, task: &TaskStatus, at: Ts) {
         .as_ref()
         .is_some_and(|window| window.needs_full_copy)
     {
-        out.markup(" --base SNAPSHOT_URL");
+        out.markup(" --snapshot SNAPSHOT_URL");
     }
     out.markup("</pre><small>The cluster must be empty. Add <code>--master-key</code> if the archive is encrypted.</small>");
 }

@@ -1,5 +1,6 @@
 //! The top of the page: the verdict, one cause and one action. Further findings follow in small print.
 
+use pitr_failure::{Advice, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_operations::status::health::{self, TaskFacts};
@@ -35,18 +36,18 @@ pub(super) struct Verdict {
     pub urgency: Urgency,
     headline: String,
     /// Each paragraph is omitted if it is empty.
-    action: String,
+    action: Advice,
     window: String,
-    details: Vec<String>,
+    details: Vec<Advice>,
 }
 
 impl Verdict {
     /// The problems of the process itself.
     pub fn of_process(status: &SidecarStatus) -> Vec<Self> {
-        let problem = |headline: String, action: &str| Verdict {
+        let problem = |headline: String, action: Advice| Verdict {
             urgency: Urgency::Act,
             headline,
-            action: action.to_owned(),
+            action,
             window: String::new(),
             details: Vec::new(),
         };
@@ -54,16 +55,28 @@ impl Verdict {
         if !status.waiting_for.is_empty() {
             problems.push(problem(
                 format!("This process is waiting for {}.", status.waiting_for),
-                "",
+                Advice::default(),
             ));
         } else if status.tasks.is_empty() {
-            problems.push(problem("Not protected: no log is running".to_owned(), "start one: `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`"));
+            problems.push(problem(
+                "Not protected: no log is running".to_owned(),
+                advice![
+                    "start one: ",
+                    command![
+                        "log start",
+                        Cluster,
+                        "--task-name NAME",
+                        Archive,
+                        "--with-snapshot"
+                    ]
+                ],
+            ));
         }
         problems.extend(
             status
                 .temp_disk_problem
                 .clone()
-                .map(|headline| problem(headline, "")),
+                .map(|headline| problem(headline, Advice::default())),
         );
         problems
     }
@@ -108,7 +121,7 @@ impl Verdict {
         let others = causes
             .iter()
             .skip(1)
-            .map(|cause| format!("{cause}. Action: {}", cause.action(&facts)));
+            .map(|cause| advice!["{cause}. Action: ", cause.action(&facts)]);
         Verdict {
             urgency,
             headline,
@@ -121,7 +134,7 @@ impl Verdict {
             } else {
                 String::new()
             },
-            details: first.into_iter().chain(others).collect(),
+            details: first.map(Advice::from).into_iter().chain(others).collect(),
         }
     }
 
@@ -133,7 +146,7 @@ impl Verdict {
             .markup("</p>");
         if !self.action.is_empty() {
             out.markup("<p><b>Action:</b> ")
-                .prose(&arguments.fill(&self.action))
+                .prose(&arguments.render(&self.action))
                 .markup("</p>");
         }
         if !self.window.is_empty() {
@@ -142,7 +155,7 @@ impl Verdict {
         if !self.details.is_empty() {
             out.markup("<ul class=causes>");
             for detail in &self.details {
-                out.markup("<li>").prose(&arguments.fill(detail));
+                out.markup("<li>").prose(&arguments.render(detail));
             }
             out.markup("</ul>");
         }

@@ -7,8 +7,7 @@ use pitr_capture::broken_task;
 use pitr_capture::task_state::StateOnStore;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::{Task, TaskError, TaskEvent};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Advice, Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::Source;
 use pitr_foundation::cluster::Cluster;
@@ -24,13 +23,24 @@ use crate::serve::reporting::task_reporter::TaskReporter;
 use crate::serve::reporting::{BackgroundTask, Reports};
 use crate::serve::{OpenStorage, stopped};
 
-/// What an operator has to do where TiKV writes it.
-const START_NEW_TASK: &str = "stop the task, and start a new one in an empty storage: \
-     `tikv-pitr log start -u PD:2379 --task-name NAME -s URL --with-snapshot`";
 /// How often the checkpoints are read.
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Stands for "no store" where a store id is asked for.
 const NO_STORE: u64 = 0;
+
+/// What an operator has to do where TiKV writes it.
+fn start_new_task() -> Advice {
+    advice![
+        "stop the task, and start a new one in an empty storage: ",
+        command![
+            "log start",
+            Cluster,
+            "--task-name NAME",
+            Archive,
+            "--with-snapshot"
+        ]
+    ]
+}
 
 /// Reports how the tasks advance.
 #[derive(Clone)]
@@ -276,7 +286,7 @@ impl TaskWatcher {
         }
         let is_lost = is_history_lost(global, safe_point) && !is_finished;
         Ok(is_lost
-            .then(|| broken_task::reason(&self.reporter(), global, safe_point, START_NEW_TASK)))
+            .then(|| broken_task::reason(&self.reporter(), global, safe_point, &start_new_task())))
     }
 }
 

@@ -1,7 +1,6 @@
 //! Refuses to capture a store whose TiKV writes the same log itself, which a stock TiKV does by default.
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::Cluster;
 use pitr_operations::preflight::own_log_backup;
 

@@ -87,7 +87,7 @@ impl Job<TaskHost> for CopyJob {
                 loop {
                     let opened = async {
                         host.check_owner().await?;
-                        let copy = storage::open_copy(url.with_credentials())?;
+                        let copy = storage::open_copy(&url)?;
                         let cache = storage::cache_file(&copy.uri());
                         Ok(
                             Copier::new((runner.open_storage)(&task.info)?, copy, options.clone())

@@ -24,7 +24,6 @@ use pitr_jobs::{
 };
 use pitr_operations::log::compact;
 use pitr_operations::snapshot::derived_snapshot::growth::MIN_CHANGES;
-use pitr_storage::Location;
 
 use super::OpenStorage;
 use super::reporting::Reports;
@@ -135,10 +134,7 @@ impl JobRunner {
     fn br_backups(&self) -> Option<BrBackups> {
         let (config, url) = (&self.config, self.config.br_backups.clone()?);
         let (shown, settings) = (url.clone().into(), config.storage.clone());
-        let open = move || {
-            Ok(storage::environment_of(&settings)
-                .open(&Location::parse(url.with_credentials())?)?)
-        };
+        let open = move || Ok(storage::environment_of(&settings).open(url.location()?)?);
         Some(BrBackups::new(
             shown,
             open,

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use pitr_authority::claim::terms;
 use pitr_failure::Failure;
 use pitr_foundation::time;
 use pitr_jobs::{Host, Job, SourceCluster};
+use pitr_timeline::lineage;
 use tokio::time::{sleep, timeout};
 
 use super::host::TaskHost;
@@ -37,7 +37,7 @@ impl TaskHost {
             tracing::warn!(
                 task = task.name,
                 reason = failure.one_line(),
-                action = failure.action,
+                action = &*failure.action,
                 again_in = %humantime::format_duration(pause),
                 "{}",
                 J::FAILURE
@@ -52,10 +52,10 @@ impl TaskHost {
         job.run(self).await
     }
 
-    /// A clone of the cluster has the same tasks and settings, and would delete from the archive of the original.
+    /// A clone, or the cluster after a rollback, has the same tasks and settings, and would delete from the archive of the original.
     pub(super) async fn check_owner(&self) -> Result<(), Failure> {
         let (cluster, archive) = (&self.runner.cluster, self.open_archive()?);
-        Ok(terms::refuse_others(&*cluster.pd, &cluster.etcd, &archive).await?)
+        lineage::check_cluster(cluster, &archive).await
     }
 
     /// Waits until `pause` has passed on this machine or on PD. The ages of snapshots are measured by PD, and the timers of a machine

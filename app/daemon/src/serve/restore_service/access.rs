@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use pitr_encryption::{Keys, MasterKey};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::place::overlap;
 use pitr_proto::backup::StorageBackend;
 use pitr_proto::backup::storage_backend::Backend;
@@ -39,7 +38,7 @@ impl Access {
         let copy = config.copy.url.iter().map(|url| (url, copy_environment()));
         let (mut directories, mut buckets) = (Vec::new(), Vec::new());
         for (url, mut clouds) in archives.chain(copy) {
-            let location = Location::parse(url.with_credentials())?;
+            let location = url.location()?.clone();
             match &location {
                 Location::Local(path) => directories.push(path.clone()),
                 Location::Cloud(cloud) => {

@@ -3,8 +3,7 @@
 use std::net::SocketAddr;
 
 use pitr_cluster::tls::Security;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::Cluster;
 use tonic::service::Routes;
 

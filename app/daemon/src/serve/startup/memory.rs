@@ -11,8 +11,7 @@ use std::sync::Arc;
 
 use pitr_budget::MemoryBudget;
 use pitr_budget::spill::{SpillDir, SpillError};
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_observer::{Env, Metrics};
 
 use crate::config::Config;

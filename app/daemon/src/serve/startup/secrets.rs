@@ -3,11 +3,11 @@
 use pitr_cluster::tls::{Security, TlsError};
 use pitr_encryption::KeyError;
 use pitr_failure::Failure;
+use pitr_foundation::storage_url::environment;
 use tokio::task::spawn_blocking;
 
 use super::startup_retry::{StepError, retry_step};
 use crate::config::Config;
-use crate::storage;
 
 /// Waits for unreadable certificates, and fails if a certificate or a key is invalid. Only the log reports the wait, because the status page
 /// needs the certificates too.
@@ -23,7 +23,7 @@ pub(in crate::serve) async fn load(config: &Config) -> Result<Security, Failure>
 }
 
 fn read(config: &Config) -> Result<Security, StepError> {
-    match config.encryption.load(storage::environment()) {
+    match config.encryption.load(environment()) {
         // The start of the log waits for it, while the process already coordinates and reports.
         Ok(_) | Err(KeyError::Unavailable(_)) => {}
         Err(invalid) => return Err(invalid.into()),

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use pitr_cluster::backoff::Backoff;
-use pitr_failure::Code;
-use pitr_failure::{Exit, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use tokio::time::sleep;
 
 use crate::admin::Board;

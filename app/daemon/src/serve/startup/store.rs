@@ -1,8 +1,7 @@
 //! Finds the store that this sidecar serves. Its id comes from PD, because safepoints and object names contain it.
 
 use pitr_capture::CaptureError;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::tikv_version;
 use pitr_proto::metapb;

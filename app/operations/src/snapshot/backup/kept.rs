@@ -4,8 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::storage::if_exists;
 use pitr_proto::backup::{BackupRange, File, MetaFile};

@@ -23,7 +23,6 @@ use futures::StreamExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use pitr_archive::encryption::write_keys;
-use pitr_authority::claim::terms;
 use pitr_cluster::backoff::Backoff;
 use pitr_cluster::kv::{LockMode, resolve_locks};
 use pitr_cluster::net::describe;
@@ -31,8 +30,7 @@ use pitr_cluster::pd::{Region, is_history_lost};
 use pitr_cluster::stores::StoreChannels;
 use pitr_encryption::Keys;
 use pitr_env::SystemClock;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::cipher::DataKey;
 use pitr_format::object_name::snapshot_file;
 use pitr_format::snapshot_meta::SnapshotMeta;
@@ -50,6 +48,7 @@ use pitr_proto::backup::{BackupRequest, BackupResponse, CompressionType, File, S
 use pitr_storage::cloud::{CloudAccess, with_write_checksums};
 use pitr_storage::{Location, ObjectInfo, SharedStorage, StorageErrorKind};
 use pitr_timeline::catalog;
+use pitr_timeline::lineage;
 use pitr_timeline::snapshot_folders;
 use pitr_timeline::snapshot_head::Head;
 use pitr_timeline::snapshot_head::wanted;
@@ -206,7 +205,7 @@ pub async fn take(
         files,
     };
     if let Some(archive) = &request.archive {
-        terms::refuse_others(&*cluster.pd, &cluster.etcd, archive).await?;
+        lineage::check_cluster(cluster, archive).await?;
         let (archive, folder) = (
             catalog::open(archive).await?,
             snapshot_folders::of_whole(meta.ts),

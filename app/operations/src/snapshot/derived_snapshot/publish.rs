@@ -6,8 +6,7 @@
 use std::time::Duration;
 
 use pitr_archive::Archive;
-use pitr_failure::Code;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::cipher::DataKey;
 use pitr_format::file_digests::FileDigests;

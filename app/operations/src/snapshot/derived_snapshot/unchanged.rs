@@ -5,9 +5,8 @@
 
 use std::collections::HashSet;
 
-use pitr_failure::Code;
-use pitr_failure::Failure;
 use pitr_failure::restore::restore_failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::digest::ScanDigest;
 use pitr_format::file_digests::FileDigests;
 use pitr_proto::backup::File;

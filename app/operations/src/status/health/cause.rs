@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use humantime::format_duration;
-use pitr_failure::Code;
+use pitr_failure::{Advice, Argument, Code, NextCommand, advice, command};
 use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::{HeldBy, TaskOnStore};
 use pitr_foundation::storage::quoted;
@@ -207,57 +207,67 @@ impl Cause<'_> {
     }
 
     /// Returns what the user should do.
-    pub fn action(&self, task: &TaskFacts<'_>) -> String {
-        let (name, url) = (quoted(task.name), quoted(task.storage));
-        let resume = format!("tikv-pitr log resume -u PD:2379 --task-name {name}");
-        let stop = format!("tikv-pitr log stop -u PD:2379 --task-name {name}");
-        let new_log = format!(
-            "start a new log in an empty storage: `{stop}`, then `tikv-pitr log start -u PD:2379 --task-name {name} -s URL --with-snapshot`"
-        );
+    pub fn action(&self, task: &TaskFacts<'_>) -> Advice {
+        let name = quoted(task.name);
+        let url = quoted(task.storage);
+        let resume = command!["log resume", Cluster, "--task-name {name}"];
+        let stop = NextCommand::log_stop(&name);
+        let new_log = advice![
+            "start a new log in an empty storage: ",
+            stop.clone(),
+            ", then ",
+            command![
+                "log start",
+                Cluster,
+                "--task-name {name}",
+                Archive,
+                "--with-snapshot"
+            ]
+        ];
+        let with_archive = |advice: &Advice| {
+            advice.map_commands(|command| command.with(&Argument::Archive, &format!("-s {url}")))
+        };
+
         match self {
-            Cause::Finished => format!("run `{stop}`, then start a log without an end"),
-            Cause::HistoryLost => format!("`{resume} --accept-gap`: the log continues after the gap, with a new snapshot"),
+            Cause::Finished => advice!["run ", stop, ", then start a log without an end"],
+            Cause::HistoryLost => advice![command!["log resume", Cluster, "--task-name {name} --accept-gaps"], ": the log continues after the gap, with a new snapshot"],
             Cause::Failed(error) if error.is_fork() => new_log,
-            Cause::Paused(_) | Cause::Failed(_) => format!("fix the cause, then run `{resume}`"),
-            Cause::WaitsForRestore(_) => "wait for that restore to finish: the log resumes automatically".to_owned(),
-            Cause::ClusterDown(_) | Cause::StoresDown(_) => "start the TiKVs; the log continues automatically".to_owned(),
-            Cause::NoCoordinator(_) => format!("run one `tikv-pitr serve -u PD:2379 -s {url}` for the whole cluster; if one was \
-                running, its log shows why it stopped"),
-            Cause::NoSidecar(_) | Cause::CapturedRemotely(_) => format!("run `tikv-pitr serve -u PD:2379 -s {url}`: with `--store-address` next to each \
-                 store, or once for the whole cluster if TiKV is to write the log"),
-            Cause::Failing { is_broken: true, .. } => format!("if it does not continue within minutes, {new_log}"),
+            Cause::Paused(_) | Cause::Failed(_) => advice!["fix the cause, then run ", resume],
+            Cause::WaitsForRestore(_) => "wait for that restore to finish: the log resumes automatically".into(),
+            Cause::ClusterDown(_) | Cause::StoresDown(_) => "start the TiKVs; the log continues automatically".into(),
+            Cause::NoCoordinator(_) => advice!["run one ", command!["serve", Cluster, "-s {url}"], " for the whole cluster; if one was running, its log shows why it stopped"],
+            Cause::NoSidecar(_) | Cause::CapturedRemotely(_) => advice!["run ", command!["serve", Cluster, "-s {url}"], ": with `--store-address` next to each store, or once for the whole cluster if TiKV is to write the log"],
+            Cause::Failing { is_broken: true, .. } => advice!["if it does not continue within minutes, ", new_log],
             Cause::Failing { reason, .. } => {
-                let action = reason.splitn(3, "; ").nth(2).unwrap_or("fix the reported cause");
+                let action = Advice::parse(reason.splitn(3, "; ").nth(2).unwrap_or("fix the reported cause"));
                 match task.next_attempt {
-                    Some(at) => format!("{action}. The next attempt is at {at}"),
-                    None => action.to_owned(),
+                    Some(at) => advice![action, ". The next attempt is at {at}"],
+                    None => action,
                 }
             }
-            Cause::UncapturedKeys => "upgrade all sidecars; they then take a snapshot".to_owned(),
-            Cause::Loading => "wait a few seconds".to_owned(),
-            Cause::LoadHangs(_) => "see the log of `serve` for the cause".to_owned(),
-            Cause::Lag { held_by: Some(HeldBy { lock: Some(_), .. }), .. } => "commit or roll back the transaction that holds the lock, or stop its client".to_owned(),
-            Cause::Lag { .. } => "check for long transactions, stores that are down and a slow storage; the log of `serve` has details".to_owned(),
-            Cause::FirstFlush => "wait for one flush interval; the log misses no changes meanwhile".to_owned(),
-            Cause::UnreadableArchive(_) => format!("check that {url} is available, and that this process may read and list it"),
-            Cause::FirstSnapshotFails(_) | Cause::SnapshotFails(_) => "fix the cause; `serve` retries the snapshot".to_owned(),
+            Cause::UncapturedKeys => "upgrade all sidecars; they then take a snapshot".into(),
+            Cause::Loading => "wait a few seconds".into(),
+            Cause::LoadHangs(_) => "see the log of `serve` for the cause".into(),
+            Cause::Lag { held_by: Some(HeldBy { lock: Some(_), .. }), .. } => "commit or roll back the transaction that holds the lock, or stop its client".into(),
+            Cause::Lag { .. } => "check for long transactions, stores that are down and a slow storage; the log of `serve` has details".into(),
+            Cause::FirstFlush => "wait for one flush interval; the log misses no changes meanwhile".into(),
+            Cause::UnreadableArchive(_) => format!("check that {url} is available, and that this process may read and list it").into(),
+            Cause::FirstSnapshotFails(_) | Cause::SnapshotFails(_) => "fix the cause; `serve` retries the snapshot".into(),
             Cause::NoSnapshot(defect) | Cause::Refused(defect) | Cause::Inexact(defect) | Cause::Unproven(defect) => {
-                defect.action.replace("-s URL", &format!("-s {url}"))
+                with_archive(&defect.action)
             }
-            Cause::VerificationFailed(_) => format!("check the archive with `tikv-pitr verify data -s {url}`, then verify again"),
-            Cause::DamagedSnapshot(_) => format!(
-                "recover the object with `tikv-pitr archive repair -s {url} --from COPY`; if there is no other snapshot, \
-                 take one: `tikv-pitr snapshot create -u PD:2379 --task-name {name}`"
-            ),
-            Cause::EarlierLoss | Cause::CheckpointLost => format!("list what is missing: `tikv-pitr gaps -s {url}`"),
+            Cause::VerificationFailed(_) => format!("check the archive with `tikv-pitr verify data -s {url}`, then verify again").into(),
+            Cause::DamagedSnapshot(_) => advice!["recover the object with `tikv-pitr archive repair -s {url} --from COPY`; if there is no other snapshot, take \
+                 one: ", command!["snapshot create", Cluster, "--task-name {name}"]],
+            Cause::EarlierLoss | Cause::CheckpointLost => format!("list what is missing: `tikv-pitr gaps -s {url}`").into(),
             Cause::Pinned(pinned) => format!(
                 "if the pin is no longer needed, run `tikv-pitr release {} -s {url}`. The pin of a standby advances \
                  when that follows again",
                 pinned.pin
-            ),
-            Cause::OnlyBr => "restore SQL data with `br`, or wait for the next snapshot".to_owned(),
-            Cause::BrBackups(br) => br.action.clone().unwrap_or_default().replace("-s URL", &format!("-s {url}")),
-            Cause::Unsafe(hazard) => hazard.action.clone(),
+            ).into(),
+            Cause::OnlyBr => "restore SQL data with `br`, or wait for the next snapshot".into(),
+            Cause::BrBackups(br) => br.action.as_ref().map(with_archive).unwrap_or_default(),
+            Cause::Unsafe(hazard) => Advice::from(&*hazard.action),
         }
     }
 }

@@ -1,0 +1,118 @@
+//! A storage as the user has specified it: its URL, parsed once, and the credentials of the environment, read once.
+
+use std::fmt;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+use pitr_cluster::tasks::Task;
+use pitr_format::place::is_same_place;
+use pitr_proto::backup::StorageBackend;
+use pitr_storage::cloud::CloudAccess;
+use pitr_storage::{Location, SharedStorage, StorageError};
+use serde::{Deserialize, Serialize};
+
+/// The URL of a storage. It is printed and serialized without credentials.
+///
+/// An invalid URL fails where it is used, so that it is reported with the error code of a storage, and not by the parser of the command
+/// line, which would print its secrets.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub struct StorageUrl(Arc<Parsed>);
+
+struct Parsed {
+    text: String,
+    location: Result<Location, StorageError>,
+    clouds: OnceLock<CloudAccess>,
+}
+
+impl StorageUrl {
+    /// The URL as it was given.
+    pub fn with_credentials(&self) -> &str {
+        &self.0.text
+    }
+
+    /// Where the storage is, with the options of the URL.
+    pub fn location(&self) -> Result<&Location, StorageError> {
+        self.0.location.as_ref().map_err(StorageError::clone)
+    }
+
+    /// Opens the storage for writing. A directory is created by the first write.
+    pub fn open(&self) -> Result<SharedStorage, StorageError> {
+        self.clouds().open(self.location()?)
+    }
+
+    /// Opens a storage that must exist.
+    pub fn open_existing(&self) -> Result<SharedStorage, StorageError> {
+        self.clouds().open_existing(self.location()?)
+    }
+
+    /// Returns the storage as the stores need it, with the region of its bucket, and how this process reaches it.
+    pub async fn for_stores(&self) -> Result<(StorageBackend, CloudAccess), StorageError> {
+        let mut location = self.location()?.clone();
+        let mut clouds = self.clouds().clone();
+        if let Location::Cloud(cloud) = &mut location {
+            cloud.settle_region(&clouds).await;
+            clouds.network.ca_path = cloud.ca_path().map(Path::to_owned);
+        }
+        Ok((location.to_backend()?, clouds))
+    }
+
+    /// Whether the task writes to this storage.
+    pub fn is_storage_of(&self, task: &Task) -> bool {
+        let own = self.location().and_then(Location::to_backend);
+        match (own, &task.info.storage) {
+            (Ok(own), Some(registered)) => is_same_place(&own, registered),
+            _ => false,
+        }
+    }
+
+    /// The certificate authority that the URL names. A task does not record it.
+    pub fn ca_path(&self) -> Option<&Path> {
+        match self.location() {
+            Ok(Location::Cloud(cloud)) => cloud.ca_path(),
+            _ => None,
+        }
+    }
+
+    fn clouds(&self) -> &CloudAccess {
+        self.0.clouds.get_or_init(environment)
+    }
+}
+
+/// How this process reaches clouds: credentials and proxies in the variables that the clouds' own tools read. A variable
+/// that is not UTF-8 is an error where it is needed: without it, another identity would be used.
+pub fn environment() -> CloudAccess {
+    let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
+    CloudAccess::from_variables(&variable)
+}
+
+impl From<String> for StorageUrl {
+    fn from(text: String) -> Self {
+        StorageUrl(Arc::new(Parsed {
+            location: Location::parse(&text),
+            text,
+            clouds: OnceLock::new(),
+        }))
+    }
+}
+
+impl From<StorageUrl> for String {
+    fn from(url: StorageUrl) -> String {
+        url.location()
+            .map_or_else(|_| "invalid".to_owned(), Location::uri)
+    }
+}
+
+impl PartialEq for StorageUrl {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.text == other.0.text
+    }
+}
+
+impl Eq for StorageUrl {}
+
+impl fmt::Debug for StorageUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&String::from(self.clone()))
+    }
+}

@@ -1,0 +1,234 @@
+//! Whether an archive has everything that a restore to one point in time needs, and what is missing if not.
+
+mod interval;
+mod refusal;
+
+use pitr_archive::coverage::Proof;
+use pitr_archive::inventory::gaps::of_stretch;
+use pitr_archive::verdict::{self, Cause, Facts, Gap, Grade, Origin};
+use pitr_archive::{Archive, Damage, strays};
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_format::object_name::BACKUP_META;
+use pitr_foundation::time;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+pub use self::interval::Interval;
+pub use self::refusal::describe_damage;
+use crate::archive::oldest_change;
+use crate::doubts;
+use crate::recovery_window::{ArchiveFacts, DamagedSnapshot};
+
+/// The verdict on an archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// The metadata proves that every change is there.
+    Proven,
+    /// A part was written by somebody who leaves no proof. Nothing is known to be missing.
+    Unknown,
+    /// Changes are missing.
+    Gaps,
+}
+
+impl Verdict {
+    /// Its word.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Verdict::Proven => "proven",
+            Verdict::Unknown => "unknown",
+            Verdict::Gaps => "gaps",
+        }
+    }
+}
+
+/// The result of a proof of the log, for a restore to [`until`](Completeness::until).
+#[derive(Debug)]
+pub struct Completeness {
+    /// The archive, without credentials.
+    pub archive: String,
+    /// The start of the log, or its truncation point; `None` if no object records it.
+    pub start: Option<Ts>,
+    /// The point in time.
+    pub until: Ts,
+    /// The newest point in time, up to `until`, that can be restored without a loss.
+    pub complete_until: Ts,
+    /// How many metas were examined.
+    pub metas: u64,
+    /// What is missing, earliest first. Like the next two lists, it may include times before the origin of the restore.
+    pub missing: Vec<Interval>,
+    /// What has no proof, earliest first.
+    pub unproven: Vec<Interval>,
+    /// The objects that are missing or damaged, each with the times of its records.
+    pub damage: Vec<Gap>,
+    /// Log files of an unproven time that no meta refers to.
+    pub logs_without_meta: Vec<String>,
+    /// The gaps that affect the restore.
+    pub findings: verdict::Verdict,
+    /// The gap that makes the restore impossible.
+    refusal: Option<Gap>,
+    /// The newest snapshot, if none is usable and the log holds only changes.
+    unusable_snapshot: Option<DamagedSnapshot>,
+}
+
+impl Completeness {
+    /// Lists what affects a restore from `first`. `findings` decide which of that counts.
+    pub(crate) async fn of(
+        archive: &Archive,
+        proof: Proof,
+        facts: &Facts,
+        first: Origin,
+        findings: verdict::Verdict,
+    ) -> Result<Self, Failure> {
+        let mut coverage = proof.objects;
+        let until = coverage.until;
+        let is_listed =
+            |gap: &Gap| facts.concerns(&gap.keys) && gap.effect(&first, until) > Grade::Exact;
+
+        let mut uncaptured = proof.uncaptured;
+        for stretches in [&mut coverage.holes, &mut coverage.unproven, &mut uncaptured] {
+            stretches.retain(|stretch| is_listed(&of_stretch(stretch, Cause::Missing)));
+        }
+
+        let damage = std::iter::zip(&coverage.damage, &coverage.damage_times)
+            .map(|(damage, times)| Gap::new(*times, Cause::Damaged(damage.clone())))
+            .filter(is_listed)
+            .collect();
+
+        let mut unproven = interval::group(&coverage.unproven, &coverage);
+        for interval in &mut unproven {
+            interval.reason = Some(doubts::why_unproven(archive, interval.times()));
+        }
+        let unsealed: Vec<_> = unproven.iter().map(Interval::times).collect();
+        let mut logs_without_meta = strays::logs_without_meta(archive, &unsealed).await?;
+        logs_without_meta.retain(|log| oldest_change(log).is_none_or(|oldest| oldest > first.at));
+
+        for stretch in &uncaptured {
+            let gap = of_stretch(stretch, Cause::Uncaptured);
+            unproven.push(Interval::of_unproven(&gap, until));
+        }
+        for (grade, gap) in &findings.findings {
+            let is_of_snapshot = matches!(gap.cause, Cause::UncapturedInSnapshot | Cause::Imported);
+            if *grade == Grade::Unproven && is_of_snapshot {
+                unproven.push(Interval::of_unproven(gap, until));
+            }
+        }
+        unproven.sort_by_key(Interval::times);
+
+        let mut missing = interval::group(&coverage.holes, &coverage);
+        if let Some(first_hole) = coverage.holes.first() {
+            interval::name_volumes(&mut missing, archive, first_hole.from).await?;
+        }
+
+        Ok(Completeness {
+            archive: archive.info.uri.clone(),
+            start: coverage.start,
+            until,
+            complete_until: coverage.complete_until(),
+            metas: coverage.metas,
+            missing,
+            unproven,
+            damage,
+            logs_without_meta,
+            refusal: refusing_gap(&findings, coverage.start, until),
+            findings,
+            unusable_snapshot: None,
+        })
+    }
+
+    /// Adds what is known about the snapshots and the rest of an archive that begins with `first`.
+    pub(crate) fn add_other_times(&mut self, archive: &ArchiveFacts, first: Origin) {
+        let facts = &archive.inventory.facts;
+        let until = self.until;
+
+        for interval in &mut self.missing {
+            interval.ends_at = facts.snapshot_after(interval.up_to);
+        }
+        let is_corrupt =
+            |gap: &&Gap| gap.cause == Cause::Corrupt && gap.effect(&first, until) > Grade::Exact;
+        self.damage
+            .extend(facts.gaps.iter().filter(is_corrupt).cloned());
+
+        let restorable = archive.window().stretches();
+        if self.refusal.is_none() {
+            self.complete_until = until;
+        } else if let Some((_, to)) = restorable.iter().rfind(|(from, _)| *from <= until) {
+            self.complete_until = until.min(*to);
+        }
+
+        if facts.origins().next().is_none()
+            && let Some(newest) = archive.damaged_snapshots.last()
+        {
+            self.unusable_snapshot = Some(newest.clone());
+            self.refusal = Some(Gap::new((facts.log_start, until), Cause::NoSnapshot));
+        }
+    }
+
+    /// Summarizes the findings. Changes that bypassed the log do not count, because no log contains them.
+    pub fn verdict(&self) -> Verdict {
+        if self.refusal.is_some() {
+            Verdict::Gaps
+        } else if self.findings.gaps().any(|gap| gap.cause.change().is_none()) {
+            Verdict::Unknown
+        } else {
+            Verdict::Proven
+        }
+    }
+
+    /// The times whose changes are missing or damaged. Damage of an unknown time covers the whole log.
+    pub fn holes(&self) -> Vec<(Ts, Ts)> {
+        let start = self.start.unwrap_or_default();
+        let damaged = self
+            .damage
+            .iter()
+            .map(|gap| (start.max(gap.after), self.until.min(gap.up_to)));
+        let missing = self.missing.iter().map(Interval::times);
+        missing.chain(damaged).collect()
+    }
+
+    /// The first interval in which changes to keys that begin with `r` are probably missing, if the cluster had such keys.
+    pub fn uncaptured(&self) -> Option<&Interval> {
+        self.unproven.iter().find(|interval| interval.is_uncaptured)
+    }
+
+    /// The time of the state with which the restore begins. It needs nothing of the log up to this time.
+    pub fn needed_after(&self) -> Ts {
+        self.findings.origin.map_or(Ts::ZERO, |origin| origin.at)
+    }
+
+    /// When and why completeness is unknown, if that is the verdict.
+    pub fn why_unknown(&self) -> Option<String> {
+        if self.verdict() != Verdict::Unknown {
+            return None;
+        }
+
+        let is_needed = |interval: &&Interval| interval.up_to > self.needed_after();
+        let mut needed = self.unproven.iter().filter(is_needed);
+        let first = needed.next()?;
+        let end = needed.map(|later| later.up_to).max().unwrap_or(first.up_to);
+
+        let mut why = format!(
+            "from {} to {}, because {}",
+            time::show(first.after).local,
+            time::show(end).local,
+            first.reason.as_deref().unwrap_or_default()
+        );
+        if let Some(log) = self.logs_without_meta.first() {
+            why += &format!(". A meta is probably lost: no meta refers to the log file {log}");
+        }
+        Some(why)
+    }
+}
+
+/// Without a snapshot, a restore also needs to know where the log starts.
+fn refusing_gap(findings: &verdict::Verdict, start: Option<Ts>, until: Ts) -> Option<Gap> {
+    if findings.grade == Grade::Refused {
+        return findings.gaps().next().cloned();
+    }
+    if start.is_some() || findings.origin.is_some_and(|origin| origin.is_snapshot) {
+        return None;
+    }
+    let damage = Damage::new(BACKUP_META, "the object is missing");
+    Some(Gap::new((Ts::ZERO, until), Cause::Damaged(damage)))
+}

@@ -1,0 +1,440 @@
+//! Adds the flags that `--config` or the environment supplies to a command line, before it is parsed.
+//!
+//! A setting must never change what a command does, only spare typing. So it supplies no `-u` or `-s` whose absence has a meaning, and
+//! never the cluster that a restore or a standby writes to.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use clap::{Arg, Command};
+use pitr_daemon::advice::has_target;
+use pitr_daemon::config::{Config, EncryptionConfig};
+use pitr_failure::{Code, Failure};
+use pitr_storage::Location;
+
+use super::config::bad;
+
+const PD_VARIABLE: &str = "TIKV_PITR_PD";
+const STORAGE_VARIABLE: &str = "TIKV_PITR_STORAGE";
+const TLS_VARIABLES: [(&str, &str); 4] = [
+    ("ca", "TIKV_PITR_CA"),
+    ("cert", "TIKV_PITR_CERT"),
+    ("key", "TIKV_PITR_KEY"),
+    ("tls-domain-name", "TIKV_PITR_TLS_DOMAIN_NAME"),
+];
+const KEY_FLAGS: [&str; 4] = [
+    "master-key",
+    "master-key-crypter-method",
+    "log.crypter.method",
+    "log.crypter.key-file",
+];
+/// The flags that may precede the name of a command. Each has a value.
+const LEADING_FLAGS: [&str; 2] = ["--config", "--result-file"];
+/// These read the file of `--config` themselves.
+const READ_THEIR_FILE: [&str; 4] = ["serve", "check", "config check", "config show"];
+
+/// The long name of a flag, and its value.
+type Flag = (&'static str, OsString);
+
+/// Returns the command line with the flags that it omits. `variable` reads the environment.
+pub(super) fn complete(
+    program: &Command,
+    mut words: Vec<OsString>,
+    variable: impl Fn(&str) -> Option<OsString>,
+) -> Result<Vec<OsString>, Failure> {
+    let line = CommandLine::read(program, &words);
+    let file = line.config_file();
+    if line.wants_help() || (file.is_some() && READ_THEIR_FILE.contains(&&*line.name)) {
+        return Ok(words);
+    }
+
+    let config = match &file {
+        Some(file) => Some(Config::load(file).map_err(|error| bad(file, &error))?),
+        None => None,
+    };
+    let defaults = Defaults {
+        line: &line,
+        config: config.as_ref(),
+        variable: &|name| variable(name).filter(|value| !value.is_empty()),
+    };
+    defaults.require_target()?;
+
+    let mut flags = Vec::from_iter(defaults.cluster());
+    flags.extend(defaults.certificates());
+    flags.extend(defaults.archive());
+    flags.extend(defaults.keys());
+
+    let position = line.flags_start;
+    let added = flags.into_iter().map(|(name, value)| {
+        let mut word = OsString::from(format!("--{name}="));
+        word.push(value);
+        word
+    });
+    words.splice(position..position, added);
+    Ok(words)
+}
+
+/// What can be known of a command line that may still lack required flags.
+struct CommandLine<'a> {
+    /// The name of the command, such as `log start`.
+    name: String,
+    command: &'a Command,
+    /// All words before a `--`.
+    words: &'a [OsString],
+    /// The position after the name of the command.
+    flags_start: usize,
+}
+
+impl<'a> CommandLine<'a> {
+    fn read(program: &'a Command, words: &'a [OsString]) -> Self {
+        let end = words.iter().position(|word| word == "--");
+        let words = &words[..end.unwrap_or(words.len())];
+
+        let mut command = program;
+        let mut names = Vec::new();
+        let mut flags_start = words.len().min(1);
+        let mut rest = words.iter().enumerate().skip(1);
+        while let Some((position, word)) = rest.next() {
+            let word = word.to_string_lossy();
+            if let Some(inner) = command.find_subcommand(&*word) {
+                command = inner;
+                names.push(inner.get_name());
+                flags_start = position + 1;
+            } else if LEADING_FLAGS.contains(&&*word) {
+                rest.next();
+            } else if !word
+                .split_once('=')
+                .is_some_and(|(flag, _)| LEADING_FLAGS.contains(&flag))
+            {
+                break;
+            }
+        }
+
+        CommandLine {
+            name: names.join(" "),
+            command,
+            words,
+            flags_start,
+        }
+    }
+
+    fn config_file(&self) -> Option<PathBuf> {
+        let mut words = self.words.iter();
+        while let Some(word) = words.next() {
+            if word == "--config" {
+                return words.next().map(PathBuf::from);
+            }
+            if let Some(file) = word
+                .to_str()
+                .and_then(|word| word.strip_prefix("--config="))
+            {
+                return Some(file.into());
+            }
+        }
+        None
+    }
+
+    fn wants_help(&self) -> bool {
+        self.words
+            .iter()
+            .any(|word| word == "-h" || word == "--help")
+    }
+
+    fn flag(&self, long: &str) -> Option<&Arg> {
+        self.command
+            .get_arguments()
+            .find(|flag| flag.get_long() == Some(long))
+    }
+
+    /// Whether the command has this flag, and the user has not given it.
+    fn omits(&self, long: &str) -> bool {
+        self.flag(long).is_some() && !self.has(long)
+    }
+
+    fn has(&self, long: &str) -> bool {
+        let short = self.flag(long).and_then(Arg::get_short);
+        self.words[self.flags_start..].iter().any(|word| {
+            let word = word.to_string_lossy();
+            match word.strip_prefix("--") {
+                Some(flag) => flag.split('=').next() == Some(long),
+                None => short.is_some_and(|short| self.has_short(&word, short)),
+            }
+        })
+    }
+
+    /// Short flags may be joined, as in `-ys URL`, up to the first that takes a value.
+    fn has_short(&self, word: &str, short: char) -> bool {
+        let is_switch = |letter: &char| {
+            self.command
+                .get_arguments()
+                .any(|flag| flag.get_short() == Some(*letter) && !flag.get_action().takes_values())
+        };
+        let letters = word.strip_prefix('-').unwrap_or_default();
+        letters.chars().find(|letter| !is_switch(letter)) == Some(short)
+    }
+}
+
+/// The rules for each setting. The file takes precedence over a variable.
+struct Defaults<'a> {
+    line: &'a CommandLine<'a>,
+    config: Option<&'a Config>,
+    variable: &'a dyn Fn(&str) -> Option<OsString>,
+}
+
+impl Defaults<'_> {
+    /// Without `-u`, the target is this machine. Whoever names a file expects its cluster instead, and must get neither.
+    fn require_target(&self) -> Result<(), Failure> {
+        let line = self.line;
+        let needs_none = line.name == "restore point" && (line.has("dry-run") || line.has("to"));
+        if self.config.is_none() || !has_target(&line.name) || !line.omits("pd") || needs_none {
+            return Ok(());
+        }
+        let what = format!("`{}` does not take its cluster from `--config`", line.name);
+        Err(Failure::new(Code::BadArguments, what).action("specify the PD of the target with `-u`"))
+    }
+
+    fn cluster(&self) -> Option<Flag> {
+        let line = self.line;
+        // Each of these flags selects a mode without a cluster.
+        let is_offline = match &*line.name {
+            "snapshot create" => line.has("from-archive"),
+            "volumes" => line.has("storage"),
+            "serve" => line.has("restore-addr") || line.has("restore-to"),
+            _ => false,
+        };
+        if !line.omits("pd") || has_target(&line.name) || is_offline {
+            return None;
+        }
+
+        let endpoints = self.config.map(|config| config.pd_endpoints.join(","));
+        let address = match endpoints.filter(|endpoints| !endpoints.is_empty()) {
+            Some(endpoints) => endpoints.into(),
+            // Without `-u`, it asks the sidecar on this machine.
+            None if line.name == "status" => return None,
+            None => (self.variable)(PD_VARIABLE)?,
+        };
+        Some(("pd", address))
+    }
+
+    /// All come from one source, because they only work together.
+    fn certificates(&self) -> Vec<Flag> {
+        let line = self.line;
+        let omits_all = ["ca", "cert", "key"].iter().all(|flag| line.omits(flag));
+        if line.flag("pd").is_none() || !omits_all {
+            return Vec::new();
+        }
+
+        // Those of the file belong to its cluster.
+        let of_file = self.config.filter(|_| !has_target(&line.name));
+        let mut flags = match of_file.and_then(|config| config.security.tls()) {
+            Some(tls) => {
+                let mut flags = vec![
+                    ("ca", tls.ca_path.into()),
+                    ("cert", tls.cert_path.into()),
+                    ("key", tls.key_path.into()),
+                ];
+                flags.extend(tls.domain_name.map(|name| ("tls-domain-name", name.into())));
+                flags
+            }
+            None => TLS_VARIABLES
+                .iter()
+                .filter_map(|(flag, name)| Some((*flag, (self.variable)(name)?)))
+                .collect(),
+        };
+        flags.retain(|(flag, _)| line.omits(flag));
+        flags
+    }
+
+    fn archive(&self) -> Option<Flag> {
+        let line = self.line;
+        let is_required = line.flag("storage")?.is_required_set() || line.has("from-archive");
+        if !is_required || line.has("storage") || is_for_standalone_snapshot(&line.name) {
+            return None;
+        }
+
+        let url = match self.config.and_then(url_of_archive) {
+            Some(url) => url.into(),
+            None => (self.variable)(STORAGE_VARIABLE)?,
+        };
+        Some(("storage", url))
+    }
+
+    fn keys(&self) -> Vec<Flag> {
+        match self.config {
+            Some(config) if KEY_FLAGS.iter().all(|flag| self.line.omits(flag)) => {
+                key_flags(&config.encryption)
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+fn is_for_standalone_snapshot(command: &str) -> bool {
+    matches!(command, "backup txn" | "restore txn")
+}
+
+/// No flag takes `storage.ca-path`, but the URL of a cloud does.
+fn url_of_archive(config: &Config) -> Option<String> {
+    let url = config.storage.url.as_ref()?;
+    let text = url.with_credentials();
+    let lacks_authority =
+        matches!(url.location(), Ok(Location::Cloud(_))) && url.ca_path().is_none();
+    let Some(authority) = config
+        .storage
+        .ca_path
+        .as_deref()
+        .filter(|_| lacks_authority)
+    else {
+        return Some(text.to_owned());
+    };
+    let separator = if text.contains('?') { '&' } else { '?' };
+    Some(format!(
+        "{text}{separator}ca-path={}",
+        percent_encoded(authority)
+    ))
+}
+
+fn percent_encoded(path: &Path) -> String {
+    let bytes = path.as_os_str().as_encoded_bytes();
+    percent_encoding::percent_encode(bytes, percent_encoding::NON_ALPHANUMERIC).to_string()
+}
+
+fn key_flags(encryption: &EncryptionConfig) -> Vec<Flag> {
+    let method = encryption.method_or_default().into();
+    if let Some(file) = &encryption.data_key_file {
+        return vec![
+            ("log.crypter.method", method),
+            ("log.crypter.key-file", file.into()),
+        ];
+    }
+
+    let mut flags: Vec<Flag> = Vec::new();
+    for key in &encryption.master_keys {
+        flags.push(("master-key", key.with_credentials().into()));
+    }
+    if !flags.is_empty() {
+        flags.push(("master-key-crypter-method", method));
+    }
+    flags
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+    use crate::cli::Cli;
+
+    const VARIABLES: [(&str, &str); 2] = [(PD_VARIABLE, "prod"), (STORAGE_VARIABLE, "/prod")];
+    const FILE: &str = r#"
+        pd-endpoints = ["a:1", "b:1"]
+        storage = { url = "s3://b/p", ca-path = "/my ca" }
+        security = { ca-path = "ca", cert-path = "cert", key-path = "key" }
+        encryption.master-keys = ["local:///key"]
+    "#;
+
+    /// The flags that are added. `FILE` stands for a configuration file.
+    fn added(line: &str, variables: &[(&str, &str)]) -> Result<String, Failure> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, FILE).unwrap();
+        let line = format!("tikv-pitr {line}").replace("FILE", file.path().to_str().unwrap());
+        let given: Vec<OsString> = line.split(' ').map(Into::into).collect();
+        let variable = |name: &str| {
+            let found = variables.iter().find(|(known, _)| *known == name);
+            found.map(|(_, value)| value.into())
+        };
+
+        let mut words = complete(&Cli::command(), given.clone(), variable)?;
+        words.retain(|word| !given.contains(word));
+        let complete_line = complete(&Cli::command(), given, variable)?;
+        if !words.is_empty() {
+            Cli::command().try_get_matches_from(complete_line).unwrap();
+        }
+        Ok(words.join(" ".as_ref()).into_string().unwrap())
+    }
+
+    #[test]
+    fn variables_supply_what_is_required_and_a_flag_wins() {
+        for (line, expected) in [
+            ("gaps", "--storage=/prod"),
+            ("--result-file gaps log status", "--pd=prod"),
+            ("verify live", "--pd=prod --storage=/prod"),
+            ("verify live -uother --storage=/other", ""),
+            ("log truncate --until 1 -ys /other", ""),
+            ("get -- -s", "--storage=/prod"),
+            ("snapshot create --from-archive", "--storage=/prod"),
+            ("version", ""),
+        ] {
+            assert_eq!(added(line, &VARIABLES).unwrap(), expected, "{line}");
+        }
+        assert_eq!(added("log status", &[(PD_VARIABLE, "")]).unwrap(), "");
+    }
+
+    #[test]
+    fn a_variable_supplies_no_flag_whose_absence_has_a_meaning() {
+        for (line, expected) in [
+            ("serve", "--pd=prod"),
+            ("serve --config FILE", ""),
+            ("serve --restore-to rocksdb:d", ""),
+            ("status", ""),
+            ("check", "--pd=prod"),
+            ("volumes", "--pd=prod"),
+            ("volumes -s /other", ""),
+            ("snapshot create", "--pd=prod"),
+            ("speed-test", ""),
+            ("standby promote", ""),
+            ("backup txn -s /new", "--pd=prod"),
+            ("restore txn", ""),
+        ] {
+            assert_eq!(added(line, &VARIABLES).unwrap(), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn no_setting_aims_a_command_that_writes_at_its_cluster() {
+        for line in [
+            "restore point",
+            "restore txn -s /new",
+            "restore abort",
+            "standby follow",
+            "standby promote",
+            "standby reload",
+            "volumes undelete /a --at -1h --volume v --as w",
+            "volumes hide --volume v",
+        ] {
+            let flags = added(line, &VARIABLES).unwrap();
+            assert!(!flags.contains("--pd"), "{line}: {flags}");
+
+            let refusal = added(&format!("{line} --config FILE"), &[]).unwrap_err();
+            assert_eq!(refusal.code, Code::BadArguments, "{line}");
+            let flags = added(&format!("{line} --config FILE -u new"), &[]).unwrap();
+            assert!(
+                !flags.contains("--pd") && !flags.contains("--ca"),
+                "{line}: {flags}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_file_supplies_cluster_certificates_archive_and_keys_before_the_variables() {
+        let expected = "--pd=a:1,b:1 --ca=ca --cert=cert --key=key --storage=s3://b/p?ca-path=%2Fmy%20ca \
+                        --master-key=local:///key --master-key-crypter-method=aes256-ctr";
+        for line in ["verify live --config FILE", "--config=FILE verify live"] {
+            assert_eq!(added(line, &VARIABLES).unwrap(), expected, "{line}");
+        }
+        let missing = added("gaps --config FILE.missing", &VARIABLES).unwrap_err();
+        assert_eq!(missing.code, Code::BadConfig);
+    }
+
+    #[test]
+    fn certificates_come_from_one_source_and_are_not_those_of_a_view() {
+        let variables = TLS_VARIABLES.map(|(flag, name)| (name, flag));
+        let all = "--ca=ca --cert=cert --key=key --tls-domain-name=tls-domain-name";
+        assert_eq!(added("log list", &variables).unwrap(), all);
+        assert_eq!(
+            added("log list --ca a --cert b --key c", &variables).unwrap(),
+            ""
+        );
+        assert_eq!(added("view -s /a", &variables).unwrap(), "");
+    }
+}
