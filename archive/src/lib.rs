@@ -40,32 +40,51 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+#[doc(hidden)]
 pub mod catalog;
+#[doc(hidden)]
 pub mod compacted;
 pub mod coverage;
 pub mod damage;
+#[doc(hidden)]
 pub mod encryption;
 pub mod env;
 mod error;
+#[doc(hidden)]
 pub mod fetch;
+#[doc(hidden)]
 pub mod inspect;
 pub mod inventory;
+#[doc(hidden)]
 pub mod lineage;
+#[doc(hidden)]
 pub mod merge;
+#[doc(hidden)]
 pub mod meta_index;
+#[doc(hidden)]
 pub mod migrations;
 pub mod open;
+#[doc(hidden)]
 pub mod plaintext;
 pub mod plan;
+#[doc(hidden)]
 pub mod records;
+#[doc(hidden)]
 pub mod scratch;
+#[doc(hidden)]
 pub mod seals;
 mod slices;
+#[doc(hidden)]
 pub mod snapshots;
+#[doc(hidden)]
 pub mod sorted;
+#[doc(hidden)]
 pub mod stored;
+#[doc(hidden)]
 pub mod strays;
+#[doc(hidden)]
 pub mod table_file;
+#[doc(hidden)]
 pub mod truncation;
 pub mod verdict;
 pub mod verify;

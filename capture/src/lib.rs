@@ -13,24 +13,34 @@
 //! ```
 
 mod background;
+#[doc(hidden)]
 pub mod broken_task;
 mod clients;
 mod context;
 mod embedded;
 mod error;
 mod feed;
+#[doc(hidden)]
 pub mod gc_holds;
 mod gc_safepoint;
+#[doc(hidden)]
 pub mod host;
+#[doc(hidden)]
 pub mod log_backup;
+#[doc(hidden)]
 pub mod members;
+#[doc(hidden)]
 pub mod reporter;
 mod runner;
 mod session;
+#[doc(hidden)]
 pub mod store_seat;
 mod subscription;
+#[doc(hidden)]
 pub mod supervisor;
+#[doc(hidden)]
 pub mod task_state;
+#[doc(hidden)]
 pub mod time;
 
 pub use background::BackgroundTask;

@@ -10,6 +10,7 @@
 
 mod clock;
 mod random;
+#[doc(hidden)]
 pub mod secret_file;
 mod spawn;
 mod wait;

@@ -5,50 +5,80 @@
 
 pub mod backup_meta;
 pub mod batch;
+#[doc(hidden)]
 pub mod catalog;
+#[doc(hidden)]
 pub mod chain;
 pub mod checkpoint_ts;
 pub mod cipher;
+#[doc(hidden)]
 pub mod claim;
 pub mod class;
 pub mod compress;
+#[doc(hidden)]
 pub mod difference;
 pub mod digest;
+#[doc(hidden)]
 pub mod file_digests;
+#[doc(hidden)]
 pub mod frame;
+#[doc(hidden)]
 pub mod frontier;
+#[doc(hidden)]
 pub mod ingested;
+#[doc(hidden)]
 pub mod ingested_ssts;
 pub mod key;
+#[doc(hidden)]
 pub mod key_ring;
+#[doc(hidden)]
 pub mod key_version;
 pub mod kv;
 pub mod lock;
 pub mod meta;
+#[doc(hidden)]
 pub mod meta_index;
+#[doc(hidden)]
 pub mod migration;
 pub mod object_name;
+#[doc(hidden)]
 pub mod pd_value;
+#[doc(hidden)]
 pub mod place;
+#[doc(hidden)]
 pub mod r_keys;
 pub mod range;
 pub mod record;
+#[doc(hidden)]
 pub mod seal;
 mod sealed;
+#[doc(hidden)]
 pub mod sha256;
+#[doc(hidden)]
 pub mod slice;
+#[doc(hidden)]
 pub mod snapshot_files;
+#[doc(hidden)]
 pub mod snapshot_meta;
+#[doc(hidden)]
 pub mod sorted_part;
 pub mod start_probe;
+#[doc(hidden)]
 pub mod stored_check;
+#[doc(hidden)]
 pub mod table;
+#[doc(hidden)]
 pub mod table_blocklist;
+#[doc(hidden)]
 pub mod text;
+#[doc(hidden)]
 pub mod tidb_keys;
+#[doc(hidden)]
 pub mod truncate_safepoint;
 pub mod ts;
+#[doc(hidden)]
 pub mod varint;
+#[doc(hidden)]
 pub mod visibility;
 pub mod write_cf;
 

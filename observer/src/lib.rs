@@ -85,10 +85,12 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+#[doc(hidden)]
 pub mod encode;
 pub mod env;
 pub mod flush;
 pub mod flush_loop;
+#[doc(hidden)]
 pub mod frontier;
 mod log;
 pub mod log_writer;
@@ -96,13 +98,17 @@ pub mod metrics;
 pub mod observer;
 mod pressure;
 pub mod publish;
+#[doc(hidden)]
 pub mod router;
 pub mod schedule;
+#[doc(hidden)]
 pub mod shard;
 mod shard_queue;
 mod shard_worker;
+#[doc(hidden)]
 pub mod slices;
 pub mod source;
+#[doc(hidden)]
 pub mod tracker;
 
 pub use encode::StoredSlice;

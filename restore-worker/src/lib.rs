@@ -56,15 +56,20 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod base;
+#[doc(hidden)]
 pub mod browse;
+#[doc(hidden)]
 pub mod cut;
 mod cut_points;
 pub mod digest;
 pub mod engine;
 mod expect;
+#[doc(hidden)]
 pub mod filter;
 mod partition;
+#[doc(hidden)]
 pub mod point;
+#[doc(hidden)]
 pub mod regions;
 pub mod restore;
 pub mod rewrite;

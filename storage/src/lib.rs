@@ -26,6 +26,7 @@ mod memory;
 mod name;
 mod object_reader;
 mod payload;
+#[doc(hidden)]
 pub mod redact;
 mod refusal;
 mod shared_folder;

@@ -29,22 +29,37 @@
 //! the caller neither writes nor gives up. What stays open is the last step of a write that was allowed: one system call, or a request
 //! that is on its way to a cloud.
 
+#[doc(hidden)]
 pub mod archive_identity;
+#[doc(hidden)]
 pub mod checkpoints;
+#[doc(hidden)]
 pub mod claim;
+#[doc(hidden)]
 pub mod election;
+#[doc(hidden)]
 pub mod error;
 mod guarded_archive;
+#[doc(hidden)]
 pub mod history;
+#[doc(hidden)]
 pub mod log_authority;
+#[doc(hidden)]
 pub mod mark;
+#[doc(hidden)]
 pub mod process;
+#[doc(hidden)]
 pub mod seat;
+#[doc(hidden)]
 pub mod store_authority;
 
+#[doc(hidden)]
 pub use checkpoints::CheckpointPermit;
+#[doc(hidden)]
 pub use error::AuthorityError;
+#[doc(hidden)]
 pub use log_authority::LogAuthority;
+#[doc(hidden)]
 pub use store_authority::StoreAuthority;
 
 use pitr_cluster::pd::PdClient;

@@ -9,15 +9,25 @@
 //! Nothing here reads the environment, prints or owns a runtime; tasks are
 //! spawned on the caller's tokio runtime.
 
+#[doc(hidden)]
 pub mod backoff;
+#[doc(hidden)]
 pub mod cdc;
+#[doc(hidden)]
 pub mod etcd;
+#[doc(hidden)]
 pub mod import;
+#[doc(hidden)]
 pub mod kv;
+#[doc(hidden)]
 pub mod net;
+#[doc(hidden)]
 pub mod pd;
 mod poll;
+#[doc(hidden)]
 pub mod regions;
+#[doc(hidden)]
 pub mod stores;
+#[doc(hidden)]
 pub mod tasks;
 pub mod tls;

@@ -15,25 +15,43 @@
 //! answers for that one, and one that has not loaded it yet has nothing to say. A stock TiKV serves
 //! one task and does not look.
 
+#[doc(hidden)]
 pub mod advancers;
+#[doc(hidden)]
 pub mod claims;
+#[doc(hidden)]
 pub mod coordinator;
+#[doc(hidden)]
 pub mod directory;
+#[doc(hidden)]
 pub mod flush_guard;
+#[doc(hidden)]
 pub mod gc_driver;
+#[doc(hidden)]
 pub mod leadership;
+#[doc(hidden)]
 pub mod own_log;
 mod pipelined;
+#[doc(hidden)]
 pub mod policy;
+#[doc(hidden)]
 pub mod poll;
+#[doc(hidden)]
 pub mod resume;
 mod seal_wait;
+#[doc(hidden)]
 pub mod spans;
+#[doc(hidden)]
 pub mod status;
+#[doc(hidden)]
 pub mod store_counts;
+#[doc(hidden)]
 pub mod streams;
+#[doc(hidden)]
 pub mod task_checkpoint;
+#[doc(hidden)]
 pub mod task_coordinator;
+#[doc(hidden)]
 pub mod witness;
 
 use pitr_cluster::etcd::EtcdError;
@@ -41,10 +59,15 @@ use pitr_cluster::pd::PdError;
 use pitr_cluster::tasks::TaskError;
 use pitr_format::Class;
 
+#[doc(hidden)]
 pub use coordinator::{Coordinator, Options};
+#[doc(hidden)]
 pub use gc_driver::GcDriver;
+#[doc(hidden)]
 pub use policy::{LagStage, Policy};
+#[doc(hidden)]
 pub use spans::SpanMap;
+#[doc(hidden)]
 pub use status::{CoordinatorStatus, GcRound, StoreHealth, StoreProgress, TaskProgress};
 
 /// Request metadata that names the task which is meant, by the revision of its registration.

@@ -17,9 +17,11 @@ mod keyed_storage;
 mod keys;
 mod master_key;
 mod rings;
+#[doc(hidden)]
 pub mod rotation;
 #[cfg(test)]
 mod rotation_tests;
+#[doc(hidden)]
 pub mod sharing;
 mod slice_walk;
 mod wrapping_key;
