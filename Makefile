@@ -80,7 +80,7 @@ playground: build
 
 # The long rounds and the full sizes of the memory tests: PITR_ROUNDS is the number of kills and of faulty runs (CI runs 3 of each).
 soak: build
-	PITR_ROUNDS=$${PITR_ROUNDS:-10} cargo test --locked --workspace --test it -- soak --nocapture
+	PITR_ROUNDS=$${PITR_ROUNDS:-10} cargo test --locked --workspace --test it -- soak --include-ignored --nocapture
 	PITR_DAYS=$${PITR_DAYS:-30} cargo test --locked --workspace --lib -- many_small_flushes --nocapture
 	PITR_SIM_SEEDS=$${PITR_SIM_SEEDS:-2000} $(TESTS) test --only tests/sim --time-factor 20
 	PITR_LIFECYCLE_SEEDS=$${PITR_LIFECYCLE_SEEDS:-0..100000} cargo test --locked --release -p pitr-lifecycle --test sequences -- seeds_hold --nocapture

@@ -11,7 +11,7 @@ sys.path.insert(0, str(ROOT / "monitoring"))
 import write  # noqa: E402
 
 OBSERVER = ROOT / "observer" / "src" / "metrics.rs"
-SIDECAR = ROOT / "sidecar" / "src" / "admin" / "metrics.rs"
+SIDECAR = ROOT / "app" / "daemon" / "src" / "admin" / "metrics.rs"
 # Labels of the metrics that these functions of the observer make.
 LABELS = {"stages": {"stage"}, "counters": {"type"}, "gauges": {"task"}, "float_gauges": {"task"}}
 PREFIXES = {"log": "tikv_log_backup_", "own": "tikv_pitr_"}

@@ -76,6 +76,7 @@ fn is_free(address: SocketAddr) -> bool {
 }
 
 #[test]
+#[ignore = "needs python"]
 fn the_python_harness_cannot_reserve_a_port_of_this_process() {
     let port = free_address().port();
     let first = port - port % BLOCK_PORTS;

@@ -1,6 +1,7 @@
 """Finds the tests of the Rust workspace. Each runs in a process of its own.
 
-`#[ignore = "needs A, B"]` moves a test to the interop tier. A requirement is a peer of scripts/interop, `root`, or the name of a variable."""
+`#[ignore = "needs A, B"]` moves a test to the interop tier. A requirement is a peer of scripts/interop, `root`, or the name of a variable.
+A test that needs only Python is ignored for `cargo test`, but belongs to the ordinary tiers."""
 
 import json
 import os
@@ -17,6 +18,7 @@ from runner.jobs import Job, Result, Test
 CARGO = ["cargo", "test", "--locked", "--workspace"]
 # The reason with which a function is ignored that is no test.
 CHILD_PROCESS = "a child process of another test"
+NEEDS_PYTHON = "needs python"
 
 
 class RustTest(Job):
@@ -103,14 +105,14 @@ def tests_of(executable: str, folder: pathlib.Path, *, interop: bool) -> Iterato
     """The tests of one tier in a program: a job for each that can run here, and a result for each other one."""
     crate = os.path.relpath(folder, ROOT)
     for name, reason in listed_tests(executable).items():
-        if reason is not None and reason.startswith("needs "):
+        if reason is not None and reason.startswith("needs ") and reason != NEEDS_PYTHON:
             if interop:
                 requirements = reason.removeprefix("needs ").split(", ")
                 test = Test(requirements[0], f"{folder.name}::{name}")
                 yield interop_job(test, job_of(test, executable, folder, name), requirements)
         elif not interop and reason != CHILD_PROCESS:
             test = Test(crate, name)
-            if reason is None:
+            if reason in (None, NEEDS_PYTHON):
                 yield job_of(test, executable, folder, name)
             else:
                 yield Result(test, "FAIL", detail=f'it is ignored ("{reason}"), so no tier runs it: write #[ignore = "needs …"]')
