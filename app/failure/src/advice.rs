@@ -23,8 +23,8 @@ macro_rules! advice {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Advice {
     text: String,
-    /// Each with its position in `text`, in ascending order.
-    commands: Vec<(Range<usize>, NextCommand)>,
+    /// Each with its position in `text`, in ascending order. A `Vec` would enlarge every `Result` that may hold a failure.
+    commands: Box<[(Range<usize>, NextCommand)]>,
 }
 
 impl Advice {
@@ -39,7 +39,7 @@ impl Advice {
         }
         Advice {
             text: text.to_owned(),
-            commands,
+            commands: commands.into(),
         }
     }
 
@@ -49,10 +49,12 @@ impl Advice {
         let next = next.into();
         let offset = self.text.len();
         self.text.push_str(&next.text);
+
+        let mut commands = self.commands.into_vec();
         for (position, command) in next.commands {
-            self.commands
-                .push((position.start + offset..position.end + offset, command));
+            commands.push((position.start + offset..position.end + offset, command));
         }
+        self.commands = commands.into();
         self
     }
 
@@ -75,7 +77,7 @@ impl From<String> for Advice {
     fn from(text: String) -> Self {
         Advice {
             text,
-            commands: Vec::new(),
+            commands: Box::default(),
         }
     }
 }
@@ -102,7 +104,7 @@ impl From<NextCommand> for Advice {
     fn from(command: NextCommand) -> Self {
         let text = command.to_string();
         Advice {
-            commands: vec![(0..text.len(), command)],
+            commands: Box::new([(0..text.len(), command)]),
             text,
         }
     }

@@ -10,7 +10,7 @@ use std::thread::available_parallelism;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use pitr_failure::{Code, Failure, advice, chain, command};
+use pitr_failure::{Argument, Code, Failure, advice, chain, command};
 use pitr_format::Ts;
 use pitr_format::digest::{PairChecksum, QuickDigest, ScanDigest};
 use pitr_foundation::cluster::Cluster;
@@ -273,11 +273,18 @@ pub fn unverified(
     keys: &[RawRange],
     expected: &ScanDigest,
 ) -> Failure {
-    let part = keys.iter().filter(|range| !ranges::is_everything(range));
-    let part: String = part
-        .map(|(start, end)| format!(" --range {}:{}", hex::encode(start), hex::encode(end)))
-        .collect();
-    let at = at.map(|at| format!(" --at {at}")).unwrap_or_default();
+    let mut flags = Vec::from_iter(at.map(|at| format!("--at {at}")));
+    for (start, end) in keys.iter().filter(|range| !ranges::is_everything(range)) {
+        flags.push(format!(
+            "--range {}:{}",
+            hex::encode(start),
+            hex::encode(end)
+        ));
+    }
+    let mut scan = command!["verify scan", Cluster];
+    scan.arguments
+        .extend(flags.into_iter().map(Argument::Words));
+
     Failure {
         code: Code::ProofNotMade,
         what: format!(
@@ -289,7 +296,7 @@ pub fn unverified(
     .effect("the record digests match; the data visible to clients was not compared")
     .action(advice![
         "run ",
-        command!["verify scan", Cluster, "{at}{part}"],
+        scan,
         format!(
             " on the target; it must show {expected} over {}",
             counted(expected.count(), "key")

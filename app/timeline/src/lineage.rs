@@ -9,24 +9,40 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::place::is_same_place;
 use pitr_foundation::cluster::Cluster;
+use pitr_foundation::storage::url_of_task;
 use pitr_foundation::time;
-use pitr_storage::SharedStorage;
+use pitr_proto::backup::StreamBackupTaskInfo;
+use pitr_storage::{SharedStorage, backend_of_url};
 
 use super::{catalog, snapshot_folders};
 
-/// Fails unless an archive, or a copy of one, has the history of this cluster. Every command and job that combines the two asks here.
+/// What [`check_cluster`] has found, if nothing contradicts a common history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relation {
+    /// A log of the cluster continues the archive.
+    Continued,
+    /// None does, or PD lacks the checkpoint that would show it.
+    NotContradicted,
+}
+
+/// Fails if an archive, or a copy of one, has another history than this cluster. Every command and job that combines the two asks here.
 ///
 /// A clone has the terms of its original, but another address. A rolled-back cluster has both, but an older checkpoint: PD has each
 /// checkpoint before the archive does.
-pub async fn check_cluster(cluster: &Cluster, archive: &SharedStorage) -> Result<(), Failure> {
+pub async fn check_cluster(
+    cluster: &Cluster,
+    archive: &SharedStorage,
+) -> Result<Relation, Failure> {
     terms::refuse_others(&*cluster.pd, &cluster.etcd, archive).await?;
 
     let uri = archive.uri();
     let (tasks, _) = cluster.tasks.list().await?;
-    if let Some(task) = tasks.iter().find(|task| writes_to(task, &uri)) {
-        Ok(history::check(&cluster.tasks, archive, task).await?)
+    if let Some(task) = tasks.iter().find(|task| writes_to(&task.info, &uri)) {
+        history::check(&cluster.tasks, archive, task).await?;
+        Ok(Relation::Continued)
     } else if history::left_by_stop(&cluster.tasks, &uri).await?.is_some() {
-        Ok(history::refuse_to_continue(&cluster.tasks, archive, false).await?)
+        history::refuse_to_continue(&cluster.tasks, archive, false).await?;
+        Ok(Relation::NotContradicted)
     } else {
         Box::pin(check_copy(cluster, archive, &tasks)).await
     }
@@ -37,9 +53,10 @@ pub fn is_other_history(failure: &Failure) -> bool {
     matches!(failure.code, Code::HistoryForked | Code::ArchiveHeld)
 }
 
-fn writes_to(task: &Task, uri: &str) -> bool {
-    match (&task.info.storage, pitr_storage::backend_of_url(uri)) {
-        (Some(own), Ok(other)) => is_same_place(own, &other),
+/// The URI of an open storage lacks options such as the Azure account, so the task's are dropped too.
+fn writes_to(task: &StreamBackupTaskInfo, uri: &str) -> bool {
+    match (backend_of_url(&url_of_task(task)), backend_of_url(uri)) {
+        (Ok(own), Ok(other)) => is_same_place(&own, &other),
         _ => false,
     }
 }
@@ -49,26 +66,31 @@ async fn check_copy(
     cluster: &Cluster,
     copy: &SharedStorage,
     tasks: &[Task],
-) -> Result<(), Failure> {
+) -> Result<Relation, Failure> {
     let archive = catalog::open(copy).await?;
     let archived = History::of(&archive);
     let mut own = History::of_cluster(&terms::own(&cluster.etcd).await?, &archived);
     own.cluster_id = Some(cluster.pd.cluster_id());
+    let lineage = compare(&own, &archived, Witness::Unavailable);
 
-    let mut logged = None;
+    let mut checkpoints = Vec::new();
     for task in tasks {
-        let checkpoint = cluster.tasks.global_checkpoint(&task.name).await?;
-        logged = logged
-            .max(checkpoint)
-            .max(Some(Ts::new(task.info.start_ts)));
+        checkpoints.push(cluster.tasks.global_checkpoint(&task.name).await?);
     }
+    let is_reached = checkpoints
+        .iter()
+        .any(|checkpoint| *checkpoint >= archive.info.log_max);
+    // A task that has no checkpoint at the moment may be the one that wrote the copy.
+    let is_rolled_back = !is_reached && !tasks.is_empty() && !checkpoints.contains(&None);
 
-    let is_reached = logged >= archive.info.log_max;
-    if is_reached && compare(&own, &archived, Witness::Unavailable).is_one_history() {
-        return Ok(());
+    if is_rolled_back || matches!(lineage, Lineage::ForkedAt(_)) {
+        let what = "no log of this cluster continues the history of the archive";
+        Err(Failure::new(Code::HistoryForked, what).at(&archive.info.uri))
+    } else if is_reached && lineage.is_one_history() {
+        Ok(Relation::Continued)
+    } else {
+        Ok(Relation::NotContradicted)
     }
-    let what = "no log of this cluster continues the history of the archive";
-    Err(Failure::new(Code::HistoryForked, what).at(&archive.info.uri))
 }
 
 /// Fails if the log does not continue the snapshot of the time `at`. `home` is the archive that contains the snapshot, if any: a
@@ -105,4 +127,29 @@ pub async fn check_snapshot(at: Ts, home: Option<&Archive>, log: &Archive) -> Re
         ))
         .effect("nothing was written")
         .action("omit `--snapshot`, or specify the archive that contains the snapshot with `-s`"))
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_storage::Location;
+
+    use super::*;
+
+    #[test]
+    fn a_task_is_found_by_the_uri_of_its_open_storage() {
+        for url in [
+            "azure://c/prod?account-name=a",
+            "s3://b/prod?region=eu-west-1&endpoint=http://minio:9000&access-key=a&secret-access-key=b",
+            "gcs://b/prod",
+            "/backup/prod",
+        ] {
+            let task = StreamBackupTaskInfo {
+                storage: Some(backend_of_url(url).unwrap()),
+                ..StreamBackupTaskInfo::default()
+            };
+            let uri = Location::parse(url).unwrap().uri();
+            assert!(writes_to(&task, &uri), "{url}");
+            assert!(!writes_to(&task, &uri.replace("prod", "test")), "{url}");
+        }
+    }
 }

@@ -42,6 +42,7 @@ pub(super) fn complete(
     mut words: Vec<OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Vec<OsString>, Failure> {
+    move_config_to_command(program, &mut words);
     let line = CommandLine::read(program, &words);
     let file = line.config_file();
     if line.wants_help() || (file.is_some() && READ_THEIR_FILE.contains(&&*line.name)) {
@@ -72,6 +73,21 @@ pub(super) fn complete(
     });
     words.splice(position..position, added);
     Ok(words)
+}
+
+/// clap checks the required flags of a command before it passes global ones down.
+fn move_config_to_command(program: &Command, words: &mut [OsString]) {
+    let flags_start = CommandLine::read(program, words).flags_start;
+    let leading = &mut words[..flags_start];
+    let is_config = |word: &OsString| word.as_encoded_bytes().starts_with(b"--config");
+    if let Some(position) = leading.iter().position(is_config) {
+        let length = if leading[position] == "--config" {
+            2
+        } else {
+            1
+        };
+        leading[position..].rotate_left(length);
+    }
 }
 
 /// What can be known of a command line that may still lack required flags.
@@ -162,6 +178,16 @@ impl<'a> CommandLine<'a> {
         })
     }
 
+    /// Whether `serve --set` gives a setting that begins so.
+    fn sets(&self, key: &str) -> bool {
+        let is_setting = |word: &OsString| {
+            word.to_string_lossy()
+                .trim_start_matches("--set=")
+                .starts_with(key)
+        };
+        self.has("set") && self.words.iter().any(is_setting)
+    }
+
     /// Short flags may be joined, as in `-ys URL`, up to the first that takes a value.
     fn has_short(&self, word: &str, short: char) -> bool {
         let is_switch = |letter: &char| {
@@ -182,14 +208,18 @@ struct Defaults<'a> {
 }
 
 impl Defaults<'_> {
-    /// Without `-u`, the target is this machine. Whoever names a file expects its cluster instead, and must get neither.
+    /// Without `-u`, the target is this machine. Whoever has named a cluster in a setting may expect that one instead, and must get neither.
     fn require_target(&self) -> Result<(), Failure> {
         let line = self.line;
         let needs_none = line.name == "restore point" && (line.has("dry-run") || line.has("to"));
-        if self.config.is_none() || !has_target(&line.name) || !line.omits("pd") || needs_none {
+        let names_cluster = self.config.is_some() || (self.variable)(PD_VARIABLE).is_some();
+        if !names_cluster || !has_target(&line.name) || !line.omits("pd") || needs_none {
             return Ok(());
         }
-        let what = format!("`{}` does not take its cluster from `--config`", line.name);
+        let what = format!(
+            "`{}` does not take its cluster from `--config` or {PD_VARIABLE}",
+            line.name
+        );
         Err(Failure::new(Code::BadArguments, what).action("specify the PD of the target with `-u`"))
     }
 
@@ -199,10 +229,11 @@ impl Defaults<'_> {
         let is_offline = match &*line.name {
             "snapshot create" => line.has("from-archive"),
             "volumes" => line.has("storage"),
+            "key remove" => line.has("log-stopped"),
             "serve" => line.has("restore-addr") || line.has("restore-to"),
             _ => false,
         };
-        if !line.omits("pd") || has_target(&line.name) || is_offline {
+        if !line.omits("pd") || line.sets("pd-endpoints") || has_target(&line.name) || is_offline {
             return None;
         }
 
@@ -220,7 +251,7 @@ impl Defaults<'_> {
     fn certificates(&self) -> Vec<Flag> {
         let line = self.line;
         let omits_all = ["ca", "cert", "key"].iter().all(|flag| line.omits(flag));
-        if line.flag("pd").is_none() || !omits_all {
+        if line.flag("pd").is_none() || !omits_all || line.sets("security.") {
             return Vec::new();
         }
 
@@ -382,9 +413,11 @@ mod tests {
             ("volumes -s /other", ""),
             ("snapshot create", "--pd=prod"),
             ("speed-test", ""),
-            ("standby promote", ""),
+            ("standby promote -u new", ""),
+            ("serve --set pd-endpoints=[]", ""),
+            ("key remove --old-key k --log-stopped", "--storage=/prod"),
             ("backup txn -s /new", "--pd=prod"),
-            ("restore txn", ""),
+            ("restore txn -u new", ""),
         ] {
             assert_eq!(added(line, &VARIABLES).unwrap(), expected, "{line}");
         }
@@ -402,7 +435,12 @@ mod tests {
             "volumes undelete /a --at -1h --volume v --as w",
             "volumes hide --volume v",
         ] {
-            let flags = added(line, &VARIABLES).unwrap();
+            assert_eq!(
+                added(line, &VARIABLES).unwrap_err().code,
+                Code::BadArguments,
+                "{line}"
+            );
+            let flags = added(&format!("{line} -u new"), &VARIABLES).unwrap();
             assert!(!flags.contains("--pd"), "{line}: {flags}");
 
             let refusal = added(&format!("{line} --config FILE"), &[]).unwrap_err();
@@ -419,7 +457,11 @@ mod tests {
     fn a_file_supplies_cluster_certificates_archive_and_keys_before_the_variables() {
         let expected = "--pd=a:1,b:1 --ca=ca --cert=cert --key=key --storage=s3://b/p?ca-path=%2Fmy%20ca \
                         --master-key=local:///key --master-key-crypter-method=aes256-ctr";
-        for line in ["verify live --config FILE", "--config=FILE verify live"] {
+        for line in [
+            "verify live --config FILE",
+            "--config=FILE verify live",
+            "verify --config FILE live",
+        ] {
             assert_eq!(added(line, &VARIABLES).unwrap(), expected, "{line}");
         }
         let missing = added("gaps --config FILE.missing", &VARIABLES).unwrap_err();

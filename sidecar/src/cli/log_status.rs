@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pitr_failure::{Advice, Exit};
+use pitr_failure::Exit;
 use pitr_format::Ts;
 use pitr_foundation::cluster::raw_keys::RawKeys;
 use pitr_foundation::cluster::{advancer, gc_holds, members, task_state};
@@ -104,10 +104,12 @@ fn text(report: &Report) -> String {
         }
         lines.extend(task.note_of_lost_history().map(super::output::advice));
         let errors = task.last_errors.iter();
+        lines.extend(errors.map(|error| super::output::stored(&format!("error{error}"))));
         lines.extend(
-            errors.map(|error| super::output::advice(Advice::parse(&format!("error{error}")))),
+            task_state::table(&task.stores, &lines[0])
+                .iter()
+                .map(|line| super::output::stored(line)),
         );
-        lines.extend(task_state::table(&task.stores, &lines[0]));
         lines.extend(task_state::holds(&task.stores));
     }
     lines.extend(report.notes.iter().map(|note| format!("note: {note}")));

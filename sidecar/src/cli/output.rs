@@ -46,6 +46,11 @@ pub(super) fn advice(advice: impl Into<Advice>) -> String {
     known_arguments().render(&advice.into())
 }
 
+/// The same for a message that another process has stored.
+pub(super) fn stored(message: &str) -> String {
+    advice(Advice::parse(message))
+}
+
 fn known_arguments() -> &'static KnownArguments {
     ARGUMENTS.get_or_init(KnownArguments::default)
 }

@@ -113,7 +113,8 @@ async fn search(
                     let action = advice![
                         "specify the point in time with `--at`, for example from ",
                         command!["volumes history", "PATH", Archive],
-                        format!(", or: {}", failure.action)
+                        ", or: ",
+                        &failure.action
                     ];
                     failure.action(action)
                 })?;

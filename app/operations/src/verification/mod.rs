@@ -97,11 +97,11 @@ pub async fn run(
                 if let (Some(cluster), Begin::Newest) = (live, &source.policy.begin)
                     && let Err(error) = difference::report(cluster, &plan).await
                 {
-                    // The archive is right, so no failed verification is recorded either.
+                    // The difference says nothing about the archive, so no failed verification is recorded either.
                     if lineage::is_other_history(&error) {
                         return Err(failure
-                            .effect(format!("the archive is not at fault: {}", error.what))
-                            .action(error.action));
+                            .effect(format!("nothing was recorded in the archive, because {}", error.what))
+                            .action(advice!["if this cluster is a clone or was rolled back, test the archive with ", command!["verify restore", Archive]]));
                     }
                     tracing::warn!(
                         reason = error.one_line(),

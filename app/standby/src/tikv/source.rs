@@ -13,7 +13,7 @@ use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, tidb};
 use pitr_foundation::ranges::RawRange;
-use pitr_timeline::lineage;
+use pitr_timeline::lineage::{self, Relation};
 
 use crate::cluster::{Bypass, SourceCluster};
 
@@ -21,11 +21,10 @@ use crate::cluster::{Bypass, SourceCluster};
 impl SourceCluster for Cluster {
     fn lineage<'a>(&'a self, archive: &'a Archive) -> LocalBoxFuture<'a, Result<Lineage, Failure>> {
         Box::pin(async {
-            let (tasks, _) = self.tasks.list().await?;
             match lineage::check_cluster(self, archive.storage()).await {
+                Ok(Relation::Continued) => Ok(Lineage::Same),
                 // The archive of a stopped log lacks the later writes.
-                Ok(()) if tasks.is_empty() => Ok(Lineage::Unknown),
-                Ok(()) => Ok(Lineage::Same),
+                Ok(Relation::NotContradicted) => Ok(Lineage::Unknown),
                 Err(failure) if lineage::is_other_history(&failure) => Ok(Lineage::Unknown),
                 Err(failure) => Err(failure),
             }

@@ -105,7 +105,12 @@ pub(super) async fn run(args: Args) -> Outcome {
     };
     let promoted = pitr_standby::promote(&standby, &options).await?;
     args.output.show(&promoted, || args.text(&promoted))?;
-    output::warn_of(&promoted.warnings);
+    output::warn_of(
+        promoted
+            .warnings
+            .iter()
+            .map(|stored| pitr_failure::Advice::parse(stored)),
+    );
     if args.dry_run {
         return promoted.judge().map(|()| Exit::Ok);
     }

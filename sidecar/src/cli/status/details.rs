@@ -19,12 +19,12 @@ pub(super) fn lines(report: &Report) -> Vec<String> {
         lines.extend(
             task_state::table(&task.stores, &report.protection.to_string())
                 .iter()
-                .map(|line| format!("  {line}")),
+                .map(|line| output::stored(&format!("  {line}"))),
         );
         lines.extend(
             task.last_errors
                 .iter()
-                .map(|error| format!("  error:       {error}")),
+                .map(|error| output::stored(&format!("  error:       {error}"))),
         );
         for sidecar in &report.sidecars {
             let page = sidecar.page.as_ref();

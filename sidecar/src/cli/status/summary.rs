@@ -184,10 +184,8 @@ fn problems(task: &TaskReport, verdict: &str, lag_limit: Duration) -> Vec<String
         .cloned()
         .collect();
     if !troubled.is_empty() {
-        lines.extend(task_state::table(
-            &troubled,
-            &format!("{verdict}{}", lines.concat()),
-        ));
+        let table = task_state::table(&troubled, &format!("{verdict}{}", lines.concat()));
+        lines.extend(table.iter().map(|row| output::stored(row)));
     }
     lines
 }

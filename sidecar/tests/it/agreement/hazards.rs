@@ -178,7 +178,7 @@ pub fn roll_back_cluster(scene: &mut Scene) {
         assert_eq!(ran.code, 20, "{}", ran.stderr);
         let verdict = tikv_pitr(&["gaps", "--json", "-s", &url]).json();
         assert_eq!(verdict["verdict"], "exact", "{verdict}");
-        ran.fails_with(20, &["the archive is not at fault"]);
+        ran.fails_with(20, &["nothing was recorded in the archive"]);
     }
     scene
         .cluster

@@ -55,7 +55,8 @@ impl TaskHost {
     /// A clone, or the cluster after a rollback, has the same tasks and settings, and would delete from the archive of the original.
     pub(super) async fn check_owner(&self) -> Result<(), Failure> {
         let (cluster, archive) = (&self.runner.cluster, self.open_archive()?);
-        lineage::check_cluster(cluster, &archive).await
+        lineage::check_cluster(cluster, &archive).await?;
+        Ok(())
     }
 
     /// Waits until `pause` has passed on this machine or on PD. The ages of snapshots are measured by PD, and the timers of a machine
