@@ -12,8 +12,7 @@ use pitr_format::{RecordBatch, Ts};
 use pitr_operations::log::compact::{self, LEAST_BYTES, PART_BYTES};
 use pitr_operations::snapshot::derived_snapshot;
 use pitr_storage::{SharedStorage, open_url};
-use pitr_timeline::LogSource;
-use pitr_timeline::Timeline;
+use pitr_timeline::{LogSource, Timeline};
 
 use crate::Result;
 use crate::capture::runtime;

@@ -8,9 +8,8 @@ use async_trait::async_trait;
 use pitr_archive::Env;
 use pitr_operations::snapshot::derived_snapshot;
 use pitr_storage::{SharedStorage, open_url};
-use pitr_timeline::LogSource;
-use pitr_timeline::Timeline;
 use pitr_timeline::completeness::Verdict;
+use pitr_timeline::{LogSource, Timeline};
 
 use crate::Result;
 use crate::capture::runtime;

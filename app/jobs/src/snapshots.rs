@@ -9,8 +9,7 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::time;
 use pitr_foundation::time::Schedule;
-use pitr_operations::snapshot::due;
-use pitr_operations::snapshot::request;
+use pitr_operations::snapshot::{due, request};
 use pitr_timeline::Timeline;
 
 use crate::{CHECK_INTERVAL, Host, Job, backoff};

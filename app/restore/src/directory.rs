@@ -10,8 +10,7 @@ use std::time::Instant;
 
 use pitr_failure::{Advice, Code, Failure};
 use pitr_format::EncodedRange;
-use pitr_foundation::json;
-use pitr_foundation::time;
+use pitr_foundation::{json, time};
 use pitr_restore_worker::Progress;
 use pitr_restore_worker::digest::quick_digest;
 use pitr_restore_worker::engine::rocks::RocksEngine;

@@ -13,10 +13,8 @@ use bytes::Bytes;
 use pitr_failure::Failure;
 use pitr_format::digest::ScanDigest;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::scan;
-use pitr_foundation::juicefs;
-use pitr_foundation::ranges;
+use pitr_foundation::cluster::{Cluster, scan};
+use pitr_foundation::{juicefs, ranges};
 
 /// Log2 of the names for each millisecond between two restores.
 const NAMES_PER_MS_BITS: u32 = 20;

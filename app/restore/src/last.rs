@@ -14,10 +14,8 @@ use pitr_cluster::tasks::imports;
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
-use pitr_foundation::json;
-use pitr_foundation::juicefs;
 use pitr_foundation::ranges::{self, RawRange};
-use pitr_foundation::time;
+use pitr_foundation::{json, juicefs, time};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 

@@ -7,8 +7,7 @@
 use std::time::Duration;
 
 use pitr_format::EncodedRange;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::pages;
+use pitr_foundation::cluster::{Cluster, pages};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

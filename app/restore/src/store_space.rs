@@ -1,8 +1,7 @@
 //! Whether the disks of a target have room for a restore: asked before the first byte, since they could be full after hours.
 
 use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::pages;
+use pitr_foundation::cluster::{Cluster, pages};
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::restore::Versions;
 use pitr_timeline::plan::RestorePlan;

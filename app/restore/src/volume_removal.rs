@@ -7,8 +7,7 @@
 use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::Cluster;
-use pitr_foundation::juicefs;
-use pitr_foundation::time;
+use pitr_foundation::{juicefs, time};
 use pitr_storage::cloud::CloudAccess;
 use pitr_timeline::VolumeRename;
 use schemars::JsonSchema;

@@ -7,9 +7,8 @@ use std::time::Duration;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
-use pitr_foundation::juicefs;
 use pitr_foundation::ranges::RawRange;
-use pitr_foundation::time;
+use pitr_foundation::{juicefs, time};
 
 /// Refuses a volume that clients have mounted for writing; others leave no trace in the metadata. Sessions that were
 /// restored with it are those of the living volume.

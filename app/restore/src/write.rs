@@ -17,8 +17,7 @@ use pitr_foundation::juicefs;
 use pitr_restore_worker::restore::{KnownFiles, MemoryLedger, Outcome};
 use pitr_restore_worker::{Progress, Report, RestoreOptions};
 use pitr_timeline::plan::RestorePlan;
-use pitr_timeline::summary;
-use pitr_timeline::{CheckedState, Writing};
+use pitr_timeline::{CheckedState, Writing, summary};
 
 use super::import_mode::ImportMode;
 use super::ledger::PdLedger;

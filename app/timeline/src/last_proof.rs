@@ -3,8 +3,7 @@
 pub use pitr_archive::inventory::LastCheck;
 use pitr_format::object_name::LAST_PROOF;
 use pitr_format::{Ts, ts};
-use pitr_foundation::json;
-use pitr_foundation::time;
+use pitr_foundation::{json, time};
 use pitr_storage::SharedStorage;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

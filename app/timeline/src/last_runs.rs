@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::{Ts, object_name};
-use pitr_foundation::json;
-use pitr_foundation::time;
+use pitr_foundation::{json, time};
 use pitr_storage::{SharedStorage, StorageError};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

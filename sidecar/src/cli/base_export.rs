@@ -5,8 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use indicatif::ProgressBar;
 use pitr_archive::Archive;
 use pitr_failure::Exit;
-use pitr_foundation::StorageUrl;
-use pitr_foundation::time;
+use pitr_foundation::{StorageUrl, time};
 use pitr_operations::snapshot::snapshot_export::{
     Copied, Export, ExportEncryption, ExportedSnapshot,
 };

@@ -7,8 +7,7 @@ use pitr_failure::Exit;
 use pitr_operations::snapshot::derived_snapshot::{self, MadeSnapshot};
 use pitr_restore_worker::Progress;
 use pitr_storage::SharedStorage;
-use pitr_timeline::LogSource;
-use pitr_timeline::When;
+use pitr_timeline::{LogSource, When};
 
 use super::args::{OutputArgs, StorageArgs, optional_point};
 use super::key_args::KeyArgs;

@@ -6,9 +6,8 @@ use pitr_cluster::tls::Security;
 use pitr_daemon::config::{Config, findings};
 use pitr_daemon::storage::environment_of;
 use pitr_failure::{Exit, Failure};
-use pitr_foundation::Source;
-use pitr_foundation::StorageUrl;
 use pitr_foundation::storage_url::environment;
+use pitr_foundation::{Source, StorageUrl};
 use pitr_operations::preflight::report::{Report, Verdict};
 use pitr_operations::status::check::{self, ConfiguredKey, Request};
 

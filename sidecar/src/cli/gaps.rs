@@ -3,8 +3,7 @@
 use pitr_archive::Env;
 use pitr_daemon::storage;
 use pitr_failure::{Exit, NextCommand};
-use pitr_timeline::When;
-use pitr_timeline::assessment;
+use pitr_timeline::{When, assessment};
 
 use super::args::{OutputArgs, StorageArgs, optional_point};
 use super::completeness_report::{self, CompletenessReport};

@@ -4,8 +4,7 @@ use std::io::{self, Write};
 
 use pitr_failure::{Code, Exit, Failure};
 use pitr_foundation::time;
-use pitr_operations::past::Access;
-use pitr_operations::past::PastData;
+use pitr_operations::past::{Access, PastData};
 use pitr_restore_worker::restore::Versions;
 use pitr_timeline::KeySelection;
 use schemars::JsonSchema;

@@ -4,12 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use pitr_failure::{Code, Exit, Failure};
-use pitr_foundation::Source;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::raw_keys::RawKeys;
-use pitr_foundation::ranges;
 use pitr_foundation::storage::keys_of_task;
-use pitr_foundation::time;
+use pitr_foundation::{Source, ranges, time};
 use pitr_operations::log::notes::Note;
 use pitr_operations::log::start::{self, Request, Started};
 use pitr_operations::log::{self, already_running};

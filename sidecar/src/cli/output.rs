@@ -10,8 +10,7 @@ use std::sync::OnceLock;
 use serde::Serialize;
 
 use pitr_daemon::advice::KnownArguments;
-use pitr_daemon::json;
-use pitr_daemon::stderr;
+use pitr_daemon::{json, stderr};
 use pitr_failure::{Advice, Code, Failure};
 pub use pitr_foundation::size::bytes;
 

@@ -10,11 +10,9 @@ use pitr_daemon::storage;
 use pitr_failure::Failure;
 use pitr_foundation::StorageUrl;
 use pitr_foundation::time::Point;
-use pitr_operations::past::Access;
-use pitr_operations::past::Options;
+use pitr_operations::past::{Access, Options};
 use pitr_restore_worker::Env;
-use pitr_timeline::LogSource;
-use pitr_timeline::{Begin, Policy, When};
+use pitr_timeline::{Begin, LogSource, Policy, When};
 use pitr_volume::path::VolumePath;
 
 use super::args::StorageArgs;

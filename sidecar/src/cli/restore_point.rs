@@ -23,15 +23,11 @@ use pitr_restore::staging::Staging;
 use pitr_restore::store_access::StoreAccess;
 use pitr_restore::volume_removal::RemovalPlan;
 use pitr_restore::workers::WorkerSource;
-use pitr_restore::{Job, Options, Restored, Source, StopSignal, TargetCluster};
-use pitr_restore::{Preview, preview};
+use pitr_restore::{Job, Options, Preview, Restored, Source, StopSignal, TargetCluster, preview};
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{Env, Progress};
-use pitr_timeline::LogSource;
-use pitr_timeline::VolumeRename;
-use pitr_timeline::base;
 use pitr_timeline::plan::RestorePlan;
-use pitr_timeline::{Begin, KeySelection, Policy, When};
+use pitr_timeline::{Begin, KeySelection, LogSource, Policy, VolumeRename, When, base};
 use schemars::JsonSchema;
 use serde::Serialize;
 

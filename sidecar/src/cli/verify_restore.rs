@@ -12,8 +12,7 @@ use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time::Point;
 use pitr_operations::verification::{self, Verified};
 use pitr_restore_worker::{Env, Progress};
-use pitr_timeline::LogSource;
-use pitr_timeline::{KeySelection, Timeline, When};
+use pitr_timeline::{KeySelection, LogSource, Timeline, When};
 
 use super::args::{OutputArgs, PdArgs, RangeArgs, StorageArgs, optional_point};
 use super::key_args::KeyArgs;

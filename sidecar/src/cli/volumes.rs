@@ -9,9 +9,8 @@ use pitr_foundation::StorageUrl;
 use pitr_foundation::storage_url::environment;
 use pitr_operations::volumes::{self, Volume};
 use pitr_restore_worker::Progress;
-use pitr_timeline::LogSource;
 use pitr_timeline::recovery_window::ArchiveFacts;
-use pitr_timeline::{Begin, Policy};
+use pitr_timeline::{Begin, LogSource, Policy};
 use schemars::JsonSchema;
 use serde::Serialize;
 

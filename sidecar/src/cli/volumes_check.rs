@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use pitr_failure::{Code, Exit, Failure};
-use pitr_foundation::juicefs;
 use pitr_foundation::plural::counted;
 use pitr_foundation::storage_url::environment;
-use pitr_foundation::time;
+use pitr_foundation::{juicefs, time};
 use pitr_juicefs::contents::check::{BucketOptions, CheckedFile, Contents, State};
 use pitr_juicefs::diff::Differences;
 use pitr_storage::cloud::Retention;

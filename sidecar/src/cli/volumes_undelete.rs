@@ -8,9 +8,7 @@ use pitr_juicefs::contents::undelete::{Undeleted, adopt_from_recoveries, undelet
 use pitr_juicefs::diff::Differences;
 use pitr_restore::volume_restore::VolumeOrigin;
 use pitr_restore::{Job, Options, Source};
-use pitr_timeline::KeySelection;
-use pitr_timeline::LogSource;
-use pitr_timeline::VolumeRename;
+use pitr_timeline::{KeySelection, LogSource, VolumeRename};
 use pitr_volume::path::VolumePath;
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -8,8 +8,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use pitr_daemon::config::Config;
-use pitr_daemon::serve;
-use pitr_daemon::storage;
+use pitr_daemon::{serve, storage};
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;

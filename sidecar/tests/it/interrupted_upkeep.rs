@@ -15,8 +15,7 @@ use pitr_operations::snapshot::derived_snapshot;
 use pitr_operations::verification;
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
 use pitr_storage::{SharedStorage, StorageErrorKind, open_url};
-use pitr_timeline::LogSource;
-use pitr_timeline::Timeline;
+use pitr_timeline::{LogSource, Timeline};
 use tempfile::TempDir;
 
 use crate::shared_snapshots::Regions;

@@ -10,8 +10,7 @@ use pitr_operations::past::scan::Found;
 use pitr_operations::past::{Access, Options, PastData};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::restore::Versions;
-use pitr_timeline::LogSource;
-use pitr_timeline::{Timeline, When};
+use pitr_timeline::{LogSource, Timeline, When};
 use serde_json::Value;
 
 use crate::archive_verbs::rows;

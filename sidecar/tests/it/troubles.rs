@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use pitr_cluster::tasks::keys;
 use pitr_daemon::config::Config;
-use pitr_daemon::serve;
-use pitr_daemon::storage;
+use pitr_daemon::{serve, storage};
 use pitr_format::{EncodedKey, Ts, object_name};
 use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_proto::pdpb::pd_client::PdClient as PdStub;

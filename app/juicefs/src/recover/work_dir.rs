@@ -17,8 +17,7 @@ use std::sync::Arc;
 
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::json;
-use pitr_foundation::time;
+use pitr_foundation::{json, time};
 use serde::{Deserialize, Serialize};
 
 use super::Request;

@@ -3,8 +3,7 @@
 use pitr_authority::history;
 use pitr_failure::Failure;
 use pitr_format::start_probe::StartProbe;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::scan;
+use pitr_foundation::cluster::{Cluster, scan};
 use pitr_storage::SharedStorage;
 use pitr_timeline::archive;
 

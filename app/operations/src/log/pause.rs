@@ -7,9 +7,8 @@ use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::keys;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::gc_holds;
 use pitr_foundation::cluster::pause_key::Pause;
+use pitr_foundation::cluster::{Cluster, gc_holds};
 
 use super::{Standing, find_task, require_safe_change};
 use crate::preflight::Exception;

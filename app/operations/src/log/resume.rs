@@ -8,9 +8,8 @@ use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::keys;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::gc_holds;
 use pitr_foundation::cluster::pause_key::Pause;
+use pitr_foundation::cluster::{Cluster, gc_holds};
 use pitr_foundation::{storage, time};
 use pitr_storage::cloud::CloudAccess;
 

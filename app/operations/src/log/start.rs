@@ -17,17 +17,14 @@ use pitr_encryption::{Keys, rotation};
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::start_probe::StartProbe;
-use pitr_foundation::StorageUrl;
 use pitr_foundation::cluster::raw_keys::{self, RawKeys};
-use pitr_foundation::cluster::reachability;
-use pitr_foundation::cluster::{Cluster, tidb};
-use pitr_foundation::cluster::{advancer, gc_holds};
+use pitr_foundation::cluster::{Cluster, advancer, gc_holds, reachability, tidb};
 use pitr_foundation::juicefs::{self, MetadataUrls};
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::source::Source;
 use pitr_foundation::storage::refuse_archive_tiers;
-use pitr_foundation::tikv_version;
 use pitr_foundation::time::{self, Point};
+use pitr_foundation::{StorageUrl, tikv_version};
 use pitr_proto::backup::{
     CompressionType, StorageBackend, StreamBackupTaskInfo, StreamBackupTaskSecurityConfig,
 };

@@ -4,8 +4,7 @@ use pitr_authority::history;
 use pitr_coordinator::coordinator::SERVICE as COORDINATOR_SERVICE;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::gc_holds;
+use pitr_foundation::cluster::{Cluster, gc_holds};
 
 use super::require_safe_change;
 use crate::preflight::Exception;

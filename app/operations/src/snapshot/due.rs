@@ -16,9 +16,8 @@ use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{AzureBlobStorage, Gcs, Local, S3, StorageBackend};
 use pitr_storage::{Location, SharedStorage};
 use pitr_timeline::base::{self, Snapshot, SnapshotState};
-use pitr_timeline::lineage;
 use pitr_timeline::snapshot_head::Head;
-use pitr_timeline::{Timeline, snapshot_folders};
+use pitr_timeline::{Timeline, lineage, snapshot_folders};
 use tokio::time::Instant;
 
 use super::backup::{self, Progress, Request, SnapshotReport, folders};

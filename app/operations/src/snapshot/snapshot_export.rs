@@ -30,11 +30,10 @@ use pitr_foundation::time;
 use pitr_proto::backup::File;
 use pitr_restore_worker::Env;
 use pitr_storage::{Payload, Segment, SharedStorage, StorageErrorKind};
-use pitr_timeline::base;
-use pitr_timeline::doubts;
 use pitr_timeline::meanwhile::Watch;
 use pitr_timeline::snapshot_folders::{self, folder_of, read_list};
 use pitr_timeline::snapshot_head::Head;
+use pitr_timeline::{base, doubts};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -5,8 +5,7 @@ use pitr_failure::Failure;
 use pitr_format::{Ts, difference};
 use pitr_foundation::cluster::Cluster;
 use pitr_timeline::last_runs::{self, Kind, Outcome};
-use pitr_timeline::lineage;
-use pitr_timeline::{CheckedState, Timeline, catalog};
+use pitr_timeline::{CheckedState, Timeline, catalog, lineage};
 
 use crate::snapshot::request::require_snapshot;
 

@@ -29,16 +29,14 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use pitr_failure::{Advice, Code, Exit, Failure, advice, command};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::gc_holds;
+use pitr_foundation::cluster::{Cluster, gc_holds};
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time;
 use pitr_timeline::completeness::Verdict;
 use pitr_timeline::last_runs::{Kind, LastRun};
-use pitr_timeline::lineage;
 use pitr_timeline::recovery_window::ArchiveFacts;
 use pitr_timeline::restore_time::ReadAmounts;
-use pitr_timeline::{Begin, CheckedState, KeySelection, LogSource, Timeline, last_runs};
+use pitr_timeline::{Begin, CheckedState, KeySelection, LogSource, Timeline, last_runs, lineage};
 use scratch_restore::ScratchRestore;
 
 /// How long GC is held after the last renewal.

@@ -2,8 +2,7 @@
 
 use jiff::Timestamp;
 use pitr_failure::{Code, Failure};
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::members;
+use pitr_foundation::cluster::{Cluster, members};
 use pitr_operations::log::status::{self, TaskReport};
 use pitr_operations::preflight::own_log_backup;
 use pitr_operations::status::protection::Protection;

@@ -20,8 +20,7 @@ use pitr_cluster::etcd::op;
 use pitr_cluster::tasks::imports;
 use pitr_failure::{Code, Failure};
 use pitr_foundation::cluster::Cluster;
-use pitr_foundation::json;
-use pitr_foundation::time;
+use pitr_foundation::{json, time};
 use pitr_restore_worker::restore::Partition;
 use serde::{Deserialize, Serialize};
 

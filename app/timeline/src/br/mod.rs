@@ -13,9 +13,8 @@ use pitr_archive::open::MetaNames;
 use pitr_failure::{Code, Failure};
 use pitr_format::chain::ChainLink;
 use pitr_format::{Ts, r_keys};
-use pitr_foundation::json;
 use pitr_foundation::storage::is_inside;
-use pitr_foundation::time;
+use pitr_foundation::{json, time};
 use pitr_storage::SharedStorage;
 use serde::{Deserialize, Serialize};
 

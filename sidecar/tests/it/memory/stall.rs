@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_daemon::config::Config;
-use pitr_daemon::serve;
-use pitr_daemon::storage;
+use pitr_daemon::{serve, storage};
 use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule};
 use tempfile::TempDir;

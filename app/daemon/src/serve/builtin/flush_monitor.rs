@@ -12,10 +12,8 @@ use pitr_cluster::tasks::Task;
 use pitr_coordinator::own_log::{FlushCounts, OwnLog, read_metrics};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::store_metrics;
-use pitr_operations::preflight::own_log_backup;
-use pitr_operations::preflight::storage_rights;
+use pitr_foundation::cluster::{Cluster, store_metrics};
+use pitr_operations::preflight::{own_log_backup, storage_rights};
 use pitr_proto::metapb::Store;
 use tokio::time::{Instant, timeout};
 

@@ -6,9 +6,8 @@ use pitr_cluster::tasks::Task;
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::juicefs;
 use pitr_foundation::storage::keys_of_task;
-use pitr_foundation::tikv_version;
+use pitr_foundation::{juicefs, tikv_version};
 use pitr_operations::preflight::{
     Command, FREQUENT_FLUSHES, ONE_WRITER_PER_STORE, Preflight, STABLE_TIKV,
 };

@@ -12,8 +12,7 @@ use pitr_format::{EncodedRange, Ts};
 use tokio::time::Instant;
 
 use pitr_foundation::cluster::task_state::{HeldBy, HoldingLock};
-use pitr_foundation::ranges;
-use pitr_foundation::time;
+use pitr_foundation::{ranges, time};
 
 /// Ended subscriptions that are remembered.
 const MAX_ENDED: usize = 256;

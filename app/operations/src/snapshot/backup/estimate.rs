@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pitr_format::EncodedRange;
-use pitr_foundation::cluster::Cluster;
-use pitr_foundation::cluster::pages;
+use pitr_foundation::cluster::{Cluster, pages};
 use serde::Deserialize;
 
 /// What PD says.

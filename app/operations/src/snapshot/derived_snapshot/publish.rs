@@ -12,16 +12,13 @@ use pitr_format::cipher::DataKey;
 use pitr_format::file_digests::FileDigests;
 use pitr_format::object_name::{FILE_DIGESTS, SNAPSHOT_HEAD};
 use pitr_format::snapshot_meta::SnapshotMeta;
-use pitr_foundation::json;
-use pitr_foundation::time;
+use pitr_foundation::{json, time};
 use pitr_proto::backup::File;
 use pitr_storage::SharedStorage;
-use pitr_timeline::base;
-use pitr_timeline::references;
 use pitr_timeline::running::running;
 use pitr_timeline::snapshot_folders::{self, is_referring, list_path};
 use pitr_timeline::snapshot_head::Head;
-use pitr_timeline::{catalog, last_proof};
+use pitr_timeline::{base, catalog, last_proof, references};
 use tokio::time::{Instant, sleep};
 
 use crate::snapshot::backup::missing_file;
