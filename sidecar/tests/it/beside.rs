@@ -285,7 +285,7 @@ fn interrupt_and_repeat(mut living: Living) {
     bring_back(source, archive, &[]).fails_with(11, &refusal);
     let status = source.run(&["status"]);
     assert!(
-        status.stdout.contains("`--abort --yes`"),
+        status.stdout.contains("`--remove-volume --yes`"),
         "{}",
         status.stdout
     );

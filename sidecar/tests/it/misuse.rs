@@ -118,8 +118,10 @@ fn values_of_a_wrong_form_are_refused_before_anything_is_asked() {
     };
     let wrong = [
         (
-            "--restored-ts",
+            "--at",
             &[
+                "tomorrow",
+                "-1parsec",
                 "noon",
                 "-10",
                 "2026-13-01T00:00:00Z",
@@ -128,9 +130,8 @@ fn values_of_a_wrong_form_are_refused_before_anything_is_asked() {
             ][..],
         ),
         ("--start-ts", &["noon", "2026-01-01"]),
-        ("--at", &["tomorrow", "-1parsec"]),
-        ("--from", &["noon"]),
-        ("--to", &["1e9"]),
+        ("--since", &["noon"]),
+        ("--until", &["1e9"]),
         ("--range", &["zz", "61", "61:6", "62:61", "61:61", ""]),
         ("--memory", &["512", "lots", "-1MiB", "99999999999GiB"]),
         ("--gc-ttl", &["soon", "24", "-1h"]),
@@ -143,10 +144,7 @@ fn values_of_a_wrong_form_are_refused_before_anything_is_asked() {
     for (flag, values) in wrong {
         let with: Vec<_> = verbs
             .iter()
-            .filter(|(_, page)| {
-                // An alias is listed as `[aliases: --flag]`.
-                page.contains(&format!("{flag} <")) || page.contains(&format!("{flag}]"))
-            })
+            .filter(|(_, page)| page.contains(&format!("{flag} <")))
             .collect();
         assert!(!with.is_empty(), "no verb has {flag}");
         for (words, _) in with {

@@ -125,10 +125,10 @@ fn completions_and_manual_know_every_verb() {
 fn the_first_page_of_help_lists_the_verbs() {
     let help = tikv_pitr(&["--help"]).stdout;
     let listed = help
-        .split("Protect:")
+        .split("Start here:")
         .nth(1)
         .unwrap()
-        .split("Options:")
+        .split("Which check")
         .next()
         .unwrap();
     let verbs: Vec<_> = listed
@@ -136,6 +136,10 @@ fn the_first_page_of_help_lists_the_verbs() {
         .filter(|line| line.starts_with("  ") && !line.starts_with("   "))
         .filter_map(|line| line.split_whitespace().next())
         .collect();
+    assert_eq!(
+        verbs[..5],
+        ["serve", "status", "restore", "verify", "volumes"]
+    );
     for verb in [
         "serve",
         "status",

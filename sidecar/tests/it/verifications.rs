@@ -33,7 +33,7 @@ fn any_moment_can_be_verified_and_the_result_is_shown_with_its_age() {
 }
 
 #[test]
-fn a_cluster_that_lacks_one_write_of_its_log_is_told_from_the_others() {
+fn a_clone_that_lacks_one_write_of_the_log_differs_and_is_not_held_against_the_archive() {
     let (source, archive) = (Cluster::start(), Storage::new());
     let client = Client::of(&source);
     source.log_start(&archive.url()).json();
@@ -55,9 +55,12 @@ fn a_cluster_that_lacks_one_write_of_its_log_is_told_from_the_others() {
     let at = at.to_string();
     let differs = copy.run(&["verify", "live", "--at", &at, "-s", &archive.url()]);
     let key = hex::encode_upper("demo/0301");
-    differs.fails_with(20, &["1 of the keys", &key, "tikv-pitr history KEY"]);
+    differs.fails_with(20, &["1 of the keys", &key, "nothing was recorded"]);
     let status = copy.run(&["status"]).stdout;
-    assert!(status.contains("verify live:    failed in "), "{status}");
+    assert!(
+        status.contains("task t:") && !status.contains("verify live:"),
+        "{status}"
+    );
     let other = Cluster::start();
     let refused = other.run(&["verify", "live", "-s", &archive.url()]);
     refused.fails_with(11, &["the log belongs to cluster"]);

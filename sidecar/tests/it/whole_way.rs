@@ -122,7 +122,7 @@ fn a_restore_of_the_changes_alone_says_that_older_data_is_missing_and_how_it_com
     let (target, url) = (Cluster::start(), archive.url());
     let restore = ["restore", "point", "-s", &url];
     let refused = target.run(&restore);
-    refused.fails_with(2, &["PITR1502", "--log-only", "`--base URL`"]);
+    refused.fails_with(2, &["PITR1502", "--log-only", "`--snapshot URL`"]);
     let restored = target.run(&[&restore[..], &["--log-only", "--json"]].concat());
     let report = restored.json();
     assert_eq!(
@@ -142,7 +142,7 @@ fn a_restore_of_the_changes_alone_says_that_older_data_is_missing_and_how_it_com
     );
     // What is in the way is not what should come first.
     let again = target.run(&[&restore[..], &["--log-only"]].concat());
-    again.fails_with(11, &["PITR1505", "`--base URL`"]);
+    again.fails_with(11, &["PITR1505", "`--snapshot URL`"]);
     let text = Cluster::start().run(&[&restore[..], &["--log-only"]].concat());
     assert!(
         text.stdout

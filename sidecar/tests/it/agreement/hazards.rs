@@ -139,7 +139,10 @@ pub fn find_difference(scene: &mut Scene) {
     verify(scene, scene.before.at.to_string()).json();
     destroy_a(scene);
     scene.log_changes();
-    verify(scene, scene.within.at.to_string()).fails_with(20, &["1 of the keys"]);
+    verify(scene, scene.within.at.to_string())
+        .fails_with(20, &["1 of the keys", "tikv-pitr history KEY"]);
+    let status = scene.cluster.run(&["status"]).stdout;
+    assert!(status.contains("verify live:    failed in "), "{status}");
 }
 
 /// As `log start --take-over` leaves an archive from which it cannot remove the log of a clone.
