@@ -61,7 +61,7 @@ fn writes_to(task: &StreamBackupTaskInfo, uri: &str) -> bool {
     }
 }
 
-/// PD has no record of this storage, so it is compared with all logs of the cluster.
+/// PD has no record of this storage, so it is compared with the log that it was copied from, or with all logs if that is unknown.
 async fn check_copy(
     cluster: &Cluster,
     copy: &SharedStorage,
@@ -73,15 +73,27 @@ async fn check_copy(
     own.cluster_id = Some(cluster.pd.cluster_id());
     let lineage = compare(&own, &archived, Witness::Unavailable);
 
+    let mut logs: Vec<_> = tasks.iter().collect();
+    let mut stopped_at = None;
+    if let Some(copy) = &archive.catalog().copy {
+        stopped_at = history::left_by_stop(&cluster.tasks, &copy.source).await?;
+        let is_source = |task: &&Task| writes_to(&task.info, &copy.source);
+        if stopped_at.is_some() || logs.iter().any(is_source) {
+            logs.retain(is_source);
+        }
+    }
+
     let mut checkpoints = Vec::new();
-    for task in tasks {
+    for task in logs {
         checkpoints.push(cluster.tasks.global_checkpoint(&task.name).await?);
     }
     let is_reached = checkpoints
         .iter()
         .any(|checkpoint| *checkpoint >= archive.info.log_max);
     // A task that has no checkpoint at the moment may be the one that wrote the copy.
-    let is_rolled_back = !is_reached && !tasks.is_empty() && !checkpoints.contains(&None);
+    let is_end_known =
+        (stopped_at.is_some() || !checkpoints.is_empty()) && !checkpoints.contains(&None);
+    let is_rolled_back = is_end_known && !is_reached && stopped_at < archive.info.log_max;
 
     if is_rolled_back || matches!(lineage, Lineage::ForkedAt(_)) {
         let what = "no log of this cluster continues the history of the archive";

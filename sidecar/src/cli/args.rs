@@ -193,18 +193,14 @@ pub fn rate(text: &str) -> Result<u64, String> {
 #[derive(Clone, Copy, Debug, Args)]
 pub struct RateArgs {
     /// Limit on the average data transferred per second: a number of MiB, or a size such as `500KiB`. Default: no limit.
-    #[arg(long, value_name = "RATE", value_parser = rate)]
+    #[arg(long, alias = "rate-limit", value_name = "RATE", value_parser = rate)]
     ratelimit: Option<u64>,
-    /// Not an alias, because a number without a unit means bytes here.
-    #[arg(long, hide = true, conflicts_with = "ratelimit")]
-    rate_limit: Option<ByteSize>,
 }
 
 impl RateArgs {
     /// 0 if there is no limit.
     pub fn bytes_per_second(self) -> u64 {
-        let limit = self.ratelimit.or(self.rate_limit.map(ByteSize::get));
-        limit.unwrap_or_default()
+        self.ratelimit.unwrap_or_default()
     }
 }
 

@@ -76,6 +76,52 @@ fn disks_that_were_set_back_end_the_log_and_the_archive_keeps_the_history_that_i
 }
 
 #[test]
+fn a_second_copy_stays_exact_when_a_rolled_back_cluster_stops_its_log_and_starts_another() {
+    let (cluster, archive, copy) = (Cluster::start(), Storage::new(), Storage::new());
+    cluster.log_start(&archive.url()).json();
+    // One sidecar throughout, so that no claim shows the rollback.
+    let sidecar = Sidecar::start(&cluster);
+    let write = |cluster: &Cluster, round| {
+        let client = Client::of(cluster);
+        client.write(&load(round));
+        cluster.wait_checkpoint(client.now());
+    };
+    write(&cluster, 1);
+    let (cluster, disks) = cluster.copied();
+    write(&cluster, 2);
+    sidecar.stop();
+    crate::command::tikv_pitr(&[
+        "archive",
+        "copy",
+        "--json",
+        "-s",
+        &archive.url(),
+        "--to",
+        &copy.url(),
+    ])
+    .json();
+
+    let cluster = cluster.set_back(&disks);
+    let assert_copy_stays_exact = || {
+        let verified = cluster.run(&["verify", "live", "-s", &copy.url()]);
+        verified.fails_with(20, &["nothing was recorded"]);
+        let found = crate::command::tikv_pitr(&["gaps", "--json", "-s", &copy.url()]).json();
+        assert_eq!(found["verdict"], "exact", "{found}");
+    };
+    assert_copy_stays_exact();
+
+    cluster
+        .run(&["log", "stop", "--task-name", "t", "--json"])
+        .json();
+    assert_copy_stays_exact();
+
+    let next = Storage::new();
+    cluster.log_start(&next.url()).json();
+    log(&cluster, 3);
+    assert_copy_stays_exact();
+}
+
+#[test]
 fn a_sidecar_that_outlives_a_step_back_of_its_cluster_writes_nothing_more() {
     let (mut cluster, archive) = (Cluster::start(), Storage::new());
     cluster.log_start(&archive.url()).json();

@@ -9,11 +9,20 @@ pub(super) fn error(text: &str, error: &toml::de::Error) -> ConfigError {
         text.lines().nth(number)
     });
     let cause = line.and_then(|line| line.chars().find_map(describe));
-    let message = error.to_string();
+    let message = without_secrets(error, line);
     ConfigError::Syntax(match cause {
         Some(cause) => format!("{}\n{cause}", message.trim_end()),
         None => message,
     })
+}
+
+/// The parser quotes the line, and the options of a URL may be credentials.
+fn without_secrets(error: &toml::de::Error, line: Option<&str>) -> String {
+    let message = error.to_string();
+    match line.and_then(|line| line.split_once('?')) {
+        Some((_, options)) if !options.is_empty() => message.replace(options, "…"),
+        _ => message,
+    }
 }
 
 fn describe(character: char) -> Option<String> {
@@ -31,4 +40,22 @@ fn describe(character: char) -> Option<String> {
     };
     let code = u32::from(character);
     Some(format!("the line contains {name} (U+{code:04X}): {action}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::Config;
+
+    #[test]
+    fn the_quoted_line_has_no_credentials() {
+        let unclosed = "url = \"s3://b/p?access-key=a&secret-access-key=hunter2";
+        for end in ["", "\n", "\r\n", "\" x\n"] {
+            let text = format!("[storage]\n{unclosed}{end}");
+            let message = Config::parse(&text).unwrap_err().to_string();
+            assert!(
+                message.contains("line 2") && !message.contains("hunter2"),
+                "{message}"
+            );
+        }
+    }
 }
