@@ -9,7 +9,7 @@
 //!
 //! Used by the tests of all crates and by the simulation.
 
-use std::ops::Range;
+use std::any::Any;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use crate::error::{Context, StorageErrorKind};
-use crate::{ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, Storage, StorageError};
+use crate::intercept::{Interceptor, Operation, Response};
+use crate::{Result, SharedStorage};
 
 /// The kinds of calls that a rule can look at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,143 +246,50 @@ impl FaultyStorage {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
-    /// Waits, and fails if an error before the effect strikes.
-    async fn enter(&self, call: Call, action: &'static str, path: &str) -> Result<Strike> {
+#[async_trait]
+impl Interceptor for FaultyStorage {
+    fn inner(&self) -> &SharedStorage {
+        &self.inner
+    }
+
+    async fn intercept<'a, T: Send + 'static>(
+        &'a self,
+        operation: Operation<'_>,
+        send: impl Fn(&'a SharedStorage) -> Response<'a, T> + Send,
+    ) -> Result<T> {
+        let (call, action, path) = match operation {
+            Operation::Put(path, _) => (Call::Write, "write", path),
+            Operation::Replace(path) => (Call::Write, "replace", path),
+            Operation::Get(path) | Operation::Head(path) => (Call::Read, "read", path),
+            Operation::List(prefix) => (Call::List, "list", prefix),
+            Operation::Delete(path) => (Call::Delete, "delete", path),
+            Operation::RemoveLeftovers => return send(&self.inner).await,
+        };
+        let injected = |kind, detail: &str| {
+            let uri = &self.inner.uri();
+            Context { action, path, uri }.fail(kind, detail)
+        };
+
         let strike = self.state().judge(call, path);
         if !strike.delay.is_zero() {
             tokio::time::sleep(strike.delay).await;
         }
-        match strike.before {
-            Some(kind) => Err(self.injected(action, path, kind, "injected before the effect")),
-            None => Ok(strike),
+        if let Some(kind) = strike.before {
+            return Err(injected(kind, "injected before the effect"));
         }
-    }
 
-    /// Passes the answer on, unless an error after the effect strikes.
-    fn leave<T>(
-        &self,
-        strike: &Strike,
-        action: &'static str,
-        path: &str,
-        answer: Result<T>,
-    ) -> Result<T> {
-        match strike.after {
-            Some(kind) if answer.is_ok() => {
-                Err(self.injected(action, path, kind, "injected after the effect"))
-            }
-            _ => answer,
+        let mut answer = send(&self.inner).await?;
+        if let Some(kind) = strike.after {
+            return Err(injected(kind, "injected after the effect"));
         }
-    }
 
-    fn injected(
-        &self,
-        action: &'static str,
-        path: &str,
-        kind: StorageErrorKind,
-        detail: &str,
-    ) -> StorageError {
-        Context {
-            action,
-            path,
-            uri: &self.inner.uri(),
+        // Only `get` and `get_range` answer with bytes.
+        let bytes = (&mut answer as &mut dyn Any).downcast_mut::<Bytes>();
+        if let Some(bytes) = bytes.filter(|_| strike.short_read) {
+            bytes.truncate(bytes.len() / 2);
         }
-        .fail(kind, detail)
-    }
-}
-
-fn shorten(strike: &Strike, data: Bytes) -> Bytes {
-    if strike.short_read {
-        data.slice(..data.len() / 2)
-    } else {
-        data
-    }
-}
-
-#[async_trait]
-impl Storage for FaultyStorage {
-    async fn put(&self, path: &str, data: Payload) -> Result<()> {
-        let strike = self.enter(Call::Write, "write", path).await?;
-        self.leave(&strike, "write", path, self.inner.put(path, data).await)
-    }
-
-    async fn put_new(&self, path: &str, data: Payload) -> Result<()> {
-        let strike = self.enter(Call::Write, "write", path).await?;
-        self.leave(&strike, "write", path, self.inner.put_new(path, data).await)
-    }
-
-    async fn replace(&self, path: &str, expected: &[u8], data: Payload) -> Result<()> {
-        let strike = self.enter(Call::Write, "replace", path).await?;
-        let replaced = self.inner.replace(path, expected, data).await;
-        self.leave(&strike, "replace", path, replaced)
-    }
-
-    async fn get(&self, path: &str) -> Result<Bytes> {
-        let strike = self.enter(Call::Read, "read", path).await?;
-        let answer = self
-            .inner
-            .get(path)
-            .await
-            .map(|data| shorten(&strike, data));
-        self.leave(&strike, "read", path, answer)
-    }
-
-    async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
-        let strike = self.enter(Call::Read, "read", path).await?;
-        let answer = self
-            .inner
-            .get_range(path, range)
-            .await
-            .map(|data| shorten(&strike, data));
-        self.leave(&strike, "read", path, answer)
-    }
-
-    async fn head(&self, path: &str) -> Result<Option<ObjectInfo>> {
-        let strike = self.enter(Call::Read, "read", path).await?;
-        self.leave(&strike, "read", path, self.inner.head(path).await)
-    }
-
-    async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
-        let strike = self.enter(Call::List, "list", prefix).await?;
-        self.leave(&strike, "list", prefix, self.inner.list(prefix).await)
-    }
-
-    async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
-        let strike = self.enter(Call::List, "list", prefix).await?;
-        let listed = self.inner.list_versions(prefix).await;
-        self.leave(&strike, "list", prefix, listed)
-    }
-
-    async fn list_after(
-        &self,
-        prefix: &str,
-        after: &str,
-        most: usize,
-    ) -> Result<Vec<ObjectVersion>> {
-        let strike = self.enter(Call::List, "list", prefix).await?;
-        let listed = self.inner.list_after(prefix, after, most).await;
-        self.leave(&strike, "list", prefix, listed)
-    }
-
-    async fn folders(&self) -> Result<Vec<String>> {
-        let strike = self.enter(Call::List, "list", "").await?;
-        self.leave(&strike, "list", "", self.inner.folders().await)
-    }
-
-    async fn delete(&self, path: &str) -> Result<()> {
-        let strike = self.enter(Call::Delete, "delete", path).await?;
-        self.leave(&strike, "delete", path, self.inner.delete(path).await)
-    }
-
-    fn keys(&self) -> Option<crate::SharedKeys> {
-        self.inner.keys()
-    }
-
-    fn uri(&self) -> String {
-        self.inner.uri()
-    }
-
-    async fn remove_leftovers(&self, older_than: Duration) -> Result<u64> {
-        self.inner.remove_leftovers(older_than).await
+        Ok(answer)
     }
 }

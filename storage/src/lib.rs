@@ -19,6 +19,8 @@ pub mod cloud;
 mod durable_file;
 pub mod error;
 pub mod fault;
+#[doc(hidden)]
+pub mod intercept;
 mod keys;
 mod local;
 pub mod location;

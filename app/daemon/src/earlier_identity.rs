@@ -2,16 +2,12 @@
 //! upgrade must not end a log that was started that way: if the profile's keys are refused before they have written anything,
 //! the storage is used with the earlier identity.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
-use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
-use pitr_storage::{
-    ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, Storage, StorageErrorKind,
-};
+use pitr_storage::intercept::{Interceptor, Operation, Response};
+use pitr_storage::{Result, SharedStorage, StorageErrorKind};
 
 const UNDECIDED: u8 = 0;
 const PROFILE: u8 = 1;
@@ -25,31 +21,6 @@ pub struct EarlierIdentity {
     decided: AtomicU8,
 }
 
-/// What a call proves if it succeeds. Keys that may only read are of no use for a log.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Access {
-    Read,
-    Write,
-}
-
-/// Makes a call with the identity that was decided for, or decides by it.
-macro_rules! call {
-    ($self:ident, $access:expr, $storage:ident => $call:expr) => {{
-        if $self.decided.load(Relaxed) == EARLIER {
-            let $storage = &$self.earlier;
-            return $call.await;
-        }
-        let $storage = &$self.profile;
-        let answer = $call.await;
-        if !$self.is_refused(&answer, $access) {
-            return answer;
-        }
-        let $storage = &$self.earlier;
-        let earlier = $call.await;
-        $self.decide(answer, earlier)
-    }};
-}
-
 impl EarlierIdentity {
     /// `profile` has the keys of the profile, `earlier` the identity of before.
     pub fn over(profile: SharedStorage, earlier: SharedStorage) -> SharedStorage {
@@ -61,9 +32,14 @@ impl EarlierIdentity {
     }
 
     /// Whether the earlier identity has to be tried. Keys that have written something are kept, whatever is refused later.
-    fn is_refused<T>(&self, answer: &Result<T>, access: Access) -> bool {
+    fn is_refused<T>(&self, answer: &Result<T>, operation: Operation<'_>) -> bool {
+        // Keys that may only read are of no use for a log.
+        let is_write = matches!(
+            operation,
+            Operation::Put(..) | Operation::Replace(_) | Operation::Delete(_)
+        );
         match answer {
-            Ok(_) if access == Access::Write => {
+            Ok(_) if is_write => {
                 // The first decision stays: another call may have found the earlier identity meanwhile.
                 let _ = self
                     .decided
@@ -98,62 +74,28 @@ impl EarlierIdentity {
 }
 
 #[async_trait]
-impl Storage for EarlierIdentity {
-    async fn put(&self, path: &str, data: Payload) -> Result<()> {
-        call!(self, Access::Write, storage => storage.put(path, data.clone()))
+impl Interceptor for EarlierIdentity {
+    fn inner(&self) -> &SharedStorage {
+        &self.profile
     }
 
-    async fn put_new(&self, path: &str, data: Payload) -> Result<()> {
-        call!(self, Access::Write, storage => storage.put_new(path, data.clone()))
-    }
+    /// Makes a call with the identity that was decided for, or decides by it.
+    async fn intercept<'a, T: Send + 'static>(
+        &'a self,
+        operation: Operation<'_>,
+        send: impl Fn(&'a SharedStorage) -> Response<'a, T> + Send,
+    ) -> Result<T> {
+        if self.decided.load(Relaxed) == EARLIER {
+            return send(&self.earlier).await;
+        }
 
-    async fn replace(&self, path: &str, expected: &[u8], data: Payload) -> Result<()> {
-        call!(self, Access::Write, storage => storage.replace(path, expected, data.clone()))
-    }
+        let answer = send(&self.profile).await;
+        if !self.is_refused(&answer, operation) {
+            return answer;
+        }
 
-    async fn get(&self, path: &str) -> Result<Bytes> {
-        call!(self, Access::Read, storage => storage.get(path))
-    }
-
-    async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
-        call!(self, Access::Read, storage => storage.get_range(path, range.clone()))
-    }
-
-    async fn head(&self, path: &str) -> Result<Option<ObjectInfo>> {
-        call!(self, Access::Read, storage => storage.head(path))
-    }
-
-    async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
-        call!(self, Access::Read, storage => storage.list(prefix))
-    }
-
-    async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
-        call!(self, Access::Read, storage => storage.list_versions(prefix))
-    }
-
-    async fn list_after(
-        &self,
-        prefix: &str,
-        after: &str,
-        most: usize,
-    ) -> Result<Vec<ObjectVersion>> {
-        call!(self, Access::Read, storage => storage.list_after(prefix, after, most))
-    }
-
-    async fn delete(&self, path: &str) -> Result<()> {
-        call!(self, Access::Write, storage => storage.delete(path))
-    }
-
-    fn keys(&self) -> Option<pitr_storage::SharedKeys> {
-        self.profile.keys()
-    }
-
-    fn uri(&self) -> String {
-        self.profile.uri()
-    }
-
-    async fn remove_leftovers(&self, older_than: Duration) -> Result<u64> {
-        call!(self, Access::Read, storage => storage.remove_leftovers(older_than))
+        let earlier = send(&self.earlier).await;
+        self.decide(answer, earlier)
     }
 }
 

@@ -1,13 +1,12 @@
 //! Reports storage calls that are still waiting for a response. An error comes only when all retries have timed out, and until then the
 //! task would look healthy.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
-use pitr_storage::{ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, Storage};
+use pitr_storage::intercept::{Interceptor, Operation, Response};
+use pitr_storage::{Result, SharedStorage};
 use tokio::time::{Instant, sleep_until};
 
 /// Calls that take longer are reported.
@@ -33,96 +32,42 @@ impl SlowCallReporter {
             limit,
         })
     }
+}
 
-    async fn call<T>(
-        &self,
-        what: impl Fn() -> String,
-        bytes: u64,
-        call: impl Future<Output = T>,
-    ) -> T {
+#[async_trait]
+impl Interceptor for SlowCallReporter {
+    fn inner(&self) -> &SharedStorage {
+        &self.inner
+    }
+
+    async fn intercept<'a, T: Send + 'static>(
+        &'a self,
+        operation: Operation<'_>,
+        send: impl Fn(&'a SharedStorage) -> Response<'a, T> + Send,
+    ) -> Result<T> {
+        let mut call = send(&self.inner);
+        let (verb, path, bytes) = match operation {
+            Operation::Put(path, bytes) => ("write", path, bytes),
+            Operation::Replace(path) => ("replace", path, 0),
+            Operation::Get(path) => ("read", path, 0),
+            Operation::Head(path) => ("look for", path, 0),
+            Operation::List(prefix) => ("list", prefix, 0),
+            Operation::Delete(path) => ("delete", path, 0),
+            Operation::RemoveLeftovers => return call.await,
+        };
+
         let limit = self.limit + Duration::from_secs(bytes / SLOW_UPLOAD_RATE);
-        tokio::pin!(call);
         tokio::select! {
             biased;
             answer = &mut call => return answer,
             () = sleep_until(Instant::now() + limit) => {}
         }
+
         (self.on_slow_call)(format!(
-            "the storage takes longer than {limit:?}: {} in {}; the log waits; check the storage and the network to it",
-            what(),
+            "the storage takes longer than {limit:?}: {verb} {path} in {}; the log waits; check the storage and the network to it",
             self.inner.uri()
         ));
         call.await
-    }
-}
-
-#[async_trait]
-impl Storage for SlowCallReporter {
-    async fn put(&self, path: &str, data: Payload) -> Result<()> {
-        let (what, bytes) = (|| format!("write {path}"), data.len());
-        self.call(what, bytes, self.inner.put(path, data)).await
-    }
-
-    async fn put_new(&self, path: &str, data: Payload) -> Result<()> {
-        let (what, bytes) = (|| format!("write {path}"), data.len());
-        self.call(what, bytes, self.inner.put_new(path, data)).await
-    }
-
-    async fn replace(&self, path: &str, expected: &[u8], data: Payload) -> Result<()> {
-        let replaced = self.inner.replace(path, expected, data);
-        self.call(|| format!("replace {path}"), 0, replaced).await
-    }
-
-    async fn get(&self, path: &str) -> Result<Bytes> {
-        let read = self.inner.get(path);
-        self.call(|| format!("read {path}"), 0, read).await
-    }
-
-    async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
-        let read = self.inner.get_range(path, range);
-        self.call(|| format!("read {path}"), 0, read).await
-    }
-
-    async fn head(&self, path: &str) -> Result<Option<ObjectInfo>> {
-        let looked = self.inner.head(path);
-        self.call(|| format!("look for {path}"), 0, looked).await
-    }
-
-    async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
-        let listed = self.inner.list(prefix);
-        self.call(|| format!("list {prefix}"), 0, listed).await
-    }
-
-    async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
-        let listed = self.inner.list_versions(prefix);
-        self.call(|| format!("list {prefix}"), 0, listed).await
-    }
-
-    async fn list_after(
-        &self,
-        prefix: &str,
-        after: &str,
-        most: usize,
-    ) -> Result<Vec<ObjectVersion>> {
-        let listed = self.inner.list_after(prefix, after, most);
-        self.call(|| format!("list {prefix}"), 0, listed).await
-    }
-
-    async fn delete(&self, path: &str) -> Result<()> {
-        let deleted = self.inner.delete(path);
-        self.call(|| format!("delete {path}"), 0, deleted).await
-    }
-
-    fn keys(&self) -> Option<pitr_storage::SharedKeys> {
-        self.inner.keys()
-    }
-
-    fn uri(&self) -> String {
-        self.inner.uri()
-    }
-
-    async fn remove_leftovers(&self, older_than: Duration) -> Result<u64> {
-        self.inner.remove_leftovers(older_than).await
     }
 }
 

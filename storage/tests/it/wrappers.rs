@@ -36,10 +36,8 @@ const INHERITED_DEFAULTS: &[(&str, &[&str])] = &[
             "remove_leftovers",
         ],
     ),
-    // Wrappers. The default of `folders` is slower but correct, and only the operator calls it, on a backend.
-    ("EarlierIdentity", &["folders"]),
+    // A wrapper. The default of `folders` is slower but correct, and only the operator calls it, on a backend.
     ("GuardedArchive", &["folders"]),
-    ("SlowCallReporter", &["folders"]),
     // Only `speed-test` calls `remove_leftovers`, and never through these.
     ("ChangedStorage", &["folders", "remove_leftovers"]),
     // No test encrypts through these.

@@ -1,17 +1,14 @@
 //! Detects that a worker has lost its storage. Retries of requests that time out would delay a takeover by many minutes.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_failure::{Code, Failure};
 use pitr_format::Class;
-use pitr_storage::{
-    ObjectInfo, ObjectVersion, Payload, Result, SharedKeys, SharedStorage, Storage,
-};
+use pitr_storage::intercept::{Interceptor, Operation, Response};
+use pitr_storage::{Result, SharedStorage};
 use tokio::time::sleep;
 
 /// A worker leaves the restore after it has waited this long without any usable response.
@@ -58,7 +55,7 @@ impl StorageWatchdog {
                     Code::StorageUnreachable,
                     format!("the storage has not responded for {timeout:?}{cause}"),
                 )
-                .at(self.uri());
+                .at(self.inner.uri());
             }
         }
     }
@@ -78,67 +75,17 @@ impl StorageWatchdog {
 }
 
 #[async_trait]
-impl Storage for StorageWatchdog {
-    async fn put(&self, path: &str, data: Payload) -> Result<()> {
-        self.watch(self.inner.put(path, data)).await
+impl Interceptor for StorageWatchdog {
+    fn inner(&self) -> &SharedStorage {
+        &self.inner
     }
 
-    async fn put_new(&self, path: &str, data: Payload) -> Result<()> {
-        self.watch(self.inner.put_new(path, data)).await
-    }
-
-    async fn delete(&self, path: &str) -> Result<()> {
-        self.watch(self.inner.delete(path)).await
-    }
-
-    async fn get(&self, path: &str) -> Result<Bytes> {
-        self.watch(self.inner.get(path)).await
-    }
-
-    async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
-        self.watch(self.inner.get_range(path, range)).await
-    }
-
-    async fn head(&self, path: &str) -> Result<Option<ObjectInfo>> {
-        self.watch(self.inner.head(path)).await
-    }
-
-    async fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
-        self.watch(self.inner.list(prefix)).await
-    }
-
-    async fn list_versions(&self, prefix: &str) -> Result<Vec<ObjectVersion>> {
-        self.watch(self.inner.list_versions(prefix)).await
-    }
-
-    async fn list_after(
-        &self,
-        prefix: &str,
-        after: &str,
-        limit: usize,
-    ) -> Result<Vec<ObjectVersion>> {
-        self.watch(self.inner.list_after(prefix, after, limit))
-            .await
-    }
-
-    async fn replace(&self, path: &str, expected: &[u8], data: Payload) -> Result<()> {
-        self.watch(self.inner.replace(path, expected, data)).await
-    }
-
-    async fn folders(&self) -> Result<Vec<String>> {
-        self.watch(self.inner.folders()).await
-    }
-
-    async fn remove_leftovers(&self, older_than: Duration) -> Result<u64> {
-        self.watch(self.inner.remove_leftovers(older_than)).await
-    }
-
-    fn keys(&self) -> Option<SharedKeys> {
-        self.inner.keys()
-    }
-
-    fn uri(&self) -> String {
-        self.inner.uri()
+    async fn intercept<'a, T: Send + 'static>(
+        &'a self,
+        _operation: Operation<'_>,
+        send: impl Fn(&'a SharedStorage) -> Response<'a, T> + Send,
+    ) -> Result<T> {
+        self.watch(send(&self.inner)).await
     }
 }
 
