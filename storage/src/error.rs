@@ -163,7 +163,16 @@ pub(crate) struct Context<'a> {
     pub(crate) uri: &'a str,
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
+    /// For errors that are about the storage as a whole, before it is used.
+    pub(crate) fn open(uri: &'a str) -> Self {
+        Context {
+            action: "open",
+            path: "",
+            uri,
+        }
+    }
+
     pub(crate) fn fail(self, kind: StorageErrorKind, detail: impl ToString) -> StorageError {
         StorageError {
             kind,
@@ -199,7 +208,7 @@ impl Context<'_> {
             E::PermissionDenied { .. } | E::Unauthenticated { .. } => {
                 StorageErrorKind::PermissionDenied
             }
-            other => match io_cause(other) {
+            other => match find_cause::<io::Error>(other) {
                 Some(cause) => self.kind_of_io(cause.kind()),
                 None => kind_of_answer(&text),
             },
@@ -263,16 +272,18 @@ fn kind_of_answer(text: &str) -> StorageErrorKind {
     }
 }
 
-/// `object_store` wraps the operating system's answer several times.
-fn io_cause<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a io::Error> {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        if let Some(found) = error.downcast_ref::<io::Error>() {
-            return Some(found);
-        }
-        next = error.source();
-    }
-    None
+/// The error and its causes, outermost first.
+pub(crate) fn causes<'a>(
+    error: &'a (dyn StdError + 'static),
+) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
+}
+
+/// `object_store` wraps the answer of the operating system or the network several times.
+pub(crate) fn find_cause<'a, E: StdError + 'static>(
+    error: &'a (dyn StdError + 'static),
+) -> Option<&'a E> {
+    causes(error).find_map(|cause| cause.downcast_ref())
 }
 
 /// The words of `object_store` without the request, whose URL repeats the name of the object.
@@ -284,15 +295,13 @@ fn without_request(text: &str) -> &str {
 
 fn with_causes(error: &(dyn StdError + 'static)) -> String {
     let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
+    for cause in causes(error).skip(1) {
         let words = cause.to_string();
         // Many messages quote their cause already.
         if !text.contains(&words) {
             text.push_str(": ");
             text.push_str(&words);
         }
-        next = cause.source();
     }
     text
 }

@@ -35,11 +35,7 @@ pub(crate) struct LocalStorage {
 impl LocalStorage {
     /// `root` is absolute and without `..`, as [`crate::Location`] makes it. Touches no file.
     pub(crate) fn open(root: PathBuf, uri: String, requires: Requires) -> Result<Self> {
-        let context = Context {
-            action: "open",
-            path: "",
-            uri: &uri,
-        };
+        let context = Context::open(&uri);
         let prefix = object_store::path::Path::from_absolute_path(&root)
             .map_err(|e| context.fail(StorageErrorKind::InvalidConfig, e))?;
         let store = Arc::new(PrefixStore::new(LocalFileSystem::new(), prefix));

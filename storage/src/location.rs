@@ -43,11 +43,7 @@ impl Location {
     /// Reads a URL or an absolute path.
     pub fn parse(url: &str) -> Result<Self> {
         let shown = redact_url(url);
-        let context = Context {
-            action: "open",
-            path: "",
-            uri: &shown,
-        };
+        let context = Context::open(&shown);
         let invalid = |why: &str| Err(context.fail(StorageErrorKind::InvalidConfig, why));
         let Some((scheme, rest)) = url.split_once("://") else {
             return local_directory(url, context);
@@ -80,25 +76,20 @@ impl Location {
 
     /// Reads the message that a task carries.
     pub fn from_backend(backend: &StorageBackend) -> Result<Self> {
-        let at = |uri| Context {
-            action: "open",
-            path: "",
-            uri,
-        };
         match &backend.backend {
-            Some(Backend::Local(local)) => local_directory(&local.path, at(&local.path)),
+            Some(Backend::Local(local)) => local_directory(&local.path, Context::open(&local.path)),
             Some(cloud @ (Backend::S3(_) | Backend::Gcs(_) | Backend::AzureBlobStorage(_))) => {
                 Ok(Self::Cloud(Box::new(CloudLocation::from_backend(cloud)?)))
             }
-            Some(Backend::Hdfs(_)) => not_in_this_build("hdfs", at("hdfs://")),
+            Some(Backend::Hdfs(_)) => not_in_this_build("hdfs", Context::open("hdfs://")),
             Some(Backend::CloudDynamic(_)) => {
-                not_in_this_build("cloud_dynamic", at("(a cloud_dynamic backend)"))
+                not_in_this_build("cloud_dynamic", Context::open("(a cloud_dynamic backend)"))
             }
-            Some(Backend::Noop(_)) => Err(at("noop://").fail(
+            Some(Backend::Noop(_)) => Err(Context::open("noop://").fail(
                 StorageErrorKind::InvalidConfig,
                 "a noop storage discards all data, so nothing could be restored",
             )),
-            None => Err(at("(no backend)").fail(
+            None => Err(Context::open("(no backend)").fail(
                 StorageErrorKind::InvalidConfig,
                 "the task names no storage; start it again with a storage",
             )),
@@ -112,14 +103,8 @@ impl Location {
             Self::Local(path) => path.to_string_lossy().into_owned(),
             Self::Cloud(place) => return Ok(place.to_backend()),
             Self::Memory(_) => {
-                let uri = self.uri();
-                let context = Context {
-                    action: "open",
-                    path: "",
-                    uri: &uri,
-                };
                 let why = "memory of this process cannot be named in a task";
-                return Err(context.fail(StorageErrorKind::InvalidConfig, why));
+                return Err(Context::open(&self.uri()).fail(StorageErrorKind::InvalidConfig, why));
             }
         };
         Ok(StorageBackend {

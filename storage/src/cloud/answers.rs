@@ -1,10 +1,13 @@
 //! What the refusals of clouds mean where their status alone would mislead: keys that have ended, and buckets in
 //! another region. [`super::http_client`] lets every refusal pass here before `object_store` sees it.
 
+use std::error::Error;
+
 use http::{HeaderMap, StatusCode};
 use object_store::client::{HttpError, HttpResponse};
 
 use super::regions;
+use crate::error::causes;
 use crate::redact::{Secret, scrub};
 
 /// Who gave the keys that requests are signed with; it decides who can give better ones.
@@ -99,17 +102,17 @@ pub(super) fn refused(who: &str, why: String) -> object_store::Error {
 }
 
 /// It did not answer, or not to the point: it may do so later.
-pub(super) fn unanswered(who: &str, why: &dyn std::error::Error) -> object_store::Error {
-    let mut text = format!("no credentials from {who}: {why}");
-    let mut next = why.source();
-    while let Some(cause) = next {
-        text += &format!(": {cause}");
-        next = cause.source();
-    }
+pub(super) fn unanswered(who: &str, why: &(dyn Error + 'static)) -> object_store::Error {
     object_store::Error::Generic {
         store: "credentials",
-        source: text.into(),
+        source: format!("no credentials from {who}: {}", words_of(why)).into(),
     }
+}
+
+/// An error with all of its causes.
+pub(super) fn words_of(error: &(dyn Error + 'static)) -> String {
+    let words: Vec<_> = causes(error).map(ToString::to_string).collect();
+    words.join(": ")
 }
 
 /// The body of a good answer of a service that lends credentials.

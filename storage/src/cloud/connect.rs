@@ -212,16 +212,13 @@ pub(super) fn history(
     let network = network_of(place, access);
     let client = |endpoint: &str| plain_client(endpoint, &network, &access.options);
     match &place.backend {
-        Backend::S3(s3) => {
-            let connector = s3_connector(s3, access, network.clone());
-            Ok(Connected {
-                client: client_for(&connector, &s3.endpoint, &access.options)?,
-                service: Box::new(S3Bucket {
-                    store: aws(s3, access, network.clone())?,
-                    region: region_of(s3, access).to_owned(),
-                }),
-            })
-        }
+        Backend::S3(s3) => Ok(Connected {
+            client: client(&s3.endpoint)?,
+            service: Box::new(S3Bucket {
+                store: aws(s3, access, network.clone())?,
+                region: region_of(s3, access).to_owned(),
+            }),
+        }),
         Backend::Gcs(gcs) => {
             let endpoint = match google_base(gcs) {
                 "" => "https://storage.googleapis.com",
@@ -259,7 +256,7 @@ pub(super) fn history(
     }
 }
 
-/// A client that neither signs requests nor interprets answers.
+/// A client that neither signs requests nor interprets answers: its refusals are read by who asks.
 pub(super) fn plain_client(
     endpoint: &str,
     network: &Network,
@@ -270,7 +267,7 @@ pub(super) fn plain_client(
         network: network.clone(),
         protocol: Protocol::Other,
     };
-    client_for(&plain, endpoint, options)
+    plain.connect(&client_options(endpoint, options))
 }
 
 pub(super) fn aws(
@@ -399,7 +396,7 @@ fn lent_keys(
             proof: Proof::WebToken(token_file.clone()),
         }))),
         AwsIdentity::Container { url, token } => Some(Arc::new(Lent::new(Agent {
-            client: client_for(connector, url, &access.options)?,
+            client: plain_client(url, &connector.network, &access.options)?,
             url: url.clone(),
             token: token.clone(),
         }))),
@@ -415,25 +412,10 @@ fn sts(access: &CloudAccess, connector: &Connector, region: &str) -> object_stor
         .clone()
         .unwrap_or_else(|| regions::sts(region));
     Ok(Sts {
-        client: client_for(connector, &endpoint, &access.options)?,
+        client: plain_client(&endpoint, &connector.network, &access.options)?,
         endpoint,
         region: region.to_owned(),
     })
-}
-
-/// A client for a service that lends credentials.
-fn client_for(
-    connector: &Connector,
-    url: &str,
-    options: &CloudOptions,
-) -> object_store::Result<HttpClient> {
-    let lends = Connector {
-        inner: Arc::new(ReqwestConnector::default()),
-        // Its refusals are read by who asks.
-        protocol: Protocol::Other,
-        ..connector.clone()
-    };
-    lends.connect(&client_options(url, options))
 }
 
 /// `object_store` wants the bucket in the host itself where paths do not begin with it, and no slash
@@ -516,7 +498,7 @@ fn with_google_file(
     Ok(match Kind::of(text).map_err(unusable)? {
         Kind::ServiceAccount => builder.with_service_account_key(text),
         Kind::User(login) => builder.with_credentials(Arc::new(Lent::new(User {
-            client: client_for(connector, login.token_uri(), options)?,
+            client: plain_client(&login.token_uri, &connector.network, options)?,
             login,
         }))),
     })

@@ -32,14 +32,8 @@ pub(super) struct Login {
     client_id: String,
     client_secret: Secret,
     refresh_token: Secret,
-    token_uri: String,
-}
-
-impl Login {
     /// Where it is exchanged.
-    pub(super) fn token_uri(&self) -> &str {
-        &self.token_uri
-    }
+    pub(super) token_uri: String,
 }
 
 impl Kind {

@@ -18,7 +18,7 @@ use object_store::client::{
 };
 use object_store::{Certificate, ClientOptions};
 
-use super::answers::{KeysOf, meaning_of_s3};
+use super::answers::{KeysOf, meaning_of_s3, words_of};
 use super::guessed_region::{self, GuessedRegion};
 use super::network::{Network, Proxy};
 use super::sendable::check_url;
@@ -451,16 +451,6 @@ fn is_of_a_proxy(uri: &Uri, answer: &HttpResponse) -> bool {
 
 fn is_about_certificates(error: &HttpError) -> bool {
     words_of(error).contains("invalid peer certificate")
-}
-
-fn words_of(error: &HttpError) -> String {
-    let mut text = error.to_string();
-    let mut next = std::error::Error::source(error);
-    while let Some(cause) = next {
-        text += &format!(": {cause}");
-        next = cause.source();
-    }
-    text
 }
 
 /// The same error, with what it means before it.

@@ -147,11 +147,7 @@ impl CloudLocation {
             ca_path: None,
         };
         let uri = place.uri();
-        let context = Context {
-            action: "open",
-            path: "",
-            uri: &uri,
-        };
+        let context = Context::open(&uri);
         place.check().map_err(|why| {
             let why = crate::redact::scrub(&why, &place.secrets());
             context.fail(StorageErrorKind::InvalidConfig, why)
@@ -223,11 +219,7 @@ impl CloudLocation {
     #[cfg(not(feature = "cloud"))]
     pub(crate) fn open_with(&self, _: &CloudAccess) -> Result<SharedStorage> {
         let uri = self.uri();
-        let context = Context {
-            action: "open",
-            path: "",
-            uri: &uri,
-        };
+        let context = Context::open(&uri);
         let why = "this build has no cloud storages: it needs the feature `cloud`";
         Err(context.fail(StorageErrorKind::InvalidConfig, why))
     }

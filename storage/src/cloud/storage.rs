@@ -71,11 +71,7 @@ impl CloudStorage {
     pub(super) fn open(place: &CloudLocation, access: &CloudAccess) -> Result<SharedStorage> {
         let uri = place.uri();
         let built = connect(place, access).map_err(|error| {
-            let context = Context {
-                action: "open",
-                path: "",
-                uri: &uri,
-            };
+            let context = Context::open(&uri);
             let told = StorageError {
                 kind: StorageErrorKind::InvalidConfig,
                 ..context.object_store(&error)

@@ -34,6 +34,7 @@ use crate::error::{Context, StorageErrorKind};
 const ATTEMPTS: u32 = 5;
 /// Before the second attempt; then twice as long each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
+const NO_VERSIONS: &str = "the server does not implement versions of objects";
 /// What stands in names of objects as it is.
 const IN_NAME: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -208,11 +209,7 @@ pub(super) trait Service: Send + Sync {
 impl ObjectHistory {
     pub(super) fn open(place: &CloudLocation, access: &CloudAccess) -> Result<Self> {
         let (uri, secrets) = (place.uri(), connect::secrets_of(place, access));
-        let context = Context {
-            action: "open",
-            path: "",
-            uri: &uri,
-        };
+        let context = Context::open(&uri);
         let connected = connect::history(place, access)
             .map_err(|error| scrubbed(context.object_store(&error), &secrets))?;
         let prefix = match &place.backend {
@@ -252,7 +249,7 @@ impl ObjectHistory {
             });
         }
         let found = self.service.retention(&answers, &self.prefix, &self.tags);
-        found.map_err(|why| self.context("").fail(StorageErrorKind::InvalidConfig, why))
+        found.map_err(|why| self.unusable("", why))
     }
 
     /// All objects whose names begin so, with those that are hidden.
@@ -260,7 +257,7 @@ impl ObjectHistory {
         let objects = self
             .list_objects(prefix)
             .await?
-            .ok_or_else(|| self.not_implemented(prefix))?;
+            .ok_or_else(|| self.unusable(prefix, NO_VERSIONS))?;
         Ok(objects
             .into_iter()
             .map(|(name, object)| (name, object.visibility))
@@ -284,15 +281,10 @@ impl ObjectHistory {
                 text => text?.unwrap_or_default(),
             };
             let read = self.service.read_page(&call, &text, &mut listed);
-            next = read.map_err(|why| {
-                self.context(prefix)
-                    .fail(StorageErrorKind::InvalidConfig, why)
-            })?;
+            next = read.map_err(|why| self.unusable(prefix, why))?;
             if next.as_ref() == Some(&call) {
                 let why = "the server keeps returning the same page";
-                return Err(self
-                    .context(prefix)
-                    .fail(StorageErrorKind::InvalidConfig, why));
+                return Err(self.unusable(prefix, why));
             }
         }
         Ok(Some(listed.into_objects(&self.prefix)))
@@ -306,12 +298,13 @@ impl ObjectHistory {
         match self.send(path, &call).await {
             // Somebody else has shown it since it was listed.
             Err(error) if error.kind == StorageErrorKind::AlreadyExists => Ok(()),
-            answer => answer?.map(drop).ok_or_else(|| self.not_implemented(path)),
+            answer => answer?
+                .map(drop)
+                .ok_or_else(|| self.unusable(path, NO_VERSIONS)),
         }
     }
 
-    fn not_implemented(&self, path: &str) -> crate::StorageError {
-        let why = "the server does not implement versions of objects";
+    fn unusable(&self, path: &str, why: impl ToString) -> crate::StorageError {
         self.context(path)
             .fail(StorageErrorKind::InvalidConfig, why)
     }

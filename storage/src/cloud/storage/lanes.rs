@@ -13,6 +13,8 @@ use object_store::retry::{RetryContext, RetryFailure, RetryPolicy};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use crate::error::find_cause;
+
 /// More than anybody has under way.
 const ALL: usize = 64;
 /// How often a part is sent, as long as others get through.
@@ -108,14 +110,7 @@ impl Lanes {
 }
 
 fn is_time_out(error: &object_store::Error) -> bool {
-    let mut next: Option<&(dyn std::error::Error + 'static)> = Some(error);
-    while let Some(error) = next {
-        if let Some(http) = error.downcast_ref::<HttpError>() {
-            return http.kind() == HttpErrorKind::Timeout;
-        }
-        next = error.source();
-    }
-    false
+    find_cause::<HttpError>(error).is_some_and(|http| http.kind() == HttpErrorKind::Timeout)
 }
 
 /// Asked about each part that failed.
