@@ -11,7 +11,6 @@ use pitr_failure::{Code, Failure};
 use pitr_format::write_cf::WriteType;
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, reachability};
-use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time;
 use tokio::time::sleep;
 
@@ -106,8 +105,7 @@ async fn ahead_of(cluster: &Cluster, restored: Ts) -> Result<(), Failure> {
 /// Refuses a target in which transactions left anything, whether a read shows it or not.
 pub async fn empty(cluster: &Cluster, ranges: &[EncodedRange]) -> Result<(), Failure> {
     let client = cluster.kv();
-    for range in ranges {
-        let (start, end) = decode(range)?;
+    for (start, end) in ranges.iter().filter_map(EncodedRange::user_keys) {
         if let Some(leftover) = client.leftover(start, end).await? {
             let what = "the target is not empty";
             return Err(refused(Code::TargetNotEmpty, what).at(describe(&leftover)));
@@ -131,15 +129,4 @@ fn describe(leftover: &Leftover) -> String {
 
 fn refused(code: Code, what: &str) -> Failure {
     Failure::new(code, what).effect("nothing was written")
-}
-
-fn decode(range: &EncodedRange) -> Result<RawRange, Failure> {
-    let bound = |encoded: &bytes::Bytes| match encoded.is_empty() {
-        true => Ok(bytes::Bytes::new()),
-        false => pitr_format::EncodedKey::from_encoded(encoded.clone())
-            .decode()
-            .map(bytes::Bytes::from)
-            .map_err(Failure::internal),
-    };
-    Ok((bound(&range.start)?, bound(&range.end)?))
 }

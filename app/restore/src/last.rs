@@ -16,6 +16,7 @@ use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::{json, juicefs, time};
+use pitr_proto::etcdserverpb::RequestOp;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -67,30 +68,25 @@ impl LastRestore {
     /// Records that the last restore is complete, because the caller has written what it had left.
     pub async fn mark_ended(cluster: &Cluster) -> Result<(), Failure> {
         if let Some(last) = LastRestore::read(cluster).await?.filter(|last| !last.ended) {
-            let text = json::encode(&LastRestore {
+            let ended = LastRestore {
                 ended: true,
-                ..last.clone()
-            });
-            cluster
-                .etcd
-                .txn(
-                    Vec::new(),
-                    last.keys().map(|key| op::put(key, text.clone())).into(),
-                )
-                .await?;
+                ..last
+            };
+            cluster.etcd.txn(Vec::new(), ended.puts()).await?;
         }
         Ok(())
     }
 
-    /// The keys under which it is stored.
-    pub(super) fn keys(&self) -> [String; 2] {
+    /// The operations that store it, under both of its keys.
+    pub(super) fn puts(&self) -> Vec<RequestOp> {
         let name = self
             .volume
             .as_ref()
             .map_or("cluster".to_owned(), |volume| format!("volume/{volume}"));
-        [
-            imports::LAST_RESTORE.to_owned(),
-            format!("{RESTORED_KEYS}{name}"),
+        let value = json::encode(self);
+        vec![
+            op::put(imports::LAST_RESTORE, value.clone()),
+            op::put(format!("{RESTORED_KEYS}{name}"), value),
         ]
     }
 

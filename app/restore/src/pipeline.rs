@@ -27,7 +27,6 @@ use super::archived_volumes::refuse_missing_volume;
 use super::identity::Identity;
 use super::proof::{self, Method, Proof};
 use super::registration::{RegisteredRestore, Registration};
-use super::report::{RestoreReport, SnapshotRestored};
 use super::staging::Staging;
 use super::store_access::StoreAccess;
 use super::store_space::{RestoredBytes, StoreSpace};
@@ -147,20 +146,6 @@ pub struct Restored {
     pub is_verified: bool,
     /// Why the restore is no success all the same.
     pub problem: Option<Failure>,
-}
-
-impl Restored {
-    /// The document of `restore point`, if the target could be read.
-    pub fn log_report(&self) -> Option<RestoreReport> {
-        let (log, proof) = (self.plan.log.as_ref()?, self.proof.as_ref()?);
-        Some(RestoreReport::new(self, log, proof))
-    }
-
-    /// The document of `restore txn`, if the target could be read.
-    pub fn snapshot_report(&self) -> Option<SnapshotRestored> {
-        let proof = self.proof.as_ref()?;
-        Some(SnapshotRestored::new(self, proof))
-    }
 }
 
 /// A restore that is planned, and the restore of a volume that it resumes.

@@ -30,11 +30,15 @@ const READ_BACK_AT_A_TIME: usize = 8;
 /// A ledger that keeps what the proof of each partition found.
 #[async_trait]
 pub(super) trait KeepsProofs: Ledger {
-    /// The partitions that are done when this process begins, without their ranges.
-    async fn done_before(&self) -> Result<Vec<RestoredPartition>, TargetError>;
+    /// The partitions that are done when this process begins, without their ranges. Only a ledger that outlives it has any.
+    async fn done_before(&self) -> Result<Vec<RestoredPartition>, TargetError> {
+        Ok(Vec::new())
+    }
 
     /// Has one of those restored again.
-    async fn reopen(&self, partition: usize) -> Result<(), TargetError>;
+    async fn reopen(&self, _partition: usize) -> Result<(), TargetError> {
+        Ok(())
+    }
 
     /// Called before [`Ledger::written`] for a partition that readers do not see as they must, or that could not be read: it is
     /// restored again if the restore is resumed.
@@ -45,16 +49,7 @@ pub(super) trait KeepsProofs: Ledger {
     fn set_volumes(&self, partition: usize, volumes: &BTreeSet<String>);
 }
 
-#[async_trait]
 impl KeepsProofs for MemoryLedger {
-    async fn done_before(&self) -> Result<Vec<RestoredPartition>, TargetError> {
-        Ok(Vec::new())
-    }
-
-    async fn reopen(&self, _: usize) -> Result<(), TargetError> {
-        Ok(())
-    }
-
     fn is_unproven(&self, _: usize) {}
 
     fn set_volumes(&self, _: usize, _: &BTreeSet<String>) {}

@@ -11,13 +11,12 @@
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
 use pitr_authority::process::{ProcessName, host_name};
-use pitr_cluster::etcd::{compare, op};
+use pitr_cluster::etcd::compare;
 use pitr_cluster::tasks::imports::{self, RestoreKey};
 use pitr_cluster::tasks::{Task, keys};
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::Cluster;
-use pitr_foundation::json;
 use pitr_proto::etcdserverpb::{Compare, RequestOp};
 use pitr_timeline::ingest_notes::{NotedLog, end_notes_of, inform_logs};
 use tokio::sync::OnceCell;
@@ -169,7 +168,7 @@ impl Registration {
             None => Vec::new(),
         };
         // `log start` refuses an archive that was begun before a restore, unless it has a note of it.
-        self.publish(&last).await?;
+        self.write_if_alone(last.puts()).await?;
         Ok((last, logs))
     }
 
@@ -214,11 +213,12 @@ impl Registration {
         self.mark_incomplete(volume).await?;
         // No log has the removal: `log start` refuses an archive that was begun before it, unless it has a note.
         let last = self.begun_at(began);
-        self.publish(&last).await?;
+        self.write_if_alone(last.puts()).await?;
         remove.await?;
         let now = self.cluster.now().await?;
         let ended = true;
-        self.publish(&LastRestore { ended, ..last }).await?;
+        self.write_if_alone(LastRestore { ended, ..last }.puts())
+            .await?;
         end_notes_of(&logs, &volume.rename.target(), now).await?;
         VolumeOrigin::forget(&self.cluster, &volume.rename.to).await
     }
@@ -277,7 +277,7 @@ impl Registration {
             ended: true,
             ..begun.clone()
         };
-        self.publish(&last).await?;
+        self.write_if_alone(last.puts()).await?;
         if let Some(volume) = &self.restore.volume {
             let now = self.cluster.now().await?;
             end_notes_of(logs, &volume.rename.target(), now).await?;
@@ -303,11 +303,6 @@ impl Registration {
         };
         self.write_if_alone(vec![origin.put(&volume.rename.to)])
             .await
-    }
-
-    async fn publish(&self, last: &LastRestore) -> Result<(), Failure> {
-        let puts = last.keys().map(|key| op::put(key, json::encode(last)));
-        self.write_if_alone(puts.into()).await
     }
 
     async fn write_if_alone(&self, operations: Vec<RequestOp>) -> Result<(), Failure> {

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::Restored;
 use super::estimate::Estimate;
-use super::proof::{Method, Proof};
+use super::proof::Method;
 use super::workers::WorkerReport;
 
 /// What would be restored.
@@ -177,14 +177,15 @@ impl PlanReport {
     }
 }
 
-impl RestoreReport {
-    /// Describes the restore of a log whose target was read.
-    pub fn new(restored: &Restored, log: &LogState, proof: &Proof) -> Self {
-        let written = &restored.written;
+impl Restored {
+    /// The document of `restore point`, if the target could be read.
+    pub fn log_report(&self) -> Option<RestoreReport> {
+        let (log, proof) = (self.plan.log.as_ref()?, self.proof.as_ref()?);
+        let written = &self.written;
         let report = &written.report;
-        RestoreReport {
-            archive: restored.plan.slices.uri.clone(),
-            cluster_id: restored.cluster_id,
+        Some(RestoreReport {
+            archive: self.plan.slices.uri.clone(),
+            cluster_id: self.cluster_id,
             start: time::show(report.start),
             restored: time::show(report.restored),
             workers: written.workers.clone(),
@@ -201,14 +202,33 @@ impl RestoreReport {
             record_digest: report.digest_out.to_string(),
             scan_digest: proof.then.to_string(),
             keys: proof.then.count(),
-            verified: restored.is_verified,
+            verified: self.is_verified,
             verified_by: written.verified_by,
             completeness: log.completeness.verdict(),
             changes_only: log.changes_only,
-            base: restored.plan.base.as_ref().map(BaseReport::of),
-            warnings: restored.warnings.clone(),
+            base: self.plan.base.as_ref().map(BaseReport::of),
+            warnings: self.warnings.clone(),
             raw_keys: log.raw_keys.clone(),
-        }
+        })
+    }
+
+    /// The document of `restore txn`, if the target could be read.
+    pub fn snapshot_report(&self) -> Option<SnapshotRestored> {
+        let proof = self.proof.as_ref()?;
+        let written = &self.written;
+        let report = &written.report;
+        Some(SnapshotRestored {
+            archive: self.plan.slices.uri.clone(),
+            at: time::show(self.plan.restored),
+            cluster_id: self.cluster_id,
+            records_written: report.written,
+            bytes_written: report.written_bytes,
+            seconds: written.elapsed.as_secs_f64(),
+            keys: proof.then.count(),
+            scan_digest: proof.then.to_string(),
+            verified: proof.holds(&report.expected_scan),
+            verified_by: written.verified_by,
+        })
     }
 }
 
@@ -220,26 +240,6 @@ impl From<&Filtered> for FilteredReport {
             lock_or_rollback: filtered.lock_or_rollback,
             out_of_range: filtered.out_of_range,
             unreferenced_value: filtered.unreferenced_value,
-        }
-    }
-}
-
-impl SnapshotRestored {
-    /// Describes the restore of a snapshot whose target was read.
-    pub fn new(restored: &Restored, proof: &Proof) -> Self {
-        let written = &restored.written;
-        let report = &written.report;
-        SnapshotRestored {
-            archive: restored.plan.slices.uri.clone(),
-            at: time::show(restored.plan.restored),
-            cluster_id: restored.cluster_id,
-            records_written: report.written,
-            bytes_written: report.written_bytes,
-            seconds: written.elapsed.as_secs_f64(),
-            keys: proof.then.count(),
-            scan_digest: proof.then.to_string(),
-            verified: proof.holds(&report.expected_scan),
-            verified_by: written.verified_by,
         }
     }
 }

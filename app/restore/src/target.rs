@@ -48,12 +48,19 @@ const BLOCK: usize = 1 << 20;
 /// The restore has ended, so nobody waits long for this.
 const SPREAD_LEADERS_WITHIN: Duration = Duration::from_secs(10);
 
-/// Storages from which the stores fetch files.
-pub struct FileSources<'a> {
+/// How files reach the stores. By default, all of them are sent and ingested.
+#[derive(Default)]
+pub struct TargetOptions<'a> {
     /// For all files that are made here; `None` = they are sent to the stores.
-    pub staged: Option<&'a Staged<'a>>,
+    pub(super) staged: Option<&'a Staged<'a>>,
     /// For those of the snapshot with which the restore begins; `None` = what was read of it is written here.
-    pub snapshot: Option<SnapshotFetch<'a>>,
+    pub(super) snapshot: Option<SnapshotFetch<'a>>,
+    /// Writes the keys of the files in transactions, and ingests nothing.
+    pub(super) writes_transactions: bool,
+    /// Lets enough partitions be in progress for so many stores.
+    pub(super) stores: usize,
+    /// The warnings are shared with the rest of the restore, so that none is repeated.
+    pub(super) stalls: Arc<Stalls>,
 }
 
 /// Restores into a cluster.
@@ -61,14 +68,11 @@ pub struct ClusterTarget<'a> {
     cluster: &'a Cluster,
     import: ImportClient,
     registration: &'a Registration,
-    sources: FileSources<'a>,
-    writes_transactions: bool,
-    stores: usize,
+    options: TargetOptions<'a>,
     looked_at: OnceCell<()>,
     scheduling: OnceCell<PausedScheduling>,
     refusal: OnceLock<Failure>,
     can_fetch: OnceCell<bool>,
-    stalls: Arc<Stalls>,
 }
 
 impl<'a> ClusterTarget<'a> {
@@ -77,39 +81,18 @@ impl<'a> ClusterTarget<'a> {
         cluster: &'a Cluster,
         registration: &'a Registration,
         import: ImportClient,
-        sources: FileSources<'a>,
+        options: TargetOptions<'a>,
     ) -> Self {
         ClusterTarget {
             cluster,
             import,
             registration,
-            sources,
-            writes_transactions: false,
-            stores: 0,
+            options,
             looked_at: OnceCell::new(),
             scheduling: OnceCell::new(),
             refusal: OnceLock::new(),
             can_fetch: OnceCell::new(),
-            stalls: Arc::default(),
         }
-    }
-
-    /// Writes the keys of the files in transactions, and ingests nothing.
-    pub(super) fn with_transactions(mut self, writes_transactions: bool) -> Self {
-        self.writes_transactions = writes_transactions;
-        self
-    }
-
-    /// Lets enough partitions be in progress for so many stores.
-    pub(super) fn with_stores(mut self, stores: usize) -> Self {
-        self.stores = stores;
-        self
-    }
-
-    /// Shares its warnings with the rest of the restore, so that none is repeated.
-    pub(super) fn with_stalls(mut self, stalls: Arc<Stalls>) -> Self {
-        self.stalls = stalls;
-        self
     }
 
     /// Why nothing may be written, if that ended the restore.
@@ -139,6 +122,14 @@ impl<'a> ClusterTarget<'a> {
             checks::empty(self.cluster, self.registration.ranges_to_be_empty()).await
         };
         self.looked_at.get_or_try_init(look).await.copied()
+    }
+
+    async fn watch<T, Call: Future<Output = Result<T, TargetError>>>(
+        &self,
+        start: &Bytes,
+        call: impl Fn() -> Call,
+    ) -> Result<T, TargetError> {
+        self.options.stalls.watch(self.cluster, start, call).await
     }
 
     fn stopped(&self, failure: Failure) -> TargetError {
@@ -197,7 +188,7 @@ impl<'a> ClusterTarget<'a> {
         ssts: &[SstFile],
     ) -> Result<(), TargetError> {
         let region = self.unchanged(region).await?;
-        if self.writes_transactions {
+        if self.options.writes_transactions {
             let may_write = || self.may_write();
             return transactions::write(self.cluster, &self.import, region, ssts, may_write).await;
         }
@@ -210,7 +201,7 @@ impl<'a> ClusterTarget<'a> {
 
     async fn bring(&self, region: &Region, file: &SstFile) -> Result<SstMeta, TargetError> {
         let meta = describe(region, file).await?;
-        if let Some(staged) = self.sources.staged {
+        if let Some(staged) = self.options.staged {
             staged.bring(region, file, &meta).await?;
             return Ok(meta);
         }
@@ -254,10 +245,7 @@ impl Target for ClusterTarget<'_> {
         self.look().await.map_err(|failure| self.stopped(failure))?;
         // A key of its own, because finding the regions is no progress of the writes to them.
         let key = Bytes::from([b"regions/", &range.start[..]].concat());
-        let regions = self
-            .stalls
-            .watch(self.cluster, &key, || self.regions_in(range))
-            .await?;
+        let regions = self.watch(&key, || self.regions_in(range)).await?;
         let target = |region: Region| TargetRegion {
             range: region.range(),
             handle: Arc::new(region),
@@ -266,15 +254,12 @@ impl Target for ClusterTarget<'_> {
     }
 
     async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        self.stalls
-            .watch(self.cluster, &region.range.start, || {
-                self.ingest_once(region, ssts)
-            })
+        self.watch(&region.range.start, || self.ingest_once(region, ssts))
             .await
     }
 
     async fn can_fetch(&self, snapshot: &Base) -> bool {
-        match &self.sources.snapshot {
+        match &self.options.snapshot {
             Some(fetch) => {
                 let ranges = self.registration.ranges();
                 *self
@@ -293,7 +278,7 @@ impl Target for ClusterTarget<'_> {
         snapshot: &Base,
         files: &[&File],
     ) -> Result<(), TargetError> {
-        let Some(fetch) = &self.sources.snapshot else {
+        let Some(fetch) = &self.options.snapshot else {
             return Ok(());
         };
         let prefetch = || async move {
@@ -301,13 +286,11 @@ impl Target for ClusterTarget<'_> {
                 .prefetch(self.unchanged(region).await?, keys, snapshot, files)
                 .await
         };
-        self.stalls
-            .watch(self.cluster, &region.range.start, prefetch)
-            .await
+        self.watch(&region.range.start, prefetch).await
     }
 
     fn parallelism(&self) -> usize {
-        PARTITIONS_PER_STORE * self.stores
+        PARTITIONS_PER_STORE * self.options.stores
     }
 
     async fn fetch(
@@ -317,7 +300,7 @@ impl Target for ClusterTarget<'_> {
         snapshot: &Base,
         files: &[&File],
     ) -> Result<(), TargetError> {
-        let Some(fetch) = &self.sources.snapshot else {
+        let Some(fetch) = &self.options.snapshot else {
             let what = "the stores do not fetch this snapshot";
             return Err(TargetError::new(Class::Permanent, what));
         };
@@ -330,9 +313,7 @@ impl Target for ClusterTarget<'_> {
                 }
                 self.multi_ingest(region, metas).await
             };
-            self.stalls
-                .watch(self.cluster, &region.range.start, write)
-                .await?;
+            self.watch(&region.range.start, write).await?;
         }
         Ok(())
     }

@@ -26,7 +26,7 @@ use super::proven_ledger::ProvenLedger;
 use super::registration::Registration;
 use super::snapshot_fetch::SnapshotFetch;
 use super::staging::Staged;
-use super::target::{ClusterTarget, FileSources};
+use super::target::{ClusterTarget, TargetOptions};
 use super::workers::{Restore, SpreadLedger, WorkerProgress, WorkerReport};
 use super::{Options, StopSignal, spread_regions, transactions};
 
@@ -212,18 +212,14 @@ impl Work<'_> {
             .tikv_stores()
             .await
             .map_or(0, |stores| stores.len());
-        let target = ClusterTarget::new(
-            self.cluster,
-            self.registration,
-            import,
-            FileSources {
-                staged: staged.as_ref(),
-                snapshot,
-            },
-        )
-        .with_transactions(by_transactions)
-        .with_stores(stores)
-        .with_stalls(self.ledger.stalls.clone());
+        let target_options = TargetOptions {
+            staged: staged.as_ref(),
+            snapshot,
+            writes_transactions: by_transactions,
+            stores,
+            stalls: self.ledger.stalls.clone(),
+        };
+        let target = ClusterTarget::new(self.cluster, self.registration, import, target_options);
         let restoring = async {
             if let Some(staged) = &staged {
                 staged

@@ -66,16 +66,7 @@ impl Ledger for RemoteLedger<'_> {
     }
 }
 
-#[async_trait]
 impl KeepsProofs for RemoteLedger<'_> {
-    async fn done_before(&self) -> Result<Vec<RestoredPartition>, TargetError> {
-        Ok(Vec::new())
-    }
-
-    async fn reopen(&self, _: usize) -> Result<(), TargetError> {
-        Ok(())
-    }
-
     fn is_unproven(&self, partition: usize) {
         self.proven.lock().remove(&partition);
     }

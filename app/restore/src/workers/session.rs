@@ -32,7 +32,7 @@ use crate::registration::Registration;
 use crate::snapshot_fetch::SnapshotFetch;
 use crate::stalls::Stalls;
 use crate::store_access::StoreAccess;
-use crate::target::{ClusterTarget, FileSources};
+use crate::target::{ClusterTarget, TargetOptions};
 use crate::write::engine_options;
 use crate::{checks, ledger};
 
@@ -213,13 +213,13 @@ impl Session<'_> {
             .base
             .as_ref()
             .map(|base| SnapshotFetch::new(access, base, cluster, import.clone()));
-        let sources = FileSources {
-            staged: None,
+        let target_options = TargetOptions {
             snapshot,
+            stalls: self.stalls.clone(),
+            ..TargetOptions::default()
         };
         let target = WorkerTarget {
-            target: ClusterTarget::new(cluster, &registration, import, sources)
-                .with_stalls(self.stalls.clone()),
+            target: ClusterTarget::new(cluster, &registration, import, target_options),
             cluster,
             command: &self.command,
             stores_fetch: start.stores_fetch,

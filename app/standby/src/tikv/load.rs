@@ -12,7 +12,7 @@ use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::juicefs::MetadataUrls;
 use pitr_restore::registration::{RegisteredRestore, Registration};
-use pitr_restore::target::{ClusterTarget, FileSources};
+use pitr_restore::target::{ClusterTarget, TargetOptions};
 use pitr_restore::{Job, Options, TargetCluster, checks};
 use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
@@ -83,15 +83,11 @@ impl RegisteredImport {
     }
 
     fn target(&self) -> ClusterTarget<'_> {
-        let sources = FileSources {
-            staged: None,
-            snapshot: None,
-        };
         ClusterTarget::new(
             &self.cluster,
             &self.registration,
             self.client.clone(),
-            sources,
+            TargetOptions::default(),
         )
     }
 }
