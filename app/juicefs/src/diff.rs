@@ -279,30 +279,19 @@ fn keys_of(first: &Bytes, last: &Bytes) -> EncodedRange {
 /// Sorts ranges and joins those that overlap. If too many are left, it joins neighbors.
 fn join(mut ranges: Vec<EncodedRange>) -> Vec<EncodedRange> {
     ranges.sort_by(|a, b| a.start.cmp(&b.start));
-    let joined =
-        |ranges: Vec<EncodedRange>,
-         are_joined: &dyn Fn(usize, &EncodedRange, &EncodedRange) -> bool| {
-            let mut out = Vec::<EncodedRange>::new();
-            for (number, range) in ranges.into_iter().enumerate() {
-                match out.last_mut() {
-                    Some(last) if are_joined(number, last, &range) => {
-                        let ends = !last.end.is_empty() && !range.end.is_empty();
-                        last.end = if ends {
-                            last.end.clone().max(range.end)
-                        } else {
-                            Bytes::new()
-                        };
-                    }
-                    _ => out.push(range),
-                }
-            }
-            out
-        };
-    let mut ranges = joined(ranges, &|_, last, next| {
-        last.end.is_empty() || next.start <= last.end
+    ranges.dedup_by(|next, last| {
+        let overlaps = last.end.is_empty() || next.start <= last.end;
+        if overlaps && !last.end.is_empty() && (next.end.is_empty() || next.end > last.end) {
+            last.end = next.end.clone();
+        }
+        overlaps
     });
+
+    let span = |pair: &[EncodedRange]| {
+        EncodedRange::new(pair[0].start.clone(), pair[pair.len() - 1].end.clone())
+    };
     while ranges.len() > MAX_RANGES {
-        ranges = joined(ranges, &|number, _, _| number % 2 == 1);
+        ranges = ranges.chunks(2).map(span).collect();
     }
     ranges
 }

@@ -31,9 +31,8 @@ pub fn history(
 }
 
 /// For how long the bucket of a volume with these settings keeps what is deleted from now on. A directory need not be on this machine.
-pub async fn retention(setting: &[u8], clouds: &CloudAccess) -> Result<Retention, Failure> {
-    let setting = parse_setting(setting)?;
-    match history(&setting, &location(&setting, None)?, clouds)? {
+pub async fn retention(setting: &Setting, clouds: &CloudAccess) -> Result<Retention, Failure> {
+    match history(setting, &location(setting, None)?, clouds)? {
         Some(history) => Ok(history.retention().await?),
         None => Ok(Retention::Nothing),
     }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::bucket;
 use crate::cluster::Cluster;
-use crate::juicefs::{self, Setting};
+use crate::juicefs;
 use crate::plural::counted;
 
 /// How long a bucket is asked.
@@ -42,14 +42,8 @@ impl KeptContents {
         now: Ts,
         clouds: &CloudAccess,
     ) -> Option<Self> {
-        let value = juicefs::setting_value(cluster, volume, now).await.ok()??;
-        let setting: Setting = serde_json::from_slice(&value).ok()?;
-        Some(KeptContents::ask(&value, setting.trash_days, clouds).await)
-    }
-
-    /// Asks the bucket of a volume with these settings.
-    pub async fn ask(setting: &[u8], trash_days: u64, clouds: &CloudAccess) -> Self {
-        let retention = timeout(LIMIT, bucket::retention(setting, clouds))
+        let setting = juicefs::setting(cluster, volume, now).await?;
+        let retention = timeout(LIMIT, bucket::retention(&setting, clouds))
             .await
             .map_err(|_| "it does not respond".to_owned())
             .and_then(|answer| answer.map_err(|failure: Failure| failure.what));
@@ -64,12 +58,12 @@ impl KeptContents {
             ),
             Err(why) => (None, None, Some(why)),
         };
-        KeptContents {
-            trash_days,
+        Some(KeptContents {
+            trash_days: setting.trash_days,
             keeps_deleted,
             kept_days,
             problem,
-        }
+        })
     }
 
     /// A sentence if the archive goes further back than the contents do.

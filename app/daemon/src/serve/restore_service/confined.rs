@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use pitr_foundation::storage::without_links;
 use pitr_storage::{
     ObjectInfo, ObjectVersion, Payload, Result, SharedStorage, Storage, StorageError,
     StorageErrorKind,
@@ -32,14 +33,7 @@ fn resolve(path: &Path) -> Option<PathBuf> {
     if path.components().any(|part| part == Component::ParentDir) {
         return None;
     }
-    path.ancestors().find_map(|existing| {
-        Some(
-            existing
-                .canonicalize()
-                .ok()?
-                .join(path.strip_prefix(existing).ok()?),
-        )
-    })
+    Some(without_links(path))
 }
 
 pub(super) struct ConfinedDirectory {
