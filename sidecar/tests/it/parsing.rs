@@ -282,7 +282,7 @@ fn every_limit_holds_exactly_at_its_border() {
 /// Values of another type, of every key, name the key or its line.
 #[test]
 fn a_value_of_the_wrong_type_is_refused_for_every_key() {
-    for doc in KEYS {
+    for doc in KEYS.iter() {
         for value in ["true", "1.5", "{ a = 1 }", "[[1]]", "1979-05-27T07:32:00Z"] {
             if doc.unit == "boolean" && value == "true" {
                 continue;

@@ -5,22 +5,24 @@ use pitr_operations::retention::period::MIN_PERIOD;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ByteSize, ConfigError, RETENTION_RULE, Span, StorageUrl};
+use super::{ByteSize, ConfigError, RETENTION_RULE, Span, StorageUrl, at_least, refuse};
 
 /// `[copy]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct CopyConfig {
-    /// The storage of the second copy.
+    /// Maintain a second copy of the archive in this storage (`--copy-to`). The coordinator does it with up to an eighth of
+    /// `memory-budget`. Variables such as `TIKV_PITR_COPY_AWS_ACCESS_KEY_ID` give it separate credentials. Use the same value on every
+    /// sidecar.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub url: Option<StorageUrl>,
-    /// How far back the copy can be restored; `None`: nothing is deleted.
+    /// How far back the copy must be restorable (`--copy-retention`); at least 1h. Without it, nothing is deleted from the copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention: Option<Span>,
-    /// The pause between two passes.
+    /// Pause between two passes of the copy; at least 1s.
     pub interval: Span,
-    /// Bytes that are copied in a second.
+    /// Average bytes per second that are copied. Default: no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<ByteSize>,
 }
@@ -38,12 +40,9 @@ impl Default for CopyConfig {
 
 impl CopyConfig {
     pub(super) fn check(&self, archive: Option<&StorageUrl>) -> Result<(), ConfigError> {
-        let refuse = |key, value: String, rule| Err(ConfigError::Value { key, value, rule });
-        if self.interval < Span::from_secs(1) {
-            return refuse("copy.interval", self.interval.to_string(), "at least 1s");
-        }
+        at_least("copy.interval", self.interval, Span::from_secs(1))?;
         if let Some(period) = self.retention.filter(|period| period.get() < MIN_PERIOD) {
-            return refuse("copy.retention", period.to_string(), RETENTION_RULE);
+            return refuse("copy.retention", period, RETENTION_RULE);
         }
         let Some(url) = &self.url else {
             return Ok(());

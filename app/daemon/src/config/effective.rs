@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use toml::de::{DeTable, DeValue};
 
-use super::{Config, ConfigError, KEYS, keys};
+use super::{Config, ConfigError, KEYS, KeyDoc, keys};
 
 /// Where a value comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -40,22 +40,24 @@ pub struct Setting {
 pub fn of_file(text: &str) -> Result<Vec<Setting>, ConfigError> {
     let config = Config::parse(text)?;
     let lines = lines(text);
-    Ok(settings(&config, |key, _| {
-        lines.get(key).copied().map(Some)
+    Ok(settings(&config, |doc, _| {
+        lines.get(doc.key).copied().map(Some)
     }))
 }
 
 /// Every key of a configuration whose file is not known any more: what differs from the default
 /// must have stood there.
 pub fn of_config(config: &Config) -> Vec<Setting> {
-    settings(config, |key, value| {
-        let default = KEYS.iter().find(|doc| doc.key == key)?.default;
-        (default != Some(value)).then_some(None)
+    settings(config, |doc, value| {
+        (doc.default.as_deref() != Some(value)).then_some(None)
     })
 }
 
 /// `stands` tells whether a key stood in the file, and in which line.
-fn settings(config: &Config, stands: impl Fn(&str, &str) -> Option<Option<usize>>) -> Vec<Setting> {
+fn settings(
+    config: &Config,
+    stands: impl Fn(&KeyDoc, &str) -> Option<Option<usize>>,
+) -> Vec<Setting> {
     let mut values = BTreeMap::new();
     // A struct of texts, numbers and lists always has a TOML form.
     let table = toml::Table::try_from(config).unwrap_or_default();
@@ -66,9 +68,9 @@ fn settings(config: &Config, stands: impl Fn(&str, &str) -> Option<Option<usize>
         };
         values.insert(key.to_owned(), text);
     });
-    let setting = |doc: &super::KeyDoc| {
+    let setting = |doc: &KeyDoc| {
         let value = values.get(doc.key);
-        let stands = value.and_then(|value| stands(doc.key, value));
+        let stands = value.and_then(|value| stands(doc, value));
         Setting {
             key: doc.key.to_owned(),
             value: value.map(|value| redact(value)),

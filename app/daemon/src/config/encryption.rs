@@ -15,14 +15,17 @@ const DEFAULT_METHOD: &str = "aes256-ctr";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct EncryptionConfig {
-    /// The master keys of the archive.
+    /// Encrypt the archive in `storage.url` with these master keys (`--master-key`): `local:///FILE`, `aws-kms:///KEY_ID?REGION=REGION` or
+    /// `gcp-kms:///projects/PROJECT/locations/LOCATION/keyRings/RING/cryptoKeys/KEY`. Each of them opens the archive. If TiKV writes the
+    /// log, every TiKV needs them too, a file at the same path. Default: the variable `TIKV_PITR_MASTER_KEY`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub master_keys: Vec<MasterKeyUrl>,
-    /// A plain data key instead of them.
+    /// Encrypt with the plain data key in this file instead (`--log.crypter.key-file`). It cannot be rotated, and if TiKV writes the log it
+    /// is stored in PD.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_key_file: Option<PathBuf>,
-    /// The method of data keys.
+    /// Method of the data keys. Default: `aes256-ctr`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
 }

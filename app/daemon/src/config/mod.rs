@@ -1,5 +1,7 @@
 //! The configuration of `tikv-pitr serve`: one struct, defaults in one place, each key documented
 //! in [`KEYS`]. Read once at start by `cli::serve`; nothing else reads files or the environment.
+//!
+//! Users read the doc comment of each key: in `serve --help`, in the schema and in `docs/configuration.md`.
 
 mod copy;
 pub mod effective;
@@ -13,6 +15,7 @@ mod security;
 mod syntax;
 mod units;
 
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -50,126 +53,175 @@ pub const RETENTION_RULE: &str =
 
 /// What `serve` needs to know. Keys, units and defaults: [`KEYS`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 #[schemars(extend("anyOf" = [{"required": ["pd-endpoints"]}, {"required": ["restore"], "properties": {"restore": {"required": ["to"]}}}]))]
 pub struct Config {
-    /// Client URLs of PD.
-    #[serde(default)]
+    /// Client URLs of PD (`-u`): `host:port`, with or without a scheme. The default port is 2379, and `[security]` decides whether TLS is
+    /// used. One member is enough, but with more `serve` can start while one is down. Members are discovered afterwards, and may all be
+    /// replaced.
     pub pd_endpoints: Vec<String>,
-    /// Who tails the stores.
-    #[serde(default)]
+    /// Who writes the log. `builtin`: TiKV's own log backup (`log-backup.enable = true` in TiKV), coordinated by one `serve` per cluster.
+    /// `cdc`: one `serve` next to each store. `embedded`: a fork of TiKV with `pitr-capture`, coordinated like `builtin`. Default: `cdc` if
+    /// `store-id` or `store-address` is set, otherwise `builtin`.
     pub source: Source,
-    /// Name of the task that is started in `storage.url`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Name of a new task in `storage.url`. Default: `pitr`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub task_name: Option<String>,
-    /// How far back the archive in `storage.url` can be restored; `None`: nothing is deleted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// How far back the archive in `storage.url` must be restorable, for example `7d`; at least 1h. Older snapshots and log files are
+    /// deleted once a newer snapshot can replace them. Times protected by `keep` remain. Without it, nothing is deleted. Use the same value
+    /// on every sidecar.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub retention: Option<Span>,
-    /// The location of the full backups of BR, whose log is retained.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// For TiDB: the location below which `br backup full` writes its folders (`--br-backups`). The log that `br restore point` needs for a
+    /// retained time is never deleted, and `status` shows what BR can restore.
+    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub br_backups: Option<StorageUrl>,
-    /// Whether a task starts although it is unsafe on the version of a store.
-    #[serde(default)]
+    /// Start the task in `storage.url`, or one that another tool registered, although it can crash this TiKV version, or TiKV ignores its
+    /// key (`--allow-unsafe-version`, `PITR1107`). A running task continues in any case, with a warning.
     pub allow_unsafe_version: bool,
-    /// The store to tail, by id.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The store whose changes this sidecar logs, by ID. Set this or `store-address`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub store_id: Option<u64>,
-    /// The store to tail, by the address that PD knows.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The store whose changes this sidecar logs, by the address that PD has for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub store_address: Option<String>,
-    /// Where the admin HTTP server listens.
-    #[serde(default = "Config::default_status_addr")]
+    /// Listen address of the admin pages: /, /status.json, /metrics, /healthz, /readyz, /config, /loglevel.
     #[schemars(with = "String")]
     pub status_addr: SocketAddr,
-    /// Where others find the admin pages.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Address of the admin pages that is published in PD. Default: `status-addr`, with the host of the store if it listens on all
+    /// addresses.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise_status_addr: Option<String>,
-    /// Where the front of the store's status address listens.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Listen address of a reverse proxy for the status address of the store. It forwards to `store-status-addr`, reports
+    /// `log-backup.enable = true` in /config, and adds the log backup metrics of this process to /metrics. Stock `br log start` and
+    /// `br log status` need it if TiKV's own log backup is off. Use it as the `advertise-status-addr` of the store.
+    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub front_status_addr: Option<SocketAddr>,
-    /// The store's own status address.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The status address of the store itself. Required with `front-status-addr`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub store_status_addr: Option<String>,
-    /// Where the log backup service listens.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Listen address of the log backup service (gRPC), which reports flushes to the coordinator, TiDB or `br log advancer`. Default: a
+    /// free port on the address of `status-addr`, or on that of the store if `status-addr` is a loopback address.
+    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub log_backup_addr: Option<SocketAddr>,
-    /// Where others find the log backup service.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Address of the log backup service that is published in PD. Default: its listen address, with the host of the store if it listens on
+    /// all addresses.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise_log_backup_addr: Option<String>,
-    /// Whether this process stands for election as coordinator.
-    #[serde(default = "Config::default_coordinator")]
+    /// Take part in the election of the coordinator, which advances checkpoints and runs the background jobs. TiDB and `br log advancer`
+    /// are candidates too.
     pub coordinator: bool,
-    /// Lag at which the coordinator pauses a task.
-    #[serde(default = "Config::default_pause_lag_limit")]
+    /// Lag at which the coordinator pauses a task, so that GC is not blocked forever; at least 1m. It warns at a quarter of this lag, and
+    /// asks all stores to flush at half of it. A task that is resumed with a larger lag has a quarter of the limit to catch up.
     pub pause_lag_limit: Span,
-    /// How long a checkpoint stands still before the coordinator looks for locks.
-    #[serde(default = "Config::default_lock_standstill")]
+    /// If TiKV writes the log: how long a checkpoint may stall before the coordinator resolves the locks of dead transactions.
     pub lock_standstill: Span,
-    /// How often the coordinator checks for range deletes and ingested files; 0: never.
-    #[serde(default = "Config::default_unlogged_check_interval")]
+    /// How often the coordinator reads the metrics of the stores to detect range deletes and ingested files, which no log contains. It then
+    /// records the time and takes a snapshot; 0s: never.
     pub unlogged_check_interval: Span,
-    /// How often the coordinator renews the claims on the archives.
-    #[serde(default = "Config::default_claim_renewal")]
+    /// How often the coordinator renews its claim on each archive, which keeps a copy of the cluster from writing there. A renewal permits
+    /// writes for twice this time. If all processes fail at once, their successor waits four times this time.
     pub claim_renewal: Span,
-    /// How old the newest snapshot in an archive may get; zero: none is taken.
-    #[serde(default = "Config::default_snapshot_interval")]
+    /// Maximum age of the newest snapshot of each task; the coordinator then takes a new one. Recent snapshots make restores faster. 0s:
+    /// only to replace a snapshot that can no longer be used. For the task in `storage.url`, the default without `snapshot-schedule` is a
+    /// seventh of `retention`, at most 7 days.
     pub snapshot_interval: Span,
-    /// When a new snapshot is taken of each task.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// When the coordinator takes a snapshot of each task: a cron expression and an optional time zone (default UTC), for example
+    /// `0 3 * * * Europe/Berlin`. Missed times result in one snapshot. If `snapshot-interval` is set too, whichever is due first applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot_schedule: Option<Schedule>,
-    /// How much the log has grown, as a share of the newest snapshot, when a new one is made of the archive.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Create a snapshot from the archive of each task, like `snapshot create --from-archive`, once the log since the newest snapshot
+    /// reaches this share of its size, for example `50%`. The cluster is not read. It uses one processor, and space in `temp-path`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub base_make_after: Option<Percent>,
-    /// Time between two verifications of a random moment; zero: none is verified.
-    #[serde(default = "Config::default_verify_restore_interval")]
+    /// How often the coordinator test-restores a random point in time of each task, like `verify restore`; 0s: never. For the task in
+    /// `storage.url`, the default is 1 day, and its archive is also checked for gaps twice a day. It reads one snapshot and the log after
+    /// it, and uses one processor and the space of a few regions in `temp-path`.
     pub verify_restore_interval: Span,
-    /// Longest time that a restore to the present may take; zero: any.
-    #[serde(default = "Config::default_restore_time_limit")]
+    /// The alert `TikvPitrRestoreSlow` fires if a restore to the present would take longer; 0s: never. The estimate uses the speed of the
+    /// last `verify restore`, so it needs `verify-restore-interval` or runs of that command.
     pub restore_time_limit: Span,
-    /// Lag above which the sidecar is not healthy.
-    #[serde(default = "Config::default_lag_limit")]
+    /// Lag above which /healthz fails.
     pub lag_limit: Span,
-    /// Memory for rows.
-    #[serde(default = "Config::default_memory_budget")]
+    /// Memory for changes on their way to the archive and for background jobs; at least 32MiB. The process needs up to 64MiB more. Jobs
+    /// that read data run one at a time, with 64MiB or half of the budget, whichever is less. Changes that do not fit go to temporary
+    /// files; if those are full, they are read from the store again later.
     pub memory_budget: ByteSize,
-    /// Where temporary files go.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Directory for temporary files (`--temp-dir`), used by this process only. A sidecar removes leftovers at its start. Default: the
+    /// temporary directory of the system, for a sidecar `tikv-pitr-store-ID.N` in it. Do not use a file system in memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub temp_path: Option<PathBuf>,
-    /// Disk for temporary files.
-    #[serde(default = "Config::default_temp_file_quota")]
+    /// Disk space in which a sidecar buffers changes while the storage is slow or unavailable.
     pub temp_file_quota: ByteSize,
     /// How the log is written.
-    #[serde(default)]
     pub log_backup: LogBackupConfig,
     /// Whether and how fast older parts of the log are sorted.
-    #[serde(default)]
     pub log_sorting: LogSortingConfig,
     /// Whether and how the coordinator moves GC.
-    #[serde(default)]
     pub gc_driver: GcDriverConfig,
     /// Certificates of a cluster with TLS.
-    #[serde(default)]
     pub security: SecurityConfig,
     /// How storages of tasks are reached.
-    #[serde(default)]
     pub storage: StorageConfig,
     /// What encrypts the archive in `storage.url`.
-    #[serde(default)]
     pub encryption: EncryptionConfig,
     /// The second copy of that archive.
-    #[serde(default)]
     pub copy: CopyConfig,
     /// The restore worker.
-    #[serde(default)]
     pub restore: RestoreConfig,
     #[serde(skip)]
     derived: DerivedIntervals,
     /// Collected while parsing, because they depend on how a duration was written.
     #[serde(skip)]
     duration_warnings: Vec<String>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Config {
+            pd_endpoints: Vec::new(),
+            source: Source::default(),
+            task_name: None,
+            retention: None,
+            br_backups: None,
+            allow_unsafe_version: false,
+            store_id: None,
+            store_address: None,
+            status_addr: SocketAddr::from(([127, 0, 0, 1], 20190)),
+            advertise_status_addr: None,
+            front_status_addr: None,
+            store_status_addr: None,
+            log_backup_addr: None,
+            advertise_log_backup_addr: None,
+            coordinator: true,
+            pause_lag_limit: Span::from_secs(48 * 3600),
+            lock_standstill: Span::from_secs(180),
+            unlogged_check_interval: Span::from_secs(15),
+            claim_renewal: Span::from_secs(30),
+            snapshot_interval: Span::from_secs(0),
+            snapshot_schedule: None,
+            base_make_after: None,
+            verify_restore_interval: Span::from_secs(0),
+            restore_time_limit: Span::from_secs(0),
+            lag_limit: Span::from_secs(600),
+            memory_budget: ByteSize::mib(512),
+            temp_path: None,
+            temp_file_quota: ByteSize::mib(8 << 10),
+            log_backup: LogBackupConfig::default(),
+            log_sorting: LogSortingConfig::default(),
+            gc_driver: GcDriverConfig::default(),
+            security: SecurityConfig::default(),
+            storage: StorageConfig::default(),
+            encryption: EncryptionConfig::default(),
+            copy: CopyConfig::default(),
+            restore: RestoreConfig::default(),
+            derived: DerivedIntervals::default(),
+            duration_warnings: Vec::new(),
+        }
+    }
 }
 
 /// Which intervals follow from `storage.url`. They apply only to its task: no retention cleans up after them elsewhere.
@@ -183,13 +235,15 @@ struct DerivedIntervals {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct StorageConfig {
-    /// The archive that this process protects the cluster in.
+    /// The archive (`-s`). At its start, `serve` starts or continues a log of all keys there, or adopts the task that already writes there.
+    /// It then takes snapshots and verifies them. Without it, `serve` only serves the tasks of `log start`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub url: Option<StorageUrl>,
-    /// Whether the TiKVs get the credentials of this process for it.
+    /// Give the TiKVs the credentials that this process has for `storage.url`, as BR does. They are stored in PD. Without it, the TiKVs use
+    /// their own credentials or those in the URL.
     pub send_credentials_to_tikv: bool,
-    /// Authorities that are trusted beside those of the system.
+    /// Additional certificate authorities (PEM) for object storages. A changed file is used without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_path: Option<PathBuf>,
 }
@@ -198,11 +252,13 @@ pub struct StorageConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct LogBackupConfig {
-    /// Longest time between two flushes.
+    /// Maximum time between two flushes; at least 1s. A shorter interval loses less data with the cluster, and writes more objects. If TiKV
+    /// writes the log, set the interval in TiKV, and the same value here.
     pub max_flush_interval: Span,
-    /// Buffered bytes that start a flush early.
+    /// Amount of buffered changes that starts an early flush, and the maximum size of a log file before compression; at least 64KiB. Memory
+    /// use grows with it.
     pub file_size_limit: ByteSize,
-    /// Threads that sort changes into slices.
+    /// Threads that sort changes for log files; 1 to 64.
     pub num_threads: usize,
 }
 
@@ -220,15 +276,19 @@ impl Default for LogBackupConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct LogSortingConfig {
-    /// Whether this process does.
+    /// Sort the log in the background once it is an hour old, like `log compact`. Restores and `view` read a long sorted log faster, and it
+    /// takes up to twice the space. Each sidecar sorts the log of its store; if TiKV writes the log, the coordinator sorts all of it. It
+    /// uses up to 1GiB in `temp-path`. An explicit `false` differs from the default: it also turns off `log-sorting.volumes`, unless you
+    /// set that.
     pub enable: bool,
-    /// Whether the log in `storage.url` is sorted anyway, if it is mostly that of JuiceFS volumes.
+    /// Sort the log in `storage.url` even without `log-sorting.enable`, if most of its changes belong to JuiceFS volumes. Otherwise
+    /// `volumes ls` and `volumes history` read all changes to a volume.
     pub volumes: bool,
-    /// Share of one processor that it may take.
+    /// Share of one processor for sorting; at most 100%.
     pub cpu_limit: Percent,
-    /// Bytes that it may read and write in a second.
+    /// Average bytes per second that sorting reads and writes; 0: no limit.
     pub rate_limit: ByteSize,
-    /// Requests that it may send to the storage in a second.
+    /// Requests per second that sorting sends to the storage; 0: no limit.
     pub max_requests: u32,
 }
 
@@ -244,28 +304,18 @@ impl Default for LogSortingConfig {
     }
 }
 
-impl LogSortingConfig {
-    fn check(&self) -> Result<(), ConfigError> {
-        if self.cpu_limit <= Percent::new(100) {
-            return Ok(());
-        }
-        Err(ConfigError::Value {
-            key: "log-sorting.cpu-limit",
-            value: self.cpu_limit.to_string(),
-            rule: "at most 100%",
-        })
-    }
-}
-
 /// `[gc-driver]`, with the words of TiDB's variables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct GcDriverConfig {
-    /// Whether it does.
+    /// Let the coordinator advance GC. Only for clusters in which nothing else does: no TiDB (refused while one is registered), and every
+    /// JuiceFS mount with `gc-interval=0`. GC never passes a checkpoint, a service safepoint or a barrier. Locks older than
+    /// `gc-driver.life-time` are rolled back, even those of running transactions. Use the same value on every sidecar.
     pub enable: bool,
-    /// What is older than this may go.
+    /// Versions that were replaced longer ago may be removed; at least 10m, and four times `log-backup.max-flush-interval`. A sidecar that
+    /// is down for longer causes a gap, unless its safepoint is still valid.
     pub life_time: Span,
-    /// Time between two rounds.
+    /// Time between two runs of GC; at least 1s.
     pub run_interval: Span,
 }
 
@@ -281,22 +331,20 @@ impl Default for GcDriverConfig {
 
 impl GcDriverConfig {
     fn check(&self, log: &LogBackupConfig, coordinator: bool) -> Result<(), ConfigError> {
-        let refuse = |key, value: String, rule| Err(ConfigError::Value { key, value, rule });
-        if self.life_time < Span::from_secs(600) {
-            let value = self.life_time.to_string();
-            return refuse("gc-driver.life-time", value, "at least 10m");
-        }
-        if self.run_interval < Span::from_secs(1) {
-            let value = self.run_interval.to_string();
-            return refuse("gc-driver.run-interval", value, "at least 1s");
-        }
+        at_least("gc-driver.life-time", self.life_time, Span::from_secs(600))?;
+        at_least(
+            "gc-driver.run-interval",
+            self.run_interval,
+            Span::from_secs(1),
+        )?;
+
         if self.enable && !coordinator {
             let rule = "needs `coordinator = true`: the elected coordinator moves GC";
-            return refuse("gc-driver.enable", "true".to_owned(), rule);
+            return refuse("gc-driver.enable", "true", rule);
         }
         // What is flushed too late is collected before it is in the archive.
         if self.enable && log.max_flush_interval.get() > self.life_time.get() / 4 {
-            let value = log.max_flush_interval.to_string();
+            let value = log.max_flush_interval;
             let rule = "at most a quarter of `gc-driver.life-time`";
             return refuse("log-backup.max-flush-interval", value, rule);
         }
@@ -337,8 +385,32 @@ pub enum ConfigError {
         /// The value found.
         value: String,
         /// What is allowed.
-        rule: &'static str,
+        rule: String,
     },
+}
+
+/// Refuses the value of a key. `rule` says what is allowed.
+fn refuse(key: &'static str, value: impl Display, rule: &str) -> Result<(), ConfigError> {
+    Err(ConfigError::Value {
+        key,
+        value: value.to_string(),
+        rule: rule.to_owned(),
+    })
+}
+
+fn at_least<T: Ord + Display>(key: &'static str, value: T, min: T) -> Result<(), ConfigError> {
+    if value < min {
+        return refuse(key, value, &format!("at least {min}"));
+    }
+    Ok(())
+}
+
+fn check_host_and_port(key: &'static str, address: Option<&str>) -> Result<(), ConfigError> {
+    let has_port = |authority: Authority| authority.port().is_some();
+    match address {
+        Some(address) if !address.parse().is_ok_and(has_port) => refuse(key, address, "host:port"),
+        _ => Ok(()),
+    }
 }
 
 /// The text of a configuration file.
@@ -387,54 +459,6 @@ impl Config {
         } else {
             interval.get()
         }
-    }
-
-    fn default_status_addr() -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, 1], 20190))
-    }
-
-    fn default_coordinator() -> bool {
-        true
-    }
-
-    fn default_pause_lag_limit() -> Span {
-        Span::from_secs(48 * 3600)
-    }
-
-    fn default_unlogged_check_interval() -> Span {
-        Span::from_secs(15)
-    }
-
-    fn default_lock_standstill() -> Span {
-        Span::from_secs(180)
-    }
-
-    fn default_claim_renewal() -> Span {
-        Span::from_secs(30)
-    }
-
-    fn default_snapshot_interval() -> Span {
-        Span::from_secs(0)
-    }
-
-    fn default_verify_restore_interval() -> Span {
-        Span::from_secs(0)
-    }
-
-    fn default_restore_time_limit() -> Span {
-        Span::from_secs(0)
-    }
-
-    fn default_lag_limit() -> Span {
-        Span::from_secs(600)
-    }
-
-    fn default_memory_budget() -> ByteSize {
-        ByteSize::mib(512)
-    }
-
-    fn default_temp_file_quota() -> ByteSize {
-        ByteSize::mib(8 << 10)
     }
 
     /// Reads and checks a file.
@@ -514,11 +538,8 @@ impl Config {
         if let Some(url) = &self.br_backups {
             check_url(url, "br-backups")?;
             if self.storage.url.is_none() {
-                return Err(ConfigError::Value {
-                    key: "br-backups",
-                    value: url.clone().into(),
-                    rule: "needs `storage.url` (`-s`), which names the log of these backups",
-                });
+                let rule = "needs `storage.url` (`-s`), which names the log of these backups";
+                return refuse("br-backups", String::from(url.clone()), rule);
             }
         }
         let Some(period) = self.retention else {
@@ -531,15 +552,10 @@ impl Config {
         } else {
             return Ok(());
         };
-        Err(ConfigError::Value {
-            key: "retention",
-            value: period.to_string(),
-            rule,
-        })
+        refuse("retention", period, rule)
     }
 
     fn check(&self) -> Result<(), ConfigError> {
-        let refuse = |key, value: String, rule| Err(ConfigError::Value { key, value, rule });
         self.restore.check(self)?;
         let lacks_pd = self.pd_endpoints.is_empty() && self.restore.to.is_none();
         if lacks_pd || self.pd_endpoints.iter().any(String::is_empty) {
@@ -552,7 +568,7 @@ impl Config {
         }
         match (self.source, self.store_id, &self.store_address) {
             (_, Some(0), _) => {
-                return refuse("store-id", "0".to_owned(), "store ids begin with 1");
+                return refuse("store-id", "0", "store ids begin with 1");
             }
             (Source::Cdc, Some(_), None) | (Source::Cdc, None, Some(_)) => {}
             (Source::Builtin | Source::Embedded, None, None) if self.coordinator => {}
@@ -562,15 +578,15 @@ impl Config {
                 if self.restore.addr.is_some() => {}
             (Source::Builtin | Source::Embedded, None, None) => {
                 let rule = "without a store to tail there is nothing else to do";
-                return refuse("coordinator", "false".to_owned(), rule);
+                return refuse("coordinator", "false", rule);
             }
             (Source::Builtin, ..) => {
                 let rule = "with `source = \"builtin\"` no store is tailed: leave out `store-id` and `store-address`";
-                return refuse("source", "\"builtin\"".to_owned(), rule);
+                return refuse("source", "\"builtin\"", rule);
             }
             (Source::Embedded, ..) => {
                 let rule = "no store is tailed: leave out `store-id` and `store-address`";
-                return refuse("source", "\"embedded\"".to_owned(), rule);
+                return refuse("source", "\"embedded\"", rule);
             }
             (Source::Cdc, ..) => {
                 return refuse(
@@ -583,45 +599,35 @@ impl Config {
                 );
             }
         }
-        if let Some(address) = &self.store_status_addr
-            && !address
-                .parse::<Authority>()
-                .is_ok_and(|a| a.port().is_some())
-        {
-            return refuse("store-status-addr", address.clone(), "host:port");
-        }
+        check_host_and_port("store-status-addr", self.store_status_addr.as_deref())?;
         if self.front_status_addr.is_some() && self.store_status_addr.is_none() {
             let rule = "`front-status-addr` needs it: PD knows the front's address only";
-            return refuse("store-status-addr", "none".to_owned(), rule);
+            return refuse("store-status-addr", "none", rule);
         }
-        if self.pause_lag_limit < Span::from_secs(60) {
-            let value = self.pause_lag_limit.to_string();
-            return refuse("pause-lag-limit", value, "at least 1m");
-        }
+        at_least("pause-lag-limit", self.pause_lag_limit, Span::from_secs(60))?;
         if self.claim_renewal < Span::from_secs(1) || self.claim_renewal > Span::from_secs(600) {
-            let value = self.claim_renewal.to_string();
-            return refuse("claim-renewal", value, "1s to 10m");
+            return refuse("claim-renewal", self.claim_renewal, "1s to 10m");
         }
         self.check_protection()?;
-        self.log_sorting.check()?;
+        let cpu_limit = self.log_sorting.cpu_limit;
+        if cpu_limit > Percent::new(100) {
+            return refuse("log-sorting.cpu-limit", cpu_limit, "at most 100%");
+        }
         self.gc_driver.check(&self.log_backup, self.coordinator)?;
         self.security.check()?;
-        if self.memory_budget < ByteSize::mib(32) {
-            let value = self.memory_budget.to_string();
-            return refuse("memory-budget", value, "at least 32MiB");
-        }
+        at_least("memory-budget", self.memory_budget, ByteSize::mib(32))?;
+
         let log = &self.log_backup;
-        if log.max_flush_interval < Span::from_secs(1) {
-            let value = log.max_flush_interval.to_string();
-            return refuse("log-backup.max-flush-interval", value, "at least 1s");
-        }
-        if log.file_size_limit < ByteSize::kib(64) {
-            let value = log.file_size_limit.to_string();
-            return refuse("log-backup.file-size-limit", value, "at least 64KiB");
-        }
+        let interval = log.max_flush_interval;
+        let size = log.file_size_limit;
+        at_least(
+            "log-backup.max-flush-interval",
+            interval,
+            Span::from_secs(1),
+        )?;
+        at_least("log-backup.file-size-limit", size, ByteSize::kib(64))?;
         if !(1..=64).contains(&log.num_threads) {
-            let value = log.num_threads.to_string();
-            return refuse("log-backup.num-threads", value, "1 to 64");
+            return refuse("log-backup.num-threads", log.num_threads, "1 to 64");
         }
         Ok(())
     }
@@ -877,8 +883,8 @@ mod tests {
         found.sort();
         documented.sort();
         assert_eq!(found, documented);
-        for doc in KEYS {
-            if let Some(default) = doc.default {
+        for doc in KEYS.iter() {
+            if let Some(default) = doc.default.as_deref() {
                 let value = lookup(&written, doc.key);
                 assert_eq!(value, default, "default of {}", doc.key);
             }

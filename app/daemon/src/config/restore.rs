@@ -3,32 +3,34 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use axum::http::uri::Authority;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ByteSize, Config, ConfigError, StorageUrl};
+use super::{ByteSize, Config, ConfigError, StorageUrl, at_least, check_host_and_port, refuse};
 
 /// `[restore]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct RestoreConfig {
-    /// Where the restore worker listens; `None`: there is none.
+    /// Listen address of the restore worker (`--restore-addr`), which serves TiKV's `ImportSST` calls for the store of this process, or for
+    /// `restore.to`. Without it, there is no worker. Beyond loopback it needs `[security]` or `restore.allow-insecure`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub addr: Option<SocketAddr>,
-    /// Where other machines reach it.
+    /// The address at which `restore point` reaches the worker. Default: `restore.addr`, with the host of the store in place of 0.0.0.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise_addr: Option<String>,
-    /// `rocksdb:DIR`, instead of a store.
+    /// A RocksDB that the worker creates or opens, instead of a store (`--restore-to`). The process then needs no PD, and does nothing
+    /// else.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// The storages that callers may read with the permissions of this process.
+    /// Directories and bucket prefixes that callers of the worker may read with the credentials and keys of this process
+    /// (`--restore-from`), in addition to `storage.url` and `copy.url`.
     #[schemars(with = "Vec<String>")]
     pub storages: Vec<StorageUrl>,
-    /// Whether other machines may connect without TLS.
+    /// Serve restores beyond loopback without TLS (`--restore-allow-insecure`). Anyone who can connect can then overwrite data.
     pub allow_insecure: bool,
-    /// Memory for restores.
+    /// Memory of the worker, in addition to `memory-budget`; at least 64MiB. One request runs for each 64MiB, up to 16.
     pub memory_budget: ByteSize,
 }
 
@@ -56,47 +58,32 @@ impl RestoreConfig {
     }
 
     pub(super) fn check(&self, config: &Config) -> Result<(), ConfigError> {
-        let refuse = |key, value: &dyn ToString, rule| {
-            Err(ConfigError::Value {
-                key,
-                value: value.to_string(),
-                rule,
-            })
-        };
         let Some(addr) = self.addr else {
             if *self == RestoreConfig::default() {
                 return Ok(());
             }
             return refuse(
                 "restore.addr",
-                &"none",
+                "none",
                 "the other settings of the restore worker need it (`--restore-addr`)",
             );
         };
         if !addr.ip().is_loopback() && config.security.tls().is_none() && !self.allow_insecure {
             let rule = "anyone who can connect could overwrite data. Use a loopback address or the cluster's certificates (`--ca`, `--cert`, `--key`), \
                         or add `--restore-allow-insecure` in a trusted network";
-            return refuse("restore.addr", &addr, rule);
+            return refuse("restore.addr", addr, rule);
         }
-        if let Some(address) = &self.advertise_addr
-            && !address
-                .parse::<Authority>()
-                .is_ok_and(|parsed| parsed.port().is_some())
-        {
-            return refuse("restore.advertise-addr", address, "host:port");
-        }
-        if self.memory_budget < ByteSize::mib(64) {
-            return refuse(
-                "restore.memory-budget",
-                &self.memory_budget,
-                "at least 64MiB",
-            );
-        }
+        check_host_and_port("restore.advertise-addr", self.advertise_addr.as_deref())?;
+        at_least(
+            "restore.memory-budget",
+            self.memory_budget,
+            ByteSize::mib(64),
+        )?;
         let has_store = config.store_id.is_some() || config.store_address.is_some();
         match &self.to {
             None if !has_store => refuse(
                 "restore.addr",
-                &addr,
+                addr,
                 "needs a destination: `--store-address HOST:PORT` or `--restore-to rocksdb:DIR`",
             ),
             Some(to) if self.directory().is_none() => {

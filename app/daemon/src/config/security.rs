@@ -7,24 +7,27 @@ use pitr_failure::Failure;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ConfigError;
+use super::{ConfigError, refuse};
 
 /// One triple of files for everything, or none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
 pub struct SecurityConfig {
-    /// The CA.
+    /// CA certificate of a cluster with TLS (PEM; `--ca`). Connections to PD and the stores are then encrypted, and the servers of this
+    /// process require a client certificate of the same CA. New connections use changed files without a restart. Required with
+    /// `security.cert-path` and `security.key-path`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_path: Option<PathBuf>,
-    /// Our certificate.
+    /// Certificate of this process (PEM; `--cert`). It must name the hosts under which the process is reached. If TiKV sets
+    /// `cert-allowed-cn`, that list must contain its common name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cert_path: Option<PathBuf>,
-    /// Its key.
+    /// Private key of the certificate (PEM, not encrypted; `--key`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_path: Option<PathBuf>,
-    /// Common names of clients that are served.
+    /// Common names of the clients that may connect; empty: any certificate of the CA.
     pub cert_allowed_cn: Vec<String>,
-    /// The name in the certificates of servers.
+    /// The name in the certificates of PD and the stores, if it differs from their host names. Certificates are always verified.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub domain_name: Option<String>,
 }
@@ -57,28 +60,23 @@ impl SecurityConfig {
         ];
         let lacks = paths.iter().find(|(_, path)| path.is_none());
         let given = paths.iter().any(|(_, path)| path.is_some());
-        let (key, rule) = match lacks {
-            None => return Ok(()),
-            Some((key, _)) if given => (
-                *key,
-                "the CA, the certificate and its key are needed together",
-            ),
-            Some(_) if !self.cert_allowed_cn.is_empty() => (
-                "security.cert-allowed-cn",
-                "means nothing without certificates: give `security.ca-path`, `cert-path` and `key-path`",
-            ),
-            Some(_) if self.domain_name.is_some() => (
-                "security.domain-name",
-                "means nothing without certificates: give `security.ca-path`, `cert-path` and `key-path`",
-            ),
-            Some(_) => return Ok(()),
+        let Some((key, _)) = lacks else {
+            return Ok(());
         };
-        let value = match key {
-            "security.cert-allowed-cn" => format!("{:?}", self.cert_allowed_cn),
-            "security.domain-name" => self.domain_name.clone().unwrap_or_default(),
-            _ => "none".to_owned(),
-        };
-        Err(ConfigError::Value { key, value, rule })
+        if given {
+            let rule = "the CA, the certificate and its key are needed together";
+            return refuse(key, "none", rule);
+        }
+
+        let rule = "means nothing without certificates: give `security.ca-path`, `cert-path` and `key-path`";
+        if !self.cert_allowed_cn.is_empty() {
+            let names = format!("{:?}", self.cert_allowed_cn);
+            return refuse("security.cert-allowed-cn", names, rule);
+        }
+        match &self.domain_name {
+            Some(name) => refuse("security.domain-name", name, rule),
+            None => Ok(()),
+        }
     }
 }
 
