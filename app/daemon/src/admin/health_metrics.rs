@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use pitr_operations::status::health::{self, Cause, TaskFacts};
 use pitr_operations::status::sidecar_status::SidecarStatus;
-use prometheus::{IntGaugeVec, Opts, Registry};
+use prometheus::{IntGaugeVec, Registry};
+
+use super::registration::gauges;
 
 /// Gauges that are replaced at each scrape.
 pub(super) struct HealthMetrics {
@@ -14,23 +16,20 @@ pub(super) struct HealthMetrics {
 
 impl HealthMetrics {
     pub fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let protected = IntGaugeVec::new(
-            Opts::new(
+        Ok(HealthMetrics {
+            protected: gauges(
+                registry,
                 "tikv_pitr_protected",
                 "1 if new writes will be restorable, with the most important finding about the task.",
-            ),
-            &["task", "cause"],
-        )?;
-        let pinned = IntGaugeVec::new(
-            Opts::new(
+                &["task", "cause"],
+            )?,
+            pinned: gauges(
+                registry,
                 "tikv_pitr_pinned_bytes",
                 "Size of the data that pins retain outside the retention period, with the earliest pin.",
-            ),
-            &["task", "pin"],
-        )?;
-        registry.register(Box::new(protected.clone()))?;
-        registry.register(Box::new(pinned.clone()))?;
-        Ok(HealthMetrics { protected, pinned })
+                &["task", "pin"],
+            )?,
+        })
     }
 
     pub fn show(&self, process: &SidecarStatus, lag_limit: Duration) {

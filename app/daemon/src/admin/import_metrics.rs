@@ -4,10 +4,11 @@ use std::time::Instant;
 
 use pitr_proto::errorpb;
 use pitr_restore_worker::service::policy::Transfer;
-use prometheus::core::Collector;
 use prometheus::{
-    HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry, exponential_buckets,
+    HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Registry, exponential_buckets,
 };
+
+use super::registration::{counters, gauges, register};
 
 /// A series appears with its first request, so a process without a worker has none. Clones share the series.
 #[derive(Clone)]
@@ -28,17 +29,6 @@ impl ImportMetrics {
                 HistogramOpts::new(name, help).buckets(exponential_buckets(first_bucket, 2.0, 20)?);
             register(registry, HistogramVec::new(options, labels)?)
         };
-        let in_progress = IntGaugeVec::new(
-            Opts::new(
-                "tikv_import_rpc_count",
-                "Running and waiting import requests.",
-            ),
-            &["type"],
-        )?;
-        let errors = IntCounterVec::new(
-            Opts::new("tikv_import_error_counter", "Failed import requests."),
-            &["type", "error"],
-        )?;
         Ok(ImportMetrics {
             duration: histogram(
                 "tikv_import_rpc_duration",
@@ -46,8 +36,18 @@ impl ImportMetrics {
                 &["request", "result"],
                 0.01,
             )?,
-            in_progress: register(registry, in_progress)?,
-            errors: register(registry, errors)?,
+            in_progress: gauges(
+                registry,
+                "tikv_import_rpc_count",
+                "Running and waiting import requests.",
+                &["type"],
+            )?,
+            errors: counters(
+                registry,
+                "tikv_import_error_counter",
+                "Failed import requests.",
+                &["type", "error"],
+            )?,
             downloaded: histogram(
                 "tikv_import_download_bytes",
                 "Size of downloaded files and log slices.",
@@ -106,14 +106,6 @@ impl ImportMetrics {
             .with_label_values::<&str>(&[])
             .observe(bytes as f64);
     }
-}
-
-fn register<M: Collector + Clone + 'static>(
-    registry: &Registry,
-    metric: M,
-) -> prometheus::Result<M> {
-    registry.register(Box::new(metric.clone()))?;
-    Ok(metric)
 }
 
 /// A request in progress.

@@ -10,9 +10,7 @@ use pitr_cluster::tls::Security;
 use pitr_coordinator::CoordinatorStatus;
 use pitr_format::Ts;
 use prometheus::core::Collector as _;
-use prometheus::{
-    Encoder, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
-};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder};
 
 use pitr_archive::sorted::SortedReport;
 use pitr_authority::history::FORK_CODE;
@@ -25,6 +23,7 @@ use pitr_timeline::recovery_window::ArchiveFacts;
 use super::copy_metrics::CopyMetrics;
 use super::health_metrics::HealthMetrics;
 use super::import_metrics::ImportMetrics;
+use super::registration::{counters, gauge, gauges, register};
 use crate::stderr;
 
 /// Handles of all metrics.
@@ -89,198 +88,168 @@ impl Metrics {
     /// Declares and registers everything. `security`: whose certificate is shown, if there is one.
     pub fn new(security: Security) -> prometheus::Result<Self> {
         let registry = Registry::new();
-        let enabled = IntCounter::new(
+        let gauge = |name, help| gauge(&registry, name, help);
+        let gauges = |name, help, labels| gauges(&registry, name, help, labels);
+        let counter = |name, help| register(&registry, IntCounter::new(name, help)?);
+
+        let enabled = counter(
             "tikv_log_backup_enabled",
             "Incremented once when the process starts.",
         )?;
         enabled.inc();
-        registry.register(Box::new(enabled))?;
-        let metadata_events = IntCounterVec::new(
-            Opts::new(
-                "tikv_stream_metadata_event_count",
-                "Task registry events by type.",
-            ),
-            &["type"],
-        )?;
-        registry.register(Box::new(metadata_events.clone()))?;
-        let ends = IntCounterVec::new(
-            Opts::new("tikv_pitr_cdc_ends", "Ended subscriptions by cause."),
-            &["kind"],
-        )?;
-        registry.register(Box::new(ends.clone()))?;
-        let sorted_log = IntCounter::new(
-            "tikv_pitr_sorted_log_bytes",
-            "Bytes of the log that this process has sorted.",
-        )?;
-        registry.register(Box::new(sorted_log.clone()))?;
-        let tasks = gauge(
-            &registry,
-            "tikv_pitr_tasks",
-            "Registered tasks known to this process; 0 means that nothing is captured.",
-        )?;
-        let gauges = |name, help, labels| gauges(&registry, name, help, labels);
-        let regions = gauges(
-            "tikv_pitr_cdc_regions",
-            "Subscribed regions by state.",
-            &["task", "state"],
-        )?;
-        let stream = gauges(
-            "tikv_pitr_cdc_bytes",
-            "Bytes buffered by the change stream.",
-            &["task", "what"],
-        )?;
-        let stores = gauges(
-            "tikv_pitr_store_state",
-            "1 for the current state of a task on each store.",
-            &["store", "task", "state"],
-        )?;
-        let gc_margin = gauges(
-            "tikv_pitr_gc_margin_seconds",
-            "Checkpoint of a task minus PD's GC safepoint; negative if history was lost.",
-            &["task"],
-        )?;
-        let imports = gauge(
-            &registry,
-            "tikv_pitr_foreign_imports",
-            "Running imports and restores by other tools; their writes are not logged.",
-        )?;
-        let cluster = gauges(
-            "tikv_pitr_cluster",
-            "1 for the cluster that this process is connected to.",
-            &["cluster_id"],
-        )?;
-        // Without a value until the disk was looked at.
-        let temp_disk_free = gauges(
-            "tikv_pitr_temp_disk_free_bytes",
-            "Free bytes on the disk for temporary files.",
-            &[],
-        )?;
-        let snapshot_failures = gauges(
-            "tikv_pitr_snapshot_failures",
-            "Failed snapshot attempts since the last successful snapshot.",
-            &["task"],
-        )?;
-        let upkeep_failures = gauges(
-            "tikv_pitr_upkeep_failures",
-            "Consecutive failures of a background job on the archive of a task.",
-            &["task", "work"],
-        )?;
-        let recoverable_from = gauges(
-            "tikv_pitr_recoverable_from_ts",
-            "Earliest point in time to which the archive of a task can be restored.",
-            &["task"],
-        )?;
-        let last_proof = gauges(
-            "tikv_pitr_last_proof_ts",
-            "Time and outcome of the last check of the archive of a task.",
-            &["task", "outcome"],
-        )?;
-        let verification = gauges(
-            "tikv_pitr_last_verification_ts",
-            "Time and outcome of the last verification of the archive of a task.",
-            &["task", "kind", "outcome"],
-        )?;
-        let verification_time = gauges(
-            "tikv_pitr_last_verification_milliseconds",
-            "Duration of the last verification.",
-            &["task", "kind"],
-        )?;
-        let restore_time = gauges(
-            "tikv_pitr_restore_seconds",
-            "Estimated duration of a restore of a task to the latest point in time.",
-            &["task"],
-        )?;
-        let archive_bytes = gauges(
-            "tikv_pitr_archive_bytes",
-            "Size of the archive of a task, measured once a day.",
-            &["task", "part"],
-        )?;
-        let monthly_bytes = gauges(
-            "tikv_pitr_archive_monthly_bytes",
-            "Projected growth of the log of a task in 30 days, based on the last day.",
-            &["task"],
-        )?;
-        let monthly_requests = gauges(
-            "tikv_pitr_archive_monthly_write_requests",
-            "Projected write requests to the archive of a task in 30 days, based on the last day.",
-            &["task"],
-        )?;
-        let archive_losses = gauges(
-            "tikv_pitr_archive_losses",
-            "Missing or damaged parts of the archive of a task that are not needed to restore its latest state.",
-            &["task"],
-        )?;
-        let version_hazards = gauges(
-            "tikv_pitr_version_hazards",
-            "Limitations of the stores' versions by which a task can crash a store or write plaintext.",
-            &["task"],
-        )?;
-        let plaintext_written = gauges(
-            "tikv_pitr_plaintext_written",
-            "1 if plaintext was written to the encrypted archive of a task in the last day.",
-            &["task"],
-        )?;
-        let observer = pitr_observer::Metrics::new(&registry)?;
-        for code in [GAP_CODE, FORK_CODE] {
-            observer.fatal_errors.with_label_values(&[code]);
-        }
-        for kind in EndKind::ALL {
-            ends.with_label_values(&[kind.as_str()]);
-        }
-        let flush_interval = gauge(
-            &registry,
-            "tikv_pitr_flush_interval_seconds",
-            "Configured maximum time between flushes.",
-        )?;
-        let restore_time_limit = gauge(
-            &registry,
-            "tikv_pitr_restore_time_limit_seconds",
-            "Configured limit for the duration of a restore; 0 means no limit.",
-        )?;
-        let dropped_log_lines = IntCounter::new(
-            "tikv_pitr_dropped_log_lines",
-            "Log lines dropped because the reader of stderr was too slow.",
-        )?;
-        registry.register(Box::new(dropped_log_lines.clone()))?;
-        Ok(Metrics {
-            dropped_log_lines: Mutex::new(dropped_log_lines),
-            cluster,
-            temp_disk_free,
-            snapshot_failures,
-            upkeep_failures,
-            recoverable_from,
-            last_proof,
-            verification,
-            verification_time,
-            restore_time,
-            restore_time_limit,
-            archive_bytes,
-            monthly_bytes,
-            monthly_requests,
-            sorted_log,
-            archive_losses,
-            version_hazards,
-            plaintext_written,
-            tasks,
-            ends,
-            regions,
-            stream,
-            stores,
-            gc_margin,
-            imports,
+
+        let metrics = Metrics {
+            observer: pitr_observer::Metrics::new(&registry)?,
+            copy: CopyMetrics::new(&registry)?,
+            health: Mutex::new(HealthMetrics::new(&registry)?),
+            import: ImportMetrics::new(&registry)?,
             coordinator: CoordinatorMetrics::new(&registry)?,
             certificate: match security.is_on() {
                 true => Some(CertificateMetrics::new(security, &registry)?),
                 false => None,
             },
-            observer,
-            health: Mutex::new(HealthMetrics::new(&registry)?),
-            copy: CopyMetrics::new(&registry)?,
-            import: ImportMetrics::new(&registry)?,
-            flush_interval,
-            metadata_events,
+            metadata_events: counters(
+                &registry,
+                "tikv_stream_metadata_event_count",
+                "Task registry events by type.",
+                &["type"],
+            )?,
+            ends: counters(
+                &registry,
+                "tikv_pitr_cdc_ends",
+                "Ended subscriptions by cause.",
+                &["kind"],
+            )?,
+            sorted_log: counter(
+                "tikv_pitr_sorted_log_bytes",
+                "Bytes of the log that this process has sorted.",
+            )?,
+            dropped_log_lines: Mutex::new(counter(
+                "tikv_pitr_dropped_log_lines",
+                "Log lines dropped because the reader of stderr was too slow.",
+            )?),
+            regions: gauges(
+                "tikv_pitr_cdc_regions",
+                "Subscribed regions by state.",
+                &["task", "state"],
+            )?,
+            stream: gauges(
+                "tikv_pitr_cdc_bytes",
+                "Bytes buffered by the change stream.",
+                &["task", "what"],
+            )?,
+            stores: gauges(
+                "tikv_pitr_store_state",
+                "1 for the current state of a task on each store.",
+                &["store", "task", "state"],
+            )?,
+            gc_margin: gauges(
+                "tikv_pitr_gc_margin_seconds",
+                "Checkpoint of a task minus PD's GC safepoint; negative if history was lost.",
+                &["task"],
+            )?,
+            cluster: gauges(
+                "tikv_pitr_cluster",
+                "1 for the cluster that this process is connected to.",
+                &["cluster_id"],
+            )?,
+            // Without a value until the disk was looked at.
+            temp_disk_free: gauges(
+                "tikv_pitr_temp_disk_free_bytes",
+                "Free bytes on the disk for temporary files.",
+                &[],
+            )?,
+            snapshot_failures: gauges(
+                "tikv_pitr_snapshot_failures",
+                "Failed snapshot attempts since the last successful snapshot.",
+                &["task"],
+            )?,
+            upkeep_failures: gauges(
+                "tikv_pitr_upkeep_failures",
+                "Consecutive failures of a background job on the archive of a task.",
+                &["task", "work"],
+            )?,
+            recoverable_from: gauges(
+                "tikv_pitr_recoverable_from_ts",
+                "Earliest point in time to which the archive of a task can be restored.",
+                &["task"],
+            )?,
+            last_proof: gauges(
+                "tikv_pitr_last_proof_ts",
+                "Time and outcome of the last check of the archive of a task.",
+                &["task", "outcome"],
+            )?,
+            verification: gauges(
+                "tikv_pitr_last_verification_ts",
+                "Time and outcome of the last verification of the archive of a task.",
+                &["task", "kind", "outcome"],
+            )?,
+            verification_time: gauges(
+                "tikv_pitr_last_verification_milliseconds",
+                "Duration of the last verification.",
+                &["task", "kind"],
+            )?,
+            restore_time: gauges(
+                "tikv_pitr_restore_seconds",
+                "Estimated duration of a restore of a task to the latest point in time.",
+                &["task"],
+            )?,
+            archive_bytes: gauges(
+                "tikv_pitr_archive_bytes",
+                "Size of the archive of a task, measured once a day.",
+                &["task", "part"],
+            )?,
+            monthly_bytes: gauges(
+                "tikv_pitr_archive_monthly_bytes",
+                "Projected growth of the log of a task in 30 days, based on the last day.",
+                &["task"],
+            )?,
+            monthly_requests: gauges(
+                "tikv_pitr_archive_monthly_write_requests",
+                "Projected write requests to the archive of a task in 30 days, based on the last day.",
+                &["task"],
+            )?,
+            archive_losses: gauges(
+                "tikv_pitr_archive_losses",
+                "Missing or damaged parts of the archive of a task that are not needed to restore its latest state.",
+                &["task"],
+            )?,
+            version_hazards: gauges(
+                "tikv_pitr_version_hazards",
+                "Limitations of the stores' versions by which a task can crash a store or write plaintext.",
+                &["task"],
+            )?,
+            plaintext_written: gauges(
+                "tikv_pitr_plaintext_written",
+                "1 if plaintext was written to the encrypted archive of a task in the last day.",
+                &["task"],
+            )?,
+            tasks: gauge(
+                "tikv_pitr_tasks",
+                "Registered tasks known to this process; 0 means that nothing is captured.",
+            )?,
+            imports: gauge(
+                "tikv_pitr_foreign_imports",
+                "Running imports and restores by other tools; their writes are not logged.",
+            )?,
+            flush_interval: gauge(
+                "tikv_pitr_flush_interval_seconds",
+                "Configured maximum time between flushes.",
+            )?,
+            restore_time_limit: gauge(
+                "tikv_pitr_restore_time_limit_seconds",
+                "Configured limit for the duration of a restore; 0 means no limit.",
+            )?,
             registry,
-        })
+        };
+
+        for code in [GAP_CODE, FORK_CODE] {
+            metrics.observer.fatal_errors.with_label_values(&[code]);
+        }
+        for kind in EndKind::ALL {
+            metrics.ends.with_label_values(&[kind.as_str()]);
+        }
+        Ok(metrics)
     }
 
     /// Counts an event of the task registry: `task_add`, `task_remove`, `task_pause`,
@@ -502,9 +471,7 @@ impl Metrics {
             shown.inc_by(stderr::dropped_lines().saturating_sub(shown.get()));
         }
         let _complete = self.health.lock();
-        let mut out = Vec::new();
-        TextEncoder::new().encode(&self.registry.gather(), &mut out)?;
-        String::from_utf8(out).map_err(|error| prometheus::Error::Msg(error.to_string()))
+        TextEncoder::new().encode_to_string(&self.registry.gather())
     }
 }
 
@@ -578,23 +545,6 @@ impl CertificateMetrics {
         self.reloads.set(standing.reloads as i64);
         self.unusable.set(i64::from(standing.complaint.is_some()));
     }
-}
-
-fn gauge(registry: &Registry, name: &str, help: &str) -> prometheus::Result<IntGauge> {
-    let gauge = IntGauge::new(name, help)?;
-    registry.register(Box::new(gauge.clone()))?;
-    Ok(gauge)
-}
-
-fn gauges(
-    registry: &Registry,
-    name: &str,
-    help: &str,
-    labels: &[&str],
-) -> prometheus::Result<IntGaugeVec> {
-    let gauges = IntGaugeVec::new(Opts::new(name, help), labels)?;
-    registry.register(Box::new(gauges.clone()))?;
-    Ok(gauges)
 }
 
 /// Work that keeps an archive quick to restore.

@@ -13,6 +13,7 @@ pub mod log_level;
 pub mod metrics;
 mod page;
 pub mod recent_log;
+mod registration;
 pub mod standby_metrics;
 
 pub use board::Board;

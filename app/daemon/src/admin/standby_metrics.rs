@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use pitr_standby::cluster::StandbyCluster;
 use pitr_standby::status::{Phase, StandbyStatus};
-use prometheus::{IntCounter, IntGauge, IntGaugeVec, Opts, Registry};
+use prometheus::{IntCounter, Registry};
 use tokio::time::timeout;
+
+use super::registration::{gauge, gauges};
 
 /// Less than the default timeout of a scrape.
 const READ_TIMEOUT: Duration = Duration::from_secs(8);
@@ -19,11 +21,10 @@ pub async fn collect(cluster: Arc<dyn StandbyCluster>) -> prometheus::Result<Reg
         .ok()
         .and_then(Result::ok);
     let registry = Registry::new();
-    let phases = IntGaugeVec::new(
-        Opts::new(
-            "tikv_pitr_standby_phase",
-            "1 for the current phase of the standby.",
-        ),
+    let phases = gauges(
+        &registry,
+        "tikv_pitr_standby_phase",
+        "1 for the current phase of the standby.",
         &["phase"],
     )?;
     let current = status
@@ -34,11 +35,10 @@ pub async fn collect(cluster: Arc<dyn StandbyCluster>) -> prometheus::Result<Reg
             .with_label_values(&[phase])
             .set((phase == current).into());
     }
-    registry.register(Box::new(phases))?;
     let Some(status) = status else {
         return Ok(registry);
     };
-    let gauges = [
+    let values = [
         (
             "position_ts",
             "The point in time at which the standby equals the source.",
@@ -75,11 +75,9 @@ pub async fn collect(cluster: Arc<dyn StandbyCluster>) -> prometheus::Result<Reg
             status.promotion_seconds,
         ),
     ];
-    for (name, help, value) in gauges {
+    for (name, help, value) in values {
         if let Some(value) = value {
-            let gauge = IntGauge::new(format!("tikv_pitr_standby_{name}"), help)?;
-            gauge.set(value as i64);
-            registry.register(Box::new(gauge))?;
+            gauge(&registry, &format!("tikv_pitr_standby_{name}"), help)?.set(value as i64);
         }
     }
     let reloads = IntCounter::new("tikv_pitr_standby_reloads", "The reloads of the standby.")?;
