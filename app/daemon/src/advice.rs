@@ -1,8 +1,8 @@
 //! Completes suggested commands with the arguments of this process, so that they can be pasted.
 
 use pitr_failure::{Advice, Argument, NextCommand};
+use pitr_foundation::StorageUrl;
 use pitr_foundation::storage::quoted;
-use pitr_storage::Location;
 use pitr_storage::redact::redact_url;
 
 /// The `-u` of these commands is a target or a standby; that of all others is the protected cluster.
@@ -41,25 +41,26 @@ fn is_among(command: &str, names: &[&str]) -> bool {
     names.iter().any(|name| words.starts_with(name))
 }
 
-fn without_credentials(url: String) -> Option<String> {
-    let place = Location::parse(&url).ok()?.uri();
+fn without_credentials(url: &StorageUrl) -> Option<String> {
+    let place = url.location().ok()?.uri();
+    let text = url.with_credentials();
+    let has_secret = redact_url(text).contains("redacted") || text.contains('#');
+
     // The place alone lacks options such as the region.
-    Some(
-        if redact_url(&url).contains("redacted") || url.contains('#') {
-            place
-        } else {
-            url
-        },
-    )
+    Some(if has_secret { place } else { text.to_owned() })
 }
 
 impl KnownArguments {
-    /// `value` returns the value of a long flag of `command`.
-    pub fn of(command: &str, value: impl Fn(&str) -> Option<String>) -> Self {
+    /// `storage` is the `-s` of `command`, and `value` returns the value of one of its long flags.
+    pub fn of(
+        command: &str,
+        storage: Option<&StorageUrl>,
+        value: impl Fn(&str) -> Option<String>,
+    ) -> Self {
         let tls = ["ca", "cert", "key", "tls-domain-name"]
             .into_iter()
             .filter_map(|flag| Some(format!(" --{flag} {}", quoted(&value(flag)?))));
-        let storage = value("storage").filter(|_| !is_among(command, &WITH_OTHER_STORAGE));
+        let storage = storage.filter(|_| !is_among(command, &WITH_OTHER_STORAGE));
         KnownArguments {
             cluster: value("pd")
                 .filter(|pd| !pd.contains('@'))
@@ -104,11 +105,8 @@ mod tests {
 
     #[test]
     fn only_values_with_the_same_role_are_filled_in_and_no_secret() {
-        let flags = [
-            ("pd", "a:1"),
-            ("ca", "my ca"),
-            ("storage", "s3://b/p?access-key=A&secret-access-key=B"),
-        ];
+        let flags = [("pd", "a:1"), ("ca", "my ca")];
+        let url = StorageUrl::from("s3://b/p?access-key=A&secret-access-key=B".to_owned());
         let value = |name: &str| {
             flags
                 .iter()
@@ -121,7 +119,7 @@ mod tests {
             command!["serve", Cluster, Archive]
         ];
         let [of_target, of_source] = ["restore point", "check"]
-            .map(|command| KnownArguments::of(command, value).render(&advice));
+            .map(|command| KnownArguments::of(command, Some(&url), value).render(&advice));
         assert!(
             of_target.contains("point -u a:1 --ca 'my ca' -s s3://b/p`")
                 && of_target.ends_with(&command!["serve", Cluster, Archive].to_string()),

@@ -7,5 +7,6 @@ mod earlier_identity;
 pub mod front;
 pub mod json;
 pub mod serve;
+pub mod server;
 pub mod stderr;
 pub mod storage;

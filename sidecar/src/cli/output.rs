@@ -37,7 +37,8 @@ pub(super) fn set_arguments(mut matches: &clap::ArgMatches) {
                 .join(","),
         )
     };
-    ARGUMENTS.get_or_init(|| KnownArguments::of(&names.join(" "), value));
+    let storage = matches.try_get_one("storage").ok().flatten();
+    ARGUMENTS.get_or_init(|| KnownArguments::of(&names.join(" "), storage, value));
 }
 
 /// Completes the commands in some advice with the arguments of this one.

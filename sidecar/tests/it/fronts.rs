@@ -11,8 +11,8 @@ use axum::http::{HeaderMap, Method, Request, Uri};
 use bytes::Bytes;
 use pitr_cluster::tls::Security;
 use pitr_daemon::admin::Metrics;
-use pitr_daemon::front::grpc::GrpcFront;
-use pitr_daemon::front::status::StatusFront;
+use pitr_daemon::front::{grpc, status};
+use pitr_daemon::server::Server;
 use pitr_proto::cdcpb::change_data_client::ChangeDataClient;
 use pitr_proto::cdcpb::{ChangeDataRequest, event};
 use pitr_proto::kvrpcpb::{GetRequest, Op};
@@ -41,12 +41,12 @@ fn ours() -> HealthCheckRequest {
 }
 
 /// A front whose own service is gRPC's health service.
-async fn front(store: Option<&str>) -> GrpcFront {
+async fn front(store: Option<&str>) -> Server {
     let (reporter, health) = tonic_health::server::health_reporter();
     reporter
         .set_service_status("ours", tonic_health::ServingStatus::Serving)
         .await;
-    GrpcFront::start(anywhere(), Routes::new(health), store, &Security::default())
+    grpc::start(anywhere(), Routes::new(health), store, &Security::default())
         .await
         .unwrap()
 }
@@ -221,10 +221,10 @@ async fn echo() -> SocketAddr {
     addr
 }
 
-async fn status_front(store: SocketAddr) -> StatusFront {
+async fn status_front(store: SocketAddr) -> Server {
     let metrics = Arc::new(Metrics::new(Security::default()).unwrap());
     let store = store.to_string().parse().unwrap();
-    StatusFront::start(anywhere(), store, &Security::default(), metrics)
+    status::start(anywhere(), store, &Security::default(), metrics)
         .await
         .unwrap()
 }

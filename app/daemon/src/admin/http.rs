@@ -3,7 +3,6 @@
 //! `/loglevel` (GET shows, PUT sets), `/log` (its last lines).
 
 use std::collections::BTreeMap;
-use std::future::IntoFuture;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +14,12 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use futures::stream::{StreamExt, iter};
+use pitr_capture::BackgroundTask;
 use pitr_cluster::tls::Security;
 use pitr_foundation::cluster::pages;
 use pitr_foundation::time;
 use pitr_operations::status::sidecar_status::{CertificateStatus, SidecarStatus};
-use tokio::net::TcpListener;
 use tokio::sync::Mutex;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::history::History;
@@ -30,6 +28,7 @@ use super::{Board, Metrics, log_level, page, recent_log};
 use crate::advice::KnownArguments;
 use crate::config::effective::Setting;
 use crate::json;
+use crate::server::Server;
 
 /// What the pages are made of.
 #[derive(Clone)]
@@ -39,6 +38,8 @@ struct Pages {
     settings: Arc<Vec<Setting>>,
     security: Security,
     history: Arc<History>,
+    /// Fills the history for as long as the pages are served.
+    _sampling: Arc<BackgroundTask>,
     /// Pages of the other sidecars, and when they were asked.
     others: Arc<Mutex<Option<(Instant, Sidecars)>>>,
 }
@@ -96,63 +97,36 @@ impl Pages {
     }
 }
 
-/// The server; it ends when this is dropped.
-pub struct AdminServer {
+/// Listens on `addr` (port 0 = any) and serves until dropped. `settings`: what `/config` shows.
+pub async fn start(
     addr: SocketAddr,
-    serving: JoinHandle<()>,
-}
+    board: Arc<Board>,
+    metrics: Arc<Metrics>,
+    settings: Vec<Setting>,
+    security: Security,
+) -> std::io::Result<Server> {
+    let history = Arc::<History>::default();
+    let sampling = BackgroundTask::spawn(note_lags(board.clone(), history.clone()));
 
-impl AdminServer {
-    /// Listens on `addr` (port 0 = any) and serves until dropped. `settings`: what `/config` shows.
-    pub async fn start(
-        addr: SocketAddr,
-        board: Arc<Board>,
-        metrics: Arc<Metrics>,
-        settings: Vec<Setting>,
-        security: Security,
-    ) -> std::io::Result<Self> {
-        let listener = TcpListener::bind(addr).await?;
-        let addr = listener.local_addr()?;
-        let listener = security.listen(listener);
-        let history = Arc::<History>::default();
-        let app = Router::new()
-            .route("/", get(human_page))
-            .route("/metrics", get(metrics_page))
-            .route("/status.json", get(status_page))
-            .route("/healthz", get(health_page))
-            .route("/readyz", get(ready_page))
-            .route("/config", get(config_page))
-            .route("/loglevel", get(level_page).put(set_level))
-            .route("/log", get(async || recent_log::text()))
-            .with_state(Pages {
-                board: board.clone(),
-                metrics,
-                settings: Arc::new(settings),
-                security,
-                history: history.clone(),
-                others: Arc::default(),
-            });
-        let serving = tokio::spawn(async move {
-            tokio::select! {
-                served = axum::serve(listener, app).into_future() => if let Err(error) = served {
-                    tracing::error!(%error, "the admin HTTP server stopped");
-                },
-                () = note_lags(&board, &history) => {}
-            }
+    let app = Router::new()
+        .route("/", get(human_page))
+        .route("/metrics", get(metrics_page))
+        .route("/status.json", get(status_page))
+        .route("/healthz", get(health_page))
+        .route("/readyz", get(ready_page))
+        .route("/config", get(config_page))
+        .route("/loglevel", get(level_page).put(set_level))
+        .route("/log", get(async || recent_log::text()))
+        .with_state(Pages {
+            board,
+            metrics,
+            settings: Arc::new(settings),
+            security: security.clone(),
+            history,
+            _sampling: Arc::new(sampling),
+            others: Arc::default(),
         });
-        Ok(AdminServer { addr, serving })
-    }
-
-    /// Where it listens.
-    pub fn addr(&self) -> SocketAddr {
-        self.addr
-    }
-}
-
-impl Drop for AdminServer {
-    fn drop(&mut self) {
-        self.serving.abort();
-    }
+    Server::start("the admin HTTP server", addr, app, &security).await
 }
 
 async fn metrics_page(State(pages): State<Pages>) -> impl IntoResponse {
@@ -180,7 +154,7 @@ async fn status_page(State(pages): State<Pages>) -> Response {
     }
 }
 
-async fn note_lags(board: &Board, history: &History) {
+async fn note_lags(board: Arc<Board>, history: Arc<History>) {
     loop {
         history.sample(&board.snapshot(), time::local_now().physical_ms());
         sleep(SAMPLE).await;
@@ -189,7 +163,7 @@ async fn note_lags(board: &Board, history: &History) {
 
 /// Returns the flags with which a command reaches the cluster of this process.
 fn known_arguments(settings: &[Setting]) -> KnownArguments {
-    KnownArguments::of("serve", |flag| {
+    KnownArguments::of("serve", None, |flag| {
         let key = match flag {
             "pd" => "pd-endpoints".to_owned(),
             "tls-domain-name" => "security.domain-name".to_owned(),
@@ -301,7 +275,7 @@ mod tests {
         let addr = SocketAddr::from(([127, 0, 0, 1], 0));
         let config = Config::parse("pd-endpoints = [\"http://u:pw@a:1\"]\nstore-id = 1\n").unwrap();
         let settings = effective::of_config(&config);
-        let server = AdminServer::start(
+        let server = start(
             addr,
             board.clone(),
             metrics.clone(),

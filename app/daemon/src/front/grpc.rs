@@ -12,13 +12,13 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use pitr_cluster::net::{AddressError, store_channel};
 use pitr_cluster::tls::Security;
-use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::Channel;
 use tower::ServiceExt;
+
+use crate::server::Server;
 
 /// How long a store that cannot be reached is waited for before the caller is told.
 const STORE_WAIT: Duration = Duration::from_secs(5);
@@ -39,50 +39,22 @@ pub enum FrontError {
     Store(#[from] AddressError),
 }
 
-/// The server; it ends when this is dropped.
-pub struct GrpcFront {
+/// Listens on `addr` (port 0 = any). `own`: services of this process; calls of all others go to
+/// `store`, the client address of the store, or are unimplemented where there is none.
+pub async fn start(
     addr: SocketAddr,
-    serving: JoinHandle<()>,
-}
-
-impl GrpcFront {
-    /// Listens on `addr` (port 0 = any). `own`: services of this process; calls of all others go to
-    /// `store`, the client address of the store, or are unimplemented where there is none.
-    pub async fn start(
-        addr: SocketAddr,
-        own: Routes,
-        store: Option<&str>,
-        security: &Security,
-    ) -> Result<Self, FrontError> {
-        let mut router = own.into_axum_router();
-        if let Some(store) = store {
-            let relay = axum::routing::any(relay).with_state(store_channel(security, store)?);
-            router = router.fallback_service(relay);
-        }
-        let listener = TcpListener::bind(addr).await;
-        let listener = listener.map_err(|source| FrontError::Listen { addr, source })?;
-        let addr = listener
-            .local_addr()
-            .map_err(|source| FrontError::Listen { addr, source })?;
-        let listener = security.listen(listener);
-        let serving = tokio::spawn(async move {
-            if let Err(error) = axum::serve(listener, router).await {
-                tracing::error!(%error, "the gRPC server stopped");
-            }
-        });
-        Ok(GrpcFront { addr, serving })
+    own: Routes,
+    store: Option<&str>,
+    security: &Security,
+) -> Result<Server, FrontError> {
+    let mut router = own.into_axum_router();
+    if let Some(store) = store {
+        let relay = axum::routing::any(relay).with_state(store_channel(security, store)?);
+        router = router.fallback_service(relay);
     }
 
-    /// Where it listens.
-    pub fn addr(&self) -> SocketAddr {
-        self.addr
-    }
-}
-
-impl Drop for GrpcFront {
-    fn drop(&mut self) {
-        self.serving.abort();
-    }
+    let started = Server::start("the gRPC server", addr, router, security).await;
+    started.map_err(|source| FrontError::Listen { addr, source })
 }
 
 async fn relay(State(mut store): State<Channel>, request: Request) -> Response {

@@ -21,11 +21,10 @@ use hyper_util::rt::TokioExecutor;
 use pitr_cluster::tls::{Connector, Security};
 use pitr_failure::chain;
 use pitr_operations::preflight::own_log_backup::BY_SIDECAR;
-use tokio::net::TcpListener;
-use tokio::task::JoinHandle;
 
 use super::exposition;
 use crate::admin::Metrics;
+use crate::server::Server;
 
 /// Largest page that is changed on its way: TiKV's metrics take some megabytes.
 const PAGE_LIMIT: usize = 64 << 20;
@@ -42,12 +41,6 @@ const HOP: [HeaderName; 7] = [
     header::PROXY_AUTHORIZATION,
 ];
 
-/// The server; it ends when this is dropped.
-pub struct StatusFront {
-    addr: SocketAddr,
-    serving: JoinHandle<()>,
-}
-
 struct Front {
     store: Authority,
     scheme: Scheme,
@@ -55,46 +48,26 @@ struct Front {
     metrics: Arc<Metrics>,
 }
 
-impl StatusFront {
-    /// Listens on `addr` (port 0 = any) for the store whose own status address is `store`
-    /// (`host:port`). Both sides speak TLS, or none does.
-    pub async fn start(
-        addr: SocketAddr,
-        store: Authority,
-        security: &Security,
-        metrics: Arc<Metrics>,
-    ) -> std::io::Result<Self> {
-        let listener = TcpListener::bind(addr).await?;
-        let addr = listener.local_addr()?;
-        let front = Arc::new(Front {
-            store,
-            scheme: match security.is_on() {
-                true => Scheme::HTTPS,
-                false => Scheme::HTTP,
-            },
-            client: Client::builder(TokioExecutor::new()).build(security.http(STORE_WAIT)),
-            metrics,
-        });
-        let listener = security.listen(listener);
-        let app = Router::new().fallback(answer).with_state(front);
-        let serving = tokio::spawn(async move {
-            if let Err(error) = axum::serve(listener, app).await {
-                tracing::error!(%error, "the status front stopped");
-            }
-        });
-        Ok(StatusFront { addr, serving })
-    }
+/// Listens on `addr` (port 0 = any) for the store whose own status address is `store`
+/// (`host:port`). Both sides speak TLS, or none does.
+pub async fn start(
+    addr: SocketAddr,
+    store: Authority,
+    security: &Security,
+    metrics: Arc<Metrics>,
+) -> std::io::Result<Server> {
+    let front = Arc::new(Front {
+        store,
+        scheme: match security.is_on() {
+            true => Scheme::HTTPS,
+            false => Scheme::HTTP,
+        },
+        client: Client::builder(TokioExecutor::new()).build(security.http(STORE_WAIT)),
+        metrics,
+    });
 
-    /// Where it listens.
-    pub fn addr(&self) -> SocketAddr {
-        self.addr
-    }
-}
-
-impl Drop for StatusFront {
-    fn drop(&mut self) {
-        self.serving.abort();
-    }
+    let app = Router::new().fallback(answer).with_state(front);
+    Server::start("the status front", addr, app, security).await
 }
 
 async fn answer(State(front): State<Arc<Front>>, mut request: Request) -> Response {

@@ -75,7 +75,9 @@ fn shown_at(tasks: Vec<TaskStatus>, stores: Vec<StoreStatus>, picked: Option<&st
         now_ms: NOW,
         lag_limit: Duration::from_secs(600),
         picked,
-        arguments: &KnownArguments::of("serve", |flag| (flag == "pd").then(|| "pd:1".to_owned())),
+        arguments: &KnownArguments::of("serve", None, |flag| {
+            (flag == "pd").then(|| "pd:1".to_owned())
+        }),
     })
 }
 

@@ -8,25 +8,24 @@ use pitr_foundation::cluster::Cluster;
 use tonic::service::Routes;
 
 use super::addresses;
-use crate::admin::http::AdminServer;
+use crate::admin::http;
 use crate::config::{Config, effective};
-use crate::front::grpc::{FrontError, GrpcFront};
-use crate::front::status::StatusFront;
+use crate::front::grpc::{self, FrontError};
+use crate::front::status;
 use crate::serve::reporting::Reports;
+use crate::server::Server;
 
 /// Starts the admin pages. They come up first, so that a sidecar that waits for something else says so.
 pub(in crate::serve) async fn admin(
     config: &Config,
     security: &Security,
     reports: &Reports,
-) -> Result<AdminServer, Failure> {
+) -> Result<Server, Failure> {
     let settings = effective::of_config(config);
-    let (addr, board, metrics) = (
-        config.status_addr,
-        reports.board.clone(),
-        reports.metrics.clone(),
-    );
-    let started = AdminServer::start(addr, board, metrics, settings, security.clone());
+    let addr = config.status_addr;
+    let board = reports.board.clone();
+    let metrics = reports.metrics.clone();
+    let started = http::start(addr, board, metrics, settings, security.clone());
     let admin = started
         .await
         .map_err(|error| bind_failure("admin HTTP", addr, &error))?;
@@ -40,7 +39,7 @@ pub(super) async fn log_backup(
     cluster: &Cluster,
     store_address: &str,
     routes: Routes,
-) -> Result<GrpcFront, Failure> {
+) -> Result<Server, Failure> {
     let addr = addresses::log_backup(config, store_address).await;
     let advertised = config.advertise_log_backup_addr.clone();
     if [advertised, Some(addr.to_string())].contains(&Some(store_address.to_owned())) {
@@ -52,7 +51,7 @@ pub(super) async fn log_backup(
                 "set `log-backup-addr` to a separate address, and give the store its `peer_address`",
             ));
     }
-    let front = GrpcFront::start(addr, routes, Some(store_address), cluster.pd.security()).await;
+    let front = grpc::start(addr, routes, Some(store_address), cluster.pd.security()).await;
     front.map_err(|error| match error {
         FrontError::Listen { addr, source } => {
             bind_failure("the log backup service", addr, &source)
@@ -66,14 +65,14 @@ pub(in crate::serve) async fn status_front(
     config: &Config,
     security: &Security,
     reports: &Reports,
-) -> Result<Option<StatusFront>, Failure> {
+) -> Result<Option<Server>, Failure> {
     let (Some(addr), Some(store)) = (config.front_status_addr, &config.store_status_addr) else {
         return Ok(None);
     };
     let store = store
         .parse()
         .map_err(|error| Failure::from_error(Code::BadConfig, &error))?;
-    let front = StatusFront::start(addr, store, security, reports.metrics.clone())
+    let front = status::start(addr, store, security, reports.metrics.clone())
         .await
         .map_err(|error| bind_failure("the status front", addr, &error))?;
     tracing::info!(addr = %front.addr(), "the front of the store's status address is up");

@@ -27,7 +27,7 @@ use super::capture::br_restores::{self, RunningImports};
 use super::reporting::Reports;
 use super::reporting::task_reporter::TaskReporter;
 use crate::config::Config;
-use crate::front::grpc::GrpcFront;
+use crate::server::Server;
 use startup_retry::retry_startup;
 
 /// A store that this process serves.
@@ -40,7 +40,7 @@ pub(super) struct ConnectedStore {
     /// Threads, memory and temporary files; one budget for all tasks.
     pub env: Env,
     /// Serves until dropped.
-    pub log_backup: GrpcFront,
+    pub log_backup: Server,
 }
 
 /// Connects to PD, however late it comes up.
@@ -73,7 +73,10 @@ pub(super) async fn connect(
         .into_server(),
     );
     let log_backup = listeners::log_backup(config, &cluster, &store.address, routes).await?;
-    let me = introduce(config, &store.address, admin, log_backup.addr());
+    let me = Member::new(
+        addresses::advertised_admin(config, &store.address, admin),
+        addresses::advertised_log_backup(config, &store.address, log_backup.addr()),
+    );
     board.update(|page| page.daemon.clone_from(&me.daemon));
     let reporter = Arc::new(TaskReporter::new(&cluster, reports));
     let take_store = || async {
@@ -105,17 +108,4 @@ pub(super) fn introduce_coordinator(config: &Config, admin: SocketAddr) -> Membe
             String::new(),
         )
     }
-}
-
-/// What this process says about itself.
-fn introduce(
-    config: &Config,
-    store_address: &str,
-    admin: SocketAddr,
-    log_backup: SocketAddr,
-) -> Member {
-    Member::new(
-        addresses::advertised_admin(config, store_address, admin),
-        addresses::advertised_log_backup(config, store_address, log_backup),
-    )
 }
