@@ -11,18 +11,23 @@ use pitr_capture::{BackgroundTask, CaptureError, Feed, members};
 use pitr_cluster::tasks::Task;
 use pitr_failure::Failure;
 use pitr_format::{Ts, r_keys};
-use pitr_foundation::tikv_version;
+use pitr_foundation::{juicefs, tikv_version};
 use pitr_observer::Flusher;
 use pitr_operations::log::uncaptured_keys;
+use pitr_operations::preflight::{
+    Command, FREQUENT_FLUSHES, ONE_WRITER_PER_STORE, Preflight, STABLE_TIKV,
+};
 use pitr_proto::metapb;
 use pitr_storage::{SharedStorage, StorageError};
+use pitr_timeline::archive;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::Capture;
 use super::br_restores::{self, BrRestores, suspension};
 use super::captured_stores::CapturedStores;
-use super::requirements::{self, Requirements};
+use super::requirements;
+use super::second_writer::refuse_second_writer;
 use crate::serve::reporting::checkpoint_blockers::{CheckpointBlockers, Rate};
 
 pub(super) struct SidecarHost(pub Arc<Capture>);
@@ -43,13 +48,16 @@ impl Host for SidecarHost {
         {
             return Err(suspension(&restore));
         }
-        let mut requirements = Requirements::new(capture.clone());
-        requirements.check_writers().await?;
+        let mut preflight = Preflight::new(Command::Serve, capture.settings.exceptions.clone());
+        let status_address = capture.settings.store_status_addr.as_deref();
+        let alone = refuse_second_writer(&capture.cluster, capture.store.id, status_address).await;
+        preflight.require(&ONE_WRITER_PER_STORE, alone)?;
+
         Ok(Box::new(ChangeStream {
             capture,
             task: task.clone(),
             stores,
-            requirements,
+            preflight,
             blockers: CheckpointBlockers::default(),
             rate: Rate::new(Instant::now()),
         }))
@@ -65,26 +73,38 @@ struct ChangeStream {
     capture: Arc<Capture>,
     task: Task,
     stores: Vec<metapb::Store>,
-    requirements: Requirements,
+    preflight: Preflight,
     blockers: CheckpointBlockers,
     rate: Rate,
 }
 
 #[async_trait]
 impl Source for ChangeStream {
+    /// Fails if a log would begin on stores that can abort under it. Our `log start` refuses that too, and leaves its probe in the
+    /// archive, so this is for tasks that other tools registered. A log that has a `checkpoint` ran before this process.
     async fn check_archive(
         &mut self,
         archive: &SharedStorage,
         checkpoint: Option<Ts>,
     ) -> Result<(), Interruption> {
-        Ok(self
-            .requirements
-            .check_versions(&self.stores, checkpoint, archive)
-            .await?)
+        let Err(failure) = tikv_version::refuse_unsafe(&self.stores) else {
+            return Ok(());
+        };
+        if checkpoint.is_some() || archive::info(archive.as_ref()).await?.start_probe.is_some() {
+            self.preflight.continue_log();
+        }
+
+        let failure = failure
+            .effect("nothing is captured; GC is blocked, so nothing is lost in the meantime");
+        Ok(self.preflight.require(&STABLE_TIKV, Err(failure))?)
     }
 
+    /// Fails if flushes are too rare for the history that GC leaves.
     async fn check_start(&mut self, now: Ts) -> Result<(), Interruption> {
-        Ok(self.requirements.check_flushes(&self.task, now).await?)
+        let interval = self.capture.settings.log_backup.max_flush_interval.get();
+        let cluster = &self.capture.cluster;
+        let frequent = juicefs::refuse_rare_flushes(cluster, &self.task.ranges, now, interval);
+        Ok(self.preflight.require(&FREQUENT_FLUSHES, frequent.await)?)
     }
 
     async fn check_previous_log(

@@ -61,9 +61,8 @@ impl StoreAdoption {
             self.gone.entry(id).or_insert(now);
         }
         let gone = &self.gone;
-        let give_back: Vec<u64> = self.adopted.iter().copied().collect();
-        let give_back = give_back.into_iter().filter(|id| !gone.contains_key(id));
-        let give_back: Vec<u64> = give_back.collect();
+        let served_again = self.adopted.iter().filter(|id| !gone.contains_key(id));
+        let give_back = served_again.copied().collect();
         self.adopted.retain(|id| gone.contains_key(id));
         let adopt = self.due(stores, now);
         self.adopted.extend(&adopt);
