@@ -4,14 +4,15 @@
 //! never the cluster that a restore or a standby writes to.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use clap::{Arg, Command};
+use clap::Command;
 use pitr_daemon::advice::has_target;
 use pitr_daemon::config::{Config, EncryptionConfig};
 use pitr_failure::{Code, Failure};
 use pitr_storage::Location;
 
+use super::command_line::{CommandLine, move_config_to_command};
 use super::config::bad;
 
 const PD_VARIABLE: &str = "TIKV_PITR_PD";
@@ -28,8 +29,6 @@ const KEY_FLAGS: [&str; 4] = [
     "log.crypter.method",
     "log.crypter.key-file",
 ];
-/// The flags that may precede the name of a command. Each has a value.
-const LEADING_FLAGS: [&str; 2] = ["--config", "--result-file"];
 /// These read the file of `--config` themselves.
 const READ_THEIR_FILE: [&str; 4] = ["serve", "check", "config check", "config show"];
 
@@ -73,131 +72,6 @@ pub(super) fn complete(
     });
     words.splice(position..position, added);
     Ok(words)
-}
-
-/// clap checks the required flags of a command before it passes global ones down.
-fn move_config_to_command(program: &Command, words: &mut [OsString]) {
-    let flags_start = CommandLine::read(program, words).flags_start;
-    let leading = &mut words[..flags_start];
-    let is_config = |word: &OsString| word.as_encoded_bytes().starts_with(b"--config");
-    if let Some(position) = leading.iter().position(is_config) {
-        let length = if leading[position] == "--config" {
-            2
-        } else {
-            1
-        };
-        leading[position..].rotate_left(length);
-    }
-}
-
-/// What can be known of a command line that may still lack required flags.
-struct CommandLine<'a> {
-    /// The name of the command, such as `log start`.
-    name: String,
-    command: &'a Command,
-    /// All words before a `--`.
-    words: &'a [OsString],
-    /// The position after the name of the command.
-    flags_start: usize,
-}
-
-impl<'a> CommandLine<'a> {
-    fn read(program: &'a Command, words: &'a [OsString]) -> Self {
-        let end = words.iter().position(|word| word == "--");
-        let words = &words[..end.unwrap_or(words.len())];
-
-        let mut command = program;
-        let mut names = Vec::new();
-        let mut flags_start = words.len().min(1);
-        let mut rest = words.iter().enumerate().skip(1);
-        while let Some((position, word)) = rest.next() {
-            let word = word.to_string_lossy();
-            if let Some(inner) = command.find_subcommand(&*word) {
-                command = inner;
-                names.push(inner.get_name());
-                flags_start = position + 1;
-            } else if LEADING_FLAGS.contains(&&*word) {
-                rest.next();
-            } else if !word
-                .split_once('=')
-                .is_some_and(|(flag, _)| LEADING_FLAGS.contains(&flag))
-            {
-                break;
-            }
-        }
-
-        CommandLine {
-            name: names.join(" "),
-            command,
-            words,
-            flags_start,
-        }
-    }
-
-    fn config_file(&self) -> Option<PathBuf> {
-        let mut words = self.words.iter();
-        while let Some(word) = words.next() {
-            if word == "--config" {
-                return words.next().map(PathBuf::from);
-            }
-            if let Some(file) = word
-                .to_str()
-                .and_then(|word| word.strip_prefix("--config="))
-            {
-                return Some(file.into());
-            }
-        }
-        None
-    }
-
-    fn wants_help(&self) -> bool {
-        self.words
-            .iter()
-            .any(|word| word == "-h" || word == "--help")
-    }
-
-    fn flag(&self, long: &str) -> Option<&Arg> {
-        self.command
-            .get_arguments()
-            .find(|flag| flag.get_long() == Some(long))
-    }
-
-    /// Whether the command has this flag, and the user has not given it.
-    fn omits(&self, long: &str) -> bool {
-        self.flag(long).is_some() && !self.has(long)
-    }
-
-    fn has(&self, long: &str) -> bool {
-        let short = self.flag(long).and_then(Arg::get_short);
-        self.words[self.flags_start..].iter().any(|word| {
-            let word = word.to_string_lossy();
-            match word.strip_prefix("--") {
-                Some(flag) => flag.split('=').next() == Some(long),
-                None => short.is_some_and(|short| self.has_short(&word, short)),
-            }
-        })
-    }
-
-    /// Whether `serve --set` gives a setting that begins so.
-    fn sets(&self, key: &str) -> bool {
-        let is_setting = |word: &OsString| {
-            word.to_string_lossy()
-                .trim_start_matches("--set=")
-                .starts_with(key)
-        };
-        self.has("set") && self.words.iter().any(is_setting)
-    }
-
-    /// Short flags may be joined, as in `-ys URL`, up to the first that takes a value.
-    fn has_short(&self, word: &str, short: char) -> bool {
-        let is_switch = |letter: &char| {
-            self.command
-                .get_arguments()
-                .any(|flag| flag.get_short() == Some(*letter) && !flag.get_action().takes_values())
-        };
-        let letters = word.strip_prefix('-').unwrap_or_default();
-        letters.chars().find(|letter| !is_switch(letter)) == Some(short)
-    }
 }
 
 /// The rules for each setting. The file takes precedence over a variable.

@@ -8,6 +8,7 @@ mod backup_txn;
 mod base_export;
 mod base_make;
 mod check;
+mod command_line;
 mod completeness_report;
 mod completions;
 mod config;
