@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 use pitr_cluster::net::pd_address;
-use pitr_cluster::tls::{Security, TlsConfig};
-use pitr_daemon::config::ByteSize;
+use pitr_cluster::tls::Security;
+use pitr_daemon::config::{ByteSize, SecurityConfig};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::StorageUrl;
@@ -67,16 +67,14 @@ impl PdArgs {
 
     /// How connections are made.
     pub fn security(&self) -> Result<Security, Failure> {
-        let (Some(ca), Some(cert), Some(key)) = (&self.ca, &self.cert, &self.key) else {
-            return Ok(Security::default());
-        };
-        Ok(Security::load(TlsConfig {
-            ca_path: ca.clone(),
-            cert_path: cert.clone(),
-            key_path: key.clone(),
+        let files = SecurityConfig {
+            ca_path: self.ca.clone(),
+            cert_path: self.cert.clone(),
+            key_path: self.key.clone(),
             domain_name: self.tls_domain_name.clone(),
-            ..TlsConfig::default()
-        })?)
+            ..SecurityConfig::default()
+        };
+        files.load()
     }
 
     /// Connects to the cluster.
@@ -176,6 +174,15 @@ impl OutputArgs {
         }
         Ok(())
     }
+
+    /// Prints warnings to stderr, unless the result is a JSON document.
+    pub fn warn(self, warnings: &[String]) {
+        if !self.json {
+            for warning in warnings {
+                output::say(&format!("warning: {warning}"));
+            }
+        }
+    }
 }
 
 /// Reads `--ratelimit` as bytes per second. As in BR, a number without a unit means MiB.
@@ -186,21 +193,6 @@ pub fn rate(text: &str) -> Result<u64, String> {
             .parse()
             .map(ByteSize::get)
             .map_err(|error| error.to_string()),
-    }
-}
-
-/// The rate of a command that only uses storages.
-#[derive(Clone, Copy, Debug, Args)]
-pub struct RateArgs {
-    /// Limit on the average data transferred per second: a number of MiB, or a size such as `500KiB`. Default: no limit.
-    #[arg(long, alias = "rate-limit", value_name = "RATE", value_parser = rate)]
-    ratelimit: Option<u64>,
-}
-
-impl RateArgs {
-    /// 0 if there is no limit.
-    pub fn bytes_per_second(self) -> u64 {
-        self.ratelimit.unwrap_or_default()
     }
 }
 

@@ -84,13 +84,8 @@ pub async fn run(args: Args) -> Outcome {
     output::say(
         "to restore it, run `tikv-pitr restore txn -u PD:2379 -s URL` or `br restore txn`, or pass it to `restore point` as `--snapshot`",
     );
-    args.output.show(&report, || {
-        if args.output.verbose {
-            verbose_text(&report)
-        } else {
-            text(&report)
-        }
-    })?;
+    args.output
+        .show(&report, || text(&report, args.output.verbose))?;
     if at.is_some_and(|at| at != report.at.ts()) {
         output::say(&format!(
             "WARNING: `--at` was ignored: an unfinished snapshot of {} in this storage was completed instead",
@@ -150,26 +145,21 @@ pub(super) async fn shown<T>(taking: impl Future<Output = T>, how_far: &Progress
     progress::drawn(taking, progress::steps("regions"), draw).await
 }
 
-/// The result of a snapshot.
-pub(super) fn text(report: &SnapshotReport) -> String {
-    format!(
+/// The result of a snapshot. `--verbose` adds its counters.
+pub(super) fn text(report: &SnapshotReport, verbose: bool) -> String {
+    let mut text = format!(
         "snapshot:  {}\nas of:     {}\nkeys:      {}\nsize:      {}\nduration:  {:.1} s",
         report.archive,
         report.at,
         report.keys,
         output::bytes(report.stored_bytes),
         report.seconds
-    )
-}
-
-/// [`text`] with the counters of `--verbose`.
-pub(super) fn verbose_text(report: &SnapshotReport) -> String {
-    format!(
-        "{}\nbytes:     {} in {} files ({} of keys and values)\nunused:    {} bytes in unreferenced files",
-        text(report),
-        report.stored_bytes,
-        report.files,
-        report.bytes,
-        report.unused_bytes
-    )
+    );
+    if verbose {
+        text.push_str(&format!(
+            "\nbytes:     {} in {} files ({} of keys and values)\nunused:    {} bytes in unreferenced files",
+            report.stored_bytes, report.files, report.bytes, report.unused_bytes
+        ));
+    }
+    text
 }

@@ -1,8 +1,7 @@
 //! `check`: whether everything is there that a log and a restore need.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use pitr_cluster::tls::Security;
 use pitr_daemon::config::{Config, findings};
 use pitr_daemon::storage::environment_of;
 use pitr_failure::{Exit, Failure};
@@ -54,7 +53,7 @@ pub async fn run(args: Args) -> Outcome {
     };
     let mut seen = Report::default();
     if let Some(file) = &args.config {
-        match read(file) {
+        match super::config::load(file) {
             Ok((config, security)) => {
                 seen = findings::look(&config, &security);
                 request.clouds = environment_of(&config.storage);
@@ -91,13 +90,6 @@ fn configured_key(config: &Config) -> Result<Option<ConfiguredKey>, Failure> {
         source: config.source,
         allow_unsafe_version: config.allow_unsafe_version,
     }))
-}
-
-fn read(file: &Path) -> Result<(Config, Security), Failure> {
-    let config = Config::load(file).map_err(|error| super::config::bad(file, &error))?;
-    let security = config.security.load()?;
-    config.encryption.load(environment())?;
-    Ok((config, security))
 }
 
 /// The exit codes with the numbers that Nagios expects.

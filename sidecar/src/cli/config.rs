@@ -3,9 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
+use pitr_cluster::tls::Security;
 use pitr_daemon::config::effective::{self, Setting, Source};
 use pitr_daemon::config::{self, Config, ConfigError, findings};
 use pitr_failure::{Code, Exit, Failure};
+use pitr_foundation::storage_url::environment;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -56,11 +58,7 @@ pub(super) struct Shown {
 
 /// Runs `config check`.
 pub fn check(args: FileArgs) -> Outcome {
-    let config = Config::load(&args.config).map_err(|error| bad(&args.config, &error))?;
-    let security = config.security.load()?;
-    config
-        .encryption
-        .load(pitr_foundation::storage_url::environment())?;
+    let (config, security) = load(&args.config)?;
     let report = Checked {
         file: args.config.display().to_string(),
         warnings: findings::warnings(&config, &security),
@@ -95,6 +93,14 @@ pub fn schema(args: SchemaArgs) -> Outcome {
     let schema = config::schema();
     args.output.show(&schema, || format!("{schema:#}"))?;
     Ok(Exit::Ok)
+}
+
+/// Reads a file, and checks the certificates and the keys that it names.
+pub(super) fn load(file: &Path) -> Result<(Config, Security), Failure> {
+    let config = Config::load(file).map_err(|error| bad(file, &error))?;
+    let security = config.security.load()?;
+    config.encryption.load(environment())?;
+    Ok((config, security))
 }
 
 /// The failure of a file that cannot be used.

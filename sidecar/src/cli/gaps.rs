@@ -48,11 +48,7 @@ pub async fn run(args: Args) -> Outcome {
     args.output.show(&CompletenessReport::of(found), || {
         completeness_report::text(found)
     })?;
-    if !args.output.json {
-        for warning in timeline.info().warnings() {
-            output::say(&format!("warning: {warning}"));
-        }
-    }
+    args.output.warn(&timeline.info().warnings());
     if found.has_earlier_losses() {
         output::say(&format!(
             "warning: parts of the archive are missing or damaged. Points in time that need them cannot be restored, unless the \

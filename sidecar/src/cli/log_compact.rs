@@ -27,8 +27,9 @@ pub struct Args {
     /// CPU limit as a share of one core, for example `50%`. Default: no limit.
     #[arg(long, value_name = "SHARE")]
     cpu_limit: Option<Percent>,
-    #[command(flatten)]
-    rate: crate::cli::args::RateArgs,
+    /// Limit on the average data transferred per second: a number of MiB, or a size such as `500KiB`. Default: no limit.
+    #[arg(long, alias = "rate-limit", value_name = "RATE", value_parser = crate::cli::args::rate)]
+    ratelimit: Option<u64>,
     /// Limit on storage requests per second. Default: no limit.
     #[arg(long, value_name = "N", hide_short_help = true)]
     max_requests: Option<u32>,
@@ -46,7 +47,7 @@ pub async fn run(args: Args) -> Outcome {
     let archive = Archive::open(storage, args.room.env()).await?;
     let limits = Limits {
         cpu_percent: args.cpu_limit.map_or(0, Percent::get),
-        bytes_per_second: args.rate.bytes_per_second(),
+        bytes_per_second: args.ratelimit.unwrap_or_default(),
         requests_per_second: args.max_requests.unwrap_or_default(),
     };
     let bar = progress::steps("flushes");

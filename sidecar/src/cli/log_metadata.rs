@@ -9,8 +9,8 @@ use pitr_timeline::recovery_window::{ArchiveFacts, Stretch};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::Outcome;
 use super::args::{OutputArgs, StorageArgs};
-use super::{Outcome, output};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -89,11 +89,7 @@ pub async fn run(args: Args) -> Outcome {
     };
     let sentence = window.sentence(None);
     args.output.show(&report, || text(&report, &sentence))?;
-    if !args.output.json {
-        for warning in &report.warnings {
-            output::say(&format!("warning: {warning}"));
-        }
-    }
+    args.output.warn(&report.warnings);
     Ok(Exit::Ok)
 }
 

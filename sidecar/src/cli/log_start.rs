@@ -183,7 +183,7 @@ pub async fn run(args: Args) -> Outcome {
         .await
         .unwrap_or_default()
         .into_iter();
-    started.notes.extend(overlaps.map(Note::Ranges));
+    started.notes.extend(overlaps.map(Note::Text));
     if args.with_base {
         started.notes.retain(|note| *note != Note::OlderData);
     }
@@ -258,7 +258,7 @@ fn print(args: &Args, started: &Started, base: Option<SnapshotReport>) -> Result
             text.push_str(&format!("\nraw keys: {raw_keys}"));
         }
         if let Some(base) = &report.base {
-            text.push_str(&format!("\n{}", backup_txn::text(base)));
+            text.push_str(&format!("\n{}", backup_txn::text(base, false)));
         }
         text
     })

@@ -332,16 +332,13 @@ impl Args {
             Some(Point::Ago(_)) => now_or_local(&self.pd.endpoints(), &self.pd.security()?).await,
             _ => time::local_now(),
         };
-        let key = self
-            .base
-            .as_ref()
-            .map(|_| self.snapshot_keys.read())
-            .transpose()?
-            .flatten();
-        let base = match &self.base {
-            Some(url) => Some(storage::open_base(url, key.as_ref(), &timeline).await?),
-            None => None,
-        };
+        let mut key = None;
+        let mut base = None;
+        if let Some(url) = &self.base {
+            key = self.snapshot_keys.read()?;
+            base = Some(storage::open_base(url, key.as_ref(), &timeline).await?);
+        }
+
         if self.volume.is_none() && !self.dry_run && self.to.is_none() {
             options.snapshot_access = match &self.base {
                 Some(url) => self.write.snapshot_access(url, key.as_ref()).await,

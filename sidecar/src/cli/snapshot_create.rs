@@ -89,13 +89,8 @@ pub async fn run(args: Args) -> Outcome {
     // No snapshot is younger than no time at all, so one is always due.
     let taking = due::protect(&cluster, request, Some(Duration::ZERO), &progress);
     if let Some(report) = backup_txn::shown(taking, &progress).await? {
-        args.output.show(&report, || {
-            if args.output.verbose {
-                backup_txn::verbose_text(&report)
-            } else {
-                backup_txn::text(&report)
-            }
-        })?;
+        args.output
+            .show(&report, || backup_txn::text(&report, args.output.verbose))?;
     }
     Ok(Exit::Ok)
 }

@@ -2,6 +2,7 @@
 //! alone. Damage ends with code 20; objects that nothing refers to are listed and are no fault.
 
 use indicatif::ProgressBar;
+use pitr_archive::Damage;
 use pitr_failure::Exit;
 use pitr_operations::verification::data::{self, DataCheck, Stage};
 use pitr_operations::verification::snapshots::SnapshotCheck;
@@ -52,7 +53,7 @@ pub(super) struct Report<'a> {
     /// Snapshots in the archive. Their damage is also listed in `problems`.
     snapshots: &'a [SnapshotCheck],
     /// Damage; the exit code is 20 if there is any.
-    problems: Vec<Problem<'a>>,
+    problems: Vec<Problem>,
     /// Log files that no meta refers to. This is not an error.
     unreferenced: &'a [String],
     /// Warnings about the archive.
@@ -63,11 +64,20 @@ pub(super) struct Report<'a> {
 
 /// One damaged object.
 #[derive(Debug, Serialize, JsonSchema)]
-pub(super) struct Problem<'a> {
+pub(super) struct Problem {
     /// Its name.
-    object: &'a str,
+    object: String,
     /// Description of the damage.
-    what: &'a str,
+    what: String,
+}
+
+impl From<&Damage> for Problem {
+    fn from(damage: &Damage) -> Self {
+        Problem {
+            object: damage.object.clone(),
+            what: damage.what.clone(),
+        }
+    }
 }
 
 /// Runs the verb.
@@ -90,11 +100,7 @@ pub async fn run(args: Args) -> Outcome {
     let report = report(&checked);
     args.output
         .show(&report, || text(&checked, args.output.verbose))?;
-    if !args.output.json {
-        for warning in report.warnings {
-            output::say(&format!("warning: {warning}"));
-        }
-    }
+    args.output.warn(report.warnings);
     checked.judge().map(|()| Exit::Ok)
 }
 
@@ -114,7 +120,6 @@ fn draw(bar: &ProgressBar, stage: Stage) {
 
 fn report(checked: &DataCheck) -> Report<'_> {
     let found = &checked.found;
-    let problems = found.problems.iter();
     Report {
         storage: checked.storage.clone(),
         metas: found.metas,
@@ -123,12 +128,7 @@ fn report(checked: &DataCheck) -> Report<'_> {
         records: found.records,
         bytes: found.bytes,
         snapshots: &checked.snapshots,
-        problems: problems
-            .map(|damage| Problem {
-                object: &damage.object,
-                what: &damage.what,
-            })
-            .collect(),
+        problems: found.problems.iter().map(Problem::from).collect(),
         unreferenced: &found.unreferenced,
         warnings: &found.warnings,
         completeness: checked.assessment.as_ref().map(CompletenessReport::of),

@@ -68,8 +68,9 @@ pub struct Args {
 /// The limits of a copy or a repair.
 #[derive(Debug, clap::Args)]
 pub(super) struct LimitArgs {
-    #[command(flatten)]
-    rate: crate::cli::args::RateArgs,
+    /// Limit on the average data transferred per second: a number of MiB, or a size such as `500KiB`. Default: no limit.
+    #[arg(long, alias = "rate-limit", value_name = "RATE", value_parser = crate::cli::args::rate)]
+    ratelimit: Option<u64>,
     /// Number of objects that are transferred at the same time.
     #[arg(long, value_name = "N", default_value_t = Options::CONCURRENCY as u16, value_parser = clap::value_parser!(u16).range(1..=256), hide_short_help = true)]
     concurrency: u16,
@@ -83,7 +84,7 @@ impl LimitArgs {
             env: self.room.env(),
             temp_dir: self.room.temp_dir(),
             concurrency: self.concurrency.into(),
-            bytes_per_second: self.rate.bytes_per_second(),
+            bytes_per_second: self.ratelimit.unwrap_or_default(),
         }
     }
 }
@@ -181,11 +182,11 @@ pub(super) async fn follow(args: Args) -> Outcome {
 }
 
 /// Shows the bytes that were read while `work` runs.
-pub(super) async fn with_progress<T>(work: impl Future<Output = T>, totals: &Progress) -> T {
-    draw_on(progress::byte_counter(), work, totals).await
-}
-
-async fn draw_on<T>(bar: ProgressBar, work: impl Future<Output = T>, totals: &Progress) -> T {
+pub(super) async fn draw_on<T>(
+    bar: ProgressBar,
+    work: impl Future<Output = T>,
+    totals: &Progress,
+) -> T {
     let draw = |bar: &ProgressBar| {
         bar.set_position(totals.bytes_read.load(Relaxed));
         bar.set_message(format!(

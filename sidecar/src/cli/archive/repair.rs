@@ -8,9 +8,9 @@ use pitr_daemon::storage;
 use pitr_failure::Exit;
 use pitr_foundation::StorageUrl;
 
-use super::copy::{LimitArgs, with_progress};
+use super::copy::{LimitArgs, draw_on};
 use crate::cli::args::{OutputArgs, StorageArgs};
-use crate::cli::{Outcome, output};
+use crate::cli::{Outcome, output, progress};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -46,8 +46,9 @@ pub(super) async fn run(args: Args) -> Outcome {
         options: args.limits.options(),
         is_dry_run: args.dry_run,
     };
-    let progress = Arc::new(Progress::default());
-    let report = with_progress(repair::run(request, progress.clone()), &progress).await?;
+    let totals = Arc::new(Progress::default());
+    let repairing = repair::run(request, totals.clone());
+    let report = draw_on(progress::byte_counter(), repairing, &totals).await?;
     args.output.show(&report, || text(&report))?;
     report.judge().map(|()| Exit::Ok)
 }

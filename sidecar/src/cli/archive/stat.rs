@@ -16,6 +16,7 @@ use serde::Serialize;
 use super::super::args::{OutputArgs, StorageArgs};
 use super::super::{Outcome, output, progress};
 use super::Damages;
+use crate::cli::verify_data::Problem;
 
 /// Groups of one kind that the text form shows.
 const SHOWN_GROUPS: usize = 10;
@@ -89,15 +90,6 @@ struct Group {
     amount: Amount,
 }
 
-/// One damaged object.
-#[derive(Debug, Serialize, JsonSchema)]
-struct Problem {
-    /// Its name.
-    object: String,
-    /// Description of the damage.
-    what: String,
-}
-
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let storage = args.storage.storage.open_existing()?;
@@ -119,11 +111,7 @@ pub async fn run(args: Args) -> Outcome {
     let facts = ArchiveFacts::read(&timeline).await?;
     let report = report(timeline.info(), &facts, &totals);
     args.output.show(&report, || text(&report))?;
-    if !args.output.json {
-        for warning in &report.warnings {
-            output::say(&format!("warning: {warning}"));
-        }
-    }
+    args.output.warn(&report.warnings);
     let mut damages = Damages::default();
     for damage in totals.problems {
         damages.meet(damage);
@@ -144,7 +132,6 @@ fn report(info: &ArchiveInfo, facts: &ArchiveFacts, totals: &Totals) -> Report {
             .latest()
             .map_or(window.to.clone(), time::show),
     });
-    let problems = totals.problems.iter();
     Report {
         storage: info.uri.clone(),
         cluster_id: meta.map(|meta| meta.cluster_id),
@@ -159,12 +146,7 @@ fn report(info: &ArchiveInfo, facts: &ArchiveFacts, totals: &Totals) -> Report {
         tables: groups(&totals.tables),
         default_cf: totals.default_cf,
         write_cf: totals.write_cf,
-        problems: problems
-            .map(|damage| Problem {
-                object: damage.object.clone(),
-                what: damage.what.clone(),
-            })
-            .collect(),
+        problems: totals.problems.iter().map(Problem::from).collect(),
         warnings: info.warnings(),
     }
 }

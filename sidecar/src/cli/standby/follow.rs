@@ -7,8 +7,6 @@ use pitr_archive::Archive;
 use pitr_daemon::admin::standby_metrics;
 use pitr_daemon::storage;
 use pitr_failure::{Exit, Failure};
-use pitr_format::cipher::DataKey;
-use pitr_restore::store_access::StoreAccess;
 use pitr_standby::status::StandbyStatus;
 use pitr_standby::{FollowOptions, LoadOptions};
 use pitr_timeline::base;
@@ -74,8 +72,13 @@ pub(super) async fn run(args: Args) -> Outcome {
         let key =
             base::data_key(&Archive::open(source.storage.clone(), standby.env.clone()).await?)
                 .await?;
+        let snapshot_access = if args.send_snapshot {
+            None
+        } else {
+            storage::snapshot_access(&args.storage.storage, key.as_ref()).await
+        };
         let load = LoadOptions {
-            snapshot_access: args.snapshot_access(key.as_ref()).await,
+            snapshot_access,
             accept_tidb: args.accept_tidb,
         };
         Ok::<_, Failure>((source, standby, load))
@@ -105,14 +108,4 @@ pub(super) async fn run(args: Args) -> Outcome {
         output::json(&StandbyStatus::poll(&*standby.cluster).await?)?;
     }
     Ok(Exit::Ok)
-}
-
-impl Args {
-    /// `None` if the files have to be sent to the stores.
-    async fn snapshot_access(&self, key: Option<&DataKey>) -> Option<StoreAccess> {
-        if self.send_snapshot {
-            return None;
-        }
-        storage::snapshot_access(&self.storage.storage, key).await
-    }
 }

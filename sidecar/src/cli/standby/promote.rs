@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pitr_cluster::net::pd_address;
-use pitr_cluster::tls::{Security, TlsConfig};
+use pitr_daemon::config::SecurityConfig;
 use pitr_failure::{Exit, Failure};
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::storage::quoted;
@@ -135,18 +135,15 @@ impl Args {
         if self.source_pd.is_empty() {
             return Ok(None);
         }
-        let security = match (
-            self.source_ca.clone(),
-            self.source_cert.clone(),
-            self.source_key.clone(),
-        ) {
-            (Some(ca_path), Some(cert_path), Some(key_path)) => Security::load(TlsConfig {
-                ca_path,
-                cert_path,
-                key_path,
-                ..TlsConfig::default()
-            })?,
-            _ => self.writer.pd.security()?,
+        let files = SecurityConfig {
+            ca_path: self.source_ca.clone(),
+            cert_path: self.source_cert.clone(),
+            key_path: self.source_key.clone(),
+            ..SecurityConfig::default()
+        };
+        let security = match self.source_ca {
+            Some(_) => files.load()?,
+            None => self.writer.pd.security()?,
         };
         let endpoints: Vec<_> = self
             .source_pd
