@@ -6,21 +6,36 @@
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use k8s_openapi::api::core::v1::Secret;
 use kube::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PropagationPolicy};
 use kube::core::{ApiResource, ClusterResourceScope, GroupVersionKind, NamespaceResourceScope};
 use kube::runtime::events::{Event, Recorder};
 use kube::{Api, Client, Resource, ResourceExt};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use crate::events;
-use crate::kinds::Conditions;
+use crate::kinds::{Conditions, Kind};
+use crate::problem::Problem;
 
 /// Owner of the fields that the operator sets.
 pub const FIELD_MANAGER: &str = "tikv-pitr-operator";
+
+/// An object that can be read from the API and watched.
+pub trait Object:
+    Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + Sync + 'static
+{
+}
+
+impl<K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + Sync + 'static>
+    Object for K
+{
+}
+
+/// One that belongs to a namespace.
+pub trait Namespaced: Object<Scope = NamespaceResourceScope> {}
+
+impl<K: Object<Scope = NamespaceResourceScope>> Namespaced for K {}
 
 /// A call to the Kubernetes API that failed.
 #[derive(Debug, thiserror::Error)]
@@ -117,38 +132,30 @@ impl KubernetesApi {
     }
 
     /// The objects of one kind.
-    pub fn all<K>(&self) -> Api<K>
-    where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
-    {
+    pub fn all<K: Namespaced>(&self) -> Api<K> {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
     /// Reads an object; `None` if there is none of this name.
-    pub async fn get<K>(&self, name: &str) -> Result<Option<K>, ApiError>
-    where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-            + Clone
-            + DeserializeOwned
-            + Debug,
-    {
+    pub async fn get<K: Namespaced>(&self, name: &str) -> Result<Option<K>, ApiError> {
         let found = self.all::<K>().get_opt(name).await;
         found.map_err(ApiError::new("read", describe(&K::kind(&()), name)))
     }
 
-    /// Reads a Secret.
-    pub async fn secret(&self, name: &str) -> Result<Option<Secret>, ApiError> {
-        self.get(name).await
+    /// Reads an object that another one names. The inner failure is that it does not exist, and has `next_step`.
+    pub async fn require<K: Namespaced>(
+        &self,
+        name: &str,
+        next_step: &str,
+    ) -> Result<Result<K, Problem>, ApiError> {
+        let object = describe(&K::kind(&()), name);
+        let what = format!("there is no {object} in namespace {:?}", self.namespace);
+        let found = self.get(name).await?;
+        Ok(found.ok_or_else(|| Problem::new(what, next_step)))
     }
 
     /// Lists the objects with a label.
-    pub async fn list<K>(&self, label: &str, value: &str) -> Result<Vec<K>, ApiError>
-    where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-            + Clone
-            + DeserializeOwned
-            + Debug,
-    {
+    pub async fn list<K: Namespaced>(&self, label: &str, value: &str) -> Result<Vec<K>, ApiError> {
         let wanted = ListParams::default().labels(&format!("{label}={value}"));
         let found = self.all::<K>().list(&wanted).await;
         let list = found.map_err(ApiError::new("list", describe(&K::kind(&()), value)))?;
@@ -180,10 +187,8 @@ impl KubernetesApi {
                 .unwrap_or_default()
         };
         let (kind, name) = (text("/kind"), text("/metadata/name"));
-        let (group, version) = match text("/apiVersion").split_once('/') {
-            Some((group, version)) => (group, version),
-            None => ("", text("/apiVersion")),
-        };
+        let api_version = text("/apiVersion");
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
         let api = scope(self.client.clone(), &resource);
         self.writes.take().await;
@@ -199,20 +204,12 @@ impl KubernetesApi {
     }
 
     /// Replaces the status of an object, unless it has this one already, and reports what has changed.
-    pub async fn apply_status<K, S>(
+    pub async fn apply_status<K: Namespaced + Kind>(
         &self,
         object: &K,
-        before: Option<&S>,
-        status: &S,
-    ) -> Result<(), ApiError>
-    where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-            + Clone
-            + DeserializeOwned
-            + Debug,
-        S: Serialize + PartialEq + Conditions,
-    {
-        if before == Some(status) {
+        status: &K::Status,
+    ) -> Result<(), ApiError> {
+        if object.status() == Some(status) {
             return Ok(());
         }
         let name = object.meta().name.as_deref().unwrap_or_default();
@@ -235,8 +232,7 @@ impl KubernetesApi {
             "write the status of",
             describe(&K::kind(&()), name),
         ))?;
-        let known = before.map(Conditions::conditions).unwrap_or_default();
-        for event in events::of_changes(known, status.conditions()) {
+        for event in events::of_changes(object.conditions(), status.conditions()) {
             self.report(object, &event).await;
         }
         Ok(())
@@ -244,13 +240,11 @@ impl KubernetesApi {
 
     /// Keeps an object until the finalizer is removed again. If somebody has changed the object meanwhile, the call fails, and the caller
     /// starts again.
-    pub async fn add_finalizer<K>(&self, object: &K, finalizer: &str) -> Result<(), ApiError>
-    where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-            + Clone
-            + DeserializeOwned
-            + Debug,
-    {
+    pub async fn add_finalizer<K: Namespaced>(
+        &self,
+        object: &K,
+        finalizer: &str,
+    ) -> Result<(), ApiError> {
         if has_finalizer(object, finalizer) {
             return Ok(());
         }
@@ -260,25 +254,21 @@ impl KubernetesApi {
     }
 
     /// Lets an object go that [`Self::add_finalizer`] kept.
-    pub async fn remove_finalizer<K>(&self, object: &K, finalizer: &str) -> Result<(), ApiError>
-    where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-            + Clone
-            + DeserializeOwned
-            + Debug,
-    {
+    pub async fn remove_finalizer<K: Namespaced>(
+        &self,
+        object: &K,
+        finalizer: &str,
+    ) -> Result<(), ApiError> {
         let known = object.finalizers().iter().map(String::as_str);
         self.set_finalizers(object, known.filter(|known| *known != finalizer).collect())
             .await
     }
 
-    async fn set_finalizers<K>(&self, object: &K, finalizers: Vec<&str>) -> Result<(), ApiError>
-    where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-            + Clone
-            + DeserializeOwned
-            + Debug,
-    {
+    async fn set_finalizers<K: Namespaced>(
+        &self,
+        object: &K,
+        finalizers: Vec<&str>,
+    ) -> Result<(), ApiError> {
         let name = object.name_any();
         let version = object.meta().resource_version.as_deref();
         let change = json!({"metadata": {"finalizers": finalizers, "resourceVersion": version}});
@@ -295,10 +285,7 @@ impl KubernetesApi {
     }
 
     /// Writes an event of an object. What it says is in the object's status too, so a failure is only logged.
-    pub async fn report<K>(&self, object: &K, event: &Event)
-    where
-        K: Resource<DynamicType = ()>,
-    {
+    pub async fn report<K: Object>(&self, object: &K, event: &Event) {
         self.writes.take().await;
         if let Err(error) = self.recorder.publish(event, &object.object_ref(&())).await {
             tracing::debug!(name = object.name_any(), %error, "cannot write an event");
@@ -306,44 +293,29 @@ impl KubernetesApi {
     }
 
     /// Reads an object that belongs to no namespace; `None` if there is none of this name.
-    pub async fn get_of_cluster<K>(&self, name: &str) -> Result<Option<K>, ApiError>
-    where
-        K: Resource<DynamicType = (), Scope = ClusterResourceScope>
-            + Clone
-            + DeserializeOwned
-            + Debug,
-    {
+    pub async fn get_of_cluster<K: Object<Scope = ClusterResourceScope>>(
+        &self,
+        name: &str,
+    ) -> Result<Option<K>, ApiError> {
         let found = Api::<K>::all(self.client.clone()).get_opt(name).await;
         found.map_err(ApiError::new("read", describe(&K::kind(&()), name)))
     }
 
     /// Deletes an object after what it owns. One that is gone is no error.
-    pub async fn delete<K>(&self, name: &str) -> Result<(), ApiError>
-    where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-            + Clone
-            + DeserializeOwned
-            + Debug,
-    {
+    pub async fn delete<K: Namespaced>(&self, name: &str) -> Result<(), ApiError> {
         self.delete_in(self.all::<K>(), name).await
     }
 
     /// The same for an object that belongs to no namespace.
-    pub async fn delete_of_cluster<K>(&self, name: &str) -> Result<(), ApiError>
-    where
-        K: Resource<DynamicType = (), Scope = ClusterResourceScope>
-            + Clone
-            + DeserializeOwned
-            + Debug,
-    {
+    pub async fn delete_of_cluster<K: Object<Scope = ClusterResourceScope>>(
+        &self,
+        name: &str,
+    ) -> Result<(), ApiError> {
         self.delete_in(Api::<K>::all(self.client.clone()), name)
             .await
     }
 
-    async fn delete_in<K>(&self, api: Api<K>, name: &str) -> Result<(), ApiError>
-    where
-        K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug,
-    {
+    async fn delete_in<K: Object>(&self, api: Api<K>, name: &str) -> Result<(), ApiError> {
         let how = DeleteParams {
             propagation_policy: Some(PropagationPolicy::Foreground),
             ..DeleteParams::default()

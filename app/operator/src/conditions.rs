@@ -5,6 +5,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
+use crate::kinds::Kind;
+
 /// Longest message that a condition takes.
 const MAX_MESSAGE: usize = 1024;
 
@@ -46,6 +48,11 @@ pub struct Finding {
     pub reason: &'static str,
     /// Why, for people.
     pub message: String,
+}
+
+/// The next [`conditions`] of an object.
+pub fn conditions_of(object: &impl Kind, findings: Vec<Finding>, now: Timestamp) -> Vec<Condition> {
+    conditions(object.conditions(), findings, object.meta().generation, now)
 }
 
 /// Makes conditions of findings. One that has not changed keeps the time since when it is so.

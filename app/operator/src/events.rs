@@ -12,33 +12,35 @@ use crate::problem::Problem;
 /// Longest note, in characters; the API server takes 1024 bytes.
 const MAX_NOTE: usize = 250;
 
+fn event(type_: EventType, action: &str, reason: &str, note: &str) -> Event {
+    Event {
+        type_,
+        reason: reason.to_owned(),
+        note: Some(note.chars().take(MAX_NOTE).collect()),
+        action: action.to_owned(),
+        secondary: None,
+    }
+}
+
 /// Describes the conditions that have changed. A new object on which nothing is true yet has no news.
 pub fn of_changes(before: &[Condition], after: &[Condition]) -> Vec<Event> {
-    let state = |condition: &Condition| {
-        let known = before.iter().find(|known| known.type_ == condition.type_);
-        known
-            .map_or("False", |known| known.status.as_str())
-            .to_owned()
-    };
-    let changed = after
-        .iter()
-        .filter(|condition| condition.status != state(condition));
-    let describe = |condition: &Condition| {
-        let is_bad = condition.type_ == FAILED;
-        let is_good_news = (condition.status == "True") != is_bad;
-        Event {
-            type_: if is_good_news {
-                EventType::Normal
-            } else {
-                EventType::Warning
-            },
-            reason: condition.reason.clone(),
-            note: Some(condition.message.chars().take(MAX_NOTE).collect()),
-            action: condition.type_.clone(),
-            secondary: None,
+    let mut events = Vec::new();
+    for condition in after {
+        let kind = &condition.type_;
+        let known = before.iter().find(|known| known.type_ == *kind);
+        if condition.status == known.map_or("False", |known| known.status.as_str()) {
+            continue;
         }
-    };
-    changed.map(describe).collect()
+
+        let is_good_news = (condition.status == "True") != (kind == FAILED);
+        let type_ = if is_good_news {
+            EventType::Normal
+        } else {
+            EventType::Warning
+        };
+        events.push(event(type_, kind, &condition.reason, &condition.message));
+    }
+    events
 }
 
 /// What has happened to the archive of a cluster.
@@ -46,18 +48,11 @@ pub fn of_archive(
     before: Option<&ProtectedClusterStatus>,
     after: &ProtectedClusterStatus,
 ) -> Vec<Event> {
-    let event = |type_, reason: &str, note: String| Event {
-        type_,
-        reason: reason.to_owned(),
-        note: Some(note),
-        action: "Archive".to_owned(),
-        secondary: None,
-    };
     let mut events = Vec::new();
     let known = before.and_then(|before| before.last_snapshot.as_ref());
     if let Some(at) = after.last_snapshot.as_ref().filter(|at| Some(*at) != known) {
         let note = format!("The snapshot taken at {at} is available for restores.");
-        events.push(event(EventType::Normal, "SnapshotTaken", note));
+        events.push(event(EventType::Normal, "Archive", "SnapshotTaken", &note));
     }
     let known = before.and_then(|before| before.last_verification.as_ref());
     if let Some(last) = after
@@ -66,12 +61,11 @@ pub fn of_archive(
         .filter(|last| Some(*last) != known)
     {
         let note = format!("The archive was verified: {last}");
-        let (type_, reason) = if last.ends_with(Outcome::Passed.as_str()) {
-            (EventType::Normal, "Verified")
+        events.push(if last.ends_with(Outcome::Passed.as_str()) {
+            event(EventType::Normal, "Archive", "Verified", &note)
         } else {
-            (EventType::Warning, "VerificationFailed")
-        };
-        events.push(event(type_, reason, note));
+            event(EventType::Warning, "Archive", "VerificationFailed", &note)
+        });
     }
     events
 }
@@ -82,13 +76,7 @@ pub fn log_left_behind(task: &str, problem: &Problem) -> Event {
         "Log {task:?} was not stopped, and blocks GC if its cluster is still running: {}",
         problem.what
     );
-    Event {
-        type_: EventType::Warning,
-        reason: "LogNotStopped".to_owned(),
-        note: Some(note.chars().take(MAX_NOTE).collect()),
-        action: "Delete".to_owned(),
-        secondary: None,
-    }
+    event(EventType::Warning, "Delete", "LogNotStopped", &note)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::crds;
 use crate::kinds::GROUP;
-use crate::objects::pod::Pod;
+use crate::objects::pod::{Pod, ip_variable};
 
 /// Name of everything that belongs to the operator.
 const NAME: &str = "tikv-pitr-operator";
@@ -53,7 +53,7 @@ impl Settings {
         let metadata = self.metadata(NAME);
         let mut account_metadata = metadata.clone();
         account_metadata["annotations"] = self.account_annotations.clone();
-        let [role, binding] = self.role(NAME, rules());
+        let [role, binding] = self.role("Role", &metadata, rules());
         vec![
             json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": account_metadata}),
             role,
@@ -73,29 +73,17 @@ impl Settings {
             {"apiGroups": [""], "resources": ["secrets"], "verbs": ["create", "patch"]},
             {"apiGroups": [""], "resources": ["persistentvolumeclaims"], "verbs": ["create", "patch", "delete"]},
         ]);
-        let [role, binding] = self.role(&format!("{NAME}-volumes"), rules);
+        let in_namespace = self.role("Role", &self.metadata(&format!("{NAME}-volumes")), rules);
+
         // One for each namespace with an operator.
         let metadata = json!({
             "name": format!("{NAME}.{}", self.namespace),
             "labels": {"app.kubernetes.io/name": NAME},
         });
-        vec![
-            role,
-            binding,
-            json!({
-                "apiVersion": "rbac.authorization.k8s.io/v1",
-                "kind": "ClusterRole",
-                "metadata": metadata,
-                "rules": [{"apiGroups": [""], "resources": ["persistentvolumes"], "verbs": ["get", "create", "patch", "delete"]}],
-            }),
-            json!({
-                "apiVersion": "rbac.authorization.k8s.io/v1",
-                "kind": "ClusterRoleBinding",
-                "metadata": metadata,
-                "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": metadata["name"]},
-                "subjects": [self.subject()],
-            }),
-        ]
+        let rules = json!([
+            {"apiGroups": [""], "resources": ["persistentvolumes"], "verbs": ["get", "create", "patch", "delete"]},
+        ]);
+        [in_namespace, self.role("ClusterRole", &metadata, rules)].concat()
     }
 
     fn metadata(&self, name: &str) -> Value {
@@ -106,26 +94,21 @@ impl Settings {
         })
     }
 
-    fn subject(&self) -> Value {
-        json!({"kind": "ServiceAccount", "name": NAME, "namespace": self.namespace})
-    }
-
-    /// A Role of the operator in its namespace, and its binding.
-    fn role(&self, name: &str, rules: Value) -> [Value; 2] {
-        let metadata = self.metadata(name);
+    /// A Role or a ClusterRole of the operator, and its binding.
+    fn role(&self, kind: &str, metadata: &Value, rules: Value) -> [Value; 2] {
         [
             json!({
                 "apiVersion": "rbac.authorization.k8s.io/v1",
-                "kind": "Role",
+                "kind": kind,
                 "metadata": metadata,
                 "rules": rules,
             }),
             json!({
                 "apiVersion": "rbac.authorization.k8s.io/v1",
-                "kind": "RoleBinding",
+                "kind": format!("{kind}Binding"),
                 "metadata": metadata,
-                "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": name},
-                "subjects": [self.subject()],
+                "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": kind, "name": metadata["name"]},
+                "subjects": [{"kind": "ServiceAccount", "name": NAME, "namespace": self.namespace}],
             }),
         ]
     }
@@ -140,9 +123,7 @@ impl Settings {
                 "ports": [{"name": "metrics", "containerPort": STATUS_PORT}],
                 "resources": self.resources,
             }),
-            env: vec![
-                json!({"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}),
-            ],
+            env: vec![ip_variable()],
             storage: None,
             tls_secret: None,
             restart_policy: "Always",

@@ -44,7 +44,7 @@ impl JobProgress {
     /// Its conditions. `done`: what is true of a complete one, for people.
     pub fn conditions(
         &self,
-        previous: Option<&[Condition]>,
+        previous: &[Condition],
         done: &str,
         generation: Option<i64>,
         now: Timestamp,
@@ -65,8 +65,17 @@ impl JobProgress {
             finding(COMPLETE, self.phase == Phase::Complete),
             finding(FAILED, self.phase == Phase::Failed),
         ];
-        conditions(previous.unwrap_or_default(), findings, generation, now)
+        conditions(previous, findings, generation, now)
     }
+}
+
+/// What has to be done for an object with the status `S`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Plan<S> {
+    /// The Job, if it has to be created.
+    pub create: Option<Value>,
+    /// What the object says.
+    pub status: S,
 }
 
 /// Whether nothing more happens to an object with these conditions. Its Job may be gone by then.
@@ -81,7 +90,7 @@ mod tests {
     use super::*;
 
     fn conditions_of(progress: &JobProgress) -> Vec<Condition> {
-        progress.conditions(None, "All is well.", Some(1), Timestamp::UNIX_EPOCH)
+        progress.conditions(&[], "All is well.", Some(1), Timestamp::UNIX_EPOCH)
     }
 
     #[test]

@@ -33,16 +33,11 @@ pub struct Location {
 impl Location {
     /// Reads the one with this name; the inner failure is that it, or its Secret, does not exist.
     pub async fn read(api: &KubernetesApi, name: &str) -> Result<Result<Self, Problem>, ApiError> {
-        let Some(found) = api.get::<StorageLocation>(name).await? else {
-            return Ok(Err(Problem::new(
-                format!(
-                    "there is no StorageLocation {name:?} in namespace {:?}",
-                    api.namespace()
-                ),
-                "create it, with the URL of the archive",
-            )));
-        };
-        Location::of(api, &found).await
+        let next_step = "create it, with the URL of the archive";
+        match api.require(name, next_step).await? {
+            Ok(found) => Location::of(api, &found).await,
+            Err(problem) => Ok(Err(problem)),
+        }
     }
 
     /// One that needs no credentials.
@@ -91,8 +86,9 @@ impl Location {
                     Failure::new(Code::BadKeyFile, format!("Secret {name:?}: {what}"))
                         .action(format!("store the master key in it as {KEY_FILE:?}"))
                 };
-                let secret = api.secret(name).await.map_err(|error| unusable(&error))?;
+                let secret = api.get::<Secret>(name).await;
                 let key = secret
+                    .map_err(|error| unusable(&error))?
                     .and_then(|secret| secret.data?.remove(KEY_FILE))
                     .ok_or_else(|| unusable(&"it has no master key"))?;
                 let dir = tempfile::tempdir().map_err(|error| unusable(&error))?;
@@ -140,14 +136,7 @@ pub async fn read_secret(
     let Some(name) = name else {
         return Ok(Ok(None));
     };
-    Ok(match api.secret(name).await? {
-        Some(secret) => Ok(Some(secret)),
-        None => Err(Problem::new(
-            format!(
-                "there is no Secret {name:?} in namespace {:?}",
-                api.namespace()
-            ),
-            "create it, for example with `kubectl create secret generic NAME --from-env-file FILE`",
-        )),
-    })
+    let next_step =
+        "create it, for example with `kubectl create secret generic NAME --from-env-file FILE`";
+    Ok(api.require(name, next_step).await?.map(Some))
 }

@@ -7,14 +7,16 @@ use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::get;
 use jiff::Timestamp;
+use kube::ResourceExt;
 use kube::runtime::reflector::Store;
-use kube::{Resource, ResourceExt};
-use prometheus::{GaugeVec, IntGaugeVec, Opts, Registry, TextEncoder};
+use prometheus::{
+    GaugeVec, IntGaugeVec, Registry, TextEncoder, register_gauge_vec_with_registry,
+    register_int_gauge_vec_with_registry,
+};
 use tokio::net::TcpListener;
 
 use crate::kinds::{
-    Conditions, PastView, ProtectedCluster, Recoverable, Restore, Standby, StorageLocation,
-    Verification,
+    Kind, PastView, ProtectedCluster, Recoverable, Restore, Standby, StorageLocation, Verification,
 };
 
 /// The objects as the controllers know them.
@@ -41,47 +43,40 @@ struct Series {
 
 impl Series {
     fn new(registry: &Registry) -> prometheus::Result<Self> {
-        let conditions = IntGaugeVec::new(
-            Opts::new(
+        Ok(Series {
+            conditions: register_int_gauge_vec_with_registry!(
                 "tikv_pitr_operator_condition",
                 "1 for the current status of each condition of an object.",
-            ),
-            &["kind", "name", "condition", "status"],
-        )?;
-        let recoverable_from = GaugeVec::new(
-            Opts::new(
+                &["kind", "name", "condition", "status"],
+                registry
+            )?,
+            recoverable_from: register_gauge_vec_with_registry!(
                 "tikv_pitr_operator_recoverable_from_timestamp_seconds",
                 "Start of the latest period in which every second can be restored.",
-            ),
-            &["kind", "name"],
-        )?;
-        let recoverable_to = GaugeVec::new(
-            Opts::new(
+                &["kind", "name"],
+                registry
+            )?,
+            recoverable_to: register_gauge_vec_with_registry!(
                 "tikv_pitr_operator_recoverable_to_timestamp_seconds",
                 "Latest point in time that can be restored.",
-            ),
-            &["kind", "name"],
-        )?;
-        registry.register(Box::new(conditions.clone()))?;
-        registry.register(Box::new(recoverable_from.clone()))?;
-        registry.register(Box::new(recoverable_to.clone()))?;
-        Ok(Series {
-            conditions,
-            recoverable_from,
-            recoverable_to,
+                &["kind", "name"],
+                registry
+            )?,
         })
     }
 
-    fn show_conditions<K: Resource<DynamicType = ()>>(&self, object: &K, status: &impl Conditions) {
-        let (kind, name) = (K::kind(&()), object.name_any());
-        for condition in status.conditions() {
-            let state = condition.status.to_lowercase();
-            let labels = [&*kind, &*name, &*condition.type_, &*state];
-            self.conditions.with_label_values(&labels).set(1);
+    fn show_conditions<K: Kind + Clone + 'static>(&self, objects: &Store<K>) {
+        for object in objects.state() {
+            let (kind, name) = (K::kind(&()), object.name_any());
+            for condition in object.conditions() {
+                let state = condition.status.to_lowercase();
+                let labels = [&*kind, &*name, &*condition.type_, &*state];
+                self.conditions.with_label_values(&labels).set(1);
+            }
         }
     }
 
-    fn show_recoverable<K: Resource<DynamicType = ()>>(&self, object: &K, moments: &Recoverable) {
+    fn show_recoverable<K: Kind>(&self, object: &K, moments: &Recoverable) {
         let (kind, name) = (K::kind(&()), object.name_any());
         for (series, moment) in [
             (&self.recoverable_from, &moments.from),
@@ -100,42 +95,29 @@ impl KnownObjects {
     pub fn text(&self) -> prometheus::Result<String> {
         let registry = Registry::new();
         let series = Series::new(&registry)?;
+
+        series.show_conditions(&self.clusters);
+        series.show_conditions(&self.locations);
+        series.show_conditions(&self.restores);
+        series.show_conditions(&self.verifications);
+        series.show_conditions(&self.standbys);
+        series.show_conditions(&self.views);
+
         for cluster in self.clusters.state() {
-            if let Some(status) = &cluster.status {
-                series.show_conditions(&*cluster, status);
-                if let Some(moments) = &status.recoverable {
-                    series.show_recoverable(&*cluster, moments);
-                }
+            if let Some(status) = &cluster.status
+                && let Some(moments) = &status.recoverable
+            {
+                series.show_recoverable(&*cluster, moments);
             }
         }
         for location in self.locations.state() {
-            if let Some(status) = &location.status {
-                series.show_conditions(&*location, status);
-                if let Some(moments) = &status.recoverable {
-                    series.show_recoverable(&*location, moments);
-                }
+            if let Some(status) = &location.status
+                && let Some(moments) = &status.recoverable
+            {
+                series.show_recoverable(&*location, moments);
             }
         }
-        for restore in self.restores.state() {
-            if let Some(status) = &restore.status {
-                series.show_conditions(&*restore, status);
-            }
-        }
-        for verification in self.verifications.state() {
-            if let Some(status) = &verification.status {
-                series.show_conditions(&*verification, status);
-            }
-        }
-        for standby in self.standbys.state() {
-            if let Some(status) = &standby.status {
-                series.show_conditions(&*standby, status);
-            }
-        }
-        for view in self.views.state() {
-            if let Some(status) = &view.status {
-                series.show_conditions(&*view, status);
-            }
-        }
+
         TextEncoder::new().encode_to_string(&registry.gather())
     }
 }
@@ -164,7 +146,7 @@ mod tests {
 
     fn store<K>(objects: Vec<K>) -> Store<K>
     where
-        K: Resource<DynamicType = ()> + Clone + 'static,
+        K: Kind + Clone + 'static,
     {
         let (reader, mut writer) = reflector::store();
         for object in objects {

@@ -1,7 +1,5 @@
 //! The loop of the operator: one controller for each kind, in one namespace.
 
-use std::fmt::Debug;
-use std::hash::Hash;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,15 +7,13 @@ use std::time::Duration;
 use futures::StreamExt;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::Job;
-use kube::core::NamespaceResourceScope;
 use kube::runtime::controller::{Action, Controller};
 use kube::runtime::reflector::{self, ObjectRef};
 use kube::runtime::{Predicate, PredicateConfig, WatchStreamExt, predicates, watcher};
-use kube::{Client, Config, Resource};
+use kube::{Client, Config};
 use kube_lease_manager::LeaseManagerError;
-use serde::de::DeserializeOwned;
 
-use crate::api::{ApiError, KubernetesApi, WriteLimit};
+use crate::api::{ApiError, KubernetesApi, Namespaced, WriteLimit};
 use crate::clusters::Connections;
 use crate::context::Context;
 use crate::kinds::{PastView, ProtectedCluster, Restore, Standby, StorageLocation, Verification};
@@ -130,16 +126,7 @@ async fn serve_metrics(address: Option<SocketAddr>, known: KnownObjects) {
 }
 
 /// A controller that ignores changes of the status, which are its own.
-fn controller<K>(api: &KubernetesApi) -> Controller<K>
-where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-        + Clone
-        + DeserializeOwned
-        + Debug
-        + Send
-        + Sync
-        + 'static,
-{
+fn controller<K: Namespaced>(api: &KubernetesApi) -> Controller<K> {
     let (reader, writer) = reflector::store();
     let changes = watcher(api.all::<K>(), watcher::Config::default())
         .default_backoff()
@@ -157,8 +144,7 @@ async fn drive<K, F>(
     reconcile: impl FnMut(Arc<K>, Arc<Context>) -> F,
     context: &Arc<Context>,
 ) where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
-    K::DynamicType: Eq + Hash + Clone + Debug + Unpin,
+    K: Namespaced,
     F: Future<Output = Result<Action, ApiError>> + Send + 'static,
 {
     let retry = |object: Arc<K>, error: &ApiError, _: Arc<Context>| {

@@ -1,9 +1,15 @@
 //! Finds the archive that a Restore or a PastView names.
 
+use kube::core::object::HasStatus;
+
 use crate::api::{ApiError, KubernetesApi};
 use crate::kinds::{ArchiveSource, ProtectedCluster, StorageLocation};
 use crate::location::Location;
 use crate::problem::Problem;
+
+/// The next step if the named object does not exist.
+const CREATE_IT: &str =
+    "create it, or, for an archive whose cluster no longer exists, name its StorageLocation";
 
 /// An archive from which something can be restored.
 #[derive(Clone, Debug)]
@@ -22,29 +28,24 @@ impl Source {
     ) -> Result<Result<Self, Problem>, ApiError> {
         let cluster = match &source.protected_cluster {
             None => None,
-            Some(name) => match api.get::<ProtectedCluster>(name).await? {
-                Some(cluster) => Some(cluster),
-                None => return Ok(Err(missing(api, "ProtectedCluster", name))),
+            Some(name) => match api.require::<ProtectedCluster>(name, CREATE_IT).await? {
+                Ok(cluster) => Some(cluster),
+                Err(problem) => return Ok(Err(problem)),
             },
         };
         let storage = cluster.as_ref().map(|cluster| &cluster.spec.storage);
         let name = storage
             .or(source.storage_location.as_ref())
             .map_or("", String::as_str);
-        let Some(found) = api.get::<StorageLocation>(name).await? else {
-            return Ok(Err(missing(api, "StorageLocation", name)));
+        let found: StorageLocation = match api.require(name, CREATE_IT).await? {
+            Ok(found) => found,
+            Err(problem) => return Ok(Err(problem)),
         };
-        let recoverable = match &cluster {
-            Some(cluster) => cluster
-                .status
-                .as_ref()
-                .and_then(|status| status.recoverable.clone()),
-            None => found
-                .status
-                .as_ref()
-                .and_then(|status| status.recoverable.clone()),
+        let is_recoverable = match &cluster {
+            Some(cluster) => cluster.status().map(|status| status.recoverable.is_some()),
+            None => found.status().map(|status| status.recoverable.is_some()),
         };
-        if recoverable.is_none() {
+        if is_recoverable != Some(true) {
             let what = format!("nothing can be restored yet from StorageLocation {name:?}");
             let next_step = "wait: this starts automatically after the first snapshot";
             return Ok(Err(Problem::new(what, next_step)));
@@ -52,14 +53,4 @@ impl Source {
         let location = Location::of(api, &found).await?;
         Ok(location.map(|location| Source { location, cluster }))
     }
-}
-
-fn missing(api: &KubernetesApi, kind: &str, name: &str) -> Problem {
-    Problem::new(
-        format!(
-            "there is no {kind} {name:?} in namespace {:?}",
-            api.namespace()
-        ),
-        "create it, or, for an archive whose cluster no longer exists, name its StorageLocation",
-    )
 }

@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::api::ApiError;
-use crate::conditions::{Finding, Truth, conditions, holds};
+use crate::conditions::{Finding, Truth, conditions_of, holds};
 use crate::context::Context;
 use crate::job_state::JobState;
 use crate::kinds::standby::Promotion;
-use crate::kinds::{Standby, StandbyStatus};
+use crate::kinds::{Kind, Standby, StandbyStatus};
 use crate::location::{Location, read_secret};
 use crate::objects::job::Command;
 use crate::objects::pod::{Pod, StorageAccess, ip_variable};
@@ -29,9 +29,10 @@ const PROMOTED: &str = "Promoted";
 
 /// Brings a standby up to date.
 pub async fn reconcile(standby: Arc<Standby>, context: Arc<Context>) -> Result<Action, ApiError> {
-    let (api, owner, known) = (&context.api, Owner::of(&*standby), standby.status.as_ref());
+    let api = &context.api;
+    let owner = Owner::of(&*standby);
     let follower = api.get::<Deployment>(&owner.name_of("follower")).await?;
-    if known.is_some_and(|status| holds(&status.conditions, PROMOTED)) {
+    if holds(standby.conditions(), PROMOTED) {
         context.connections.forget(&owner.uid);
         if follower.is_some() {
             api.delete::<Deployment>(&owner.name_of("follower")).await?;
@@ -86,11 +87,8 @@ pub async fn reconcile(standby: Arc<Standby>, context: Arc<Context>) -> Result<A
         context.connections.forget(&owner.uid);
     }
     let status = status_of(&standby, found, problem, Timestamp::now());
-    api.apply_status(&*standby, known, &status).await?;
     let is_settled = holds(&status.conditions, READY) && promotion.is_none();
-    Ok(Action::requeue(
-        context.next_look(is_settled, &status.conditions),
-    ))
+    context.finish(&*standby, &status, is_settled).await
 }
 
 struct Objects<'a> {
@@ -213,14 +211,8 @@ fn status_of(
         message: message.to_owned(),
     };
     let problem = problem.filter(|_| is_promoted != Some(true)).or(of_standby);
-    let before = standby.status.as_ref().map(|status| &status.conditions[..]);
     StandbyStatus {
-        conditions: conditions(
-            before.unwrap_or_default(),
-            vec![ready, promoted],
-            standby.metadata.generation,
-            now,
-        ),
+        conditions: conditions_of(standby, vec![ready, promoted], now),
         phase: shown.map(|shown| shown.phase.as_str().to_owned()),
         position: shown.and_then(|shown| Some(second_of(shown.position.as_ref()?.tso))),
         lag_seconds: shown.and_then(|shown| shown.lag_seconds?.try_into().ok()),

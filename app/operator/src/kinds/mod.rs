@@ -20,6 +20,9 @@ pub mod storage_location;
 pub mod verification;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::Resource;
+use kube::core::object::HasStatus;
+use serde::Serialize;
 
 pub use archive_source::ArchiveSource;
 pub use cluster_address::ClusterAddress;
@@ -31,8 +34,18 @@ pub use standby::{Standby, StandbySpec, StandbyStatus};
 pub use storage_location::{StorageLocation, StorageLocationSpec, StorageLocationStatus};
 pub use verification::{Verification, VerificationSpec, VerificationStatus};
 
+/// One of the custom resources.
+pub trait Kind: Resource<DynamicType = ()> + HasStatus<Status: Conditions> {
+    /// The conditions that were last written; none for a new object.
+    fn conditions(&self) -> &[Condition] {
+        self.status().map_or(&[], Conditions::conditions)
+    }
+}
+
+impl<K: Resource<DynamicType = ()> + HasStatus<Status: Conditions>> Kind for K {}
+
 /// A status with conditions.
-pub trait Conditions {
+pub trait Conditions: Serialize + PartialEq {
     /// The conditions of the status.
     fn conditions(&self) -> &[Condition];
 }

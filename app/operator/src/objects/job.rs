@@ -50,13 +50,10 @@ impl Command<'_> {
         if !self.pd.is_empty() {
             args.extend(["-u".to_owned(), self.pd.join(",")]);
             if self.tls_secret.is_some() {
-                let flags = ["--ca", "--cert", "--key"].map(str::to_owned);
-                args.extend(
-                    flags
-                        .into_iter()
-                        .zip(certificate_paths())
-                        .flat_map(|(flag, path)| [flag, path]),
-                );
+                let flags = ["--ca", "--cert", "--key"];
+                for (flag, path) in flags.into_iter().zip(certificate_paths()) {
+                    args.extend([flag.to_owned(), path]);
+                }
             }
         }
         args
@@ -78,12 +75,15 @@ impl Command<'_> {
             tls_secret: self.tls_secret.filter(|_| !self.pd.is_empty()),
             restart_policy: "Never",
         };
-        let permanent = PERMANENT.map(|exit| exit as u8);
+
+        // The API server wants them in order.
+        let mut permanent = PERMANENT.map(|exit| exit as u8);
+        permanent.sort_unstable();
         let mut spec = json!({
             "backoffLimit": RETRIES,
             "podFailurePolicy": {"rules": [{
                 "action": "FailJob",
-                "onExitCodes": {"containerName": "tikv-pitr", "operator": "In", "values": sorted(&permanent)},
+                "onExitCodes": {"containerName": "tikv-pitr", "operator": "In", "values": permanent},
             }]},
             "template": {"spec": pod.spec()},
         });
@@ -119,13 +119,6 @@ impl Command<'_> {
             },
         })
     }
-}
-
-/// The API server wants them in order.
-fn sorted(codes: &[u8]) -> Vec<u8> {
-    let mut sorted = codes.to_vec();
-    sorted.sort_unstable();
-    sorted
 }
 
 #[cfg(test)]

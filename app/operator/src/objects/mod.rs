@@ -67,11 +67,8 @@ impl Owner {
             return name;
         }
         let digest = hex::encode(&Sha256::digest(&name)[..5]);
-        let begin: String = name
-            .chars()
-            .map(|c| if c == '.' { '-' } else { c })
-            .take(limit - digest.len() - 1)
-            .collect();
+        let undotted = name.replace('.', "-");
+        let begin: String = undotted.chars().take(limit - digest.len() - 1).collect();
         format!("{begin}-{digest}")
     }
 
@@ -84,6 +81,7 @@ impl Owner {
             "metadata": self.metadata(name),
             "spec": {
                 "replicas": 1,
+                // A store has one sidecar at a time: the next one would wait for the end of this one for ever.
                 "strategy": {"type": "Recreate"},
                 "selector": {"matchLabels": labels},
                 "template": {"metadata": {"labels": labels}, "spec": pod.spec()},

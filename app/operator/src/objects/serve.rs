@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::pod::{Pod, StorageAccess, certificate_paths};
 use super::{OWNER_LABEL, Owner};
+use crate::kinds::ProtectedClusterSpec;
 
 /// Port of the admin pages.
 pub const STATUS_PORT: u16 = 20190;
@@ -32,22 +33,10 @@ pub struct Serve<'a> {
     pub pd: &'a [String],
     /// How they get into the storage.
     pub storage: &'a StorageAccess,
-    /// Secret with the certificates of the cluster.
-    pub tls_secret: Option<&'a str>,
-    /// Age at which a snapshot is followed by another one.
-    pub snapshot_interval: Option<&'a str>,
+    /// What the user has asked for.
+    pub spec: &'a ProtectedClusterSpec,
     /// When snapshots are taken.
     pub snapshot_schedule: Option<&'a Schedule>,
-    /// Share of a snapshot that the log may have before the next one is made out of the archive.
-    pub base_make_after: Option<&'a str>,
-    /// The location of the full backups of BR.
-    pub br_backups: Option<&'a str>,
-    /// Whether the log is sorted in the background.
-    pub sort_log: bool,
-    /// Time between two verifications.
-    pub verification_interval: Option<&'a str>,
-    /// Longest time between two flushes.
-    pub flush_interval: Option<&'a str>,
     /// Namespace of the pods.
     pub namespace: &'a str,
 }
@@ -71,29 +60,25 @@ impl Serve<'_> {
             format!("pd-endpoints = [{}]", pd.join(", ")),
             format!("status-addr = \"$(POD_IP):{STATUS_PORT}\""),
         ];
-        if let Some(interval) = self.snapshot_interval {
-            lines.push(format!("snapshot-interval = {}", text(interval)));
-        }
-        if let Some(schedule) = self.snapshot_schedule {
-            lines.push(format!(
-                "snapshot-schedule = {}",
-                text(&schedule.to_string())
-            ));
-        }
-        if let Some(url) = self.br_backups {
-            lines.push(format!("br-backups = {}", text(url)));
-        }
-        if let Some(share) = self.base_make_after {
-            lines.push(format!("base-make-after = {}", text(share)));
-        }
-        if let Some(interval) = self.verification_interval {
-            lines.push(format!("verify-restore-interval = {}", text(interval)));
+        let spec = self.spec;
+        let schedule = self.snapshot_schedule.map(Schedule::to_string);
+        for (key, value) in [
+            ("snapshot-interval", spec.snapshot_interval()),
+            ("snapshot-schedule", schedule.as_deref()),
+            ("br-backups", spec.br_backups.as_deref()),
+            ("base-make-after", spec.base_make_after.as_deref()),
+            (
+                "verify-restore-interval",
+                spec.verification_interval.as_deref(),
+            ),
+        ] {
+            lines.extend(value.map(|value| format!("{key} = {}", text(value))));
         }
         match work {
             Work::Coordinate => lines.push("source = \"builtin\"".to_owned()),
             Work::Store(id) => lines.push(format!("store-id = {id}")),
         }
-        if let (Some(host), Some(_)) = (host(work), self.tls_secret) {
+        if let (Some(host), Some(_)) = (host(work), &self.spec.cluster.tls_secret) {
             let host = format!("{host}.{}", names_domain(owner, self.namespace));
             lines.extend([
                 format!("advertise-status-addr = \"{host}:{STATUS_PORT}\""),
@@ -101,16 +86,16 @@ impl Serve<'_> {
                 format!("advertise-log-backup-addr = \"{host}:{LOG_BACKUP_PORT}\""),
             ]);
         }
-        if let (Work::Store(_), Some(interval)) = (work, self.flush_interval) {
+        if let (Work::Store(_), Some(interval)) = (work, &spec.flush_interval) {
             lines.push(format!(
                 "\n[log-backup]\nmax-flush-interval = {}",
                 text(interval)
             ));
         }
-        if self.sort_log {
+        if spec.sort_log {
             lines.push("\n[log-sorting]\nenable = true".to_owned());
         }
-        if self.tls_secret.is_some() {
+        if spec.cluster.tls_secret.is_some() {
             let [ca, certificate, key] = certificate_paths();
             lines.push(format!(
                 "\n[security]\nca-path = \"{ca}\"\ncert-path = \"{certificate}\"\nkey-path = \"{key}\""
@@ -121,7 +106,8 @@ impl Serve<'_> {
 
     /// A Deployment of one such process.
     pub fn deployment(&self, owner: &Owner, name: &str, work: Work) -> Value {
-        let probe = |path: &str| match self.tls_secret {
+        let tls_secret = self.spec.cluster.tls_secret.as_deref();
+        let probe = |path: &str| match tls_secret {
             // The kubelet has no certificate to show.
             Some(_) => json!({"tcpSocket": {"port": STATUS_PORT}}),
             None => json!({"httpGet": {"path": path, "port": STATUS_PORT}}),
@@ -152,31 +138,20 @@ impl Serve<'_> {
                 json!({"name": "TIKV_PITR_CONFIG", "value": self.config(owner, work)}),
             ],
             storage: Some(self.storage),
-            tls_secret: self.tls_secret,
+            tls_secret,
             restart_policy: "Always",
         };
-        let mut spec = pod.spec();
+
+        let mut deployment = owner.deployment(name, &pod);
+        let template = &mut deployment["spec"]["template"];
         // Time for the last flush.
-        spec["terminationGracePeriodSeconds"] = json!(120);
-        let mut labels = json!({"tikv-pitr.io/process": name});
-        let selector = json!({"matchLabels": labels});
-        if let (Some(host), Some(_)) = (host(work), self.tls_secret) {
-            spec["hostname"] = json!(host);
-            spec["subdomain"] = json!(names_service(owner));
-            labels[OWNER_LABEL] = json!(owner.uid);
+        template["spec"]["terminationGracePeriodSeconds"] = json!(120);
+        if let (Some(host), Some(_)) = (host(work), tls_secret) {
+            template["spec"]["hostname"] = json!(host);
+            template["spec"]["subdomain"] = json!(names_service(owner));
+            template["metadata"]["labels"][OWNER_LABEL] = json!(owner.uid);
         }
-        json!({
-            "apiVersion": "apps/v1",
-            "kind": "Deployment",
-            "metadata": owner.metadata(name),
-            "spec": {
-                "replicas": 1,
-                // A store has one sidecar at a time: the next one would wait for the end of this one for ever.
-                "strategy": {"type": "Recreate"},
-                "selector": selector,
-                "template": {"metadata": {"labels": labels}, "spec": spec},
-            },
-        })
+        deployment
     }
 }
 
@@ -219,19 +194,18 @@ mod tests {
         service_account: None,
     };
 
-    fn serve(pd: &[String]) -> Serve<'_> {
+    fn spec(tls_secret: Option<&str>) -> ProtectedClusterSpec {
+        let spec = json!({"cluster": {"tlsSecret": tls_secret}, "storage": "backups", "flushInterval": "1m"});
+        serde_json::from_value(spec).unwrap()
+    }
+
+    fn serve<'a>(spec: &'a ProtectedClusterSpec, pd: &'a [String]) -> Serve<'a> {
         Serve {
             image: "image",
             pd,
             storage: &ACCESS,
-            tls_secret: None,
-            snapshot_interval: Some("1d"),
+            spec,
             snapshot_schedule: None,
-            base_make_after: None,
-            br_backups: None,
-            sort_log: false,
-            verification_interval: None,
-            flush_interval: Some("1m"),
             namespace: "ns",
         }
     }
@@ -239,7 +213,8 @@ mod tests {
     #[test]
     fn the_configuration_says_who_writes_the_log() {
         let pd = ["pd:2379".to_owned()];
-        let serve = serve(&pd);
+        let spec = spec(None);
+        let serve = serve(&spec, &pd);
         assert_eq!(
             serve.config(&owner(), Work::Coordinate),
             "pd-endpoints = [\"pd:2379\"]\nstatus-addr = \"$(POD_IP):20190\"\nsnapshot-interval = \"1d\"\nsource = \"builtin\"\n"
@@ -254,13 +229,16 @@ mod tests {
     #[test]
     fn a_schedule_takes_the_place_of_the_interval() {
         let schedule = "0 3 * * * Europe/Berlin".parse().unwrap();
-        let serve = Serve {
-            snapshot_interval: None,
-            snapshot_schedule: Some(&schedule),
-            base_make_after: Some("50%"),
-            br_backups: Some("s3://b/full"),
+        let spec = ProtectedClusterSpec {
+            snapshot_schedule: Some("0 3 * * *".to_owned()),
+            base_make_after: Some("50%".to_owned()),
+            br_backups: Some("s3://b/full".to_owned()),
             sort_log: true,
-            ..serve(&[])
+            ..spec(None)
+        };
+        let serve = Serve {
+            snapshot_schedule: Some(&schedule),
+            ..serve(&spec, &[])
         };
         let config = serve.config(&owner(), Work::Coordinate);
         assert!(config.contains("\nsnapshot-schedule = \"0 3 * * * Europe/Berlin\"\n"));
@@ -275,10 +253,8 @@ mod tests {
 
     #[test]
     fn with_certificates_each_store_has_a_name() {
-        let encrypted = Serve {
-            tls_secret: Some("certificates"),
-            ..serve(&[])
-        };
+        let spec = spec(Some("certificates"));
+        let encrypted = serve(&spec, &[]);
         let config = encrypted.config(&owner(), Work::Store(4));
         let host = "store-4.main-sidecars.ns.svc";
         assert!(config.contains(&format!("\nadvertise-log-backup-addr = \"{host}:20191\"\n")));
@@ -298,14 +274,11 @@ mod tests {
     #[test]
     fn with_certificates_the_probes_need_none() {
         let pd = ["pd:2379".to_owned()];
-        let plain = serve(&pd).deployment(&owner(), "main-log", Work::Coordinate);
+        let plain = serve(&spec(None), &pd).deployment(&owner(), "main-log", Work::Coordinate);
         assert_known_fields::<Deployment>(&plain);
         assert!(plain.to_string().contains("httpGet"));
-        let encrypted = Serve {
-            tls_secret: Some("certificates"),
-            ..serve(&pd)
-        };
-        let encrypted = encrypted.deployment(&owner(), "main-log", Work::Coordinate);
+        let with_tls = spec(Some("certificates"));
+        let encrypted = serve(&with_tls, &pd).deployment(&owner(), "main-log", Work::Coordinate);
         assert_known_fields::<Deployment>(&encrypted);
         assert!(!encrypted.to_string().contains("httpGet"));
         assert!(encrypted.to_string().contains("[security]"));

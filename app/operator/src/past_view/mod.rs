@@ -13,7 +13,7 @@ use kube::runtime::controller::Action;
 
 use self::objects::Objects;
 use crate::api::{ApiError, has_finalizer};
-use crate::conditions::{Finding, Truth, conditions};
+use crate::conditions::{Finding, Truth, conditions_of};
 use crate::context::Context;
 use crate::kinds::{PastView, PastViewStatus};
 use crate::objects::{Owner, is_applied};
@@ -85,11 +85,7 @@ pub async fn reconcile(view: Arc<PastView>, context: Arc<Context>) -> Result<Act
         problem,
         Timestamp::now(),
     );
-    api.apply_status(&*view, view.status.as_ref(), &status)
-        .await?;
-    Ok(Action::requeue(
-        context.next_look(is_ready, &status.conditions),
-    ))
+    context.finish(&*view, &status, is_ready).await
 }
 
 /// `latest` is decided once, so that a pod that restarts shows the same.
@@ -110,11 +106,7 @@ async fn apply(
     deployment: Option<&Deployment>,
 ) -> Result<(), ApiError> {
     let manifests = objects.namespaced();
-    let is_deployment = |kind: &serde_json::Value| kind == "Deployment";
-    let wanted = manifests
-        .iter()
-        .find(|manifest| is_deployment(&manifest["kind"]));
-    if let (Some(known), Some(wanted)) = (deployment, wanted)
+    if let (Some(known), Some(wanted)) = (deployment, manifests.last())
         && is_applied(&known.metadata, wanted)
     {
         return Ok(());
@@ -122,11 +114,7 @@ async fn apply(
     if let Some(volume) = objects.persistent_volume() {
         context.api.apply_to_cluster(&volume).await?;
     }
-    // The Deployment comes last: where it is, all others are.
-    let (last, first): (Vec<_>, Vec<_>) = manifests
-        .iter()
-        .partition(|manifest| is_deployment(&manifest["kind"]));
-    for manifest in first.into_iter().chain(last) {
+    for manifest in &manifests {
         context.api.apply(manifest).await?;
     }
     Ok(())
@@ -155,14 +143,8 @@ fn status(
         reason,
         message,
     };
-    let before = view.status.as_ref().map(|status| &status.conditions[..]);
     PastViewStatus {
-        conditions: conditions(
-            before.unwrap_or_default(),
-            vec![finding],
-            view.metadata.generation,
-            now,
-        ),
+        conditions: conditions_of(view, vec![finding], now),
         moment,
         pd_address: Some(objects::pd_address(&owner, namespace)),
         claim: view.spec.volume.as_ref().map(|_| owner.name.clone()),

@@ -44,13 +44,14 @@ pub fn volume_name(owner: &Owner, namespace: &str) -> String {
 }
 
 impl Objects<'_> {
-    /// All of them in the namespace.
+    /// All of them in the namespace. The Deployment comes last: where it is, all others are.
     pub fn namespaced(&self) -> Vec<Value> {
         let owner = Owner::of(self.view);
-        let mut all = vec![self.service(&owner), self.deployment(&owner)];
+        let mut all = vec![self.service(&owner)];
         if let Some(volume) = &self.view.spec.volume {
             all.extend([self.secret(&owner, volume), self.claim(&owner)]);
         }
+        all.push(self.deployment(&owner));
         all.into_iter().map(with_digest).collect()
     }
 
@@ -83,7 +84,6 @@ impl Objects<'_> {
     }
 
     fn deployment(&self, owner: &Owner) -> Value {
-        let name = name(owner);
         let pod = Pod {
             image: self.image,
             container: json!({
@@ -101,18 +101,7 @@ impl Objects<'_> {
             tls_secret: None,
             restart_policy: "Always",
         };
-        let labels = json!({"tikv-pitr.io/process": name});
-        json!({
-            "apiVersion": "apps/v1",
-            "kind": "Deployment",
-            "metadata": owner.metadata(&name),
-            "spec": {
-                "replicas": 1,
-                "strategy": {"type": "Recreate"},
-                "selector": {"matchLabels": labels},
-                "template": {"metadata": {"labels": labels}, "spec": pod.spec()},
-            },
-        })
+        owner.deployment(&name(owner), &pod)
     }
 
     fn service(&self, owner: &Owner) -> Value {
@@ -194,7 +183,7 @@ mod tests {
     fn a_view_of_a_volume_has_a_claim_that_its_driver_only_reads() {
         let view = view(Some("photos"));
         let objects = objects(&view);
-        let [service, deployment, secret, claim] = &objects.namespaced()[..] else {
+        let [service, secret, claim, deployment] = &objects.namespaced()[..] else {
             panic!("not four objects");
         };
         assert_known_fields::<Service>(service);

@@ -7,7 +7,7 @@ use pitr_foundation::time::Schedule;
 use serde_json::Value;
 
 use super::facts::{ClusterFacts, CopyFacts, Deployed, Facts, LogFacts, Storage};
-use crate::conditions::{Finding, Truth, conditions};
+use crate::conditions::{Finding, Truth, conditions_of};
 use crate::job_state::JobState;
 use crate::kinds::protected_cluster::LogWriter;
 use crate::kinds::{ProtectedCluster, ProtectedClusterSpec, ProtectedClusterStatus};
@@ -41,7 +41,7 @@ pub enum LogChange {
 }
 
 /// What has to be done.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     /// A Service that the Deployments need, if they do.
     pub service: Option<Value>,
@@ -88,17 +88,11 @@ pub fn plan(
     let owner = Owner::of(object);
     let task = task_name(namespace, &owner.name);
     let mut plan = Plan {
-        service: None,
-        apply: Vec::new(),
-        delete_deployments: Vec::new(),
-        delete_cron_jobs: Vec::new(),
-        delete_jobs: Vec::new(),
-        log: None,
         status: ProtectedClusterStatus {
             task: Some(task.clone()),
             ..before.clone()
         },
-        is_settled: false,
+        ..Plan::default()
     };
     let (storage, cluster) = match (&facts.storage, &facts.cluster) {
         (Ok(storage), Ok(cluster)) => (storage, cluster),
@@ -156,13 +150,7 @@ pub fn plan(
     if before.started_with.as_ref() == Some(&storage.former_version) {
         plan.status.started_with = Some(storage.version.clone());
     }
-    let started_with = plan.status.started_with.clone();
-    plan.change_log(
-        &objects,
-        cluster.log.as_ref(),
-        &facts.start,
-        started_with.as_deref(),
-    );
+    plan.change_log(&objects, cluster.log.as_ref(), &facts.start);
     plan.describe(object, cluster.log.as_ref(), facts, now);
     plan
 }
@@ -182,19 +170,12 @@ struct Objects<'a> {
 
 impl Objects<'_> {
     fn deployments(&self, stores: &[u64]) -> Vec<Value> {
-        let spec = self.spec;
         let serve = Serve {
             image: self.image,
             pd: self.pd,
             storage: &self.storage.access,
-            tls_secret: spec.cluster.tls_secret.as_deref(),
-            snapshot_interval: spec.snapshot_interval(),
+            spec: self.spec,
             snapshot_schedule: self.schedule,
-            base_make_after: spec.base_make_after.as_deref(),
-            br_backups: spec.br_backups.as_deref(),
-            sort_log: spec.sort_log,
-            verification_interval: spec.verification_interval.as_deref(),
-            flush_interval: spec.flush_interval.as_deref(),
             namespace: self.namespace,
         };
         let deployment = |purpose: &str, work| {
@@ -302,13 +283,8 @@ impl Plan {
     }
 
     /// One step at a time: the next look sees what came of it.
-    fn change_log(
-        &mut self,
-        objects: &Objects<'_>,
-        log: Option<&LogFacts>,
-        start: &JobState,
-        started_with: Option<&str>,
-    ) {
+    fn change_log(&mut self, objects: &Objects<'_>, log: Option<&LogFacts>, start: &JobState) {
+        let started_with = self.status.started_with.as_deref();
         let wanted = &objects.storage.version;
         let has_other_credentials = started_with.is_some_and(|version| version != wanted);
         match (log, start) {
@@ -357,13 +333,12 @@ impl Plan {
             _ => None,
         };
         let (truth, reason, message) = match log {
-            None if is_paused => (Truth::False, "Paused", "spec.paused is set.".to_owned()),
+            _ if is_paused => (Truth::False, "Paused", "spec.paused is set.".to_owned()),
             None => (
                 Truth::False,
                 "Starting",
                 "The log is being started.".to_owned(),
             ),
-            Some(_) if is_paused => (Truth::False, "Paused", "spec.paused is set.".to_owned()),
             Some(log) => {
                 problem = problem
                     .or_else(|| log.trouble.clone().map(|trouble| with_logs(trouble, facts)));
@@ -406,30 +381,21 @@ impl Plan {
             .map(|copy| copy_lag(copy, &Owner::of(object), now));
         status.copy_lag = copied.as_ref().and_then(|(lag, _)| lag.map(rounded));
         if let Some((_, trouble)) = copied {
+            let (reason, message) = match &trouble {
+                None => ("UpToDate", "The second copy is up to date."),
+                Some(trouble) => ("Behind", trouble.what.as_str()),
+            };
             findings.push(Finding {
                 kind: COPIED,
                 truth: trouble.is_none().into(),
-                reason: if trouble.is_none() {
-                    "UpToDate"
-                } else {
-                    "Behind"
-                },
-                message: trouble
-                    .as_ref()
-                    .map_or("The second copy is up to date.".to_owned(), |trouble| {
-                        trouble.what.clone()
-                    }),
+                reason,
+                message: message.to_owned(),
             });
             problem = problem.or(trouble.filter(|_| recoverable.is_some() && !is_paused));
         }
         self.is_settled =
             self.log.is_none() && (is_paused || (truth == Truth::True && recoverable.is_some()));
-        status.conditions = conditions(
-            &status.conditions,
-            findings,
-            object.metadata.generation,
-            now,
-        );
+        status.conditions = conditions_of(object, findings, now);
         status.recoverable = recoverable;
         status.lag = log.map(|log| rounded(log.lag_seconds));
         let takes = log.and_then(|log| log.restore_seconds);
@@ -472,12 +438,7 @@ impl Plan {
             finding(PROTECTED, is_protected),
             finding(RECOVERABLE, Truth::Unknown),
         ];
-        status.conditions = conditions(
-            &status.conditions,
-            findings,
-            object.metadata.generation,
-            now,
-        );
+        status.conditions = conditions_of(object, findings, now);
         status.problem = Some(problem.what.clone());
         status.next_step = Some(problem.next_step.clone());
         self
@@ -501,13 +462,8 @@ fn copy_lag(
         Some(lag) if lag > MAX_COPY_LAG => "the second copy is more than 15 minutes behind",
         Some(_) => return (lag, None),
     };
-    (
-        lag,
-        Some(Problem::new(
-            what,
-            format!("see `kubectl logs deployment/{}`", owner.name_of("copy")),
-        )),
-    )
+    let next_step = format!("see `kubectl logs deployment/{}`", owner.name_of("copy"));
+    (lag, Some(Problem::new(what, next_step)))
 }
 
 /// A process that is not ready says why in its log, which helps more than general advice.

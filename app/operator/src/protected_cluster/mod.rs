@@ -22,7 +22,7 @@ use sha2::{Digest, Sha256};
 use self::decide::{LogChange, PAUSED_BY_SPEC, Plan};
 use self::facts::{ClusterFacts, CopyFacts, Deployed, Facts, Storage};
 use crate::api::{ApiError, KubernetesApi, has_finalizer};
-use crate::conditions::{Finding, Truth, conditions};
+use crate::conditions::{Finding, Truth, conditions_of};
 use crate::context::Context;
 use crate::credentials::check_host;
 use crate::events;
@@ -52,7 +52,7 @@ pub async fn reconcile(
     context: Arc<Context>,
 ) -> Result<Action, ApiError> {
     let api = &context.api;
-    let name = object.name_any();
+    let task = decide::task_name(api.namespace(), &object.name_any());
     if object.metadata.deletion_timestamp.is_some() {
         return delete(&object, &context).await;
     }
@@ -67,12 +67,9 @@ pub async fn reconcile(
     let certificates = read_secret(api, object.spec.cluster.tls_secret.as_deref()).await?;
     let cluster = connect(&object, &context, &certificates).await;
     let found = match (&cluster, &location) {
-        (Ok(cluster), Some(location)) => {
-            let task = decide::task_name(api.namespace(), &name);
-            ClusterFacts::read(cluster, &task, &location.clouds)
-                .await
-                .map_err(Problem::from)
-        }
+        (Ok(cluster), Some(location)) => ClusterFacts::read(cluster, &task, &location.clouds)
+            .await
+            .map_err(Problem::from),
         (Err(problem), _) => Err(problem.clone()),
         (Ok(_), None) => Err(Problem::new(
             "the storage is not known",
@@ -106,17 +103,15 @@ pub async fn reconcile(
         }
         done => done?,
     }
-    if let (Some(change), Ok(cluster), Some(location)) = (plan.log, &cluster, &location) {
-        let task = decide::task_name(api.namespace(), &name);
-        if let Err(failure) = change_log(api, cluster, &task, change, location).await {
-            let problem = Problem::from(failure);
-            plan.status.problem = Some(problem.what);
-            plan.status.next_step = Some(problem.next_step);
-        }
+    if let (Some(change), Ok(cluster), Some(location)) = (plan.log, &cluster, &location)
+        && let Err(failure) = change_log(api, cluster, &task, change, location).await
+    {
+        let problem = Problem::from(failure);
+        plan.status.problem = Some(problem.what);
+        plan.status.next_step = Some(problem.next_step);
     }
-    let known = object.status.as_ref();
-    api.apply_status(&*object, known, &plan.status).await?;
-    for event in events::of_archive(known, &plan.status) {
+    api.apply_status(&*object, &plan.status).await?;
+    for event in events::of_archive(object.status.as_ref(), &plan.status) {
         api.report(&*object, &event).await;
     }
     Ok(Action::requeue(
@@ -306,7 +301,7 @@ async fn change_log(
 /// Stops the log and lets the object go. Kubernetes deletes what it owns; the archive stays.
 async fn delete(object: &ProtectedCluster, context: &Context) -> Result<Action, ApiError> {
     let api = &context.api;
-    let name = object.name_any();
+    let task = decide::task_name(api.namespace(), &object.name_any());
     if !has_finalizer(object, FINALIZER) {
         return Ok(Action::await_change());
     }
@@ -321,7 +316,6 @@ async fn delete(object: &ProtectedCluster, context: &Context) -> Result<Action, 
         }
         return Ok(Action::requeue(JOB_END_POLL));
     }
-    let task = decide::task_name(api.namespace(), &name);
     let certificates = read_secret(api, object.spec.cluster.tls_secret.as_deref()).await?;
     let stopped = match connect(object, context, &certificates).await {
         Ok(cluster) => stop_log(&cluster, &task).await.map_err(Problem::from),
@@ -336,11 +330,7 @@ async fn delete(object: &ProtectedCluster, context: &Context) -> Result<Action, 
     if let Err(problem) = stopped {
         if !is_forced {
             let status = cannot_stop(object, &task, &problem, Timestamp::now());
-            api.apply_status(object, object.status.as_ref(), &status)
-                .await?;
-            return Ok(Action::requeue(
-                context.next_look(false, &status.conditions),
-            ));
+            return context.finish(object, &status, false).await;
         }
         api.report(object, &events::log_left_behind(&task, &problem))
             .await;
@@ -362,7 +352,6 @@ fn cannot_stop(
     problem: &Problem,
     now: Timestamp,
 ) -> ProtectedClusterStatus {
-    let before = object.status.clone().unwrap_or_default();
     let what = format!("log {task:?} cannot be stopped: {}", problem.what);
     let finding = Finding {
         kind: decide::PROTECTED,
@@ -371,18 +360,13 @@ fn cannot_stop(
         message: what.clone(),
     };
     ProtectedClusterStatus {
-        conditions: conditions(
-            &before.conditions,
-            vec![finding],
-            object.metadata.generation,
-            now,
-        ),
+        conditions: conditions_of(object, vec![finding], now),
         problem: Some(what),
         next_step: Some(format!(
             "{}; if the cluster no longer exists: `kubectl annotate protectedcluster {} {FORCE_DELETE}=true`",
             problem.next_step.trim_end_matches('.'),
             object.name_any()
         )),
-        ..before
+        ..object.status.clone().unwrap_or_default()
     }
 }

@@ -3,9 +3,9 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::job_progress::JobProgress;
+use crate::job_progress::{JobProgress, Plan};
 use crate::job_state::JobState;
-use crate::kinds::{Restore, RestoreStatus};
+use crate::kinds::{Kind, Restore, RestoreStatus};
 use crate::objects::Owner;
 use crate::objects::job::Command;
 use crate::objects::pod::StorageAccess;
@@ -25,15 +25,6 @@ pub struct Path {
     pub tls_secret: Option<String>,
 }
 
-/// What has to be done.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Plan {
-    /// The Job, if it has to be created.
-    pub create: Option<Value>,
-    /// What the object says.
-    pub status: RestoreStatus,
-}
-
 /// Name of its Job.
 pub fn job_name(owner: &Owner) -> String {
     owner.name_of("restore")
@@ -46,14 +37,14 @@ pub fn plan(
     path: &Result<Path, Problem>,
     job: &JobState,
     now: Timestamp,
-) -> Plan {
+) -> Plan<RestoreStatus> {
     let owner = Owner::of(restore);
     let progress = JobProgress::of(job, path.as_ref().err());
     let create = match (job, path) {
         (JobState::Absent, Ok(path)) => Some(manifest(restore, &owner, image, path)),
         _ => None,
     };
-    let before = restore.status.as_ref().map(|status| &status.conditions[..]);
+    let before = restore.conditions();
     let generation = restore.metadata.generation;
     let result = |pointer| progress.result.as_ref()?.pointer(pointer);
     let status = RestoreStatus {
@@ -134,7 +125,7 @@ mod tests {
         })
     }
 
-    fn planned(job: &JobState) -> Plan {
+    fn planned(job: &JobState) -> Plan<RestoreStatus> {
         plan(&restore(), "image", &path(), job, Timestamp::UNIX_EPOCH)
     }
 

@@ -12,17 +12,14 @@ use crate::api::{ApiError, KubernetesApi};
 use crate::context::Context;
 use crate::job_progress::is_finished;
 use crate::job_state::JobState;
-use crate::kinds::Restore;
+use crate::kinds::{Kind, Restore};
 use crate::objects::Owner;
 use crate::problem::Problem;
 use crate::source::Source;
 
 /// Brings a restore forward.
 pub async fn reconcile(restore: Arc<Restore>, context: Arc<Context>) -> Result<Action, ApiError> {
-    let known = restore.status.as_ref();
-    if restore.metadata.deletion_timestamp.is_some()
-        || known.is_some_and(|status| is_finished(&status.conditions))
-    {
+    if restore.metadata.deletion_timestamp.is_some() || is_finished(restore.conditions()) {
         return Ok(Action::await_change());
     }
     let api = &context.api;
@@ -32,11 +29,7 @@ pub async fn reconcile(restore: Arc<Restore>, context: Arc<Context>) -> Result<A
     if let Some(job) = &plan.create {
         api.apply(job).await?;
     }
-    api.apply_status(&*restore, restore.status.as_ref(), &plan.status)
-        .await?;
-    Ok(Action::requeue(
-        context.next_look(false, &plan.status.conditions),
-    ))
+    context.finish(&*restore, &plan.status, false).await
 }
 
 /// Finds the archive and the target that a restore names.

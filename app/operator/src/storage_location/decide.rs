@@ -5,7 +5,7 @@ use pitr_format::Ts;
 use pitr_foundation::time::utc_second;
 use pitr_timeline::recovery_window::RecoveryWindow;
 
-use crate::conditions::{Finding, Truth, conditions};
+use crate::conditions::{Finding, Truth, conditions_of};
 use crate::kinds::{Recoverable, StorageLocation, StorageLocationStatus};
 use crate::problem::Problem;
 
@@ -34,7 +34,6 @@ pub fn status(
     found: Result<Contents, Problem>,
     now: Timestamp,
 ) -> StorageLocationStatus {
-    let before = location.status.clone().unwrap_or_default();
     let finding = |truth, reason, message: &str| {
         let finding = Finding {
             kind: AVAILABLE,
@@ -42,19 +41,14 @@ pub fn status(
             reason,
             message: message.to_owned(),
         };
-        conditions(
-            &before.conditions,
-            vec![finding],
-            location.metadata.generation,
-            now,
-        )
+        conditions_of(location, vec![finding], now)
     };
     match found {
         Err(problem) => StorageLocationStatus {
             conditions: finding(Truth::False, "NotReadable", &problem.what),
             problem: Some(problem.what),
             next_step: Some(problem.next_step),
-            ..before.clone()
+            ..location.status.clone().unwrap_or_default()
         },
         Ok(Contents::Nothing) => StorageLocationStatus {
             conditions: finding(Truth::True, "Empty", "There is no archive yet."),

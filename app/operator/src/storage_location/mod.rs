@@ -43,11 +43,7 @@ pub async fn reconcile(
     };
     let is_settled = found.is_ok();
     let status = decide::status(&location, found, Timestamp::now());
-    api.apply_status(&*location, location.status.as_ref(), &status)
-        .await?;
-    Ok(Action::requeue(
-        context.next_look(is_settled, &status.conditions),
-    ))
+    context.finish(&*location, &status, is_settled).await
 }
 
 /// Returns what `latest` means in an archive now. Unlike the end of its recoverable times, this does not go back before a gap.

@@ -3,24 +3,15 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::job_progress::JobProgress;
+use crate::job_progress::{JobProgress, Plan};
 use crate::job_state::JobState;
 use crate::kinds::verification::Check;
-use crate::kinds::{Verification, VerificationStatus};
+use crate::kinds::{Kind, Verification, VerificationStatus};
 use crate::location::Location;
 use crate::objects::Owner;
 use crate::objects::job::Command;
 use crate::problem::Problem;
 use crate::second_of;
-
-/// What has to be done.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Plan {
-    /// The Job, if it has to be created.
-    pub create: Option<Value>,
-    /// What the object says.
-    pub status: VerificationStatus,
-}
 
 /// Name of its Job.
 pub fn job_name(owner: &Owner) -> String {
@@ -34,7 +25,7 @@ pub fn plan(
     archive: &Result<Location, Problem>,
     job: &JobState,
     now: Timestamp,
-) -> Plan {
+) -> Plan<VerificationStatus> {
     let owner = Owner::of(verification);
     let progress = JobProgress::of(job, archive.as_ref().err());
     let create = match (job, archive) {
@@ -43,8 +34,7 @@ pub fn plan(
         }
         _ => None,
     };
-    let known = verification.status.as_ref();
-    let before = known.map(|status| &status.conditions[..]);
+    let before = verification.conditions();
     let generation = verification.metadata.generation;
     let result = |pointer| progress.result.as_ref()?.pointer(pointer);
     let status = VerificationStatus {
@@ -92,7 +82,7 @@ mod tests {
     use crate::kinds::{ArchiveSource, VerificationSpec};
     use crate::objects::tests::args_of;
 
-    fn planned(check: Check, time: Option<&str>, job: &JobState) -> Plan {
+    fn planned(check: Check, time: Option<&str>, job: &JobState) -> Plan<VerificationStatus> {
         let spec = VerificationSpec {
             source: ArchiveSource::default(),
             check,

@@ -11,7 +11,7 @@ use crate::api::ApiError;
 use crate::context::Context;
 use crate::job_progress::is_finished;
 use crate::job_state::JobState;
-use crate::kinds::Verification;
+use crate::kinds::{Kind, Verification};
 use crate::objects::Owner;
 use crate::source::Source;
 
@@ -20,9 +20,7 @@ pub async fn reconcile(
     verification: Arc<Verification>,
     context: Arc<Context>,
 ) -> Result<Action, ApiError> {
-    let known = verification.status.as_ref();
-    if verification.metadata.deletion_timestamp.is_some()
-        || known.is_some_and(|status| is_finished(&status.conditions))
+    if verification.metadata.deletion_timestamp.is_some() || is_finished(verification.conditions())
     {
         return Ok(Action::await_change());
     }
@@ -36,9 +34,5 @@ pub async fn reconcile(
     if let Some(job) = &plan.create {
         api.apply(job).await?;
     }
-    api.apply_status(&*verification, known, &plan.status)
-        .await?;
-    Ok(Action::requeue(
-        context.next_look(false, &plan.status.conditions),
-    ))
+    context.finish(&*verification, &plan.status, false).await
 }
