@@ -15,10 +15,10 @@ type Answer<T> = Result<Response<T>, Status>;
 /// How often ended leases are looked for.
 const LEASE_TICK: Duration = Duration::from_millis(500);
 
-/// Both services; cheap to clone.
+/// Both services, and `Watch`; cheap to clone.
 #[derive(Clone)]
 pub struct EtcdService {
-    store: Arc<EtcdStore>,
+    pub(super) store: Arc<EtcdStore>,
 }
 
 impl EtcdService {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use pitr_proto::etcdserverpb as pb;
 use pitr_proto::mvccpb::{Event, KeyValue, event::EventType};
 use tokio::sync::watch;
@@ -148,18 +148,19 @@ impl EtcdStore {
         }
         let answer = run(&mut inner.model).inspect_err(|_| inner.model.undo())?;
         inner.commit(Vec::new())?;
-        let revision = inner.model.revision();
-        drop(inner);
-        self.notify(revision);
-        Ok((answer, revision))
+        Ok((answer, self.publish(inner)))
     }
 
-    fn notify(&self, revision: i64) {
+    /// Releases the lock, and wakes the watchers. Returns the revision.
+    fn publish(&self, inner: MutexGuard<'_, Inner>) -> i64 {
+        let revision = inner.model.revision();
+        drop(inner);
         self.changed.send_if_modified(|seen| {
             let newer = revision > *seen;
             *seen = revision.max(*seen);
             newer
         });
+        revision
     }
 
     /// Events for a watcher and the oldest revision that is still known; see
@@ -207,10 +208,7 @@ impl EtcdStore {
             return Err(EtcdError::LeaseNotFound);
         }
         inner.revoke(id)?;
-        let revision = inner.model.revision();
-        drop(inner);
-        self.notify(revision);
-        Ok(revision)
+        Ok(self.publish(inner))
     }
 
     /// Ends the leases whose time is over. Called about twice a second.
@@ -224,9 +222,7 @@ impl EtcdStore {
             .map(|(id, _)| *id)
             .collect();
         let result = over.into_iter().try_for_each(|id| inner.revoke(id));
-        let revision = inner.model.revision();
-        drop(inner);
-        self.notify(revision);
+        self.publish(inner);
         result
     }
 }

@@ -14,7 +14,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::error::EtcdError;
 use super::model::{KeySpan, revision_of};
+use super::service::EtcdService;
 use super::store::EtcdStore;
 
 /// Events in one answer, about: a revision is never cut.
@@ -23,19 +25,6 @@ const PAGE: usize = 1000;
 const QUEUE: usize = 16;
 /// Watchers on one stream.
 const MAX_WATCHERS: usize = 10_000;
-
-/// The service; cheap to clone.
-#[derive(Clone)]
-pub struct WatchService {
-    store: Arc<EtcdStore>,
-}
-
-impl WatchService {
-    /// Watches `store`.
-    pub fn new(store: Arc<EtcdStore>) -> Self {
-        WatchService { store }
-    }
-}
 
 struct Watcher {
     span: KeySpan,
@@ -92,19 +81,9 @@ impl WatchStream {
 
     async fn create(&mut self, create: pb::WatchCreateRequest) -> Result<(), Closed> {
         let now = self.store.revision();
-        let refuse = |mut answer: pb::WatchResponse, reason: String| {
-            answer.watch_id = -1;
-            answer.created = true;
-            answer.canceled = true;
-            answer.cancel_reason = reason;
-            answer
-        };
         let span = match KeySpan::new(&create.key, &create.range_end) {
             Ok(span) => span,
-            Err(error) => {
-                let answer = refuse(self.answer(-1, now), error.to_string());
-                return self.send(answer).await;
-            }
+            Err(error) => return self.refuse(now, error.to_string()).await,
         };
         let taken = create.watch_id != 0 && self.watchers.contains_key(&create.watch_id);
         if taken || self.watchers.len() >= MAX_WATCHERS {
@@ -112,8 +91,7 @@ impl WatchStream {
                 true => "mvcc: duplicate watch ID provided on the WatchStream".to_owned(),
                 false => format!("etcdserver: more than {MAX_WATCHERS} watchers on one stream"),
             };
-            let answer = refuse(self.answer(-1, now), reason);
-            return self.send(answer).await;
+            return self.refuse(now, reason).await;
         }
         let id = match create.watch_id {
             0 => {
@@ -139,6 +117,14 @@ impl WatchStream {
         );
         let mut answer = self.answer(id, now);
         answer.created = true;
+        self.send(answer).await
+    }
+
+    async fn refuse(&self, revision: i64, reason: String) -> Result<(), Closed> {
+        let mut answer = self.answer(-1, revision);
+        answer.created = true;
+        answer.canceled = true;
+        answer.cancel_reason = reason;
         self.send(answer).await
     }
 
@@ -182,8 +168,7 @@ impl WatchStream {
                 let mut answer = self.answer(id, now);
                 answer.canceled = true;
                 answer.compact_revision = compacted;
-                answer.cancel_reason =
-                    "etcdserver: mvcc: required revision has been compacted".to_owned();
+                answer.cancel_reason = EtcdError::Compacted.to_string();
                 Some(answer)
             }
         }
@@ -203,7 +188,7 @@ impl WatchStream {
 }
 
 #[tonic::async_trait]
-impl Watch for WatchService {
+impl Watch for EtcdService {
     type WatchStream = ReceiverStream<Result<pb::WatchResponse, Status>>;
 
     async fn watch(

@@ -17,7 +17,6 @@ use tower::service_fn;
 use super::service::PdService;
 use crate::etcd::service::EtcdService;
 use crate::etcd::store::EtcdStore;
-use crate::etcd::watch::WatchService;
 use crate::listen::MAX_MESSAGE;
 
 /// The services of both.
@@ -25,8 +24,8 @@ pub fn routes(pd: PdService, etcd: &Arc<EtcdStore>) -> Routes {
     let service = EtcdService::new(etcd.clone());
     Routes::new(PdServer::new(pd).max_decoding_message_size(MAX_MESSAGE))
         .add_service(KvServer::new(service.clone()).max_decoding_message_size(MAX_MESSAGE))
-        .add_service(LeaseServer::new(service))
-        .add_service(WatchServer::new(WatchService::new(etcd.clone())))
+        .add_service(LeaseServer::new(service.clone()))
+        .add_service(WatchServer::new(service))
 }
 
 /// Adds `QueryRegion`, the only way in which new Go clients look for a region. It is not a method of the generated trait, because

@@ -2,24 +2,13 @@
 
 use pitr_proto::kvrpcpb::*;
 
+use crate::store::context::message_only;
 use crate::store::error::{KvError, TxnError};
 
 /// An answer that can say what went wrong.
-pub trait Answer: Default {
-    /// Sets the error after which a client looks up the region again.
-    fn set_region_error(&mut self, error: pitr_proto::errorpb::Error);
-    /// Sets any other error.
-    fn set_key_error(&mut self, error: &TxnError);
-
+pub trait Answer {
     /// The answer of a command that failed.
-    fn of_error(error: &KvError) -> Self {
-        let mut out = Self::default();
-        match error {
-            KvError::Region(e) => out.set_region_error((**e).clone()),
-            KvError::Txn(e) => out.set_key_error(e),
-        }
-        out
-    }
+    fn of_error(error: &KvError) -> Self;
 }
 
 /// The answer of a command.
@@ -30,15 +19,17 @@ pub fn answer<T, A: Answer>(result: Result<T, KvError>, done: impl FnOnce(T) -> 
     }
 }
 
+/// All answers have the same field for a region error. The table says where each one has any other error.
 macro_rules! answers {
     ($($name:ty => |$out:ident, $error:ident| $set:expr),* $(,)?) => {$(
         impl Answer for $name {
-            fn set_region_error(&mut self, error: pitr_proto::errorpb::Error) {
-                self.region_error = Some(error);
-            }
-            fn set_key_error(&mut self, $error: &TxnError) {
-                let $out = self;
-                $set
+            fn of_error(error: &KvError) -> Self {
+                let mut $out = Self::default();
+                match error {
+                    KvError::Region(error) => $out.region_error = Some((**error).clone()),
+                    KvError::Txn($error) => $set,
+                }
+                $out
             }
         }
     )*};
@@ -46,7 +37,8 @@ macro_rules! answers {
 
 answers! {
     GetResponse => |out, e| out.error = Some(e.to_key_error()),
-    // Old clients look for the error in the first pair.
+    // Old clients look for the error in the first pair. So do the Rust and Java clients, which would take a response without any for an
+    // empty result.
     BatchGetResponse => |out, e| {
         out.error = Some(e.to_key_error());
         out.pairs = vec![error_pair(e)];
@@ -73,6 +65,7 @@ answers! {
     RawDeleteResponse => |out, e| out.error = e.to_string(),
     RawScanResponse => |out, e| out.kvs = vec![error_pair(e)],
     MvccGetByKeyResponse => |out, e| out.error = e.to_string(),
+    SplitRegionResponse => |out, e| out.region_error = Some(*message_only(e.to_string())),
 }
 
 /// An error as one of the pairs of an answer.

@@ -111,14 +111,14 @@ pub fn message_only(message: String) -> RegionError {
 }
 
 /// The answer to an administrative or raw command, a delete range, or an iterator whose key lies outside of
-/// the region.
+/// the region. Keys in messages are upper-case hex, as TiKV prints them.
 pub fn key_not_in_region(key: &[u8], region: &Region) -> RegionError {
     Box::new(errorpb::Error {
         message: format!(
             "key {} is not in region key range [{}, {}) for region {}",
-            hex_upper(key),
-            hex_upper(&region.start_key),
-            hex_upper(&region.end_key),
+            hex::encode_upper(key),
+            hex::encode_upper(&region.start_key),
+            hex::encode_upper(&region.end_key),
             region.id
         ),
         key_not_in_region: Some(errorpb::KeyNotInRegion {
@@ -140,15 +140,6 @@ pub fn entry_too_large(region_id: u64, size: usize) -> RegionError {
             entry_size: size as u64,
         }),
         ..Default::default()
-    })
-}
-
-/// Keys in messages are upper-case hex, as TiKV prints them.
-pub fn hex_upper(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::new(), |mut out, byte| {
-        let _ = write!(out, "{byte:02X}");
-        out
     })
 }
 

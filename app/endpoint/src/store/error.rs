@@ -12,7 +12,7 @@ use pitr_proto::kvrpcpb::{self, KeyError, LockInfo};
 use pitr_proto::metapb::Region;
 use pitr_restore_worker::engine::EngineError;
 
-use super::context::{RegionError, hex_upper};
+use super::context::RegionError;
 
 /// A command failed.
 #[derive(Debug, thiserror::Error)]
@@ -185,74 +185,64 @@ impl TxnError {
             ),
             TxnError::KeyOutOfRegion { key, region } => format!(
                 "Kv(Error(Other(\"Key {} is out of [region {}] [{}, {})\")))",
-                hex_upper(key),
+                hex::encode_upper(key),
                 region.id,
-                hex_upper(&region.start_key),
-                hex_upper(&region.end_key)
+                hex::encode_upper(&region.start_key),
+                hex::encode_upper(&region.end_key)
             ),
-            other => other.simple_text(),
-        };
-        format!("Error(Txn(Error(Mvcc(Error({inner})))))")
-    }
-
-    fn simple_text(&self) -> String {
-        let (name, start_ts, key, rest) = match self {
             TxnError::TxnLockNotFound {
                 start_ts,
                 commit_ts,
                 key,
-            } => {
-                let (start, commit) = (stamp(*start_ts), stamp(*commit_ts));
-                return format!(
-                    "TxnLockNotFound {{ start_ts: {start}, commit_ts: {commit}, key: {:?}, \
-                     mvcc_info: None }}",
-                    &key[..]
-                );
-            }
+            } => format!(
+                "TxnLockNotFound {{ start_ts: {}, commit_ts: {}, key: {:?}, mvcc_info: None }}",
+                stamp(*start_ts),
+                stamp(*commit_ts),
+                &key[..]
+            ),
             TxnError::Committed {
                 start_ts,
                 commit_ts,
                 key,
-            } => {
-                let (start, commit) = (stamp(*start_ts), stamp(*commit_ts));
-                return format!(
-                    "Committed {{ start_ts: {start}, commit_ts: {commit}, key: {:?} }}",
-                    &key[..]
-                );
-            }
+            } => format!(
+                "Committed {{ start_ts: {}, commit_ts: {}, key: {:?} }}",
+                stamp(*start_ts),
+                stamp(*commit_ts),
+                &key[..]
+            ),
             TxnError::LockTypeNotMatch {
                 start_ts,
                 key,
                 pessimistic,
-            } => {
-                let rest = format!(", pessimistic: {pessimistic}");
-                ("LockTypeNotMatch", start_ts, key, rest)
-            }
+            } => format!(
+                "LockTypeNotMatch {{ {}, pessimistic: {pessimistic} }}",
+                start_and_key(*start_ts, key)
+            ),
             TxnError::PessimisticLockNotFound {
                 start_ts,
                 key,
                 reason,
-            } => {
-                let rest = format!(", reason: {reason}");
-                ("PessimisticLockNotFound", start_ts, key, rest)
-            }
-            TxnError::PessimisticLockRolledBack { start_ts, key } => {
-                ("PessimisticLockRolledBack", start_ts, key, String::new())
-            }
+            } => format!(
+                "PessimisticLockNotFound {{ {}, reason: {reason} }}",
+                start_and_key(*start_ts, key)
+            ),
+            TxnError::PessimisticLockRolledBack { start_ts, key } => format!(
+                "PessimisticLockRolledBack {{ {} }}",
+                start_and_key(*start_ts, key)
+            ),
             TxnError::TxnNotFound { start_ts, key } => {
-                ("TxnNotFound", start_ts, key, String::new())
+                format!("TxnNotFound {{ {} }}", start_and_key(*start_ts, key))
             }
             TxnError::DefaultNotFound { key } => {
-                return format!("DefaultNotFound {{ key: {:?} }}", &key[..]);
+                format!("DefaultNotFound {{ key: {:?} }}", &key[..])
             }
-            TxnError::Damaged(what) => return format!("Codec({what:?})"),
-            TxnError::InvalidRequest(what) => return format!("Other({what:?})"),
-            TxnError::Engine(e) => return format!("Kv(Error(Other({:?})))", e.to_string()),
+            TxnError::Damaged(what) => format!("Codec({what:?})"),
+            TxnError::InvalidRequest(what) => format!("Other({what:?})"),
+            TxnError::Engine(e) => format!("Kv(Error(Other({:?})))", e.to_string()),
             // These reach a client in fields of their own, without a text.
-            other => return format!("{other:?}"),
+            other => format!("{other:?}"),
         };
-        let start = stamp(*start_ts);
-        format!("{name} {{ start_ts: {start}, key: {:?}{rest} }}", &key[..])
+        format!("Error(Txn(Error(Mvcc(Error({inner})))))")
     }
 
     /// The answer to the client.
@@ -333,6 +323,10 @@ fn deadlock(start_ts: Ts, lock_ts: Ts, key: &Bytes, cycle: &[Wait]) -> kvrpcpb::
         wait_chain,
         ..Default::default()
     }
+}
+
+fn start_and_key(start_ts: Ts, key: &[u8]) -> String {
+    format!("start_ts: {}, key: {key:?}", stamp(start_ts))
 }
 
 fn stamp(ts: Ts) -> String {

@@ -15,29 +15,21 @@ const FLAG_SHORT_VALUE: u8 = 2;
 const FLAG_LAST_CHANGE: u8 = 4;
 const FLAGS_KNOWN: u8 = FLAG_ASYNC_COMMIT | FLAG_SHORT_VALUE | FLAG_LAST_CHANGE;
 
-/// What a lock will do to its key.
+/// What a lock will do to its key. The discriminant is its stored form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
 pub enum LockKind {
     /// Sets a value at commit.
-    Put,
+    Put = b'P',
     /// Removes the key at commit.
-    Delete,
+    Delete = b'D',
     /// Changes nothing at commit (a lock-only key).
-    Lock,
+    Lock = b'L',
     /// Held by a running pessimistic transaction, not yet prewritten.
-    Pessimistic,
+    Pessimistic = b'S',
 }
 
 impl LockKind {
-    const fn code(self) -> u8 {
-        match self {
-            LockKind::Put => b'P',
-            LockKind::Delete => b'D',
-            LockKind::Lock => b'L',
-            LockKind::Pessimistic => b'S',
-        }
-    }
-
     const fn of_code(code: u8) -> Option<Self> {
         Some(match code {
             b'P' => LockKind::Put,
@@ -147,13 +139,11 @@ impl LockRecord {
     pub fn to_bytes(&self) -> Bytes {
         let mut out = Vec::with_capacity(64 + self.primary.len());
         out.push(VERSION);
-        out.push(self.kind.code());
+        out.push(self.kind as u8);
         let mut flags = 0;
-        flags |= if self.use_async_commit {
-            FLAG_ASYNC_COMMIT
-        } else {
-            0
-        };
+        if self.use_async_commit {
+            flags |= FLAG_ASYNC_COMMIT;
+        }
         flags |= self.short_value.as_ref().map_or(0, |_| FLAG_SHORT_VALUE);
         flags |= self.last_change.map_or(0, |_| FLAG_LAST_CHANGE);
         out.push(flags);
@@ -249,13 +239,8 @@ impl Reader<'_> {
     }
 
     fn byte(&mut self) -> Result<u8, LockError> {
-        match self.rest.split_first() {
-            Some((first, rest)) => {
-                self.rest = rest;
-                Ok(*first)
-            }
-            None => Err(self.error("it ends early")),
-        }
+        let first = self.rest.split_off_first().copied();
+        first.ok_or_else(|| self.error("it ends early"))
     }
 
     fn varint(&mut self) -> Result<u64, LockError> {
@@ -279,17 +264,9 @@ impl Reader<'_> {
     }
 
     fn bytes(&mut self) -> Result<Bytes, LockError> {
-        let len = self.varint()?;
-        match usize::try_from(len)
-            .ok()
-            .and_then(|n| self.rest.split_at_checked(n))
-        {
-            Some((bytes, rest)) => {
-                self.rest = rest;
-                Ok(Bytes::copy_from_slice(bytes))
-            }
-            None => Err(self.error("a length beyond the end")),
-        }
+        let len = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
+        let bytes = self.rest.split_off(..len).map(Bytes::copy_from_slice);
+        bytes.ok_or_else(|| self.error("a length beyond the end"))
     }
 
     fn list<T>(

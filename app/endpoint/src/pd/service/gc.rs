@@ -71,8 +71,7 @@ impl PdService {
     ) -> Result<pdpb::UpdateGcSafePointResponse, Status> {
         self.check(request.header.as_ref())?;
         let target = request.safe_point;
-        let state = &self.shared.state;
-        let done = state.update(|r| match self.shared.gc_states {
+        let done = self.state.update(|r| match self.gc_states {
             None => Ok(safepoint::advance_gc(r, target)),
             Some(rules) => rules.update_gc(r, target),
         });
@@ -89,9 +88,9 @@ impl PdService {
     ) -> Result<pdpb::UpdateServiceGcSafePointResponse, Status> {
         self.check(request.header.as_ref())?;
         let id = String::from_utf8_lossy(&request.service_id);
-        let now_ms = (self.shared.clock)();
+        let now_ms = (self.clock)();
         let (ttl, ts) = (request.ttl, request.safe_point);
-        let done = self.shared.state.update(|r| match self.shared.gc_states {
+        let done = self.state.update(|r| match self.gc_states {
             Some(rules) => rules.update_service(r, &id, ttl, ts, now_ms),
             None => {
                 let now = i64::try_from(now_ms / 1000).unwrap_or(i64::MAX);
@@ -107,76 +106,33 @@ impl PdService {
         })
     }
 
-    pub(super) fn gc_state(
-        &self,
-        request: pdpb::GetGcStateRequest,
-    ) -> Result<pdpb::GetGcStateResponse, Status> {
-        let rules = self.admit("GetGCState", request.header.as_ref())?;
-        let state = &self.shared.state;
-        let done = state.read(|r| rules.state(r, request, (self.shared.clock)()));
-        let (header, body) = self.response(done);
-        Ok(pdpb::GetGcStateResponse { header, ..body })
-    }
-
-    pub(super) fn set_barrier(
-        &self,
-        request: pdpb::SetGcBarrierRequest,
-    ) -> Result<pdpb::SetGcBarrierResponse, Status> {
-        let rules = self.admit("SetGCBarrier", request.header.as_ref())?;
-        let state = &self.shared.state;
-        let done = state.update(|r| rules.set_barrier(r, request, (self.shared.clock)()));
-        let (header, body) = self.response(done.map_err(disk)?);
-        Ok(pdpb::SetGcBarrierResponse { header, ..body })
-    }
-
-    pub(super) fn delete_barrier(
-        &self,
-        request: pdpb::DeleteGcBarrierRequest,
-    ) -> Result<pdpb::DeleteGcBarrierResponse, Status> {
-        let rules = self.admit("DeleteGCBarrier", request.header.as_ref())?;
-        let state = &self.shared.state;
-        let done = state.update(|r| rules.delete_barrier(r, request, (self.shared.clock)()));
-        let (header, body) = self.response(done.map_err(disk)?);
-        Ok(pdpb::DeleteGcBarrierResponse { header, ..body })
-    }
-
-    pub(super) fn advance_txn(
-        &self,
-        request: pdpb::AdvanceTxnSafePointRequest,
-    ) -> Result<pdpb::AdvanceTxnSafePointResponse, Status> {
-        let rules = self.admit("AdvanceTxnSafePoint", request.header.as_ref())?;
-        let state = &self.shared.state;
-        let done = state.update(|r| rules.advance_txn(r, request, (self.shared.clock)()));
-        let (header, body) = self.response(done.map_err(disk)?);
-        Ok(pdpb::AdvanceTxnSafePointResponse { header, ..body })
-    }
-
-    pub(super) fn advance_gc(
-        &self,
-        request: pdpb::AdvanceGcSafePointRequest,
-    ) -> Result<pdpb::AdvanceGcSafePointResponse, Status> {
-        let rules = self.admit("AdvanceGCSafePoint", request.header.as_ref())?;
-        let state = &self.shared.state;
-        let done = state.update(|r| rules.advance_gc(r, request));
-        let (header, body) = self.response(done.map_err(disk)?);
-        Ok(pdpb::AdvanceGcSafePointResponse { header, ..body })
-    }
-
     /// Returns the rules if the method exists and the request is for this cluster.
-    fn admit(
+    pub(super) fn admit(
         &self,
         method: &str,
         header: Option<&pdpb::RequestHeader>,
     ) -> Result<&dyn GcStates, Status> {
         let unknown =
             || Status::unimplemented(format!("unknown method {method} for service pdpb.PD"));
-        let rules = self.shared.gc_states.ok_or_else(unknown)?;
+        let rules = self.gc_states.ok_or_else(unknown)?;
         self.check(header)?;
         Ok(rules)
     }
 
+    /// Applies a rule to the record, at the current time. Returns the header and the body of the response.
+    pub(super) fn update_record<T: Default>(
+        &self,
+        rule: impl FnOnce(&mut Record, u64) -> Result<T, String>,
+    ) -> Result<(Option<pdpb::ResponseHeader>, T), Status> {
+        let done = self.state.update(|record| rule(record, (self.clock)()));
+        Ok(self.response(done.map_err(disk)?))
+    }
+
     /// The header and the body of a response.
-    fn response<T: Default>(&self, done: Result<T, String>) -> (Option<pdpb::ResponseHeader>, T) {
+    pub(super) fn response<T: Default>(
+        &self,
+        done: Result<T, String>,
+    ) -> (Option<pdpb::ResponseHeader>, T) {
         match done {
             Ok(body) => (self.header(), body),
             Err(error) => (

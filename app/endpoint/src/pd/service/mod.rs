@@ -31,10 +31,6 @@ type Answer<T> = Result<Response<T>, Status>;
 /// The service; cheap to clone.
 #[derive(Clone)]
 pub struct PdService {
-    shared: Arc<Shared>,
-}
-
-struct Shared {
     state: Arc<StateFile>,
     oracle: Arc<TimestampOracle>,
     topology: Arc<dyn Topology>,
@@ -54,21 +50,18 @@ impl PdService {
         client_url: String,
         gc_states: Option<&'static dyn GcStates>,
     ) -> Self {
-        let shared = Shared {
+        PdService {
             state,
             oracle,
             topology,
             clock,
             client_url,
             gc_states,
-        };
-        PdService {
-            shared: Arc::new(shared),
         }
     }
 
     fn check(&self, header: Option<&pdpb::RequestHeader>) -> Result<(), Status> {
-        let need = self.shared.state.cluster_id();
+        let need = self.state.cluster_id();
         match header.map_or(0, |h| h.cluster_id) {
             got if got == need => Ok(()),
             got => Err(Status::failed_precondition(format!(
@@ -79,14 +72,14 @@ impl PdService {
 
     fn header(&self) -> Option<pdpb::ResponseHeader> {
         Some(pdpb::ResponseHeader {
-            cluster_id: self.shared.state.cluster_id(),
+            cluster_id: self.state.cluster_id(),
             error: None,
         })
     }
 
     fn error_header(&self, kind: pdpb::ErrorType, message: String) -> Option<pdpb::ResponseHeader> {
         Some(pdpb::ResponseHeader {
-            cluster_id: self.shared.state.cluster_id(),
+            cluster_id: self.state.cluster_id(),
             error: Some(pdpb::Error {
                 r#type: kind.into(),
                 message,
@@ -94,13 +87,21 @@ impl PdService {
         })
     }
 
-    fn region(&self, found: Option<&Placed>) -> pdpb::GetRegionResponse {
-        pdpb::GetRegionResponse {
+    /// Answers with the region at the index that `find` returns.
+    fn region(
+        &self,
+        header: Option<&pdpb::RequestHeader>,
+        find: impl FnOnce(&[Placed]) -> Option<usize>,
+    ) -> Answer<pdpb::GetRegionResponse> {
+        self.check(header)?;
+        let regions = self.topology.regions();
+        let found = find(&regions).and_then(|at| regions.get(at));
+        Ok(Response::new(pdpb::GetRegionResponse {
             header: self.header(),
             leader: found.and_then(|placed| placed.leader),
             region: found.map(|placed| placed.region.clone()),
             ..Default::default()
-        }
+        }))
     }
 
     /// Answers one message of `QueryRegion`. A key without a region gets the id 0.
@@ -109,7 +110,7 @@ impl PdService {
         query: &pdpb::QueryRegionRequest,
     ) -> Result<pdpb::QueryRegionResponse, Status> {
         self.check(query.header.as_ref())?;
-        let regions = self.shared.topology.regions();
+        let regions = self.topology.regions();
         let mut regions_by_id = HashMap::new();
         let mut add = |at: Option<usize>| {
             let Some(placed) = at.and_then(|at| regions.get(at)) else {
@@ -151,7 +152,7 @@ impl PdService {
                 "[PD:tso:ErrGenerateTimestamp]generate timestamp failed, tso count should be positive",
             ));
         }
-        let ts = self.shared.oracle.next(request.count).map_err(disk)?;
+        let ts = self.oracle.next(request.count).map_err(disk)?;
         Ok(pdpb::TsoResponse {
             header: self.header(),
             count: request.count,
@@ -165,13 +166,12 @@ impl PdService {
 
     fn scatter(&self, regions: &[u64]) {
         for region in regions {
-            self.shared.topology.scatter(*region);
+            self.topology.scatter(*region);
         }
     }
 
     fn split(&self, keys: &[bytes::Bytes]) -> Result<Vec<u64>, Status> {
-        self.shared
-            .topology
+        self.topology
             .split(keys)
             .map_err(|e| Status::unknown(format!("split of regions: {e}")))
     }
@@ -211,15 +211,15 @@ impl Pd for PdService {
         &self,
         _: Request<pdpb::GetMembersRequest>,
     ) -> Answer<pdpb::GetMembersResponse> {
-        let version = match self.shared.gc_states {
+        let version = match self.gc_states {
             Some(_) => PD_VERSION_GC_STATES,
             None => PD_VERSION,
         };
         let me = pdpb::Member {
             name: "playground".to_owned(),
             member_id: 1,
-            peer_urls: vec![self.shared.client_url.clone()],
-            client_urls: vec![self.shared.client_url.clone()],
+            peer_urls: vec![self.client_url.clone()],
+            client_urls: vec![self.client_url.clone()],
             binary_version: version.to_owned(),
             ..Default::default()
         };
@@ -271,7 +271,7 @@ impl Pd for PdService {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
         let count = request.count.max(1);
-        let id = self.shared.state.alloc_ids(count).map_err(disk)?;
+        let id = self.state.alloc_ids(count).map_err(disk)?;
         Ok(Response::new(pdpb::AllocIdResponse {
             header: self.header(),
             id,
@@ -295,7 +295,7 @@ impl Pd for PdService {
     ) -> Answer<pdpb::GetStoreResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
-        let stores = self.shared.topology.stores();
+        let stores = self.topology.stores();
         let Some(store) = stores.into_iter().find(|s| s.id == request.store_id) else {
             let message = format!("invalid store ID {}, not found", request.store_id);
             return Ok(Response::new(pdpb::GetStoreResponse {
@@ -303,12 +303,12 @@ impl Pd for PdService {
                 ..Default::default()
             }));
         };
-        let free = self.shared.topology.free_space();
+        let free = self.topology.free_space();
         let stats = pdpb::StoreStats {
             store_id: store.id,
             capacity: free.map_or(0, |free| free.max(1 << 40)),
             available: free.unwrap_or_default(),
-            region_count: u32::try_from(self.shared.topology.regions().len()).unwrap_or(u32::MAX),
+            region_count: u32::try_from(self.topology.regions().len()).unwrap_or(u32::MAX),
             ..Default::default()
         };
         Ok(Response::new(pdpb::GetStoreResponse {
@@ -323,7 +323,7 @@ impl Pd for PdService {
         request: Request<pdpb::GetAllStoresRequest>,
     ) -> Answer<pdpb::GetAllStoresResponse> {
         self.check(request.get_ref().header.as_ref())?;
-        let mut stores = [self.shared.topology.stores(), self.shared.topology.ghosts()].concat();
+        let mut stores = [self.topology.stores(), self.topology.ghosts()].concat();
         let tombstone = metapb::StoreState::Tombstone as i32;
         if request.get_ref().exclude_tombstone_stores {
             stores.retain(|store| store.state != tombstone);
@@ -373,12 +373,9 @@ impl Pd for PdService {
         request: Request<pdpb::GetRegionRequest>,
     ) -> Answer<pdpb::GetRegionResponse> {
         let request = request.into_inner();
-        self.check(request.header.as_ref())?;
-        let regions = self.shared.topology.regions();
-        let at = region_at(&regions, &request.region_key);
-        Ok(Response::new(
-            self.region(at.and_then(|at| regions.get(at))),
-        ))
+        self.region(request.header.as_ref(), |regions| {
+            region_at(regions, &request.region_key)
+        })
     }
 
     async fn get_prev_region(
@@ -386,12 +383,9 @@ impl Pd for PdService {
         request: Request<pdpb::GetRegionRequest>,
     ) -> Answer<pdpb::GetRegionResponse> {
         let request = request.into_inner();
-        self.check(request.header.as_ref())?;
-        let regions = self.shared.topology.regions();
-        let at = region_at(&regions, &request.region_key).and_then(|at| at.checked_sub(1));
-        Ok(Response::new(
-            self.region(at.and_then(|at| regions.get(at))),
-        ))
+        self.region(request.header.as_ref(), |regions| {
+            region_at(regions, &request.region_key)?.checked_sub(1)
+        })
     }
 
     async fn get_region_by_id(
@@ -399,10 +393,11 @@ impl Pd for PdService {
         request: Request<pdpb::GetRegionByIdRequest>,
     ) -> Answer<pdpb::GetRegionResponse> {
         let request = request.into_inner();
-        self.check(request.header.as_ref())?;
-        let regions = self.shared.topology.regions();
-        let found = regions.iter().find(|r| r.region.id == request.region_id);
-        Ok(Response::new(self.region(found)))
+        self.region(request.header.as_ref(), |regions| {
+            regions
+                .iter()
+                .position(|r| r.region.id == request.region_id)
+        })
     }
 
     async fn scan_regions(
@@ -411,7 +406,7 @@ impl Pd for PdService {
     ) -> Answer<pdpb::ScanRegionsResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
-        let all = self.shared.topology.regions();
+        let all = self.topology.regions();
         let found = regions_between(&all, &request.start_key, &request.end_key, request.limit);
         Ok(Response::new(pdpb::ScanRegionsResponse {
             header: self.header(),
@@ -430,7 +425,7 @@ impl Pd for PdService {
     ) -> Answer<pdpb::BatchScanRegionsResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
-        let all = self.shared.topology.regions();
+        let all = self.topology.regions();
         let mut found: Vec<&Placed> = Vec::new();
         for range in &request.ranges {
             for region in regions_between(&all, &range.start_key, &range.end_key, 0) {
@@ -460,8 +455,8 @@ impl Pd for PdService {
         Ok(Response::new(pdpb::GetClusterConfigResponse {
             header: self.header(),
             cluster: Some(metapb::Cluster {
-                id: self.shared.state.cluster_id(),
-                max_peer_count: u32::try_from(self.shared.topology.stores().len()).unwrap_or(1),
+                id: self.state.cluster_id(),
+                max_peer_count: u32::try_from(self.topology.stores().len()).unwrap_or(1),
             }),
         }))
     }
@@ -472,7 +467,7 @@ impl Pd for PdService {
     ) -> Answer<pdpb::ScatterRegionResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
-        let regions = self.shared.topology.regions();
+        let regions = self.topology.regions();
         let unknown = |id: &u64| !regions.iter().any(|r| r.region.id == *id);
         if !request.regions_id.is_empty() && request.regions_id.iter().all(unknown) {
             return Err(Status::unknown("region not found"));
@@ -493,7 +488,7 @@ impl Pd for PdService {
         self.check(request.get_ref().header.as_ref())?;
         Ok(Response::new(pdpb::GetGcSafePointResponse {
             header: self.header(),
-            safe_point: self.shared.state.read(|record| record.gc_safe_point),
+            safe_point: self.state.read(|record| record.gc_safe_point),
         }))
     }
 
@@ -516,35 +511,55 @@ impl Pd for PdService {
         &self,
         request: Request<pdpb::GetGcStateRequest>,
     ) -> Answer<pdpb::GetGcStateResponse> {
-        self.gc_state(request.into_inner()).map(Response::new)
+        let request = request.into_inner();
+        let rules = self.admit("GetGCState", request.header.as_ref())?;
+        let done = self.state.read(|r| rules.state(r, request, (self.clock)()));
+        let (header, body) = self.response(done);
+        Ok(Response::new(pdpb::GetGcStateResponse { header, ..body }))
     }
 
     async fn set_gc_barrier(
         &self,
         request: Request<pdpb::SetGcBarrierRequest>,
     ) -> Answer<pdpb::SetGcBarrierResponse> {
-        self.set_barrier(request.into_inner()).map(Response::new)
+        let request = request.into_inner();
+        let rules = self.admit("SetGCBarrier", request.header.as_ref())?;
+        let (header, body) = self.update_record(|r, now| rules.set_barrier(r, request, now))?;
+        let response = pdpb::SetGcBarrierResponse { header, ..body };
+        Ok(Response::new(response))
     }
 
     async fn delete_gc_barrier(
         &self,
         request: Request<pdpb::DeleteGcBarrierRequest>,
     ) -> Answer<pdpb::DeleteGcBarrierResponse> {
-        self.delete_barrier(request.into_inner()).map(Response::new)
+        let request = request.into_inner();
+        let rules = self.admit("DeleteGCBarrier", request.header.as_ref())?;
+        let (header, body) = self.update_record(|r, now| rules.delete_barrier(r, request, now))?;
+        let response = pdpb::DeleteGcBarrierResponse { header, ..body };
+        Ok(Response::new(response))
     }
 
     async fn advance_txn_safe_point(
         &self,
         request: Request<pdpb::AdvanceTxnSafePointRequest>,
     ) -> Answer<pdpb::AdvanceTxnSafePointResponse> {
-        self.advance_txn(request.into_inner()).map(Response::new)
+        let request = request.into_inner();
+        let rules = self.admit("AdvanceTxnSafePoint", request.header.as_ref())?;
+        let (header, body) = self.update_record(|r, now| rules.advance_txn(r, request, now))?;
+        let response = pdpb::AdvanceTxnSafePointResponse { header, ..body };
+        Ok(Response::new(response))
     }
 
     async fn advance_gc_safe_point(
         &self,
         request: Request<pdpb::AdvanceGcSafePointRequest>,
     ) -> Answer<pdpb::AdvanceGcSafePointResponse> {
-        self.advance_gc(request.into_inner()).map(Response::new)
+        let request = request.into_inner();
+        let rules = self.admit("AdvanceGCSafePoint", request.header.as_ref())?;
+        let (header, body) = self.update_record(|r, _| rules.advance_gc(r, request))?;
+        let response = pdpb::AdvanceGcSafePointResponse { header, ..body };
+        Ok(Response::new(response))
     }
 
     async fn get_operator(

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use pitr_format::Ts;
-use pitr_proto::errorpb;
 use pitr_proto::kvrpcpb::*;
 use tonic::Status;
 
 use super::server::Commands;
+use crate::store::answer::Answer;
+use crate::store::error::TxnError;
 use crate::store::past_store::{PastStore, resolve_lock};
 use crate::store::view::ViewSource;
 use crate::store::{read, scan};
@@ -52,13 +53,14 @@ impl PastService {
         PastService { store, past }
     }
 
-    async fn run<Q: Send + 'static, A: Send + 'static>(
+    async fn run<Q: Send + 'static, A: Answer + Send + 'static>(
         &self,
         action: Action<Q, A>,
         region_id: u64,
         request: Q,
-        refused: fn(String) -> A,
     ) -> Result<A, Status> {
+        // A refusal is permanent, whereas clients retry after a region error.
+        let refused = |reason| A::of_error(&TxnError::Refused(reason).into());
         let (command, _held) = match action {
             Action::RefuseWrite => return Ok(refused(self.past.refusal())),
             Action::RefuseRaw => return Ok(refused("a view has no RawKV data".to_owned())),
@@ -85,84 +87,40 @@ impl PastService {
     }
 }
 
-fn abort(reason: String) -> KeyError {
-    KeyError {
-        abort: reason,
-        ..Default::default()
-    }
-}
-
-/// The Rust and Java clients look for errors only in the pairs, and would take a response without any for an empty result.
-fn failed_pairs(reason: String) -> Vec<KvPair> {
-    vec![KvPair {
-        error: Some(abort(reason)),
-        ..Default::default()
-    }]
-}
-
-/// For each command, its action and the response that refuses it permanently: clients retry after a region error.
+/// For each command, its action.
 macro_rules! commands {
-    ($($method:ident($request:ty) = $action:expr, $response:ident { $($field:ident: |$reason:ident| $error:expr),+ };)*) => {
+    ($($method:ident($request:ty) -> $response:ty = $action:expr;)*) => {
         #[async_trait]
         impl Commands for PastService {$(
             async fn $method(&self, request: $request) -> Result<$response, Status> {
-                let refused = |reason: String| $response {
-                    $($field: {
-                        let $reason = reason.clone();
-                        $error
-                    },)+
-                    ..Default::default()
-                };
                 let region_id = request.context.as_ref().map_or(0, |context| context.region_id);
-                self.run($action, region_id, request, refused).await
+                self.run($action, region_id, request).await
             }
         )*}
     };
 }
 
 commands! {
-    kv_get(GetRequest) = Action::Read(read::get, |it| it.version),
-        GetResponse { error: |reason| Some(abort(reason)) };
-    kv_batch_get(BatchGetRequest) = Action::Read(read::batch_get, |it| it.version),
-        BatchGetResponse { error: |reason| Some(abort(reason)), pairs: |reason| failed_pairs(reason) };
-    kv_scan(ScanRequest) = Action::Read(scan::scan, |it| it.version),
-        ScanResponse { error: |reason| Some(abort(reason)), pairs: |reason| failed_pairs(reason) };
-    mvcc_get_by_key(MvccGetByKeyRequest) = Action::Read(read::mvcc_get_by_key, |_| u64::MAX),
-        MvccGetByKeyResponse { error: |reason| reason };
-    raw_get(RawGetRequest) = Action::RefuseRaw,
-        RawGetResponse { error: |reason| reason };
-    raw_scan(RawScanRequest) = Action::RefuseRaw,
-        RawScanResponse { kvs: |reason| failed_pairs(reason) };
-    kv_scan_lock(ScanLockRequest) = Action::ReadLocks(scan::scan_lock),
-        ScanLockResponse { error: |reason| Some(abort(reason)) };
-    kv_resolve_lock(ResolveLockRequest) = Action::ReadLocks(resolve_lock),
-        ResolveLockResponse { error: |reason| Some(abort(reason)) };
-    kv_prewrite(PrewriteRequest) = Action::RefuseWrite,
-        PrewriteResponse { errors: |reason| vec![abort(reason)] };
-    kv_pessimistic_lock(PessimisticLockRequest) = Action::RefuseWrite,
-        PessimisticLockResponse { errors: |reason| vec![abort(reason)] };
-    kv_pessimistic_rollback(PessimisticRollbackRequest) = Action::RefuseWrite,
-        PessimisticRollbackResponse { errors: |reason| vec![abort(reason)] };
-    kv_txn_heart_beat(TxnHeartBeatRequest) = Action::RefuseWrite,
-        TxnHeartBeatResponse { error: |reason| Some(abort(reason)) };
-    kv_check_txn_status(CheckTxnStatusRequest) = Action::RefuseWrite,
-        CheckTxnStatusResponse { error: |reason| Some(abort(reason)) };
-    kv_check_secondary_locks(CheckSecondaryLocksRequest) = Action::RefuseWrite,
-        CheckSecondaryLocksResponse { error: |reason| Some(abort(reason)) };
-    kv_commit(CommitRequest) = Action::RefuseWrite,
-        CommitResponse { error: |reason| Some(abort(reason)) };
-    kv_cleanup(CleanupRequest) = Action::RefuseWrite,
-        CleanupResponse { error: |reason| Some(abort(reason)) };
-    kv_batch_rollback(BatchRollbackRequest) = Action::RefuseWrite,
-        BatchRollbackResponse { error: |reason| Some(abort(reason)) };
-    kv_delete_range(DeleteRangeRequest) = Action::RefuseWrite,
-        DeleteRangeResponse { error: |reason| reason };
-    raw_put(RawPutRequest) = Action::RefuseWrite,
-        RawPutResponse { error: |reason| reason };
-    raw_batch_put(RawBatchPutRequest) = Action::RefuseWrite,
-        RawBatchPutResponse { error: |reason| reason };
-    raw_delete(RawDeleteRequest) = Action::RefuseWrite,
-        RawDeleteResponse { error: |reason| reason };
-    split_region(SplitRegionRequest) = Action::RefuseWrite,
-        SplitRegionResponse { region_error: |reason| Some(errorpb::Error { message: reason, ..Default::default() }) };
+    kv_get(GetRequest) -> GetResponse = Action::Read(read::get, |it| it.version);
+    kv_batch_get(BatchGetRequest) -> BatchGetResponse = Action::Read(read::batch_get, |it| it.version);
+    kv_scan(ScanRequest) -> ScanResponse = Action::Read(scan::scan, |it| it.version);
+    mvcc_get_by_key(MvccGetByKeyRequest) -> MvccGetByKeyResponse = Action::Read(read::mvcc_get_by_key, |_| u64::MAX);
+    raw_get(RawGetRequest) -> RawGetResponse = Action::RefuseRaw;
+    raw_scan(RawScanRequest) -> RawScanResponse = Action::RefuseRaw;
+    kv_scan_lock(ScanLockRequest) -> ScanLockResponse = Action::ReadLocks(scan::scan_lock);
+    kv_resolve_lock(ResolveLockRequest) -> ResolveLockResponse = Action::ReadLocks(resolve_lock);
+    kv_prewrite(PrewriteRequest) -> PrewriteResponse = Action::RefuseWrite;
+    kv_pessimistic_lock(PessimisticLockRequest) -> PessimisticLockResponse = Action::RefuseWrite;
+    kv_pessimistic_rollback(PessimisticRollbackRequest) -> PessimisticRollbackResponse = Action::RefuseWrite;
+    kv_txn_heart_beat(TxnHeartBeatRequest) -> TxnHeartBeatResponse = Action::RefuseWrite;
+    kv_check_txn_status(CheckTxnStatusRequest) -> CheckTxnStatusResponse = Action::RefuseWrite;
+    kv_check_secondary_locks(CheckSecondaryLocksRequest) -> CheckSecondaryLocksResponse = Action::RefuseWrite;
+    kv_commit(CommitRequest) -> CommitResponse = Action::RefuseWrite;
+    kv_cleanup(CleanupRequest) -> CleanupResponse = Action::RefuseWrite;
+    kv_batch_rollback(BatchRollbackRequest) -> BatchRollbackResponse = Action::RefuseWrite;
+    kv_delete_range(DeleteRangeRequest) -> DeleteRangeResponse = Action::RefuseWrite;
+    raw_put(RawPutRequest) -> RawPutResponse = Action::RefuseWrite;
+    raw_batch_put(RawBatchPutRequest) -> RawBatchPutResponse = Action::RefuseWrite;
+    raw_delete(RawDeleteRequest) -> RawDeleteResponse = Action::RefuseWrite;
+    split_region(SplitRegionRequest) -> SplitRegionResponse = Action::RefuseWrite;
 }
