@@ -46,7 +46,7 @@ pub(crate) async fn check_versions(seat: &Seat<'_>, keys: &[RawRange]) -> Result
                 "a client has written to the standby: {}",
                 describe(&change, after, now)
             );
-            return seat.update(|state| record_client(state, reason)).await;
+            return seat.add_doubt(Cause::Client, reason, Ts::ZERO).await;
         }
         after = stored;
     }
@@ -64,10 +64,6 @@ pub(crate) fn describe(change: &Change, after: Ts, until: Ts) -> String {
             show_key(start)
         ),
     }
-}
-
-fn record_client(state: &mut State, reason: String) {
-    state.data.add_doubt(Cause::Client, reason, Ts::ZERO);
 }
 
 /// The first reading of a standby without data is the baseline.
@@ -105,10 +101,8 @@ async fn check_counters(seat: &Seat<'_>) -> Result<(), Failure> {
                 (Some((_, before)), None) => all > before,
             };
             if has_risen {
-                record_client(
-                    state,
-                    format!("a client has written to store {store} before {}", now.local),
-                );
+                let reason = format!("a client has written to store {store} before {}", now.local);
+                state.data.add_doubt(Cause::Client, reason, Ts::ZERO);
             }
         }
     })

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::stream::BoxStream;
 use pitr_archive::Archive;
-use pitr_archive::lineage::Lineage;
 pub use pitr_cluster::kv::Change;
 pub use pitr_coordinator::store_counts::Readings;
 use pitr_failure::Failure;
@@ -139,8 +138,8 @@ pub trait Import: Target {
 /// The source of a planned switch.
 #[async_trait]
 pub trait SourceCluster: Reader {
-    /// Compares its history with an archive.
-    fn lineage<'a>(&'a self, archive: &'a Archive) -> LocalBoxFuture<'a, Result<Lineage, Failure>>;
+    /// Returns whether its log continues an archive.
+    fn writes_to<'a>(&'a self, archive: &'a Archive) -> LocalBoxFuture<'a, Result<bool, Failure>>;
 
     /// Asks the stores to flush their logs. Returns false if one does not support that.
     async fn flush(&self) -> bool;

@@ -89,8 +89,7 @@ pub(crate) async fn revalidate(
     if state.data.doubt(cause).is_none() {
         tracing::warn!(reason, "the standby has to be reloaded");
     }
-    seat.update(|state| state.data.add_doubt(cause, reason, position.at))
-        .await?;
+    seat.add_doubt(cause, reason, position.at).await?;
     Ok(bypass)
 }
 

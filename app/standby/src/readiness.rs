@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::clients;
 use crate::seat::Seat;
-use crate::state::{Cause, State};
+use crate::state::State;
 
 /// Smaller differences between clocks are not reported.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(30);
@@ -103,14 +103,6 @@ impl Readiness {
             .into_iter()
             .next()
             .map_or(Ok(self.warnings), Err)
-    }
-}
-
-/// Fails if a client has written.
-pub(crate) fn refuse_client(state: &State, action: &str) -> Result<(), Failure> {
-    match state.data.doubt(Cause::Client) {
-        Some(client) => Err(Failure::new(Code::NotPromoted, client).action(action)),
-        None => Ok(()),
     }
 }
 

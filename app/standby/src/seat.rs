@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pitr_failure::{Code, Failure};
+use pitr_format::Ts;
 use tokio::time::sleep;
 
 use crate::cluster::{Lease, StandbyCluster};
-use crate::state::{Role, State};
+use crate::state::{Cause, Role, State};
 
 /// Longer than the lease of a command that has died.
 const PREEMPT_SECONDS: u32 = 20;
@@ -103,6 +104,12 @@ impl<'a> Seat<'a> {
         }
         *self.state.lock() = state;
         Ok(())
+    }
+
+    /// Records why the position may be wrong.
+    pub async fn add_doubt(&self, cause: Cause, reason: String, after: Ts) -> Result<(), Failure> {
+        self.update(|state| state.data.add_doubt(cause, reason, after))
+            .await
     }
 
     /// Runs `work` while the lease is renewed, cancels it once the lease may be lost, and releases the lease afterwards.

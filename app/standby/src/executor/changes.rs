@@ -81,11 +81,7 @@ impl StepTarget<'_> {
             tracing::error!(difference, "the standby differs from the archive");
             self.writer
                 .seat
-                .update(|state| {
-                    state
-                        .data
-                        .add_doubt(Cause::Difference, difference, Ts::ZERO)
-                })
+                .add_doubt(Cause::Difference, difference, Ts::ZERO)
                 .await?;
         }
         Ok(())

@@ -184,10 +184,7 @@ impl<'a> Executor<'a> {
         };
         self.keys_written += match result {
             Err(failure) if failure.code == Code::VolumeReplaced => {
-                return self
-                    .seat
-                    .update(|state| state.data.add_doubt(Cause::Bypass, failure.what, at))
-                    .await;
+                return self.seat.add_doubt(Cause::Bypass, failure.what, at).await;
             }
             keys => keys?,
         };

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures::TryStreamExt;
 use pitr_failure::{Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::cluster::raw_keys::{self, RawKeys};
@@ -13,7 +12,7 @@ use tokio::time::timeout;
 use super::reach::Obstacle;
 use super::{Promoter, archive_unreadable, refusal, switchover};
 use crate::cluster::SourceCluster;
-use crate::readiness::{self, Freshness, refuse_client};
+use crate::readiness::{self, Freshness};
 use crate::state::{Cause, Promotion, Request, Role, SourceProof};
 use crate::{Source, clients, plan};
 
@@ -180,10 +179,12 @@ impl Promoter<'_> {
                     ),
                 ));
             }
-            refuse_client(
-                &state,
-                "`--at latest` discards its writes, and applies the whole archive. `--without-archive` keeps them, and applies nothing more",
-            )?;
+            if let Some(client) = state.data.doubt(Cause::Client) {
+                return Err(refusal(
+                    client,
+                    "`--at latest` discards its writes, and applies the whole archive. `--without-archive` keeps them, and applies nothing more",
+                ));
+            }
         }
         let timeline = self.open(source).await?;
         let at = match request {
@@ -271,19 +272,14 @@ impl Promoter<'_> {
         } else {
             OLD_LOG_TIMEOUT
         };
-        let warnings = match timeout(limit, plan::restored_state(timeline, when, Begin::Newest))
-            .await
-        {
+        let planning = plan::restored_state(timeline, when, Begin::Newest);
+        let warnings = match timeout(limit, planning).await {
             Ok(Ok(Ok(restored))) => {
                 if let Some(unproven) = unproven {
                     if plan::proven_until(&restored) > unproven.after {
                         if self.options.accept_doubts {
                             self.seat
-                                .update(|state| {
-                                    state
-                                        .data
-                                        .add_doubt(Cause::Bypass, unproven.reason.clone(), at)
-                                })
+                                .add_doubt(Cause::Bypass, unproven.reason.clone(), at)
                                 .await?;
                         } else if let Some(obstacle) = self
                             .reload(
@@ -296,7 +292,8 @@ impl Promoter<'_> {
                             return Ok(Some(obstacle));
                         }
                     }
-                    if self.has_r_keys().await? {
+                    // Older sidecars did not log these keys, which a restore reports only if there are any.
+                    if self.has_keys(ranges::prefix_range(b"r")).await? {
                         restored.volumes().note_r_key();
                     }
                     match restored.missing_changes() {
@@ -304,11 +301,7 @@ impl Promoter<'_> {
                             return Ok(Some(Obstacle::Inexact(missing.what)));
                         }
                         Some(missing) => {
-                            self.seat
-                                .update(|state| {
-                                    state.data.add_doubt(Cause::Bypass, missing.what, at)
-                                })
-                                .await?
+                            self.seat.add_doubt(Cause::Bypass, missing.what, at).await?
                         }
                         None => {}
                     }
@@ -332,16 +325,6 @@ impl Promoter<'_> {
             )),
         }
         Ok(None)
-    }
-
-    /// Older sidecars did not log these keys, which a restore reports only if there are any.
-    async fn has_r_keys(&self) -> Result<bool, Failure> {
-        let cluster = self.seat.cluster;
-        Ok(cluster
-            .scan(ranges::prefix_range(b"r"), cluster.now().await?)
-            .try_next()
-            .await?
-            .is_some())
     }
 
     async fn open(&mut self, source: &Source) -> Result<Timeline, Failure> {

@@ -24,7 +24,7 @@ use pitr_cluster::kv::complement;
 use pitr_failure::{Advice, Code, Failure, command};
 use pitr_format::Ts;
 use pitr_foundation::cluster::tidb;
-use pitr_foundation::ranges;
+use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time::{self, Point, Shown};
 use pitr_volume::ranges::{next_chunk_key, setting_key};
 use schemars::JsonSchema;
@@ -219,14 +219,8 @@ impl Promoter<'_> {
             .keys()
             .map(|path| ranges::of_key(&next_chunk_key(path)));
         clients::check_versions(self.seat, &complement(own_writes.collect())).await?;
-        let mut found: Vec<_> = self
-            .seat
-            .state()
-            .data
-            .doubt(Cause::Client)
-            .map(str::to_owned)
-            .into_iter()
-            .collect();
+        let data = self.seat.state().data;
+        let mut found = Vec::from_iter(data.doubt(Cause::Client).map(str::to_owned));
         if let (Some(origin), Some(proof)) = (&self.options.origin, &mut promotion.source) {
             switchover::require_cluster(origin.as_ref(), &state)?;
             let extending = async {
@@ -246,17 +240,18 @@ impl Promoter<'_> {
         Ok(promotion)
     }
 
+    /// Whether the standby has a key in a range now.
+    async fn has_keys(&self, range: RawRange) -> Result<bool, Failure> {
+        let now = self.seat.cluster.now().await?;
+        let first_page = self.seat.cluster.scan(range, now).try_next().await?;
+        Ok(first_page.is_some())
+    }
+
     async fn volumes(&self) -> Result<BTreeSet<String>, Failure> {
-        let (cluster, mut volumes) = (self.seat.cluster, BTreeSet::new());
+        let mut volumes = BTreeSet::new();
         for path in self.seat.state().volumes.into_keys() {
             // A volume may be gone, and keys of other applications may resemble those of a volume.
-            let setting = ranges::of_key(&setting_key(&path));
-            if cluster
-                .scan(setting, cluster.now().await?)
-                .try_next()
-                .await?
-                .is_some()
-            {
+            if self.has_keys(ranges::of_key(&setting_key(&path))).await? {
                 volumes.insert(path);
             }
         }

@@ -144,7 +144,7 @@ pub(super) async fn require_writer(
     timeline: &Timeline,
 ) -> Result<(), Failure> {
     require_cluster(origin, state)?;
-    if origin.lineage(timeline.archive()).await?.is_one_history() {
+    if origin.writes_to(timeline.archive()).await? {
         return Ok(());
     }
     Err(refusal(

@@ -3,7 +3,6 @@
 use async_trait::async_trait;
 use futures::future::{LocalBoxFuture, join_all};
 use pitr_archive::Archive;
-use pitr_archive::lineage::Lineage;
 use pitr_cluster::kv::{LockMode, resolve_locks};
 use pitr_cluster::stores::StoreChannels;
 use pitr_coordinator::directory;
@@ -19,13 +18,12 @@ use crate::cluster::{Bypass, SourceCluster};
 
 #[async_trait]
 impl SourceCluster for Cluster {
-    fn lineage<'a>(&'a self, archive: &'a Archive) -> LocalBoxFuture<'a, Result<Lineage, Failure>> {
+    fn writes_to<'a>(&'a self, archive: &'a Archive) -> LocalBoxFuture<'a, Result<bool, Failure>> {
         Box::pin(async {
             match lineage::check_cluster(self, archive.storage()).await {
-                Ok(Relation::Continued) => Ok(Lineage::Same),
                 // The archive of a stopped log lacks the later writes.
-                Ok(Relation::NotContradicted) => Ok(Lineage::Unknown),
-                Err(failure) if lineage::is_other_history(&failure) => Ok(Lineage::Unknown),
+                Ok(relation) => Ok(relation == Relation::Continued),
+                Err(failure) if lineage::is_other_history(&failure) => Ok(false),
                 Err(failure) => Err(failure),
             }
         })

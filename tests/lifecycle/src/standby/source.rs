@@ -5,7 +5,6 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use pitr_archive::Archive;
-use pitr_archive::lineage::Lineage;
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::ranges::RawRange;
@@ -54,14 +53,8 @@ impl Reader for ModelSource {
 
 #[async_trait]
 impl SourceCluster for ModelSource {
-    fn lineage<'a>(&'a self, _: &'a Archive) -> LocalBoxFuture<'a, Result<Lineage, Failure>> {
-        Box::pin(async {
-            Ok(if self.writes_archive {
-                Lineage::Same
-            } else {
-                Lineage::Unknown
-            })
-        })
+    fn writes_to<'a>(&'a self, _: &'a Archive) -> LocalBoxFuture<'a, Result<bool, Failure>> {
+        Box::pin(async { Ok(self.writes_archive) })
     }
 
     async fn flush(&self) -> bool {
