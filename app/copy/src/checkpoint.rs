@@ -9,6 +9,7 @@ use pitr_archive::plan::plan_with_scope;
 use pitr_archive::verdict::{Cause, Gap};
 use pitr_archive::{Archive, Damage, PlanError, Window};
 use pitr_failure::Failure;
+use pitr_format::catalog::Catalog;
 use pitr_format::object_name::{COPY_CHECKPOINT_PREFIX, copy_checkpoint_path};
 use pitr_format::seal::SEALS_DIR;
 use pitr_format::ts::joined;
@@ -18,7 +19,7 @@ use pitr_timeline::repair::is_filled;
 
 use crate::destination::{Pair, open_copy, update_catalog};
 use crate::log::LogPass;
-use crate::transfer::{Transfer, Write, tolerate};
+use crate::transfer::{Transfer, Write};
 
 /// After the first time, and up to the second.
 type Times = (Ts, Ts);
@@ -41,11 +42,8 @@ pub(crate) async fn copy_seals(transfer: &Transfer, pair: &Pair) -> Result<Vec<D
         {
             continue;
         }
-        match tolerate(transfer.get(&transfer.from, &path).await)? {
-            Ok(bytes) if part.decode(&bytes).is_some() => {
-                transfer.put(&path, bytes.into(), Write::New).await?
-            }
-            Ok(_) => damage.push(Damage::new(path, "its SHA-256 does not match the catalog")),
+        match transfer.get_seal(&transfer.from, part).await? {
+            Ok(bytes) => transfer.put(&path, bytes.into(), Write::New).await?,
             Err(found) => damage.push(found),
         }
     }
@@ -69,13 +67,7 @@ pub(crate) async fn advance(
     let truncated = truncated_to(transfer.from.as_ref(), copy.env().clock.as_ref())
         .await?
         .max(pair.source.info.truncate_safepoint);
-    let recorded: Vec<_> = copy
-        .catalog()
-        .copy
-        .iter()
-        .flat_map(|state| &state.missed)
-        .map(|(from, to)| (Ts::new(*from), Ts::new(*to)))
-        .collect();
+    let recorded = missed(copy.catalog());
     let rechecks = is_full && recorded.iter().any(|(_, to)| *to > begin);
     if is_full && Some(target) == copied {
         // One of its two objects may be lost.
@@ -131,18 +123,14 @@ pub(crate) async fn advance(
             .iter()
             .map(move |times| (suspect.0.max(times.0), suspect.1.min(times.1)))
     });
-    let mut holes: Vec<_> = found
-        .iter()
-        .copied()
-        .chain(suspected)
-        .chain(removed_from(of_source, &assumed, reached).await?)
-        .collect();
-    holes = holes
-        .into_iter()
-        .map(|(from, to)| (from.max(begin), to.min(target)))
-        .filter(|(from, to)| from < to && reached < *to)
-        .collect();
-    let holes = joined(holes);
+    let holes = joined(
+        found
+            .into_iter()
+            .chain(suspected)
+            .chain(removed_from(of_source, &assumed, reached).await?)
+            .map(|(from, to)| (from.max(begin), to.min(target)))
+            .filter(|(from, to)| from < to && reached < *to),
+    );
 
     let mut checkpoint = target;
     if !holes.is_empty() {
@@ -169,25 +157,29 @@ pub(crate) async fn advance(
         if advances && catalog.seals.until <= seals.until {
             catalog.seals.clone_from(&seals);
         }
-        for state in catalog.copy.iter_mut() {
-            let known = state
-                .missed
-                .iter()
-                .map(|(from, to)| (Ts::new(*from), Ts::new(*to)));
-            let missed = known
-                .filter(|times| !filled.contains(times))
-                .chain(passed.clone().copied());
-            state.missed = joined(missed)
-                .into_iter()
-                .map(|(from, to)| (from.get(), to.get()))
-                .collect();
-        }
+        let mut known = missed(catalog);
+        known.retain(|times| !filled.contains(times));
+        known.extend(passed.clone());
+        set_missed(catalog, known);
     })
     .await?;
     if advances {
         publish(transfer, checkpoint).await?;
     }
     Ok(holes)
+}
+
+/// The holes that the catalog of a copy has recorded.
+pub(crate) fn missed(catalog: &Catalog) -> Vec<Times> {
+    let stored = catalog.copy.iter().flat_map(|state| &state.missed);
+    stored.map(|&(from, to)| (from.into(), to.into())).collect()
+}
+
+/// Replaces the recorded holes.
+pub(crate) fn set_missed(catalog: &mut Catalog, holes: Vec<Times>) {
+    if let Some(state) = &mut catalog.copy {
+        state.missed = joined(holes.iter().map(|(from, to)| (from.get(), to.get())));
+    }
 }
 
 /// Proves the log `after` a time as a restore would, or all of it.

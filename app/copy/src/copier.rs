@@ -69,8 +69,7 @@ struct PassStart {
 
 impl Copier {
     /// Reads and writes nothing yet.
-    pub fn new(source: SharedStorage, copy: SharedStorage, mut options: Options) -> Self {
-        options.concurrency = options.concurrency.max(1);
+    pub fn new(source: SharedStorage, copy: SharedStorage, options: Options) -> Self {
         Copier {
             transfer: Transfer::new(source, copy, options, Arc::default()),
             has_begun: AtomicBool::new(false),

@@ -19,7 +19,7 @@ use pitr_format::{Ts, ts};
 use pitr_foundation::time;
 use pitr_storage::{SharedStorage, StorageError};
 
-use crate::checkpoint::holes_of;
+use crate::checkpoint::{holes_of, missed, set_missed};
 use crate::destination::{Pair, update_catalog};
 use crate::log::{CheckedMeta, times_of};
 use crate::transfer::{Transfer, Write, tolerate, unless_refused};
@@ -95,12 +95,10 @@ pub(crate) async fn recover(
 
 async fn copy_seals(transfer: &Transfer, copy: &Archive) -> Result<(), Failure> {
     for part in &copy.catalog().seals.parts {
-        let path = part.path();
-        let own = tolerate(transfer.get(&transfer.to, &path).await)?;
-        if !own.is_ok_and(|bytes| part.decode(&bytes).is_some())
-            && let Ok(bytes) = tolerate(transfer.get(&transfer.from, &path).await)?
-            && part.decode(&bytes).is_some()
+        if transfer.get_seal(&transfer.to, part).await?.is_err()
+            && let Ok(bytes) = transfer.get_seal(&transfer.from, part).await?
         {
+            let path = part.path();
             unless_refused(transfer.put(&path, bytes.into(), Write::Replace).await)?;
         }
     }
@@ -152,14 +150,7 @@ async fn record_gaps(
     proof: Coverage,
 ) -> Result<Vec<Damage>, Failure> {
     let (begin, end) = (copy.info.log_min(), copy.info.log_max.unwrap_or_default());
-    let as_times = |(from, to): &(u64, u64)| (Ts::new(*from), Ts::new(*to));
-    let known: Vec<_> = copy
-        .catalog()
-        .copy
-        .iter()
-        .flat_map(|state| &state.missed)
-        .map(as_times)
-        .collect();
+    let known = missed(copy.catalog());
     let unrecorded = |(from, to): (Ts, Ts)| {
         let mut parts = ts::without((from.max(begin), to.min(end)), &known);
         parts.retain(|(from, to)| from < to);
@@ -193,19 +184,7 @@ async fn record_gaps(
         ));
     }
     update_catalog(transfer, |catalog| {
-        if let Some(state) = &mut catalog.copy {
-            let all = joined(
-                state
-                    .missed
-                    .iter()
-                    .map(as_times)
-                    .chain(holes.iter().copied()),
-            );
-            state.missed = all
-                .into_iter()
-                .map(|(from, to)| (from.get(), to.get()))
-                .collect();
-        }
+        set_missed(catalog, [missed(catalog), holes.clone()].concat());
     })
     .await?;
     Ok(lost)

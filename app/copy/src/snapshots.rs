@@ -16,6 +16,7 @@ use pitr_timeline::snapshot_folders::{self, is_referring, list_path};
 use pitr_timeline::snapshot_head::Head;
 use pitr_timeline::{base, references, summary};
 
+use crate::checkpoint::missed;
 use crate::destination::{self, Pair, update_catalog};
 use crate::transfer::{Transfer, TransferError, Write, tolerate, unless_refused};
 
@@ -37,17 +38,12 @@ pub(crate) async fn copy_all(transfer: &Transfer) -> Result<Vec<Damage>, Failure
     finished.sort_by_key(|(at, folder)| (Reverse(*at), is_referring(folder)));
     finished.dedup();
     let times = pair.copy.info.log_min()..=pair.copy.closed_at().unwrap_or(Ts::MAX);
-    let is_copied = |folder: &String| {
-        copy.copy
-            .as_ref()
-            .is_some_and(|state| state.snapshots.contains(folder))
-    };
     let mut damage = Vec::new();
     for (at, folder) in &finished {
         // An interrupted truncation leaves snapshots without the records of what changed while they were read.
         if *at < source.truncated_to
             || !times.contains(at)
-            || is_copied(folder)
+            || is_copied(copy, folder)
             || copy.is_foreign(folder)
         {
             continue;
@@ -70,11 +66,11 @@ pub(crate) async fn copy_all(transfer: &Transfer) -> Result<Vec<Damage>, Failure
         .collect();
     if !forgotten.is_empty() {
         update_catalog(transfer, |catalog| {
-            catalog.copy.iter_mut().for_each(|state| {
+            if let Some(state) = &mut catalog.copy {
                 state
                     .snapshots
-                    .retain(|folder| !forgotten.contains(&folder))
-            })
+                    .retain(|folder| !forgotten.contains(&folder));
+            }
         })
         .await?;
     }
@@ -89,12 +85,8 @@ async fn adopt_truncation_point(
     copy: &Catalog,
 ) -> Result<(), Failure> {
     let at = source.truncated_to;
-    let missed = copy.copy.iter().flat_map(|state| &state.missed);
-    let Some(missed_until) = missed
-        .map(|(_, to)| Ts::new(*to))
-        .filter(|to| *to <= at)
-        .max()
-    else {
+    let ends = missed(copy).into_iter().map(|(_, to)| to);
+    let Some(missed_until) = ends.filter(|to| *to <= at).max() else {
         return Ok(());
     };
     let is_origin = |entry: &SnapshotEntry| {
@@ -132,10 +124,6 @@ pub(crate) async fn recover(transfer: &Transfer, pair: &Pair) -> Result<(), Fail
         .filter_map(|listed| Some(snapshot_folders::folder_of(&listed.object.path)?.1))
         .collect();
     for entry in &catalog.snapshots {
-        let is_copied = catalog
-            .copy
-            .as_ref()
-            .is_some_and(|state| state.snapshots.contains(&entry.folder));
         let is_incomplete = entry
             .uses
             .iter()
@@ -147,13 +135,22 @@ pub(crate) async fn recover(transfer: &Transfer, pair: &Pair) -> Result<(), Fail
             .catalog()
             .snapshot(&entry.folder)
             .is_none_or(|other| other.list_digest == entry.list_digest);
-        if is_copied && is_incomplete && is_same && entry.at >= pair.copy.info.log_min() {
+        if is_copied(catalog, &entry.folder)
+            && is_incomplete
+            && is_same
+            && entry.at >= pair.copy.info.log_min()
+        {
             unless_refused(tolerate(
                 copy_one(transfer, pair, entry.at, &entry.folder).await,
             ))?;
         }
     }
     Ok(())
+}
+
+fn is_copied(catalog: &Catalog, folder: &str) -> bool {
+    let state = catalog.copy.as_ref();
+    state.is_some_and(|state| state.snapshots.contains(folder))
 }
 
 async fn sizes_in_copy(transfer: &Transfer) -> Result<HashMap<String, u64>, Failure> {

@@ -13,6 +13,7 @@ use pitr_archive::fetch::{ATTEMPTS, FetchError, get};
 use pitr_archive::stored::{PIECE, PieceSink, StoredObject};
 use pitr_archive::{Damage, Env};
 use pitr_failure::{Code, Exit, Failure};
+use pitr_format::seal::SealPart;
 use pitr_storage::{MAX_BUFFERED, Payload, Segment, SharedStorage, StorageError, StorageErrorKind};
 use tokio::time::{Instant, sleep_until};
 
@@ -125,9 +126,10 @@ impl Transfer {
     pub fn new(
         from: SharedStorage,
         to: SharedStorage,
-        options: Options,
+        mut options: Options,
         progress: Arc<Progress>,
     ) -> Self {
+        options.concurrency = options.concurrency.max(1);
         Transfer {
             from,
             to,
@@ -149,23 +151,28 @@ impl Transfer {
 
     /// Reads a small object of a storage.
     pub async fn get(&self, storage: &SharedStorage, path: &str) -> Result<Bytes, TransferError> {
-        let bytes = match get(
-            storage.as_ref(),
-            self.options.env.clock.as_ref(),
-            path,
-            ATTEMPTS,
-        )
-        .await
-        {
-            Ok(bytes) => bytes,
-            Err(error) => {
-                return Err(Damage::from_read(path, error)
-                    .map_or_else(FetchError::from, FetchError::from)
-                    .into());
-            }
-        };
+        let clock = self.options.env.clock.as_ref();
+        let read = get(storage.as_ref(), clock, path, ATTEMPTS).await;
+        let bytes = read.map_err(|error| {
+            Damage::from_read(path, error).map_or_else(FetchError::from, FetchError::from)
+        })?;
         self.pace(bytes.len() as u64).await;
         Ok(bytes)
+    }
+
+    /// Reads a part of the seals, and checks it against its digest.
+    pub async fn get_seal(
+        &self,
+        storage: &SharedStorage,
+        part: &SealPart,
+    ) -> Result<Result<Bytes, Damage>, Failure> {
+        let path = part.path();
+        Ok(match tolerate(self.get(storage, &path).await)? {
+            Ok(bytes) if part.decode(&bytes).is_none() => {
+                Err(Damage::new(path, "its SHA-256 does not match the catalog"))
+            }
+            read => read,
+        })
     }
 
     /// Transfers a small object that the source need not have.

@@ -101,14 +101,11 @@ pub(super) async fn repair(
 
 async fn repair_seals(repair: &Repair, archive: &Archive) -> Result<(), Failure> {
     for part in &archive.catalog().seals.parts {
-        let damage = match tolerate(repair.transfer.get(archive.storage(), &part.path()).await)? {
-            Ok(bytes) if part.decode(&bytes).is_some() => continue,
-            Ok(_) => Damage::new(part.path(), "its SHA-256 does not match the catalog"),
-            Err(damage) => damage,
-        };
-        repair
-            .replace(damage, |bytes| part.decode(bytes).is_some())
-            .await?;
+        if let Err(damage) = repair.transfer.get_seal(archive.storage(), part).await? {
+            repair
+                .replace(damage, |bytes| part.decode(bytes).is_some())
+                .await?;
+        }
     }
     Ok(())
 }

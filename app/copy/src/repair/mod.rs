@@ -28,7 +28,7 @@ use serde::Serialize;
 
 use crate::forks;
 use crate::report::{DamageReport, MAX_NAMED};
-use crate::transfer::{Options, Progress, Transfer, TransferError, Write, tolerate};
+use crate::transfer::{Options, Progress, Transfer, Write, tolerate};
 
 /// What to repair.
 pub struct Request {
@@ -92,10 +92,9 @@ pub async fn run(request: Request, progress: Arc<Progress>) -> Result<RepairRepo
     let Request {
         archive,
         from,
-        mut options,
+        options,
         is_dry_run,
     } = request;
-    options.concurrency = options.concurrency.max(1);
     let env = options.env.clone();
     let report = RepairReport {
         archive: archive.uri(),
@@ -198,35 +197,24 @@ impl Repair {
         )
     }
 
-    /// Replaces a small object with that of the copy, if `check` accepts that. Returns whether it did.
+    /// Replaces a small object with that of the copy, if `check` accepts that.
     async fn replace(
         &self,
         damage: Damage,
         check: impl FnOnce(&[u8]) -> bool,
-    ) -> Result<bool, Failure> {
-        let path = damage.object.clone();
-        let found = self.transfer.get(&self.transfer.from, &path).await;
-        let checked = found.and_then(|bytes| {
-            if check(&bytes) {
-                Ok(bytes)
-            } else {
-                Err(TransferError::Damage(Damage::new(
-                    &path,
-                    "it is damaged, or another version",
-                )))
-            }
-        });
-        match tolerate(checked)? {
-            Ok(bytes) => {
-                self.transfer.put(&path, bytes.into(), self.write).await?;
+    ) -> Result<(), Failure> {
+        let path = &damage.object;
+        let in_copy = match tolerate(self.transfer.get(&self.transfer.from, path).await)? {
+            Ok(bytes) if check(&bytes) => {
+                self.transfer.put(path, bytes.into(), self.write).await?;
                 self.note_repaired(damage);
-                Ok(true)
+                return Ok(());
             }
-            Err(in_copy) => {
-                self.note_unrepaired(with_state_in_copy(damage, &in_copy));
-                Ok(false)
-            }
-        }
+            Ok(_) => Damage::new(path, "it is damaged, or another version"),
+            Err(in_copy) => in_copy,
+        };
+        self.note_unrepaired(with_state_in_copy(damage, &in_copy));
+        Ok(())
     }
 
     fn note_repaired(&self, damage: Damage) {

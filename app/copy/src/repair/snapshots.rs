@@ -91,5 +91,5 @@ async fn repair_head(
         Err(_) if transfer.from.head(&path).await?.is_none() => return Ok(()),
         Err(damage) => damage,
     };
-    repair.replace(damage, is_intact).await.map(drop)
+    repair.replace(damage, is_intact).await
 }
