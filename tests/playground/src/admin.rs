@@ -73,7 +73,7 @@ async fn transfer(
     Path((region, store)): Path<(u64, u64)>,
 ) -> Answer {
     let work = move || parts.first().store().transfer_leader(region, store);
-    answer(tokio::task::spawn_blocking(work).await, |()| json!({}))
+    answer(work, |()| json!({})).await
 }
 
 /// The parts of a region that was split at a user key.
@@ -91,15 +91,11 @@ async fn split(
         return (StatusCode::BAD_REQUEST, Json(json!({ "error": error })));
     };
     let store = parts.first().store().clone();
-    let work = {
-        let store = store.clone();
-        move || store.split_region_at(region, &key)
+    let show = |new: Vec<Region>| {
+        let regions = parts.first().store().regions();
+        new.iter().map(|part| describe(&regions, part)).collect()
     };
-    let done = tokio::task::spawn_blocking(work).await;
-    answer(done, |parts| {
-        let regions = store.regions();
-        parts.iter().map(|part| describe(&regions, part)).collect()
-    })
+    answer(move || store.split_region_at(region, &key), show).await
 }
 
 /// The target, which has grown.
@@ -108,12 +104,8 @@ async fn merge(
     Path((source, target)): Path<(u64, u64)>,
 ) -> Answer {
     let store = parts.first().store().clone();
-    let work = {
-        let store = store.clone();
-        move || store.merge(source, target)
-    };
-    let done = tokio::task::spawn_blocking(work).await;
-    answer(done, |merged| describe(&store.regions(), &merged))
+    let show = |merged: Region| describe(&parts.first().store().regions(), &merged);
+    answer(move || store.merge(source, target), show).await
 }
 
 async fn outage(
@@ -129,15 +121,15 @@ async fn outage(
             return (StatusCode::NOT_FOUND, Json(json!({ "error": error })));
         }
     };
-    let done = tokio::task::spawn_blocking(move || command(&parts, store)).await;
-    answer(done, |()| json!({}))
+    answer(move || command(&parts, store), |()| json!({})).await
 }
 
-fn answer<T, E: std::fmt::Display>(
-    done: Result<Result<T, E>, tokio::task::JoinError>,
+/// Runs a command outside of the async threads.
+async fn answer<T: Send + 'static, E: std::fmt::Display + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
     show: impl FnOnce(T) -> Value,
 ) -> Answer {
-    let error = match done {
+    let error = match tokio::task::spawn_blocking(work).await {
         Ok(Ok(done)) => return (StatusCode::OK, Json(show(done))),
         Ok(Err(error)) => error.to_string(),
         Err(error) => error.to_string(),

@@ -6,16 +6,15 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use pitr_endpoint::listen::reachable;
-use pitr_format::Ts;
 use pitr_proto::metapb;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::beginning;
 use crate::config::{PlaygroundConfig, StartError};
-use crate::coordinator::{Coordinator, OwnPd, TimestampError};
+use crate::coordinator::{Coordinator, OwnPd};
 use crate::import_host::Uploads;
-use crate::listen::{StoreListeners, listen_store};
+use crate::listen::StoreListeners;
 use crate::outage::OutageError;
 use crate::panics::Panics;
 use crate::pd::clock::system_clock;
@@ -27,7 +26,7 @@ use crate::tls::Tls;
 
 /// The open parts.
 pub(crate) struct Parts {
-    pd: Arc<Coordinator>,
+    pub(crate) pd: Arc<Coordinator>,
     first: Arc<StoreServer>,
     /// All of them, the first too.
     servers: Vec<Arc<StoreServer>>,
@@ -100,7 +99,7 @@ impl Parts {
             real.join(servers.iter().map(|server| server.meta()).collect())?;
         }
         let first = servers.first().cloned().ok_or(StartError::Stores(0))?;
-        let topology = StoreTopology::new(servers.clone(), config);
+        let topology = StoreTopology::new(first.store().clone(), servers.clone(), config);
         let parts = Parts {
             pd,
             first,
@@ -111,25 +110,12 @@ impl Parts {
         Ok((Arc::new(parts), Ends { failures, panicked }))
     }
 
-    pub(crate) fn cluster_id(&self) -> u64 {
-        self.pd.cluster_id()
-    }
-
-    /// Where PD answers.
-    pub(crate) fn pd_addr(&self) -> SocketAddr {
-        self.pd.addr()
-    }
-
     pub(crate) fn first(&self) -> &Arc<StoreServer> {
         &self.first
     }
 
     pub(crate) fn servers(&self) -> &[Arc<StoreServer>] {
         &self.servers
-    }
-
-    pub(crate) fn timestamp(&self) -> Result<Ts, TimestampError> {
-        self.pd.timestamp()
     }
 
     /// Starts the services of every store.
@@ -169,11 +155,6 @@ impl Parts {
         let mut servers = self.servers.iter();
         let found = servers.find(|server| server.store().store_id() == store_id);
         found.ok_or(OutageError::Unknown(store_id))
-    }
-
-    /// The sockets of a store once more, at the addresses that clients know.
-    pub(crate) fn listen_again(address: StoreAddress) -> Result<StoreListeners, StartError> {
-        listen_store(address.store, address.status).map(|(listeners, _)| listeners)
     }
 }
 

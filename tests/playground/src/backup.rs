@@ -16,7 +16,7 @@ use pitr_proto::backup::storage_backend::Backend;
 use pitr_proto::backup::{
     BackupRequest, BackupResponse, Error, File, StorageBackend, error::Detail,
 };
-use pitr_proto::kvrpcpb::{KeyError, LockInfo};
+use pitr_proto::kvrpcpb::KeyError;
 use pitr_proto::metapb::Region;
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
 use pitr_restore_worker::sst::{SstError, SstWriter};
@@ -27,8 +27,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use crate::pd::clock::Clock;
-use crate::store::Store;
 use crate::store::snapshot_scan::{ScanError, Version, count_changed, scan};
+use crate::store::{Store, range_of};
 
 /// Keys and values of the files of one slice: small, so that tests see regions of several.
 const SLICE: u64 = 4 << 20;
@@ -67,37 +67,24 @@ type Answers = Sender<Result<BackupResponse, Status>>;
 struct Gone;
 
 impl BackupService {
-    async fn run(self, request: &BackupRequest, answers: &Answers) {
+    async fn run(self, request: &BackupRequest, answers: &Answers) -> Result<(), Gone> {
         if request.start_version != 0 {
-            let _ = self.incremental(request, answers).await;
-            return;
+            return self.incremental(request, answers).await;
         }
         let storage = match open(request.storage_backend.as_ref()) {
             Ok(storage) => storage,
-            Err(msg) => {
-                let _ = tell(answers, failed(msg)).await;
-                return;
-            }
+            Err(msg) => return tell(answers, failed(msg)).await,
         };
+
         let asked =
             EncodedRange::of_user_keys(&[(request.start_key.clone(), request.end_key.clone())]);
         let regions = self.store.regions();
-        for region in asked
-            .first()
-            .into_iter()
-            .flat_map(|range| regions.overlapping(range))
-        {
-            if self.store.leads(region.id).is_err() {
-                continue;
-            }
-            if self
-                .region(request, region, &storage, answers)
-                .await
-                .is_err()
-            {
-                return;
+        for region in asked.iter().flat_map(|range| regions.overlapping(range)) {
+            if self.store.leads(region.id).is_ok() {
+                self.region(request, region, &storage, answers).await?;
             }
         }
+        Ok(())
     }
 
     /// An incremental backup, as far as polling uses it: of sub-ranges, and without writing files.
@@ -120,10 +107,7 @@ impl BackupService {
         for range in EncodedRange::of_user_keys(&asked) {
             for region in regions.overlapping(&range) {
                 if self.store.leads(region.id).is_ok() {
-                    parts.extend(range.intersect(&EncodedRange::new(
-                        region.start_key.clone(),
-                        region.end_key.clone(),
-                    )));
+                    parts.extend(range.intersect(&range_of(region)));
                 }
             }
         }
@@ -131,8 +115,8 @@ impl BackupService {
             let (start_key, end_key) = part.user_keys().unwrap_or_default();
             let store = self.store.clone();
             let counting = move || count_changed(&store, &part, after, until);
-            let answer = match tokio::task::spawn_blocking(counting).await {
-                Ok(Ok(total_kvs)) => {
+            let answer = match scan_blocking(counting).await {
+                Ok(total_kvs) => {
                     let file = (total_kvs > 0).then(|| File {
                         total_kvs,
                         ..File::default()
@@ -144,9 +128,7 @@ impl BackupService {
                         ..BackupResponse::default()
                     }
                 }
-                Ok(Err(ScanError::Locked(lock))) => locked(*lock),
-                Ok(Err(ScanError::Other(msg))) => failed(msg),
-                Err(error) => failed(error.to_string()),
+                Err(error) => refusal(error),
             };
             tell(answers, answer).await?;
         }
@@ -167,10 +149,9 @@ impl BackupService {
             let (store, end) = (self.store.clone(), last.clone());
             let (ts, from) = (Ts::new(request.end_version), start.clone());
             let cut = move || Slice::cut(&store, ts, from, &end);
-            let slice = match tokio::task::spawn_blocking(cut).await {
-                Ok(Ok(slice)) => slice,
-                Ok(Err(error)) => return tell(answers, *error).await,
-                Err(error) => return tell(answers, failed(error.to_string())).await,
+            let slice = match scan_blocking(cut).await {
+                Ok(slice) => slice,
+                Err(error) => return tell(answers, refusal(error)).await,
             };
             let end = slice.next.clone().unwrap_or_else(|| last.clone());
             let saved = self
@@ -289,6 +270,15 @@ fn open(backend: Option<&StorageBackend>) -> Result<SharedStorage, String> {
     opened.map_err(|error| error.to_string())
 }
 
+/// Reads outside of the async threads.
+async fn scan_blocking<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T, ScanError> + Send + 'static,
+) -> Result<T, ScanError> {
+    tokio::task::spawn_blocking(read)
+        .await
+        .map_err(|error| ScanError::Other(error.to_string()))?
+}
+
 async fn tell(answers: &Answers, answer: BackupResponse) -> Result<(), Gone> {
     answers.send(Ok(answer)).await.map_err(|_| Gone)
 }
@@ -301,7 +291,11 @@ fn failed(msg: String) -> BackupResponse {
     }
 }
 
-fn locked(lock: LockInfo) -> BackupResponse {
+fn refusal(error: ScanError) -> BackupResponse {
+    let lock = match error {
+        ScanError::Locked(lock) => *lock,
+        ScanError::Other(msg) => return failed(msg),
+    };
     let key_error = KeyError {
         locked: Some(lock),
         ..KeyError::default()
@@ -334,13 +328,9 @@ struct Part {
 }
 
 impl Slice {
-    fn cut(store: &Store, ts: Ts, start: Bytes, end: &Bytes) -> Result<Slice, Box<BackupResponse>> {
-        let (versions, next) =
-            scan(store, ts, &start, end, SLICE).map_err(|error| match error {
-                ScanError::Locked(lock) => Box::new(locked(*lock)),
-                ScanError::Other(msg) => Box::new(failed(msg)),
-            })?;
-        let parts = parts(&versions).map_err(|error| Box::new(failed(error.to_string())))?;
+    fn cut(store: &Store, ts: Ts, start: Bytes, end: &Bytes) -> Result<Slice, ScanError> {
+        let (versions, next) = scan(store, ts, &start, end, SLICE)?;
+        let parts = parts(&versions).map_err(|error| ScanError::Other(error.to_string()))?;
         Ok(Slice { parts, next })
     }
 }

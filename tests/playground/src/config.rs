@@ -7,7 +7,6 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use pitr_cluster::tls::{TlsConfig, TlsError};
-use pitr_format::Class;
 
 use crate::etcd::error::EtcdError;
 use crate::pd::state::StateError;
@@ -170,19 +169,10 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// What the caller can do.
-    pub fn class(&self) -> Class {
-        match self {
-            StartError::Listen { .. } | StartError::System { .. } => Class::Retry,
-            StartError::Pd(e) => e.class(),
-            StartError::Etcd(e) => e.class(),
-            StartError::RealPd(e) => e.class(),
-            StartError::Store(e) => e.class(),
-            StartError::Tls(e) => e.class(),
-            StartError::Stores(_)
-            | StartError::Advertised(..)
-            | StartError::GcStates
-            | StartError::Interval(_) => Class::Permanent,
+    pub(crate) fn system(action: &str) -> impl FnOnce(std::io::Error) -> Self {
+        move |source| StartError::System {
+            action: action.to_owned(),
+            source,
         }
     }
 }

@@ -12,7 +12,6 @@ use pitr_format::Ts;
 use pitr_proto::metapb;
 
 use crate::config::{PlaygroundConfig, StartError};
-use crate::etcd::error::EtcdError;
 use crate::etcd::service::EtcdService;
 use crate::etcd::store::EtcdStore;
 use crate::pd::clock::Clock;
@@ -37,16 +36,6 @@ pub enum TimestampError {
     /// The real PD does not answer.
     #[error(transparent)]
     Real(#[from] RealPdError),
-}
-
-impl TimestampError {
-    /// What the caller can do.
-    pub fn class(&self) -> pitr_format::Class {
-        match self {
-            TimestampError::Own(error) => error.class(),
-            TimestampError::Real(error) => error.class(),
-        }
-    }
 }
 
 /// See the module.
@@ -117,27 +106,19 @@ impl Coordinator {
     }
 }
 
-/// Why the own PD cannot be opened.
-pub(crate) enum OwnPdError {
-    State(StateError),
-    Etcd(EtcdError),
-}
-
 impl OwnPd {
     pub(crate) fn open(
         config: &PlaygroundConfig,
         tls: &Tls,
         clock: Clock,
         addr: SocketAddr,
-    ) -> Result<Self, OwnPdError> {
+    ) -> Result<Self, StartError> {
         let dir = &config.data_dir;
-        let state = StateFile::open(dir, config.cluster_id).map_err(OwnPdError::State)?;
-        let state = Arc::new(state);
+        let state = Arc::new(StateFile::open(dir, config.cluster_id)?);
         let (machine, delay) = (clock.clone(), config.clock_delay_ms.clone());
         let delayed = move || machine().saturating_sub(delay.load(Ordering::Relaxed));
         let oracle = Arc::new(TimestampOracle::new(state.clone(), Arc::new(delayed)));
-        let etcd = EtcdStore::open(dir, state.cluster_id(), ETCD_HISTORY, clock.clone())
-            .map_err(OwnPdError::Etcd)?;
+        let etcd = EtcdStore::open(dir, state.cluster_id(), ETCD_HISTORY, clock.clone())?;
         Ok(OwnPd {
             state,
             oracle,
@@ -198,15 +179,6 @@ impl From<TimestampError> for StartError {
         match error {
             TimestampError::Own(error) => StartError::Pd(error),
             TimestampError::Real(error) => StartError::RealPd(error),
-        }
-    }
-}
-
-impl From<OwnPdError> for StartError {
-    fn from(error: OwnPdError) -> Self {
-        match error {
-            OwnPdError::State(error) => StartError::Pd(error),
-            OwnPdError::Etcd(error) => StartError::Etcd(error),
         }
     }
 }

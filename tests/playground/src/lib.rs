@@ -22,7 +22,6 @@ mod outage;
 mod panics;
 pub mod pd;
 mod realpd;
-mod requests;
 mod server;
 mod status;
 pub mod store;

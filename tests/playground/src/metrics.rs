@@ -1,18 +1,18 @@
 //! What a store's `/metrics` shows, in Prometheus' text format: names of TiKV where the meaning is the
 //! same, names of our own elsewhere. Made by the store's server, counted into by its services.
 
-use std::sync::Arc;
-
-use prometheus::{Encoder, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
+use prometheus::{
+    Encoder, HistogramOpts, HistogramVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
+};
 
 use crate::cdc::hub::{Hub, Stage};
-use crate::requests::KvRequests;
 use crate::store::Store;
 
 /// See the module.
 pub(crate) struct StoreMetrics {
     registry: Registry,
-    requests: Arc<KvRequests>,
+    /// Count and duration of the commands of clients, by kind.
+    requests: HistogramVec,
     regions: IntGaugeVec,
     captured: IntGauge,
     subscriptions: IntGaugeVec,
@@ -22,7 +22,13 @@ impl StoreMetrics {
     pub(crate) fn new() -> prometheus::Result<Self> {
         let metrics = StoreMetrics {
             registry: Registry::new(),
-            requests: Arc::new(KvRequests::new()?),
+            requests: HistogramVec::new(
+                HistogramOpts::new(
+                    "tikv_grpc_msg_duration_seconds",
+                    "Duration of the commands of clients, by kind",
+                ),
+                &["type"],
+            )?,
             regions: IntGaugeVec::new(
                 Opts::new(
                     "tikv_raftstore_region_count",
@@ -43,7 +49,7 @@ impl StoreMetrics {
             )?,
         };
         let registry = &metrics.registry;
-        registry.register(Box::new(metrics.requests.collector()))?;
+        registry.register(Box::new(metrics.requests.clone()))?;
         registry.register(Box::new(metrics.regions.clone()))?;
         registry.register(Box::new(metrics.captured.clone()))?;
         registry.register(Box::new(metrics.subscriptions.clone()))?;
@@ -51,7 +57,7 @@ impl StoreMetrics {
     }
 
     /// Where commands are counted.
-    pub(crate) fn requests(&self) -> Arc<KvRequests> {
+    pub(crate) fn requests(&self) -> HistogramVec {
         self.requests.clone()
     }
 

@@ -19,7 +19,7 @@ use crate::config::{PlaygroundConfig, StartError};
 use crate::coordinator::TimestampError;
 use crate::listen::{StoreListeners, above, listen, listen_store};
 use crate::outage::OutageError;
-use crate::server::{StoreAddress, StoreServer};
+use crate::server::StoreAddress;
 use crate::store::{MergeError, SplitError, Store, TransferError};
 
 /// How long PD's open connections may take to notice the end.
@@ -29,9 +29,7 @@ const WORKERS: usize = 2;
 /// A running playground. Dropping it stops it and waits until its threads have ended and its databases
 /// are closed: a process that ends while a database is being closed may abort.
 pub struct Playground {
-    pd_addr: SocketAddr,
     admin_addr: Option<SocketAddr>,
-    cluster_id: u64,
     parts: Arc<Parts>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -93,10 +91,7 @@ fn run(
     std::thread::Builder::new()
         .name("playground-main".to_owned())
         .spawn(serve)
-        .map_err(|source| StartError::System {
-            action: "start a thread".to_owned(),
-            source,
-        })
+        .map_err(StartError::system("start a thread"))
 }
 
 impl Playground {
@@ -114,10 +109,7 @@ impl Playground {
             .thread_name("playground")
             .enable_all()
             .build()
-            .map_err(|source| StartError::System {
-                action: "start a runtime".to_owned(),
-                source,
-            })?;
+            .map_err(StartError::system("start a runtime"))?;
         let (parts, ends) = match Parts::open(&config, &addresses, runtime.handle().clone()) {
             Ok(opened) => opened,
             Err(error) => {
@@ -135,9 +127,7 @@ impl Playground {
         let (stop, stopped) = oneshot::channel();
         let thread = run(runtime, parts.clone(), listeners, ends, stopped)?;
         Ok(Playground {
-            pd_addr: parts.pd_addr(),
             admin_addr,
-            cluster_id: parts.cluster_id(),
             parts,
             stop: Some(stop),
             thread: Some(thread),
@@ -146,7 +136,7 @@ impl Playground {
 
     /// Where PD and etcd answer: the own ones, or the first of the real ones.
     pub fn pd_addr(&self) -> SocketAddr {
-        self.pd_addr
+        self.parts.pd.addr()
     }
 
     /// Where each store answers, the first one first.
@@ -157,12 +147,12 @@ impl Playground {
 
     /// Where the first store answers.
     pub fn store_addr(&self) -> SocketAddr {
-        self.first().address().store
+        self.parts.first().address().store
     }
 
     /// Where the first store's HTTP status answers.
     pub fn status_addr(&self) -> Option<SocketAddr> {
-        self.first().address().status
+        self.parts.first().address().status
     }
 
     /// Where commands are taken over HTTP.
@@ -172,16 +162,12 @@ impl Playground {
 
     /// Id of the cluster.
     pub fn cluster_id(&self) -> u64 {
-        self.cluster_id
-    }
-
-    fn first(&self) -> &Arc<StoreServer> {
-        self.parts.first()
+        self.parts.pd.cluster_id()
     }
 
     /// The first store itself, for tests and demos that look inside or split regions.
     pub fn store(&self) -> &Arc<Store> {
-        self.first().store()
+        self.parts.first().store()
     }
 
     /// Every store, the first one first.
@@ -222,7 +208,7 @@ impl Playground {
 
     /// A fresh timestamp of PD.
     pub fn timestamp(&self) -> Result<pitr_format::Ts, TimestampError> {
-        self.parts.timestamp()
+        self.parts.pd.timestamp()
     }
 
     /// Splits a region at a user key inside of it; the parts in key order, the last with the old id.

@@ -5,11 +5,11 @@
 //! process, but nothing reads or writes it until the store starts again and has caught up. There is
 //! no quorum: one running store serves everything.
 
-use pitr_format::Class;
 use pitr_restore_worker::engine::EngineError;
 
 use crate::assembly::Parts;
 use crate::config::StartError;
+use crate::listen::listen_store;
 use crate::realpd::RealPdError;
 
 /// Why a store does not leave or come back.
@@ -33,19 +33,6 @@ pub enum OutageError {
     /// It cannot serve.
     #[error(transparent)]
     Start(#[from] StartError),
-}
-
-impl OutageError {
-    /// What the caller can do.
-    pub fn class(&self) -> Class {
-        match self {
-            OutageError::Unknown(_) => Class::Permanent,
-            OutageError::Down(_) | OutageError::Running(_) => Class::Refresh,
-            OutageError::Engine(error) => error.class(),
-            OutageError::RealPd(error) => error.class(),
-            OutageError::Start(error) => error.class(),
-        }
-    }
 }
 
 impl Parts {
@@ -89,7 +76,9 @@ impl Parts {
         if server.store().is_up() {
             return Err(OutageError::Running(store_id));
         }
-        let listeners = Parts::listen_again(server.address())?;
+        // At the addresses that clients know.
+        let address = server.address();
+        let (listeners, _) = listen_store(address.store, address.status)?;
         server.prepare()?;
         // As TiKV, it does not come back without PD.
         server.announce()?;

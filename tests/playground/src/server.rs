@@ -15,7 +15,6 @@ use pitr_format::Ts;
 use pitr_proto::cdcpb::change_data_server::ChangeDataServer;
 use pitr_proto::metapb;
 use pitr_restore_worker::Env;
-use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::service::{ImportLimits, ImportService};
 use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
@@ -36,7 +35,7 @@ use crate::pd::clock::Clock;
 use crate::realpd::{Heartbeats, Member, RealPdError};
 use crate::status;
 use crate::store::Store;
-use crate::store::service::{StoreService, TimeGuard, TimeSource};
+use crate::store::service::{StoreService, TimeGuard};
 use crate::tls::Tls;
 use pitr_cluster::tls::Security;
 
@@ -107,10 +106,9 @@ impl StoreServer {
         let hub = Hub::new(parts.store.engine().clone(), move |why| panics.panic(why));
         let hub = Arc::new(hub);
         parts.store.observe(hub.clone());
-        let metrics = StoreMetrics::new().map_err(|e| StartError::System {
-            action: "register metrics".to_owned(),
-            source: std::io::Error::other(e),
-        })?;
+        let metrics = StoreMetrics::new()
+            .map_err(std::io::Error::other)
+            .map_err(StartError::system("register metrics"))?;
         let now = (parts.clock)();
         Ok(Arc::new(StoreServer {
             parts,
@@ -190,11 +188,9 @@ impl StoreServer {
             &self.parts.import_dir,
             ImportLimits::default(),
             Env::system(MemoryBudget::new(IMPORT_MEMORY)),
-        );
-        let import = import.map_err(|e| StartError::System {
-            action: "open the directory of uploads".to_owned(),
-            source: std::io::Error::other(e),
-        })?;
+        )
+        .map_err(std::io::Error::other)
+        .map_err(StartError::system("open the directory of uploads"))?;
         uploads.set(store.clone(), import.dir());
         *self.import.lock() = Some(import);
         self.started_ms
@@ -204,23 +200,19 @@ impl StoreServer {
 
     /// Serves on a thread of its own, which owns the runtime; after [`StoreServer::prepare`].
     pub(crate) fn start(self: &Arc<Self>, listeners: StoreListeners) -> Result<(), StartError> {
-        let system = |action: &str| {
-            let action = action.to_owned();
-            move |source| StartError::System { action, source }
-        };
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(WORKERS)
             .thread_name("playground-store")
             .enable_all()
             .build()
-            .map_err(system("start a runtime"))?;
+            .map_err(StartError::system("start a runtime"))?;
         self.parts.panics.forget();
         let (stop, stopped) = oneshot::channel();
         let me = self.clone();
         let thread = std::thread::Builder::new()
             .name("playground-store-main".to_owned())
             .spawn(move || me.run(runtime, listeners, stopped))
-            .map_err(system("start a thread"))?;
+            .map_err(StartError::system("start a thread"))?;
         *self.running.lock() = Some(Running {
             stop,
             thread,
@@ -284,21 +276,16 @@ impl StoreServer {
     async fn serve_store(self: &Arc<Self>, listener: TcpListener) -> Result<(), String> {
         let host: Arc<dyn Host> = self.clone();
         let store = &self.parts.store;
-        let cdc = ChangeDataService::new(host, self.hub.clone(), Limits::default());
+        let cdc = ChangeDataService::new(host.clone(), self.hub.clone(), Limits::default());
         let import = self.import.lock().take();
         let import = import.ok_or("the import service is not prepared")?;
         // Go clients call a store down after one failure unless it answers health checks.
         let (_reporter, health) = tonic_health::server::health_reporter();
         let upkeep = import.upkeep();
+        let commands =
+            StoreService::server(store.clone(), self.metrics.requests(), TimeGuard::new(host));
         let services = Routes::new(health)
-            .add_service(StoreService::server(
-                store.clone(),
-                self.metrics.requests(),
-                TimeGuard::new(Arc::new(PdTime {
-                    pd: self.parts.pd.clone(),
-                    panics: self.parts.panics.clone(),
-                })),
-            ))
+            .add_service(commands)
             .add_service(ChangeDataServer::new(cdc))
             .add_service(BackupService::server(
                 store.clone(),
@@ -315,48 +302,17 @@ impl StoreServer {
     }
 }
 
-/// The clock of PD, and the panic of a store whose client is ahead of it.
-struct PdTime {
-    pd: Arc<Coordinator>,
-    panics: Panics,
-}
-
-impl TimeSource for PdTime {
-    fn now(&self) -> Option<Ts> {
-        self.pd.timestamp().ok()
-    }
-
-    fn is_ahead(&self, reason: &str) -> bool {
-        self.panics.panic(reason)
-    }
-}
-
 impl Host for StoreServer {
     fn cluster_id(&self) -> u64 {
         self.parts.pd.cluster_id()
     }
 
-    fn engine(&self) -> &RocksEngine {
-        self.parts.store.engine()
-    }
-
-    fn region(&self, id: u64) -> Option<metapb::Region> {
-        let regions = self.parts.store.regions();
-        regions.get(id).map(|region| metapb::Region::clone(region))
-    }
-
-    fn leads(&self, id: u64) -> Result<(), Option<metapb::Peer>> {
-        self.parts.store.leads(id)
+    fn store(&self) -> &Store {
+        &self.parts.store
     }
 
     fn timestamp(&self) -> Result<Ts, String> {
         self.parts.pd.timestamp().map_err(|e| e.to_string())
-    }
-
-    fn while_quiet(&self, floor: Ts, work: &mut dyn FnMut()) {
-        let mut writes = self.parts.store.lock_writes();
-        writes.raise_max_ts(floor);
-        work();
     }
 
     fn panic(&self, reason: &str) -> bool {

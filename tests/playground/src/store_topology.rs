@@ -17,6 +17,8 @@ const GHOST_IDS: u64 = 1 << 32;
 
 /// See the module.
 pub(crate) struct StoreTopology {
+    /// Any of the stores: all know all regions.
+    store: Arc<Store>,
     servers: Vec<Arc<StoreServer>>,
     /// How many stores are listed and do not exist.
     ghosts: u64,
@@ -32,18 +34,18 @@ struct Told {
 }
 
 impl StoreTopology {
-    pub(crate) fn new(servers: Vec<Arc<StoreServer>>, config: &PlaygroundConfig) -> Self {
+    pub(crate) fn new(
+        store: Arc<Store>,
+        servers: Vec<Arc<StoreServer>>,
+        config: &PlaygroundConfig,
+    ) -> Self {
         StoreTopology {
+            store,
             servers,
             ghosts: config.ghost_stores,
             free_space: config.free_space,
             told: Mutex::default(),
         }
-    }
-
-    /// Any of the stores: all know all regions.
-    fn store(&self) -> Option<&Arc<Store>> {
-        self.servers.first().map(|server| server.store())
     }
 }
 
@@ -67,9 +69,7 @@ impl Topology for StoreTopology {
     }
 
     fn regions(&self) -> Arc<Vec<Placed>> {
-        let Some(regions) = self.store().map(|store| store.regions()) else {
-            return Arc::default();
-        };
+        let regions = self.store.regions();
         let mut told = self.told.lock();
         if let Some(last) = told.as_ref().filter(|last| Arc::ptr_eq(&last.of, &regions)) {
             return last.regions.clone();
@@ -87,9 +87,7 @@ impl Topology for StoreTopology {
     }
 
     fn scatter(&self, region_id: u64) {
-        let Some(regions) = self.store().map(|store| store.regions()) else {
-            return;
-        };
+        let regions = self.store.regions();
         let up = self.servers.iter().filter(|s| s.store().is_up());
         let load = |s: &&Arc<StoreServer>| regions.led_by(Some(s.store().store_id())).len();
         let (Some(idle), Some(leader)) = (up.min_by_key(load), regions.leader(region_id)) else {
@@ -108,9 +106,7 @@ impl Topology for StoreTopology {
     fn split(&self, keys: &[Bytes]) -> Result<Vec<u64>, String> {
         // One split per region, as PD's operators do it: the parts get one version.
         let mut wanted: BTreeMap<u64, (Arc<metapb::Region>, Vec<Bytes>)> = BTreeMap::new();
-        let Some(store) = self.store() else {
-            return Err("there is no store".to_owned());
-        };
+        let store = &self.store;
         let regions = store.regions();
         for key in keys {
             if let Some(region) = regions.find(key)

@@ -18,6 +18,7 @@ use super::resolved::LockTable;
 use super::scan::{Scan, ScanError, View};
 use super::version::Features;
 use crate::store::lock::LockKind;
+use crate::store::{Store, range_of};
 
 /// Scans of one connection that run at the same time; the others wait.
 const SCANS_PER_CONNECTION: usize = 4;
@@ -28,10 +29,6 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 /// An error event is large and rare.
 type Refusal = Box<cdcpb::Error>;
-
-fn refusal(error: cdcpb::Error) -> Refusal {
-    Box::new(error)
-}
 
 /// A number that no other connection or subscription of the process has.
 pub fn next_id() -> u64 {
@@ -91,7 +88,7 @@ impl Connection {
     fn try_register(&self, request: &cdcpb::ChangeDataRequest) -> Result<(), Refusal> {
         self.check_cluster(request)?;
         if request.kv_api() != cdcpb::change_data_request::KvApi::TiDb {
-            return Err(refusal(cdcpb::Error {
+            return Err(Box::new(cdcpb::Error {
                 compatibility: Some(cdcpb::Compatibility {
                     required_version: KEY_API_VERSION.to_owned(),
                 }),
@@ -99,7 +96,7 @@ impl Connection {
             }));
         }
         if self.hub.unfinished() >= self.max_unfinished {
-            return Err(refusal(cdcpb::Error {
+            return Err(Box::new(cdcpb::Error {
                 server_is_busy: Some(errorpb::ServerIsBusy {
                     reason: "too many pending incremental scans".to_owned(),
                     ..Default::default()
@@ -107,10 +104,10 @@ impl Connection {
                 ..Default::default()
             }));
         }
-        let region = self
-            .host
-            .region(request.region_id)
-            .ok_or_else(|| refusal(region_not_found(request.region_id)))?;
+        let regions = self.host.store().regions();
+        let region = regions
+            .get(request.region_id)
+            .ok_or_else(|| Box::new(region_not_found(request.region_id)))?;
         let subscription = Subscription {
             id: next_id(),
             connection: self.id,
@@ -118,28 +115,23 @@ impl Connection {
             features: self.features,
             request_id: request.request_id,
             region_id: region.id,
-            range: observed_range(request, &region),
+            range: observed_range(request, region),
             filter_loop: request.filter_loop,
             alive: Alive::new(),
         };
         if !self.hub.insert(subscription.clone()) {
-            return Err(refusal(cdcpb::Error {
+            return Err(Box::new(cdcpb::Error {
                 duplicate_request: Some(cdcpb::DuplicateRequest {
                     region_id: request.region_id,
                 }),
                 ..Default::default()
             }));
         }
-        if let Err(leader) = self.host.leads(region.id) {
-            self.hub.end(&subscription, not_leader(region.id, leader));
-            return Ok(());
-        }
         let version = epoch_version(request.region_epoch.as_ref());
-        if version != epoch_version(region.region_epoch.as_ref()) {
-            self.hub.end(&subscription, epoch_not_match(vec![region]));
-            return Ok(());
+        match check_region(self.host.store(), region, version) {
+            Ok(()) => self.start_scan(subscription, version, Ts::new(request.checkpoint_ts)),
+            Err(error) => self.hub.end(&subscription, *error),
         }
-        self.start_scan(subscription, version, Ts::new(request.checkpoint_ts));
         Ok(())
     }
 
@@ -149,7 +141,7 @@ impl Connection {
         if !self.features.validate_cluster_id || wanted == current {
             return Ok(());
         }
-        Err(refusal(cdcpb::Error {
+        Err(Box::new(cdcpb::Error {
             cluster_id_mismatch: Some(cdcpb::ClusterIdMismatch {
                 current,
                 request: wanted,
@@ -167,7 +159,7 @@ impl Connection {
             };
             let work = move || {
                 let scan = PendingScan {
-                    host: &*host,
+                    store: host.store(),
                     hub: &hub,
                     subscription: &subscription,
                     version,
@@ -198,12 +190,23 @@ fn observed_range(request: &cdcpb::ChangeDataRequest, region: &metapb::Region) -
     }
 }
 
+/// The store must lead the region, in the shape that the client knows.
+fn check_region(store: &Store, region: &metapb::Region, version: u64) -> Result<(), Refusal> {
+    if let Err(leader) = store.leads(region.id) {
+        return Err(Box::new(not_leader(region.id, leader)));
+    }
+    if epoch_version(region.region_epoch.as_ref()) != version {
+        return Err(Box::new(epoch_not_match(vec![region.clone()])));
+    }
+    Ok(())
+}
+
 fn epoch_version(epoch: Option<&metapb::RegionEpoch>) -> u64 {
     epoch.map_or(0, |e| e.version)
 }
 
 struct PendingScan<'a> {
-    host: &'a dyn Host,
+    store: &'a Store,
     hub: &'a Hub,
     subscription: &'a Subscription,
     version: u64,
@@ -223,14 +226,11 @@ impl PendingScan<'_> {
     }
 
     fn activate_and_scan(&self) -> Result<(), ScanError> {
-        let mut begun = Err(ScanError::Ended);
-        self.host
-            .while_quiet(Ts::ZERO, &mut || begun = self.activate());
-        let (view, region) = begun?;
-        let all = EncodedRange::new(region.start_key, region.end_key);
+        let (view, region) = self.activate()?;
+
         let scan = Scan {
             view: &view,
-            range: all.intersect(&self.subscription.range),
+            range: range_of(&region).intersect(&self.subscription.range),
             checkpoint_ts: self.checkpoint_ts,
             filter_loop: self.subscription.filter_loop,
         };
@@ -240,22 +240,18 @@ impl PendingScan<'_> {
     }
 
     /// Under the store's write lock: leader and epoch once more, live rows on, snapshot.
-    fn activate(&self) -> Result<(View<'_>, metapb::Region), ScanError> {
+    fn activate(&self) -> Result<(View<'_>, Arc<metapb::Region>), ScanError> {
+        let writes = self.store.lock_writes();
         let id = self.subscription.region_id;
-        let Some(region) = self.host.region(id) else {
+        let Some(region) = writes.regions().get(id).cloned() else {
             self.hub.end(self.subscription, region_not_found(id));
             return Err(ScanError::Ended);
         };
-        if let Err(leader) = self.host.leads(id) {
-            self.hub.end(self.subscription, not_leader(id, leader));
+        if let Err(error) = check_region(self.store, &region, self.version) {
+            self.hub.end(self.subscription, *error);
             return Err(ScanError::Ended);
         }
-        if epoch_version(region.region_epoch.as_ref()) != self.version {
-            let error = epoch_not_match(vec![region]);
-            self.hub.end(self.subscription, error);
-            return Err(ScanError::Ended);
-        }
-        let view = View::now(self.host.engine());
+        let view = View::now(self.store.engine());
         let mut failure = None;
         let activated = self.hub.activate(self.subscription, || {
             lock_table(&view, &region)
@@ -276,9 +272,8 @@ impl PendingScan<'_> {
 }
 
 fn lock_table(view: &View<'_>, region: &metapb::Region) -> Result<LockTable, ScanError> {
-    let all = EncodedRange::new(region.start_key.clone(), region.end_key.clone());
     let mut table = LockTable::default();
-    for found in view.locks(&all)? {
+    for found in view.locks(&range_of(region))? {
         let (key, lock) = found?;
         if matches!(lock.kind, LockKind::Put | LockKind::Delete) {
             table.track(key, lock.start_ts);

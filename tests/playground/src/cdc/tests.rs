@@ -10,7 +10,6 @@ use pitr_format::{EncodedKey, Ts};
 use pitr_proto::cdcpb::event::{Event as Payload, LogType, Row};
 use pitr_proto::{cdcpb, metapb};
 use pitr_restore_worker::engine::EngineCf;
-use pitr_restore_worker::engine::rocks::RocksEngine;
 
 use super::host::Host;
 use super::hub::Hub;
@@ -48,25 +47,11 @@ impl Host for TestHost {
     fn cluster_id(&self) -> u64 {
         CLUSTER
     }
-    fn engine(&self) -> &RocksEngine {
-        self.store.engine()
-    }
-    fn region(&self, id: u64) -> Option<metapb::Region> {
-        self.store
-            .regions()
-            .get(id)
-            .map(|r| metapb::Region::clone(r))
-    }
-    fn leads(&self, id: u64) -> Result<(), Option<metapb::Peer>> {
-        self.store.leads(id)
+    fn store(&self) -> &Store {
+        &self.store
     }
     fn timestamp(&self) -> Result<Ts, String> {
         Ok(Ts::new(self.now.load(Ordering::Relaxed)))
-    }
-    fn while_quiet(&self, floor: Ts, work: &mut dyn FnMut()) {
-        let mut writes = self.store.lock_writes();
-        writes.raise_max_ts(floor);
-        work();
     }
     fn panic(&self, reason: &str) -> bool {
         panic!("{reason}");

@@ -26,7 +26,12 @@ pub async fn run(host: Arc<dyn Host>, hub: Arc<Hub>, interval: Duration) {
 /// One tick.
 pub fn tick(host: &dyn Host, hub: &Hub) {
     match host.timestamp() {
-        Ok(now) => host.while_quiet(now, &mut || hub.resolve(now)),
+        Ok(now) => {
+            // No write is under way, and no later one-phase or async commit gets a ts at or below `now`.
+            let mut writes = host.store().lock_writes();
+            writes.raise_max_ts(now);
+            hub.resolve(now);
+        }
         Err(error) => tracing::warn!(error, "no timestamp, no resolved ts"),
     }
 }

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use pitr_cluster::pd::PdError;
-use pitr_format::Class;
 
 /// Failure at a real PD.
 #[derive(Debug, thiserror::Error)]
@@ -60,19 +59,4 @@ pub enum RealPdError {
     /// The playground ended meanwhile.
     #[error("the playground has ended")]
     Stopped,
-}
-
-impl RealPdError {
-    /// What the caller can do.
-    pub fn class(&self) -> Class {
-        match self {
-            RealPdError::Call(error) => error.class(),
-            RealPdError::Identity { .. } => Class::Retry,
-            RealPdError::Address { .. }
-            | RealPdError::Occupied { .. }
-            | RealPdError::OtherCluster { .. }
-            | RealPdError::OwnPd { .. }
-            | RealPdError::Stopped => Class::Permanent,
-        }
-    }
 }

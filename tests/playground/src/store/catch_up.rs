@@ -34,16 +34,8 @@ pub(super) fn copy(
                 (Some(Ok((theirs, _))), Some(Ok((mine, _)))) => (theirs <= mine, mine <= theirs),
                 (theirs, mine) => (theirs.is_some(), mine.is_some()),
             };
-            let new = if wanted {
-                theirs.next().transpose()?
-            } else {
-                None
-            };
-            let old = if present {
-                mine.next().transpose()?
-            } else {
-                None
-            };
+            let new = theirs.next_if(|_| wanted).transpose()?;
+            let old = mine.next_if(|_| present).transpose()?;
             match (&new, &old) {
                 (Some((key, _)), _) | (None, Some((key, _))) if **key == *except => continue,
                 (Some(new), Some(old)) if new == old => continue,

@@ -19,7 +19,7 @@ use rocksdb::WriteBatch;
 use super::catch_up;
 use super::change::ApplyObserver;
 use super::kernel::{IdAllocator, OpenError, StoreOptions};
-use super::region::{RegionMap, RegionMapError, first_regions};
+use super::region::{RegionMap, first_regions};
 use super::region_keys::{decode_region, meta_key, meta_range};
 use super::wait::WaitTable;
 
@@ -109,16 +109,7 @@ impl Group {
             .map(|(id, dir)| Member::open(*id, dir))
             .collect::<Result<Vec<_>, _>>()?;
         let applied = level(&members)?;
-        let damaged = |source| OpenError::Regions {
-            path: dirs
-                .first()
-                .map_or(String::new(), |d| d.display().to_string()),
-            source,
-        };
-        let regions = load_regions(&members, applied, &options).map_err(|e| match e {
-            LoadError::Engine(e) => OpenError::Engine(e),
-            LoadError::Map(source) => damaged(source),
-        })?;
+        let regions = load_regions(dirs, &members, applied, &options)?;
         for region in regions.iter() {
             if !region
                 .peers
@@ -195,22 +186,25 @@ fn level(members: &[Arc<Member>]) -> Result<u64, EngineError> {
     Ok(*most)
 }
 
-enum LoadError {
-    Engine(EngineError),
-    Map(RegionMapError),
-}
-
 fn load_regions(
+    dirs: &[&Path],
     members: &[Arc<Member>],
     applied: u64,
     options: &StoreOptions,
-) -> Result<RegionMap, LoadError> {
+) -> Result<RegionMap, OpenError> {
+    let damaged = |source| OpenError::Regions {
+        path: dirs
+            .first()
+            .map_or(String::new(), |d| d.display().to_string()),
+        source,
+    };
+
     let (start, end) = meta_range();
     let mut regions = Vec::new();
     for member in members.iter().take(1) {
         for pair in member.engine.scan(EngineCf::Lock, &start, &end) {
-            let (_, value) = pair.map_err(LoadError::Engine)?;
-            regions.push(decode_region(&value).map_err(LoadError::Map)?);
+            let (_, value) = pair?;
+            regions.push(decode_region(&value).map_err(damaged)?);
         }
     }
     if regions.is_empty() {
@@ -221,16 +215,12 @@ fn load_regions(
         );
         for member in members {
             let mut batch = WriteBatch::default();
-            let cf = member
-                .engine
-                .cf(EngineCf::Lock)
-                .map_err(LoadError::Engine)?;
+            let cf = member.engine.cf(EngineCf::Lock)?;
             for region in &regions {
                 batch.put_cf(cf, meta_key(region.id), region.encode_to_vec());
             }
-            let written = member.write(batch, applied + 1);
-            written.map_err(LoadError::Engine)?;
+            member.write(batch, applied + 1)?;
         }
     }
-    RegionMap::new(regions).map_err(LoadError::Map)
+    RegionMap::new(regions).map_err(damaged)
 }

@@ -21,8 +21,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
+use pitr_format::Ts;
 use pitr_format::key::data_key;
-use pitr_format::{Class, Ts};
 use pitr_proto::kvrpcpb::Context;
 use pitr_proto::metapb::Region;
 use pitr_restore_worker::engine::rocks::RocksEngine;
@@ -81,13 +81,6 @@ pub enum OpenError {
         /// Stores asked for.
         wanted: usize,
     },
-}
-
-impl OpenError {
-    /// Disk and damage: repeating does not help.
-    pub fn class(&self) -> Class {
-        Class::Permanent
-    }
 }
 
 /// See the module.

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use pitr_format::Class;
 use pitr_proto::metapb::{Peer, Region};
 use pitr_restore_worker::engine::EngineError;
 
@@ -25,16 +24,6 @@ pub enum TransferError {
     /// The store does not run.
     #[error("store {0} is down; start it first")]
     Down(u64),
-}
-
-impl TransferError {
-    /// What the caller can do.
-    pub fn class(&self) -> Class {
-        match self {
-            TransferError::Region(_) | TransferError::Down(_) => Class::Refresh,
-            TransferError::Store(_) => Class::Permanent,
-        }
-    }
 }
 
 impl Store {

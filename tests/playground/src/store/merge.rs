@@ -11,7 +11,6 @@
 
 use std::sync::Arc;
 
-use pitr_format::Class;
 use pitr_proto::metapb::{Region, RegionEpoch};
 use pitr_restore_worker::engine::{EngineCf, EngineError};
 use prost::Message;
@@ -44,16 +43,6 @@ pub enum MergeError {
     /// The engine failed.
     #[error(transparent)]
     Engine(#[from] EngineError),
-}
-
-impl MergeError {
-    /// What the caller can do.
-    pub fn class(&self) -> Class {
-        match self {
-            MergeError::Engine(error) => error.class(),
-            _ => Class::Refresh,
-        }
-    }
 }
 
 /// The source after `PrepareMerge`. The raised `conf_ver` fends off changes of peers.

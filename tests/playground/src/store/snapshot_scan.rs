@@ -36,6 +36,12 @@ pub enum ScanError {
     Other(String),
 }
 
+impl From<EngineError> for ScanError {
+    fn from(error: EngineError) -> Self {
+        ScanError::Other(error.to_string())
+    }
+}
+
 impl From<TxnError> for ScanError {
     fn from(error: TxnError) -> Self {
         match error {
@@ -59,12 +65,9 @@ pub fn scan(
         return Ok((Vec::new(), None));
     };
     let view = unlocked_view(store, ts, &range)?;
-    let mut cursor = view
-        .snapshot
-        .cursor(EngineCf::Write, &range)
-        .map_err(other)?;
+    let mut cursor = view.snapshot.cursor(EngineCf::Write, &range)?;
     let (mut found, mut read) = (Vec::new(), 0);
-    let mut more = cursor.seek(&range.start).map_err(other)?;
+    let mut more = cursor.seek(&range.start)?;
     while let (true, Some(key), Some(value)) = (more, cursor.key(), cursor.value()) {
         let (encoded, _, _) = parse_write(key, value)?;
         let key = EncodedKey::from_encoded(Bytes::copy_from_slice(encoded));
@@ -86,7 +89,7 @@ pub fn scan(
         }
         // Behind all versions of the key.
         let behind = [key.as_bytes(), &[u8::MAX; 9]].concat();
-        more = cursor.seek(&behind).map_err(other)?;
+        more = cursor.seek(&behind)?;
     }
     Ok((found, None))
 }
@@ -99,19 +102,16 @@ pub fn count_changed(
     until: Ts,
 ) -> Result<u64, ScanError> {
     let view = unlocked_view(store, until, range)?;
-    let mut cursor = view
-        .snapshot
-        .cursor(EngineCf::Write, range)
-        .map_err(other)?;
+    let mut cursor = view.snapshot.cursor(EngineCf::Write, range)?;
     let (mut count, mut last) = (0, Vec::new());
-    let mut more = cursor.seek(&range.start).map_err(other)?;
+    let mut more = cursor.seek(&range.start)?;
     while let (true, Some(key), Some(value)) = (more, cursor.key(), cursor.value()) {
         let (encoded, commit_ts, write) = parse_write(key, value)?;
         let is_change = matches!(write.kind, WriteType::Put | WriteType::Delete);
         if is_change && after < commit_ts && commit_ts <= until && last != encoded {
             (count, last) = (count + 1, encoded.to_vec());
         }
-        more = cursor.advance().map_err(other)?;
+        more = cursor.advance()?;
     }
     Ok(count)
 }
@@ -138,8 +138,4 @@ fn unlocked_view<'a>(
         return Err(ScanError::Locked(Box::new(lock.to_info(raw_key(&key)?))));
     }
     Ok(view)
-}
-
-fn other(error: EngineError) -> ScanError {
-    ScanError::Other(error.to_string())
 }

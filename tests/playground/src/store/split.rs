@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pitr_format::Class;
 use pitr_proto::kvrpcpb::Context;
 use pitr_proto::metapb::Region;
 use pitr_restore_worker::engine::{Engine, EngineCf, EngineError};
@@ -22,16 +21,6 @@ pub enum SplitError {
     /// The engine failed.
     #[error(transparent)]
     Engine(#[from] EngineError),
-}
-
-impl SplitError {
-    /// A refused request has to be made again from fresh regions.
-    pub fn class(&self) -> Class {
-        match self {
-            SplitError::Refused(_) => Class::Refresh,
-            SplitError::Engine(e) => e.class(),
-        }
-    }
 }
 
 impl Store {

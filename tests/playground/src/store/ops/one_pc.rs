@@ -10,6 +10,7 @@ use pitr_format::Ts;
 use pitr_proto::kvrpcpb::{PrewriteRequest, PrewriteResponse};
 
 use super::commit::commit_record;
+use super::prewrite::response_at;
 use super::prewrite_check::{NewLock, Prewrite};
 use crate::store::command::Command;
 use crate::store::lock::LockRecord;
@@ -36,12 +37,7 @@ impl Command<'_> {
             Some(_) => self.lock_async(req, floor, &mut new),
             None => new.iter().for_each(|n| self.put_lock(&n.key, &n.lock)),
         }
-        let ts = ts.unwrap_or_default().get();
-        PrewriteResponse {
-            min_commit_ts: if req.use_async_commit { ts } else { 0 },
-            one_pc_commit_ts: if req.try_one_pc { ts } else { 0 },
-            ..Default::default()
-        }
+        response_at(req, ts.unwrap_or_default())
     }
 
     fn commit_at_once(&mut self, new: &[NewLock], commit_ts: Ts) {

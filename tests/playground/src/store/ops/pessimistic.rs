@@ -35,14 +35,10 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(1);
 /// Nobody waits longer, whatever it asks for.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
 
-/// What a lock request has read of its key.
-struct Seen {
-    value: Option<Bytes>,
-}
-
 /// How one attempt ended.
 enum Attempt {
-    Done(Vec<Seen>),
+    /// What the request has read of each key.
+    Done(Vec<Option<Bytes>>),
     Blocked(Ticket, Box<LockInfo>),
 }
 
@@ -84,26 +80,23 @@ fn wait_time(asked: i64) -> Duration {
     }
 }
 
-fn locked(req: &PessimisticLockRequest, seen: Vec<Seen>) -> PessimisticLockResponse {
+fn locked(req: &PessimisticLockRequest, seen: Vec<Option<Bytes>>) -> PessimisticLockResponse {
     let mut out = PessimisticLockResponse::default();
     let wants_existence = req.return_values || req.check_existence;
     if req.wake_up_mode() == PessimisticLockWakeUpMode::WakeUpModeForceLock {
-        let result = |seen: Seen| PessimisticLockKeyResult {
-            existence: wants_existence && seen.value.is_some(),
-            value: seen.value.filter(|_| req.return_values).unwrap_or_default(),
+        let result = |value: Option<Bytes>| PessimisticLockKeyResult {
+            existence: wants_existence && value.is_some(),
+            value: value.filter(|_| req.return_values).unwrap_or_default(),
             ..Default::default()
         };
         out.results = seen.into_iter().map(result).collect();
         return out;
     }
     if wants_existence {
-        out.not_founds = seen.iter().map(|s| s.value.is_none()).collect();
+        out.not_founds = seen.iter().map(Option::is_none).collect();
     }
     if req.return_values {
-        out.values = seen
-            .into_iter()
-            .map(|s| s.value.unwrap_or_default())
-            .collect();
+        out.values = seen.into_iter().map(Option::unwrap_or_default).collect();
     }
     out
 }
@@ -118,7 +111,7 @@ impl Store {
             let mut seen = Vec::with_capacity(req.mutations.len());
             for mutation in &req.mutations {
                 match command.acquire(req, mutation) {
-                    Ok(value) => seen.push(Seen { value }),
+                    Ok(value) => seen.push(value),
                     Err(KvError::Txn(TxnError::KeyIsLocked(info))) if may_wait => {
                         command.discard();
                         return self.queue(req, info);

@@ -32,7 +32,7 @@ impl Command<'_> {
                 Err(error @ TxnError::KeyIsLocked(_)) => locked.push(error.to_key_error()),
                 Err(error) => {
                     return match self.committed_before(&txn, mutation, &error)? {
-                        Some(commit_ts) => Ok(committed(req, commit_ts)),
+                        Some(commit_ts) => Ok(response_at(req, commit_ts)),
                         None => Err(error.into()),
                     };
                 }
@@ -73,8 +73,8 @@ impl Command<'_> {
     }
 }
 
-/// The answer for a transaction that is committed already.
-fn committed(req: &PrewriteRequest, commit_ts: Ts) -> PrewriteResponse {
+/// The answer with the ts of an async or one-phase commit, which is zero for a two-phase commit.
+pub(super) fn response_at(req: &PrewriteRequest, commit_ts: Ts) -> PrewriteResponse {
     let if_asked = |asked: bool| if asked { commit_ts.get() } else { 0 };
     PrewriteResponse {
         min_commit_ts: if_asked(req.use_async_commit),

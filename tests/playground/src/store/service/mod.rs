@@ -7,26 +7,26 @@ use std::sync::Arc;
 
 use pitr_endpoint::store::service::Commands;
 use pitr_proto::kvrpcpb::*;
+use prometheus::HistogramVec;
 use tonic::Status;
 
 use self::checksum::WithChecksum;
+pub use self::time::TimeGuard;
 use self::time::{Raised, Timed};
-pub use self::time::{TimeGuard, TimeSource};
 use super::kernel::Store;
 use super::ops::pessimistic::pessimistic_lock;
 use super::{read, scan};
-use crate::requests::KvRequests;
 
 /// The service of a store.
 pub struct StoreService {
     store: Arc<Store>,
-    requests: Arc<KvRequests>,
+    requests: HistogramVec,
     time: TimeGuard,
 }
 
 impl StoreService {
     /// Serves a store and counts its commands.
-    pub fn server(store: Arc<Store>, requests: Arc<KvRequests>, time: TimeGuard) -> WithChecksum {
+    pub fn server(store: Arc<Store>, requests: HistogramVec, time: TimeGuard) -> WithChecksum {
         let service = StoreService {
             store,
             requests,
@@ -42,7 +42,7 @@ impl StoreService {
         request: Q,
         command: fn(&Store, Q) -> A,
     ) -> Result<A, Status> {
-        let _counted = self.requests.begin(kind);
+        let _counted = self.requests.with_label_values(&[kind]).start_timer();
         let store = self.store.clone();
         self.blocking(kind, request.raised(), move || command(&store, request))
             .await
@@ -67,7 +67,7 @@ impl StoreService {
         request: PessimisticLockRequest,
     ) -> Result<PessimisticLockResponse, Status> {
         let kind = "kv_pessimistic_lock";
-        let _counted = self.requests.begin(kind);
+        let _counted = self.requests.with_label_values(&[kind]).start_timer();
         self.blocking(kind, request.raised(), || ()).await?;
         Ok(pessimistic_lock(self.store.clone(), request).await)
     }

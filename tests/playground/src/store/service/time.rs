@@ -12,6 +12,8 @@ use pitr_format::Ts;
 use pitr_proto::kvrpcpb::*;
 use tonic::Status;
 
+use crate::cdc::host::Host;
+
 /// TiKV: `storage.max-ts.max-drift`.
 const DRIFT: Duration = Duration::from_secs(60);
 
@@ -50,27 +52,19 @@ impl Raised {
     }
 }
 
-/// What a store knows of PD's clock.
-pub trait TimeSource: Send + Sync + 'static {
-    /// The time at PD; `None` if PD does not answer. Blocks.
-    fn now(&self) -> Option<Ts>;
-    /// A client was ahead of it. Returns false if the store serves the request all the same.
-    fn is_ahead(&self, reason: &str) -> bool;
-}
-
 /// Compares the timestamps of clients with PD's clock.
 #[derive(Clone)]
 pub struct TimeGuard {
-    source: Arc<dyn TimeSource>,
+    host: Arc<dyn Host>,
     /// The last one that PD gave: most requests are behind it.
     known: Arc<AtomicU64>,
 }
 
 impl TimeGuard {
-    /// Asks `source` when a timestamp is newer than all that it gave before.
-    pub fn new(source: Arc<dyn TimeSource>) -> Self {
+    /// Asks `host` when a timestamp is newer than all that it gave before.
+    pub fn new(host: Arc<dyn Host>) -> Self {
         TimeGuard {
-            source,
+            host,
             known: Arc::default(),
         }
     }
@@ -82,7 +76,7 @@ impl TimeGuard {
             return Ok(());
         };
         // Without PD nobody can say that it is wrong.
-        let Some(now) = self.source.now() else {
+        let Ok(now) = self.host.timestamp() else {
             return Ok(());
         };
         self.known.fetch_max(now.get(), Ordering::AcqRel);
@@ -93,7 +87,7 @@ impl TimeGuard {
             "invalid max_ts update: {} exceeds the limit {now}, source={kind}",
             raised.ts
         );
-        match self.source.is_ahead(&reason) {
+        match self.host.panic(&reason) {
             true => Err(Status::unavailable(reason)),
             false => Ok(()),
         }
