@@ -35,14 +35,14 @@ use crate::bench::Bench;
 use crate::capture::{END, events_of, runtime};
 use crate::clock::timed_async;
 use crate::limits::{self, Corpus};
-use crate::rows::{REGIONS, Shape};
+use crate::rows::Shape;
 use crate::{Error, Result, archive};
 
 /// RocksDB without its own log.
 struct NoLog(RocksEngine);
 
 impl Engine for NoLog {
-    fn write(&self, ops: &[EngineOp]) -> std::result::Result<(), EngineError> {
+    fn write(&self, ops: &[EngineOp]) -> Result<(), EngineError> {
         let mut batch =
             WriteBatch::with_capacity_bytes(ops.iter().map(EngineOp::encoded_size).sum());
         for op in ops {
@@ -57,11 +57,11 @@ impl Engine for NoLog {
         written.map_err(|e| self.0.error("write", e))
     }
 
-    fn ingest(&self, cf: EngineCf, files: &[PathBuf]) -> std::result::Result<(), EngineError> {
+    fn ingest(&self, cf: EngineCf, files: &[PathBuf]) -> Result<(), EngineError> {
         self.0.ingest(cf, files)
     }
 
-    fn get(&self, cf: EngineCf, key: &[u8]) -> std::result::Result<Option<Vec<u8>>, EngineError> {
+    fn get(&self, cf: EngineCf, key: &[u8]) -> Result<Option<Vec<u8>>, EngineError> {
         self.0.get(cf, key)
     }
 
@@ -70,7 +70,7 @@ impl Engine for NoLog {
         cf: EngineCf,
         start: &[u8],
         end: &[u8],
-    ) -> Box<dyn Iterator<Item = std::result::Result<Pair, EngineError>> + 'a> {
+    ) -> Box<dyn Iterator<Item = Result<Pair, EngineError>> + 'a> {
         self.0.scan(cf, start, end)
     }
 }
@@ -92,7 +92,7 @@ impl ImportHost for Host {
         Arc::clone(&self.engine)
     }
 
-    fn region(&self, _: &Context) -> std::result::Result<Region, RegionError> {
+    fn region(&self, _: &Context) -> Result<Region, RegionError> {
         Ok(Region::default())
     }
 
@@ -108,7 +108,7 @@ impl ImportHost for Host {
         &self,
         context: &Context,
         change: impl FnOnce(&Region) -> R,
-    ) -> std::result::Result<R, Box<errorpb::Error>> {
+    ) -> Result<R, Box<errorpb::Error>> {
         let _alone = self.writes.lock();
         Ok(change(&self.region(context)?))
     }
@@ -127,7 +127,7 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
     let source = tempfile::tempdir()?;
     let url = format!("local://{}", source.path().display());
     let (storage, events) = (open_url(&url)?, events_of(&corpus));
-    runtime.block_on(archive::write(storage.clone(), REGIONS, 256 << 20, events))?;
+    runtime.block_on(archive::write(storage.clone(), 256 << 20, events))?;
     let slices = runtime.block_on(archive::slices(storage))?;
     let requests = requests(slices.into_iter(), &url)?;
     let path = Path {

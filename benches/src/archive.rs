@@ -9,24 +9,22 @@ use pitr_restore_worker::{Archive, Env};
 use pitr_storage::SharedStorage;
 
 use crate::Result;
-use crate::capture::{Capture, END, send};
+use crate::capture::{Capture, END, send, send_all};
 use crate::check::expect_count;
-use crate::rows::region;
+use crate::rows::{REGIONS, region};
 
-/// Writes `events` of the regions 1 to `regions`, slices closed at `slice_limit`.
+/// Writes `events` of the regions 1 to [`REGIONS`], slices closed at `slice_limit`.
 pub async fn write(
     storage: SharedStorage,
-    regions: u64,
     slice_limit: u64,
     events: Vec<SourceEvent>,
 ) -> Result<()> {
-    write_in(storage, regions, slice_limit, events, 1).await
+    write_in(storage, slice_limit, events, 1).await
 }
 
 /// The same in several flushes.
 pub async fn write_in(
     storage: SharedStorage,
-    regions: u64,
     slice_limit: u64,
     events: Vec<SourceEvent>,
     flushes: usize,
@@ -38,9 +36,9 @@ pub async fn write_in(
         backup_schema_version: SCHEMA_VERSION,
     });
     storage.put(object_name::BACKUP_META, meta.into()).await?;
-    let mut capture = Capture::start(storage.clone(), 1..=regions, slice_limit).await?;
+    let mut capture = Capture::start(storage.clone(), REGIONS, slice_limit).await?;
     // Readers refuse a log that has no progress for some keys, so two empty regions cover the rest.
-    let (mut before, mut after) = (region(regions + 2), region(regions + 1));
+    let (mut before, mut after) = (region(REGIONS + 2), region(REGIONS + 1));
     before.range = EncodedRange::new(Bytes::new(), region(1).range.start);
     after.range.end = Bytes::new();
     for region in [before, after] {
@@ -56,9 +54,7 @@ pub async fn write_in(
     let (total, mut events) = (events.len(), events.into_iter());
     for flush in 0..flushes {
         let count = total * (flush + 1) / flushes - total * flush / flushes;
-        for event in events.by_ref().take(count) {
-            send(capture.observer(), event).await?;
-        }
+        send_all(capture.observer(), events.by_ref().take(count)).await?;
         capture.flush_at(Ts::new(flush as u64 + 2)).await?;
     }
     let metas = storage.list(object_name::META_DIR).await?.len();

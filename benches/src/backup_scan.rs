@@ -13,14 +13,13 @@ use pitr_foundation::cluster::Cluster;
 use pitr_operations::snapshot::backup::{self, Progress};
 use pitr_playground::{Playground, PlaygroundConfig};
 use pitr_proto::backup::backup_client::BackupClient;
-use pitr_proto::backup::storage_backend::Backend;
-use pitr_proto::backup::{BackupRequest, Local, StorageBackend};
+use pitr_proto::backup::{BackupRequest, StorageBackend};
 use pitr_restore::Options;
 use pitr_restore::registration::{RegisteredRestore, Registration};
 use pitr_restore::write::write;
 use pitr_restore_worker::Env;
 use pitr_storage::cloud::CloudAccess;
-use pitr_storage::open_url;
+use pitr_storage::{backend_of_url, open_url};
 use pitr_timeline::CheckedState;
 use tempfile::TempDir;
 
@@ -93,11 +92,11 @@ async fn fill(playground: Playground, dir: TempDir, corpus: &Arc<Corpus>) -> Res
     })
 }
 
-fn backend(dir: &TempDir) -> StorageBackend {
-    let path = dir.path().display().to_string();
-    StorageBackend {
-        backend: Some(Backend::Local(Local { path })),
-    }
+fn backend(dir: &TempDir) -> Result<StorageBackend> {
+    Ok(backend_of_url(&format!(
+        "local://{}",
+        dir.path().display()
+    ))?)
 }
 
 /// Asks for everything at once.
@@ -107,7 +106,7 @@ async fn ask(source: &Source) -> Result<Duration> {
     let request = BackupRequest {
         cluster_id: pd.cluster_id(),
         end_version: source.ts.get(),
-        storage_backend: Some(backend(&dir)),
+        storage_backend: Some(backend(&dir)?),
         ..BackupRequest::default()
     };
     let stores = StoreChannels::new(pd);
@@ -128,7 +127,7 @@ async fn ask(source: &Source) -> Result<Duration> {
 async fn take(source: &Source) -> Result<Duration> {
     let dir = tempfile::tempdir()?;
     let request = backup::Request {
-        storage: backend(&dir),
+        storage: backend(&dir)?,
         clouds: CloudAccess::default(),
         ranges: Vec::new(),
         at: None,

@@ -8,13 +8,6 @@ use std::time::{Duration, Instant};
 use crate::Result;
 use crate::clock::rate;
 
-/// How long a bench is repeated.
-#[derive(Clone, Copy, Debug)]
-pub struct Rounds {
-    /// Wall time; at least two rounds are made.
-    pub wall: Duration,
-}
-
 /// One run over the bench's bytes: the CPU time it took.
 type Run = Box<dyn FnMut() -> Result<Duration>>;
 
@@ -87,8 +80,8 @@ impl Bench {
         });
     }
 
-    /// Measures and prints.
-    pub fn run(mut self, rounds: Rounds) -> Result<()> {
+    /// Measures for this wall time, but at least two rounds, and prints.
+    pub fn run(mut self, wall: Duration) -> Result<()> {
         // A misspelled limit would be left out of the sum without a trace.
         for need in self.paths.iter().flat_map(|path| &path.needs) {
             if !self.limits.iter().any(|limit| limit.name == *need) {
@@ -97,7 +90,7 @@ impl Bench {
         }
         let began = Instant::now();
         let mut round = 0;
-        while round < 2 || began.elapsed() < rounds.wall {
+        while round < 2 || began.elapsed() < wall {
             for limit in &mut self.limits {
                 limit.best = limit.best.min((limit.run)()?);
             }

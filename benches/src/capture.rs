@@ -10,7 +10,7 @@ use pitr_format::{EncodedRange, RecordBatch, Ts};
 use pitr_observer::{
     Env, Flusher, FlusherConfig, Observer, ObserverConfig, ObserverHandle, SendError, SourceEvent,
 };
-use pitr_storage::{Payload, SharedStorage, open_url};
+use pitr_storage::{Payload, SharedStorage, Storage, open_url};
 use prometheus::Registry;
 use tokio::runtime::Runtime;
 
@@ -20,7 +20,7 @@ use crate::check::expect_count;
 use crate::clock::timed_async;
 use crate::limits::{self, Corpus};
 use crate::rows::{REGIONS, Shape, region};
-use crate::{Error, Result, stages};
+use crate::{Result, stages};
 
 /// Bytes of rows that the observer may hold: more than any bench sends.
 const MEMORY: u64 = 4 << 30;
@@ -31,16 +31,11 @@ pub const END: Ts = Ts::new(1 << 62);
 pub struct Capture {
     observer: ObserverHandle,
     flusher: Flusher,
-    storage: SharedStorage,
 }
 
 impl Capture {
-    /// Starts an observer of all keys with two shards, and a subscription for each of `regions`. It encrypts if the storage has keys.
-    pub async fn start(
-        storage: SharedStorage,
-        regions: impl IntoIterator<Item = u64>,
-        slice_limit: u64,
-    ) -> Result<Self> {
+    /// Starts an observer of all keys with two shards, and a subscription for the regions 1 to `regions`. It encrypts if the storage has keys.
+    pub async fn start(storage: SharedStorage, regions: u64, slice_limit: u64) -> Result<Self> {
         let env = Env::with_registry(&Registry::new(), MEMORY)?;
         let config = ObserverConfig {
             slice_limit,
@@ -53,8 +48,8 @@ impl Capture {
         let observer =
             Observer::start_with_cipher(config, env.clone(), [EncodedRange::ALL], cipher)?;
         let config = FlusherConfig::new(1);
-        let flusher = Flusher::open(storage.clone(), config, &env).await?;
-        for id in regions {
+        let flusher = Flusher::open(storage, config, &env).await?;
+        for id in 1..=regions {
             let started = SourceEvent::Started {
                 sub: id,
                 region: region(id),
@@ -62,11 +57,7 @@ impl Capture {
             };
             send(&observer, started).await?;
         }
-        Ok(Capture {
-            observer,
-            flusher,
-            storage,
-        })
+        Ok(Capture { observer, flusher })
     }
 
     /// Where events go.
@@ -74,12 +65,7 @@ impl Capture {
         &self.observer
     }
 
-    /// Seals what was sent and makes it durable.
-    pub async fn flush(&mut self) -> Result<Flushed> {
-        self.flush_at(Ts::new(1)).await
-    }
-
-    /// The same as the flush of this moment.
+    /// Seals what was sent and makes it durable, as the flush of this moment.
     pub async fn flush_at(&mut self, ts: Ts) -> Result<Flushed> {
         let mut generation = self.observer.seal().await?;
         if let Some(fault) = generation.faults().first() {
@@ -94,14 +80,6 @@ impl Capture {
         self.flusher.flush(&mut generation, ts).await?;
         Ok(flushed)
     }
-
-    /// Removes what was flushed, so that the next round writes into an empty storage.
-    pub async fn clear(&self) -> Result<()> {
-        for object in self.storage.list("v1/").await? {
-            self.storage.delete(&object.path).await?;
-        }
-        Ok(())
-    }
 }
 
 /// Totals over the slices of a flush.
@@ -112,13 +90,47 @@ pub struct Flushed {
     stored_bytes: u64,
 }
 
-impl Flushed {
-    /// Fails unless the slices hold `records` of `bytes` in total, and `sink` has received them.
-    pub fn check(&self, records: u64, bytes: u64, sink: &Sink) -> Result<()> {
-        expect_count("records captured", self.records, records)?;
-        expect_count("bytes captured", self.plain_bytes, bytes)?;
-        let uploaded = sink.change.discarded_bytes.swap(0, Relaxed);
-        expect_count("bytes uploaded", uploaded, self.stored_bytes)
+/// A capture into a storage that counts the bytes of log files and drops them.
+pub struct MeasuredCapture {
+    capture: Capture,
+    sink: Arc<ChangedStorage<Discard>>,
+}
+
+impl MeasuredCapture {
+    /// See [`Capture::start`]. It encrypts with `keys` if there are any.
+    pub async fn start(keys: &Keys, regions: u64, slice_limit: u64) -> Result<Self> {
+        let sink = Arc::new(ChangedStorage {
+            storage: open_url("memory://")?,
+            change: Discard::new(|path| path.ends_with(".log")),
+        });
+        let capture = Capture::start(keys.open(sink.clone()), regions, slice_limit).await?;
+        Ok(MeasuredCapture { capture, sink })
+    }
+
+    /// CPU time of `feed` and a flush. Fails unless the slices hold `records` of `bytes` in total, and the storage has received them.
+    pub async fn round(
+        &mut self,
+        records: u64,
+        bytes: u64,
+        feed: impl AsyncFnOnce(&ObserverHandle) -> Result<()>,
+    ) -> Result<Duration> {
+        let (time, flushed) = timed_async(async {
+            feed(&self.capture.observer).await?;
+            self.capture.flush_at(Ts::new(1)).await
+        })
+        .await;
+
+        let flushed = flushed?;
+        expect_count("records captured", flushed.records, records)?;
+        expect_count("bytes captured", flushed.plain_bytes, bytes)?;
+        let uploaded = self.sink.change.discarded_bytes.swap(0, Relaxed);
+        expect_count("bytes uploaded", uploaded, flushed.stored_bytes)?;
+
+        // The next round writes into an empty storage.
+        for object in self.sink.list("v1/").await? {
+            self.sink.delete(&object.path).await?;
+        }
+        Ok(time)
     }
 }
 
@@ -151,17 +163,6 @@ impl Change for Discard {
     }
 }
 
-/// A storage that counts the bytes of log files and drops them.
-pub type Sink = Arc<ChangedStorage<Discard>>;
-
-/// Where the figures' slices go.
-pub fn nowhere() -> Result<Sink> {
-    Ok(Arc::new(ChangedStorage {
-        storage: open_url("memory://")?,
-        change: Discard::new(|path| path.ends_with(".log")),
-    }))
-}
-
 /// Hands an event over, waiting while the queue is full.
 pub async fn send(observer: &ObserverHandle, event: SourceEvent) -> Result<()> {
     match observer.try_send(event) {
@@ -169,6 +170,17 @@ pub async fn send(observer: &ObserverHandle, event: SourceEvent) -> Result<()> {
         Err(SendError::Full(event)) => Ok(observer.send(event).await?),
         Err(closed) => Err(closed.into()),
     }
+}
+
+/// [`send`] for each of the events.
+pub async fn send_all(
+    observer: &ObserverHandle,
+    events: impl IntoIterator<Item = SourceEvent>,
+) -> Result<()> {
+    for event in events {
+        send(observer, event).await?;
+    }
+    Ok(())
 }
 
 /// The events of a corpus, then the resolved ts of every region.
@@ -213,22 +225,10 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
 pub fn path(corpus: Arc<Corpus>, keys: &Keys) -> Result<impl FnMut() -> Result<Duration> + use<>> {
     let runtime = runtime()?;
     let limit = ObserverConfig::default().slice_limit;
-    let sink = nowhere()?;
-    let start = Capture::start(keys.open(sink.clone()), 1..=REGIONS, limit);
-    let mut capture = runtime.block_on(start)?;
+    let mut capture = runtime.block_on(MeasuredCapture::start(keys, REGIONS, limit))?;
     Ok(move || {
         let events = events_of(&corpus);
-        runtime.block_on(async {
-            let (time, flushed) = timed_async(async {
-                for event in events {
-                    send(&capture.observer, event).await?;
-                }
-                capture.flush().await
-            })
-            .await;
-            flushed?.check(corpus.record_count(), corpus.bytes, &sink)?;
-            capture.clear().await?;
-            Ok::<_, Error>(time)
-        })
+        let feed = async |observer: &ObserverHandle| send_all(observer, events).await;
+        runtime.block_on(capture.round(corpus.record_count(), corpus.bytes, feed))
     })
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::Result;
+
 /// CPU time of all threads of this process so far, user and kernel.
 pub fn process_cpu() -> Duration {
     let now = clock_gettime(ClockId::ProcessCPUTime);
@@ -16,6 +18,12 @@ pub fn timed<T>(work: impl FnOnce() -> T) -> (Duration, T) {
     let before = process_cpu();
     let value = work();
     (process_cpu() - before, value)
+}
+
+/// [`timed`] for work that can fail, and whose result is not needed.
+pub fn cpu_time<T>(work: impl FnOnce() -> Result<T>) -> Result<Duration> {
+    let (time, result) = timed(work);
+    result.map(|_| time)
 }
 
 /// [`timed`] for a future, with whatever runs beside it.

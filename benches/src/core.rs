@@ -11,10 +11,6 @@ use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
 use crate::Result;
 
-fn allowed() -> Result<CpuSet> {
-    Ok(sched_getaffinity(None::<Pid>)?)
-}
-
 /// The processors that this process was given, before [`keep_to`] narrowed them.
 static GIVEN: LazyLock<rustix::io::Result<CpuSet>> =
     LazyLock::new(|| sched_getaffinity(None::<Pid>));
@@ -29,7 +25,7 @@ pub fn keep_to(count: usize) -> Result<()> {
 
 /// Leaves the processor that the measuring process keeps to; without another one it is shared.
 pub fn leave() -> Result<()> {
-    let (taken, mut others) = (allowed()?, CpuSet::new());
+    let (taken, mut others) = (sched_getaffinity(None::<Pid>)?, CpuSet::new());
     let free = (0..CpuSet::MAX_CPU).filter(|cpu| !taken.is_set(*cpu));
     free.for_each(|cpu| others.set(cpu));
     // Refused if none of these exists.

@@ -59,7 +59,7 @@ struct Feed {
     messages: Arc<[ChangeDataEvent]>,
 }
 
-type Events = BoxStream<'static, std::result::Result<ChangeDataEvent, Status>>;
+type Events = BoxStream<'static, Result<ChangeDataEvent, Status>>;
 
 #[tonic::async_trait]
 impl ChangeData for Feed {
@@ -68,7 +68,7 @@ impl ChangeData for Feed {
     async fn event_feed(
         &self,
         _: Request<Streaming<ChangeDataRequest>>,
-    ) -> std::result::Result<Response<Events>, Status> {
+    ) -> Result<Response<Events>, Status> {
         Err(Status::unimplemented("EventFeedV2 only"))
     }
 
@@ -77,7 +77,7 @@ impl ChangeData for Feed {
     async fn event_feed_v2(
         &self,
         request: Request<Streaming<ChangeDataRequest>>,
-    ) -> std::result::Result<Response<Events>, Status> {
+    ) -> Result<Response<Events>, Status> {
         let messages = Arc::clone(&self.messages);
         let registered = stream::once(registered(request.into_inner()));
         let events = registered.flat_map(move |requests| match requests {
@@ -92,7 +92,7 @@ impl ChangeData for Feed {
 type Requests = Streaming<ChangeDataRequest>;
 
 /// Waits until every region is registered.
-async fn registered(mut requests: Requests) -> std::result::Result<Requests, Status> {
+async fn registered(mut requests: Requests) -> Result<Requests, Status> {
     for _ in 0..REGIONS {
         if requests.message().await?.is_none() {
             return Err(Status::invalid_argument("not all regions were registered"));

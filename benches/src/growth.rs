@@ -7,15 +7,15 @@
 
 use std::time::Duration;
 
+use pitr_encryption::Keys;
 use pitr_format::RecordBatch;
-use pitr_observer::{ObserverConfig, SourceEvent};
+use pitr_observer::{ObserverConfig, ObserverHandle, SourceEvent};
 use pitr_storage::open_url;
 use tokio::runtime::Runtime;
 
-use crate::capture::{Capture, END, nowhere, runtime, send};
-use crate::clock::timed_async;
+use crate::capture::{END, MeasuredCapture, runtime, send_all};
 use crate::restore::restore_once;
-use crate::rows::{REGIONS, Rows, Shape};
+use crate::rows::{REGIONS, Rows, Shape, rows_per_region};
 use crate::{Error, Result, archive};
 
 /// Events of one slice in the growth over regions.
@@ -30,6 +30,10 @@ struct Series {
 }
 
 impl Series {
+    fn new(name: &'static str) -> Self {
+        Series { name, first: None }
+    }
+
     fn print(&mut self, x: u64, events: u64, best: Duration) {
         let cost = best.as_nanos() as f64 / events.max(1) as f64;
         let first = *self.first.get_or_insert(cost);
@@ -56,87 +60,49 @@ fn steps(most: u64) -> impl Iterator<Item = u64> {
 }
 
 fn regions(runtime: &Runtime, most: u64) -> Result<()> {
-    let mut series = Series {
-        name: "capture-regions",
-        first: None,
-    };
-    let rows = Rows::new(Shape::Short);
+    let mut series = Series::new("capture-regions");
     let slice_bytes = SLICE_EVENTS * Shape::Short.row_bytes() as u64;
     for regions in steps(most) {
         let each = most / regions * SLICE_EVENTS;
-        let mut best = Duration::MAX;
-        for _ in 0..RUNS {
-            let events = batches(&rows, regions, each, SLICE_EVENTS / 4)?;
-            best = best.min(runtime.block_on(captured(regions, each, slice_bytes, events))?);
-        }
+        let best = runtime.block_on(captured(regions, each, SLICE_EVENTS / 4, slice_bytes))?;
         series.print(regions, regions * each, best);
     }
     Ok(())
 }
 
 fn slices(runtime: &Runtime, most: u64, megabytes: usize) -> Result<()> {
-    let mut series = Series {
-        name: "capture-slices",
-        first: None,
-    };
-    let rows = Rows::new(Shape::Short);
+    let mut series = Series::new("capture-slices");
+    let slice_limit = ObserverConfig::default().slice_limit;
     let events = (megabytes as u64 * 1_000_000 / Shape::Short.row_bytes() as u64).max(most);
     for regions in steps(most) {
         let each = events / regions;
-        let mut best = Duration::MAX;
-        for _ in 0..RUNS {
-            let events = batches(&rows, regions, each, 16)?;
-            let limit = ObserverConfig::default().slice_limit;
-            best = best.min(runtime.block_on(captured(regions, each, limit, events))?);
-        }
+        let best = runtime.block_on(captured(regions, each, 16, slice_limit))?;
         series.print(regions, regions * each, best);
     }
     Ok(())
 }
 
-/// Events of `size` rows, the regions in turn.
-fn batches(rows: &Rows, regions: u64, each: u64, size: u64) -> Result<Vec<SourceEvent>> {
-    let mut events = Vec::new();
-    for first in (0..each).step_by(size as usize) {
-        for sub in 1..=regions {
-            let mut records = RecordBatch::default();
-            for n in first..each.min(first + size) {
-                rows.row(sub, n).records(Shape::Short, &mut records)?;
-            }
-            events.push(SourceEvent::Batch { sub, records });
-        }
-    }
-    Ok(events)
-}
-
-/// CPU time to send and flush `events`, which hold `each` short rows of `regions` regions.
-async fn captured(
-    regions: u64,
-    each: u64,
-    slice_limit: u64,
-    events: Vec<SourceEvent>,
-) -> Result<Duration> {
-    let sink = nowhere()?;
-    let mut capture = Capture::start(sink.clone(), 1..=regions, slice_limit).await?;
-    let (time, flushed) = timed_async(async {
-        for event in events {
-            send(capture.observer(), event).await?;
-        }
-        capture.flush().await
-    })
-    .await;
+/// The least CPU time to send and flush `each` short rows of `regions` regions, in events of `size` rows.
+async fn captured(regions: u64, each: u64, size: u64, slice_limit: u64) -> Result<Duration> {
     let rows = regions * each;
-    flushed?.check(rows, rows * Shape::Short.row_bytes() as u64, &sink)?;
-    Ok(time)
+    let bytes = rows * Shape::Short.row_bytes() as u64;
+    let mut best = Duration::MAX;
+    for _ in 0..RUNS {
+        let batches = Rows::new(Shape::Short).batches(regions, each, size)?;
+        let events = batches
+            .into_iter()
+            .map(|(sub, records)| SourceEvent::Batch { sub, records });
+        let feed = async |observer: &ObserverHandle| send_all(observer, events).await;
+        let mut capture = MeasuredCapture::start(&Keys::default(), regions, slice_limit).await?;
+        best = best.min(capture.round(rows, bytes, feed).await?);
+    }
+    Ok(best)
 }
 
 fn versions(runtime: &Runtime, megabytes: usize) -> Result<()> {
-    let mut series = Series {
-        name: "restore-versions",
-        first: None,
-    };
+    let mut series = Series::new("restore-versions");
     let rows = Rows::new(Shape::Short);
-    let each = (megabytes as u64 * 1_000_000 / Shape::Short.row_bytes() as u64 / REGIONS).max(1);
+    let each = rows_per_region(Shape::Short, megabytes);
     for versions in [1, 10, 1000] {
         let mut events = Vec::new();
         for sub in 1..=REGIONS {
@@ -151,7 +117,7 @@ fn versions(runtime: &Runtime, megabytes: usize) -> Result<()> {
         }
         let best = runtime.block_on(async {
             let storage = open_url("memory://")?;
-            archive::write(storage.clone(), REGIONS, 256 << 20, events).await?;
+            archive::write(storage.clone(), 256 << 20, events).await?;
             let mut best = Duration::MAX;
             for _ in 0..RUNS {
                 best = best.min(restore_once(storage.clone(), REGIONS * each).await?);

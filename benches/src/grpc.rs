@@ -12,20 +12,20 @@ use std::time::Duration;
 
 use pitr_budget::MemoryBudget;
 use pitr_cluster::cdc::{CdcClient, CdcEvent, CdcOptions, SubId, Subscription};
+use pitr_encryption::Keys;
 use pitr_format::{EncodedRange, Ts};
-use pitr_observer::{ObserverConfig, SourceEvent};
+use pitr_observer::{ObserverConfig, ObserverHandle, SourceEvent};
 use pitr_proto::cdcpb::change_data_client::ChangeDataClient;
 use pitr_proto::cdcpb::change_data_request::{Register, Request as Kind};
 use pitr_proto::cdcpb::event::Event as Content;
 use pitr_proto::cdcpb::{ChangeDataRequest, Header};
 use pitr_proto::metapb;
-use tokio::runtime::Runtime;
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Endpoint;
 
 use crate::bench::Bench;
-use crate::capture::{Capture, END, nowhere, runtime, send, slice_limits};
+use crate::capture::{END, MeasuredCapture, runtime, send, slice_limits};
 use crate::check::expect_count;
 use crate::clock::timed_async;
 use crate::limits::Corpus;
@@ -90,7 +90,13 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
     bench.stage("matcher", &["receive-decode"], move || {
         also.block_on(matched(&peer.address, records))
     });
-    bench.whole(&[], path(runtime, sender, records, corpus.bytes)?);
+
+    let (limit, bytes) = (ObserverConfig::default().slice_limit, corpus.bytes);
+    let mut capture = runtime.block_on(MeasuredCapture::start(&Keys::default(), REGIONS, limit))?;
+    bench.whole(&[], move || {
+        let feed = async |observer: &ObserverHandle| pump(&sender.address, observer).await;
+        runtime.block_on(capture.round(records, bytes, feed))
+    });
     Ok(bench)
 }
 
@@ -193,43 +199,19 @@ async fn next(events: &mut pitr_cluster::cdc::CdcEvents) -> Result<CdcEvent> {
     }
 }
 
-fn path(
-    runtime: Arc<Runtime>,
-    sender: Arc<Sender>,
-    records: u64,
-    bytes: u64,
-) -> Result<impl FnMut() -> Result<Duration>> {
-    let limit = ObserverConfig::default().slice_limit;
-    let sink = nowhere()?;
-    let start = Capture::start(sink.clone(), 1..=REGIONS, limit);
-    let mut capture = runtime.block_on(start)?;
-    Ok(move || {
-        runtime.block_on(async {
-            let (time, flushed) = timed_async(async {
-                pump(&sender.address, &capture).await?;
-                capture.flush().await
-            })
-            .await;
-            flushed?.check(records, bytes, &sink)?;
-            capture.clear().await?;
-            Ok(time)
-        })
-    })
-}
-
 /// From the socket into the observer until everything is resolved.
-async fn pump(address: &str, capture: &Capture) -> Result<()> {
+async fn pump(address: &str, observer: &ObserverHandle) -> Result<()> {
     let (_client, mut events) = subscribe(address)?;
     loop {
         match next(&mut events).await? {
             CdcEvent::Records { sub, records } => {
                 let sub = sub.0;
-                send(capture.observer(), SourceEvent::Batch { sub, records }).await?;
+                send(observer, SourceEvent::Batch { sub, records }).await?;
             }
             CdcEvent::Resolved { subs, ts } => {
                 for sub in subs {
                     let sub = sub.0;
-                    send(capture.observer(), SourceEvent::Resolved { sub, ts }).await?;
+                    send(observer, SourceEvent::Resolved { sub, ts }).await?;
                 }
                 if ts == END {
                     return Ok(());

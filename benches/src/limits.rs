@@ -7,6 +7,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use pitr_format::record::append_record;
 use pitr_format::sha256::Sha256;
 use pitr_format::{Cf, RecordBatch, RecordRef};
 use rocksdb::{
@@ -18,7 +19,7 @@ use zstd::zstd_safe::{CCtx, CParameter, DCtx, compress_bound, get_error_name};
 use crate::Result;
 use crate::bench::Bench;
 use crate::check::expect_count;
-use crate::clock::timed;
+use crate::clock::{cpu_time, timed};
 use crate::rows::{REGIONS, Rows, Shape, rows_per_region};
 
 /// Rows that one event carries.
@@ -43,23 +44,14 @@ pub struct Corpus {
 impl Corpus {
     /// About `megabytes` of rows over [`REGIONS`] regions, whose events take turns.
     pub fn new(shape: Shape, megabytes: usize) -> Result<Arc<Self>> {
-        let (rows, per_region) = (Rows::new(shape), rows_per_region(shape, megabytes));
-        let mut events = Vec::new();
-        for first in (0..per_region).step_by(EVENT_ROWS as usize) {
-            for region in 1..=REGIONS {
-                let mut records = RecordBatch::default();
-                for n in first..per_region.min(first + EVENT_ROWS) {
-                    rows.row(region, n).records(shape, &mut records)?;
-                }
-                events.push((region, records));
-            }
-        }
+        let per_region = rows_per_region(shape, megabytes);
+        let events = Rows::new(shape).batches(REGIONS, per_region, EVENT_ROWS)?;
         let mut slices = vec![(Cf::Default, Vec::new()); 2 * (REGIONS as usize + 1)];
         for (region, records) in &events {
             for record in records {
                 let slice = &mut slices[2 * *region as usize + record.cf as usize];
                 slice.0 = record.cf;
-                frame(record, &mut slice.1);
+                append_record(&mut slice.1, record.key, record.value)?;
             }
         }
         slices.retain(|(_, plain)| !plain.is_empty());
@@ -91,14 +83,7 @@ impl Corpus {
     }
 }
 
-fn frame(record: RecordRef<'_>, out: &mut Vec<u8>) {
-    for part in [record.key, record.value] {
-        out.extend_from_slice(&(part.len() as u32).to_le_bytes());
-        out.extend_from_slice(part);
-    }
-}
-
-fn zstd<T>(result: std::result::Result<T, usize>) -> Result<T> {
+fn zstd<T>(result: Result<T, usize>) -> Result<T> {
     result.map_err(|code| format!("zstd: {}", get_error_name(code)).into())
 }
 
@@ -154,15 +139,14 @@ pub fn compress(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
     let corpus = Arc::clone(corpus);
     let (mut context, mut out) = (compressor()?, Vec::new());
     bench.limit("zstd-1", move || {
-        let (time, done) = timed(|| {
+        cpu_time(|| {
             for (_, slice) in &corpus.slices {
                 out.clear();
                 out.reserve(compress_bound(slice.len()));
                 zstd(context.compress2(&mut out, slice))?;
             }
             Ok(())
-        });
-        done.map(|()| time)
+        })
     });
     Ok(())
 }
@@ -190,7 +174,7 @@ pub fn decompress(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
     }
     let (mut context, mut out) = (DCtx::create(), Vec::new());
     bench.limit("unzstd", move || {
-        let (time, done) = timed(|| {
+        cpu_time(|| {
             for (frame, len) in &frames {
                 out.clear();
                 out.reserve(*len);
@@ -198,8 +182,7 @@ pub fn decompress(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
                 expect_count("bytes decompressed", found as u64, *len as u64)?;
             }
             Ok(())
-        });
-        done.map(|()| time)
+        })
     });
     Ok(())
 }
@@ -246,8 +229,7 @@ pub fn sort(bench: &mut Bench, corpus: &Arc<Corpus>) {
 pub fn sst(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
     let (pairs, dir) = (sorted_pairs(corpus), tempfile::tempdir()?);
     bench.limit("sst-lz4", move || {
-        let (time, done) = timed(|| write_ssts(&pairs, dir.path()));
-        done.map(|_| time)
+        cpu_time(|| write_ssts(&pairs, dir.path()))
     });
     Ok(())
 }
@@ -264,7 +246,7 @@ pub fn scan(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
     let records = corpus.record_count();
     bench.limit("scan", move || {
         let _dir = &dir;
-        let (time, done) = timed(|| {
+        cpu_time(|| {
             let mut found = 0;
             for cf in &families {
                 let mut options = ReadOptions::default();
@@ -281,8 +263,7 @@ pub fn scan(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
                 scan.status()?;
             }
             expect_count("records scanned", found, records)
-        });
-        done.map(|()| time)
+        })
     });
     Ok(())
 }
@@ -296,13 +277,12 @@ pub fn ingest(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
         let db = open(&dir.path().join("db"))?;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        let (time, done) = timed(|| {
+        cpu_time(|| {
             for (cf, path) in files {
                 db.ingest_external_file_cf_opts(family(&db, cf)?, &options, vec![path])?;
             }
             Ok(())
-        });
-        done.map(|()| time)
+        })
     });
     Ok(())
 }
@@ -339,13 +319,12 @@ pub fn memtable(bench: &mut Bench, corpus: &Arc<Corpus>) {
     bench.limit("memtable", move || {
         let dir = tempfile::tempdir()?;
         let db = open(dir.path())?;
-        let (time, done) = timed(|| -> Result<()> {
+        cpu_time(|| {
             for cf in [Cf::Default, Cf::Write] {
                 write_batches(&db, cf, &pairs[cf as usize])?;
             }
             Ok(())
-        });
-        done.map(|()| time)
+        })
     });
 }
 

@@ -53,7 +53,7 @@ use clap::{Parser, Subcommand, value_parser};
 static ALLOCATOR: pitr_allocator::Jemalloc = pitr_allocator::Jemalloc;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
-type Result<T> = std::result::Result<T, Error>;
+type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Measures the paths of tikv-pitr against the machine.
 ///
@@ -191,7 +191,7 @@ fn benchmarks() -> Vec<Benchmark> {
             name: format!("{path}-{shape}"),
             run: Box::new(move |args| {
                 let wall = Duration::try_from_secs_f64(args.seconds)?;
-                make(shape, args.megabytes)?.run(bench::Rounds { wall })
+                make(shape, args.megabytes)?.run(wall)
             }),
         }));
     }

@@ -66,7 +66,7 @@ impl Data {
     pub fn new(megabytes: usize) -> Result<Self> {
         let corpus = Corpus::new(Shape::Long, megabytes.max(1))?;
         let storage = open_url("memory://")?;
-        let writing = archive::write(storage.clone(), REGIONS, SLICE_LIMIT, events_of(&corpus));
+        let writing = archive::write(storage.clone(), SLICE_LIMIT, events_of(&corpus));
         crate::capture::runtime()?.block_on(writing)?;
         Ok(Data {
             storage,
@@ -75,52 +75,40 @@ impl Data {
         })
     }
 
-    /// MB/s of so many processes together.
+    /// MB/s of so many processes together for a restore into a new engine; fails unless all records arrive.
     fn restore(&self, processes: usize, line: Option<u64>) -> Result<f64> {
-        // Several partitions for each process.
-        let partition = self.bytes / REGIONS / 2;
-        let took = restore(&self.storage, self.records, processes, line, partition)?;
-        Ok(self.bytes as f64 / took.as_secs_f64() / 1e6)
+        let storage = &self.storage;
+        // Its threads may use the processors that this one may use now.
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .enable_all()
+            .build()?;
+        runtime.block_on(async {
+            let (plan, _) = archive::plan_all(storage.clone()).await?;
+            let dir = tempfile::tempdir()?;
+            let engine = Arc::new(RocksEngine::open(&dir.path().join("db"))?);
+            let (ledger, began) = (MemoryLedger::default(), Instant::now());
+            let all = (0..processes).map(|_| {
+                let storage = match line {
+                    Some(rate) => behind_line(storage, rate),
+                    None => storage.clone(),
+                };
+                let mut options = RestoreOptions::rocks(dir.path(), Env::default());
+                // Several partitions for each process.
+                options.batch_bytes = self.bytes / REGIONS / 2;
+                if line.is_some() {
+                    // One partition at a time, because there are few for so many processes.
+                    options.sort_memory = 24 << 20;
+                }
+                work(&plan, storage, &ledger, &engine, options)
+            });
+            try_join_all(all).await?;
+            let elapsed = began.elapsed();
+            let count = |cf| engine.scan(cf, &[], &[]).count() as u64;
+            let found = count(EngineCf::Default) + count(EngineCf::Write);
+            expect_count("records restored", found, self.records)?;
+            Ok(self.bytes as f64 / elapsed.as_secs_f64() / 1e6)
+        })
     }
-}
-
-/// How long `processes` take together for a restore into a new engine; fails unless `records` arrive.
-fn restore(
-    storage: &SharedStorage,
-    records: u64,
-    processes: usize,
-    line: Option<u64>,
-    partition: u64,
-) -> Result<Duration> {
-    // Its threads may use the processors that this one may use now.
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(async {
-        let (plan, _) = archive::plan_all(storage.clone()).await?;
-        let dir = tempfile::tempdir()?;
-        let engine = Arc::new(RocksEngine::open(&dir.path().join("db"))?);
-        let (ledger, began) = (MemoryLedger::default(), Instant::now());
-        let all = (0..processes).map(|_| {
-            let storage = match line {
-                Some(rate) => behind_line(storage, rate),
-                None => storage.clone(),
-            };
-            let mut options = RestoreOptions::rocks(dir.path(), Env::default());
-            options.batch_bytes = partition;
-            if line.is_some() {
-                // One partition at a time, because there are few for so many processes.
-                options.sort_memory = 24 << 20;
-            }
-            work(&plan, storage, &ledger, &engine, options)
-        });
-        try_join_all(all).await?;
-        let elapsed = began.elapsed();
-        let count = |cf| engine.scan(cf, &[], &[]).count() as u64;
-        let found = count(EngineCf::Default) + count(EngineCf::Write);
-        expect_count("records restored", found, records)?;
-        Ok(elapsed)
-    })
 }
 
 async fn work(

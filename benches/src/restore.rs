@@ -14,7 +14,7 @@ use crate::bench::Bench;
 use crate::capture::{events_of, runtime};
 use crate::clock::timed_async;
 use crate::limits::{self, Corpus};
-use crate::rows::{REGIONS, Shape};
+use crate::rows::Shape;
 use crate::{Error, Result, archive, stages};
 
 /// Slices as large as they come.
@@ -41,12 +41,8 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
 /// The whole path, from a log that is encrypted with `keys` if there are any.
 pub fn path(corpus: &Corpus, keys: &Keys) -> Result<impl FnMut() -> Result<Duration> + use<>> {
     let (runtime, storage) = (runtime()?, keys.open(open_url("memory://")?));
-    runtime.block_on(archive::write(
-        storage.clone(),
-        REGIONS,
-        SLICE_LIMIT,
-        events_of(corpus),
-    ))?;
+    let events = events_of(corpus);
+    runtime.block_on(archive::write(storage.clone(), SLICE_LIMIT, events))?;
     let written = corpus.records().count() as u64;
     Ok(move || runtime.block_on(restore_once(storage.clone(), written)))
 }

@@ -122,6 +122,21 @@ impl Rows {
         self.version(region, scattered, n)
     }
 
+    /// The first `each` rows of the regions 1 to `regions`, in batches of `size` rows whose regions take turns.
+    pub fn batches(&self, regions: u64, each: u64, size: u64) -> Result<Vec<(u64, RecordBatch)>> {
+        let mut batches = Vec::new();
+        for first in (0..each).step_by(size as usize) {
+            for region in 1..=regions {
+                let mut records = RecordBatch::default();
+                for n in first..each.min(first + size) {
+                    self.row(region, n).records(self.shape, &mut records)?;
+                }
+                batches.push((region, records));
+            }
+        }
+        Ok(batches)
+    }
+
     /// The version that transaction `n` writes of key `number`.
     pub fn version(&self, region: u64, number: u32, n: u64) -> Row {
         let mut random = Random(region << 40 ^ n);

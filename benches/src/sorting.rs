@@ -19,7 +19,7 @@ use crate::check::expect_count;
 use crate::clock::timed_async;
 use crate::limits::{self, Corpus};
 use crate::restore::restore_once;
-use crate::rows::{REGIONS, Shape};
+use crate::rows::Shape;
 use crate::{Error, Result, archive};
 
 /// Slices as sidecars write them: each region has some in each flush.
@@ -42,12 +42,7 @@ pub fn bench(shape: Shape, megabytes: usize) -> Result<Bench> {
     let runtime = runtime()?;
     let storage = open_url("memory://")?;
     let events = events_of(&corpus);
-    runtime.block_on(archive::write(
-        storage.clone(),
-        REGIONS,
-        SLICE_LIMIT,
-        events,
-    ))?;
+    runtime.block_on(archive::write(storage.clone(), SLICE_LIMIT, events))?;
     let records = corpus.records().count() as u64;
     let storage: SharedStorage = Arc::new(ChangedStorage {
         storage,
@@ -91,19 +86,15 @@ pub fn history(megabytes: usize) -> Result<()> {
             change: Reads::default(),
         });
         let storage: SharedStorage = counted.clone();
-        let writing = archive::write_in(
-            storage.clone(),
-            REGIONS,
-            SLICE_LIMIT,
-            events_of(&corpus),
-            flushes,
-        );
+        let writing = archive::write_in(storage.clone(), SLICE_LIMIT, events_of(&corpus), flushes);
         runtime.block_on(writing)?;
         let reads = || counted.change.all.swap(0, Relaxed);
         reads();
         let log = runtime.block_on(restore_once(storage.clone(), records))?;
         let log_reads = reads();
-        let sorting = runtime.block_on(sort(storage.clone(), records))?.0;
+        let sorting = runtime
+            .block_on(sort(storage.clone(), records, Limits::default()))?
+            .0;
         reads();
         let unsorted_reads = || counted.change.of_unsorted_log.swap(0, Relaxed);
         unsorted_reads();
@@ -127,18 +118,13 @@ pub fn limited(megabytes: usize) -> Result<()> {
     let runtime = runtime()?;
     let storage = open_url("memory://")?;
     let events = events_of(&corpus);
-    runtime.block_on(archive::write(
-        storage.clone(),
-        REGIONS,
-        SLICE_LIMIT,
-        events,
-    ))?;
+    runtime.block_on(archive::write(storage.clone(), SLICE_LIMIT, events))?;
     let limits = Limits {
         cpu_percent: 25,
         ..Limits::default()
     };
     let began = Instant::now();
-    let (cpu, _) = runtime.block_on(sort_within(storage, records, limits))?;
+    let (cpu, _) = runtime.block_on(sort(storage, records, limits))?;
     let share = cpu.as_secs_f64() / began.elapsed().as_secs_f64();
     println!("sorting-limited to 25 %: {:.0} %", share * 100.0);
     Ok(())
@@ -146,22 +132,13 @@ pub fn limited(megabytes: usize) -> Result<()> {
 
 /// Sorts everything, and forgets it.
 async fn sort_once(storage: SharedStorage, records: u64) -> Result<Duration> {
-    let (time, object) = sort(storage.clone(), records).await?;
+    let (time, object) = sort(storage.clone(), records, Limits::default()).await?;
     storage.delete(&object).await?;
     Ok(time)
 }
 
-/// Sorts everything into one object.
-async fn sort(storage: SharedStorage, records: u64) -> Result<(Duration, String)> {
-    sort_within(storage, records, Limits::default()).await
-}
-
-/// The same within limits; fails unless all `records` are in the object.
-async fn sort_within(
-    storage: SharedStorage,
-    records: u64,
-    limits: Limits,
-) -> Result<(Duration, String)> {
+/// Sorts everything into one object; fails unless all `records` are in it.
+async fn sort(storage: SharedStorage, records: u64, limits: Limits) -> Result<(Duration, String)> {
     let dir = tempfile::tempdir()?;
     let archive = Archive::open(storage, Env::default()).await?;
     let request = SortRequest {

@@ -15,7 +15,7 @@ use pitr_restore_worker::sst::rocks::RocksSstFactory;
 use crate::Result;
 use crate::bench::Bench;
 use crate::check::expect_count;
-use crate::clock::timed;
+use crate::clock::{cpu_time, timed};
 use crate::limits::Corpus;
 use crate::rows::REGIONS;
 
@@ -79,14 +79,13 @@ pub fn verify_slices(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
     let sealed: Vec<_> = built.into_iter().map(stored).collect();
     let bytes = corpus.bytes;
     bench.stage("verify", &["crc64", "sha256", "unzstd"], move || {
-        let (time, done) = timed(|| -> Result<()> {
+        cpu_time(|| {
             let mut found = 0;
             for (info, stored) in &sealed {
                 found += verify_slice(info, stored, SLICE_LIMIT)?.len() as u64;
             }
             expect_count("bytes verified", found, bytes)
-        });
-        done.map(|()| time)
+        })
     });
     Ok(())
 }
@@ -113,7 +112,7 @@ pub fn sort(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
     let (corpus, dir) = (Arc::clone(corpus), tempfile::tempdir()?);
     let records = corpus.record_count();
     bench.stage("sorter", &["copy", "sort"], move || {
-        let (time, done) = timed(|| -> Result<()> {
+        cpu_time(|| {
             let mut found = 0;
             for sorter in sorters(&corpus, dir.path())? {
                 let sorted = sorter.finish()?;
@@ -125,8 +124,7 @@ pub fn sort(bench: &mut Bench, corpus: &Arc<Corpus>) -> Result<()> {
                 }
             }
             expect_count("records out of the sorter", found, records)
-        });
-        done.map(|()| time)
+        })
     });
     Ok(())
 }
