@@ -42,20 +42,6 @@ impl Filtered {
         self.out_of_range += other.out_of_range;
         self.unreferenced_value += other.unreferenced_value;
     }
-
-    fn count(&mut self, class: LeftOut) {
-        match class {
-            LeftOut::Window => self.out_of_window += 1,
-            LeftOut::LockOrRollback => self.lock_or_rollback += 1,
-            LeftOut::Range => self.out_of_range += 1,
-        }
-    }
-}
-
-enum LeftOut {
-    Window,
-    LockOrRollback,
-    Range,
 }
 
 /// Takes what passes the filter.
@@ -111,7 +97,7 @@ impl Filter {
         };
         let (encoded, ts) = check_versioned(key).map_err(|e| malformed(&e))?;
         if !self.in_ranges(encoded) {
-            filtered.count(LeftOut::Range);
+            filtered.out_of_range += 1;
             return Ok(());
         }
         let after_start = match cf {
@@ -119,7 +105,7 @@ impl Filter {
             Cf::Default => ts >= self.shift,
         };
         if !after_start || ts > self.restored {
-            filtered.count(LeftOut::Window);
+            filtered.out_of_window += 1;
             return Ok(());
         }
         let renamed = if self.rewrite.is_identity() {
@@ -127,7 +113,7 @@ impl Filter {
         } else {
             let (user_key, _) = decode_prefix(encoded).map_err(|e| malformed(&e))?;
             let Some(new) = self.rewrite.apply(&user_key, &key[encoded.len()..]) else {
-                filtered.count(LeftOut::Range);
+                filtered.out_of_range += 1;
                 return Ok(());
             };
             Some(new)
@@ -154,7 +140,7 @@ fn write_record<S: Sink>(
 ) -> Result<(), S::Error> {
     match record.kind {
         WriteType::Lock | WriteType::Rollback => {
-            filtered.count(LeftOut::LockOrRollback);
+            filtered.lock_or_rollback += 1;
             return Ok(());
         }
         WriteType::Put if record.short_value.is_none() && sink.needs_references() => {

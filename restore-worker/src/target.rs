@@ -6,18 +6,17 @@
 
 use std::any::Any;
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_env::{Spawn, unblock};
-use pitr_format::{Cf, Class, EncodedRange};
+use pitr_format::{Class, EncodedRange};
 use pitr_proto::backup::File;
 
 use crate::base::Base;
-use crate::engine::{Engine, EngineCf};
+use crate::engine::{Engine, ingest_into};
 use crate::sst::SstFile;
 
 /// Why the target did not take files.
@@ -176,17 +175,8 @@ impl<E: Engine> Target for EngineTarget<E> {
 
     async fn ingest(&self, _: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
         let engine = Arc::clone(&self.engine);
-        let of = |cf: Cf| -> Vec<PathBuf> {
-            ssts.iter()
-                .filter(|s| s.cf == cf)
-                .map(|s| s.path.clone())
-                .collect()
-        };
-        let (default, write) = (of(Cf::Default), of(Cf::Write));
-        let ingest = move || {
-            engine.ingest(EngineCf::Default, &default)?;
-            engine.ingest(EngineCf::Write, &write)
-        };
+        let files: Vec<_> = ssts.iter().map(|sst| (sst.cf, sst.path.clone())).collect();
+        let ingest = move || ingest_into(engine.as_ref(), &files);
         match unblock(self.spawner.as_ref(), ingest).await {
             Ok(result) => result.map_err(|e| TargetError::new(e.class(), e)),
             Err(lost) => {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use pitr_format::Class;
+use pitr_format::{Cf, Class};
 
 #[cfg(feature = "rocks")]
 pub mod rocks;
@@ -32,11 +32,11 @@ impl EngineCf {
     }
 }
 
-impl From<pitr_format::Cf> for EngineCf {
-    fn from(cf: pitr_format::Cf) -> Self {
+impl From<Cf> for EngineCf {
+    fn from(cf: Cf) -> Self {
         match cf {
-            pitr_format::Cf::Default => EngineCf::Default,
-            pitr_format::Cf::Write => EngineCf::Write,
+            Cf::Default => EngineCf::Default,
+            Cf::Write => EngineCf::Write,
         }
     }
 }
@@ -116,4 +116,17 @@ pub trait Engine: Send + Sync + 'static {
         start: &[u8],
         end: &[u8],
     ) -> Box<dyn Iterator<Item = Result<Pair, EngineError>> + 'a>;
+}
+
+/// Ingests the values before the write records that refer to them.
+pub(crate) fn ingest_into(
+    engine: &impl Engine,
+    files: &[(Cf, PathBuf)],
+) -> Result<(), EngineError> {
+    for cf in [Cf::Default, Cf::Write] {
+        let of_cf = files.iter().filter(|(own, _)| *own == cf);
+        let paths: Vec<_> = of_cf.map(|(_, path)| path.clone()).collect();
+        engine.ingest(cf.into(), &paths)?;
+    }
+    Ok(())
 }

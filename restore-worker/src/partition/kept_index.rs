@@ -17,11 +17,11 @@ impl PartitionIndex {
     /// Keeps the index at a path, where there must be nothing. What is there after a failure is of no use.
     pub fn keep(&self, path: &Path) -> io::Result<()> {
         // A link costs nothing, and the slices are not written any more.
-        if fs::hard_link(self.slices.path(), path).is_err() {
-            fs::copy(self.slices.path(), path)?;
+        if fs::hard_link(&self.slices.path, path).is_err() {
+            fs::copy(&self.slices.path, path)?;
         }
         let mut list = Vec::new();
-        for (partition, end) in self.all.iter().zip(self.slices.ends()) {
+        for (partition, end) in self.all.iter().zip(&self.slices.ends) {
             list.extend(partition.bytes.to_le_bytes());
             list.extend(end.to_le_bytes());
             list.extend((partition.start.len() as u64).to_le_bytes());
@@ -31,9 +31,8 @@ impl PartitionIndex {
         list.extend(length.to_le_bytes());
         list.extend(checksum.to_le_bytes());
         let mut file = File::options().write(true).open(path)?;
-        file.seek(SeekFrom::Start(
-            self.slices.ends().last().copied().unwrap_or(0),
-        ))?;
+        let end_of_slices = self.slices.ends.last().copied().unwrap_or(0);
+        file.seek(SeekFrom::Start(end_of_slices))?;
         file.write_all(&list)?;
         file.sync_all()
     }
@@ -70,10 +69,11 @@ impl PartitionIndex {
         if all.is_empty() || ends.last() != Some(&begin) {
             return Err(ErrorKind::InvalidData.into());
         }
+        let path = path.to_owned();
         Ok(PartitionIndex {
             files: assign_files(&all, files),
             blocks: Default::default(),
-            slices: SliceIndex::open(file, path.to_owned(), ends),
+            slices: SliceIndex { file, path, ends },
             all,
         })
     }

@@ -74,15 +74,7 @@ impl PartitionIndex {
 
     /// The keys of a partition, in the archive. Together they are all keys.
     pub(crate) fn range(&self, partition: usize) -> EncodedRange {
-        let start = |partition: usize| {
-            self.all
-                .get(partition)
-                .map(|partition| partition.start.clone())
-        };
-        EncodedRange::new(
-            start(partition).unwrap_or_default(),
-            start(partition + 1).unwrap_or_default(),
-        )
+        Partition::keys(&self.all, partition)
     }
 
     /// About how many bytes a partition has.

@@ -98,10 +98,10 @@ fn head(bytes: &[u8]) -> [u8; HEAD] {
 
 /// The slices of a restore, by partition.
 pub(super) struct SliceIndex {
-    file: File,
-    path: PathBuf,
+    pub file: File,
+    pub path: PathBuf,
     /// Where the slices of each partition end in the file. They begin where those of the partition before it end.
-    ends: Vec<u64>,
+    pub ends: Vec<u64>,
 }
 
 /// Where the next slices of a partition are read.
@@ -112,20 +112,6 @@ pub(crate) struct SlicePosition {
 }
 
 impl SliceIndex {
-    /// Slices in a file that [`SliceIndex::path`] named, with what [`SliceIndex::ends`] gave.
-    pub fn open(file: File, path: PathBuf, ends: Vec<u64>) -> Self {
-        SliceIndex { file, path, ends }
-    }
-
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Where the slices of each partition end in the file.
-    pub fn ends(&self) -> &[u64] {
-        &self.ends
-    }
-
     pub fn begin(&self, partition: usize) -> SlicePosition {
         let end = |partition: Option<usize>| partition.map_or(0, |partition| self.ends[partition]);
         SlicePosition {

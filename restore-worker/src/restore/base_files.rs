@@ -75,10 +75,7 @@ pub async fn check_base(base: &Base, options: &RestoreOptions) -> Result<BaseChe
 pub(super) fn scratch_of(options: &RestoreOptions) -> Result<Scratch, RestoreError> {
     let temp_dir = &options.temp_dir;
     let opened = Scratch::open(temp_dir, options.env.random.as_ref());
-    opened.map_err(|source| RestoreError::TempDir {
-        path: temp_dir.clone(),
-        source,
-    })
+    opened.map_err(|source| disk_error(temp_dir, source))
 }
 
 /// What the metadata of a snapshot has to say of the entries in a file.

@@ -51,15 +51,12 @@ impl<'a> Fetching<'a> {
         checked: &mut BTreeSet<&'a str>,
     ) -> Result<(), RestoreError> {
         for range in ranges {
-            for RegionFiles {
-                region,
-                keys,
-                files,
-            } in self.by_region(range).await?
-            {
-                let fetched = self.target.prefetch(&region, &keys, self.snapshot, &files);
+            for part in self.by_region(range).await? {
+                let fetched =
+                    self.target
+                        .prefetch(&part.region, &part.keys, self.snapshot, &part.files);
                 if let Err(error) = fetched.await {
-                    self.check_unread(&error, &files, checked).await?;
+                    self.check_unread(&error, &part.files, checked).await?;
                 }
             }
         }
@@ -77,26 +74,23 @@ impl<'a> Fetching<'a> {
             self.prefetch_unchecked(ranges, &mut checked).await?;
         }
         while let Some(range) = pending.pop() {
-            for RegionFiles {
-                region,
-                keys,
-                files,
-            } in self.by_region(&range).await?
-            {
+            for part in self.by_region(&range).await? {
                 self.progress.touch_target();
-                let fetched = self.target.fetch(&region, &keys, self.snapshot, &files);
+                let fetched =
+                    self.target
+                        .fetch(&part.region, &part.keys, self.snapshot, &part.files);
                 let Err(error) = fetched.await else {
                     attempt = 0;
                     continue;
                 };
-                self.check_unread(&error, &files, &mut checked).await?;
+                self.check_unread(&error, &part.files, &mut checked).await?;
                 attempt += 1;
                 if attempt >= self.options.attempts || error.class() == Class::Permanent {
                     return Err(error.into());
                 }
-                tracing::debug!(target: "restore_retries", ?keys, attempt, %error, "the target is asked again to fetch files");
+                tracing::debug!(target: "restore_retries", keys = ?part.keys, attempt, %error, "the target is asked again to fetch files");
                 back_off_as_asked(clock, attempt, error.wait).await;
-                pending.push(keys);
+                pending.push(part.keys);
             }
         }
         for file in self.files {

@@ -29,7 +29,6 @@ mod unchanged_files;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use pitr_archive::scratch::Scratch;
 use pitr_format::{Class, EncodedRange};
 use pitr_storage::{SharedStorage, StorageError};
 
@@ -369,16 +368,11 @@ impl SharedRestore<'_> {
         progress: Arc<Progress>,
         needs_sha256: bool,
     ) -> Result<Outcome, RestoreError> {
-        let env = &options.env;
-        let limit = env.budget.limit();
+        let limit = options.env.budget.limit();
         if limit < MIN_MEMORY {
             return Err(RestoreError::TooLittleMemory { limit });
         }
-        let scratch = Scratch::open(&options.temp_dir, env.random.as_ref());
-        let dir = scratch.map_err(|source| RestoreError::TempDir {
-            path: options.temp_dir.clone(),
-            source,
-        })?;
+        let dir = base_files::scratch_of(&options)?;
         let inputs = self.inputs();
         let amounts = [
             self.plan.write.plain_bytes,

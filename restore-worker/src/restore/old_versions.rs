@@ -91,21 +91,12 @@ impl Loader<'_> {
 }
 
 /// Why a part could not be added.
+#[derive(Debug, thiserror::Error)]
 enum AddError {
-    Table(TableError),
-    Sort(SortError),
-}
-
-impl From<TableError> for AddError {
-    fn from(error: TableError) -> Self {
-        AddError::Table(error)
-    }
-}
-
-impl From<SortError> for AddError {
-    fn from(error: SortError) -> Self {
-        AddError::Sort(error)
-    }
+    #[error(transparent)]
+    Table(#[from] TableError),
+    #[error(transparent)]
+    Sort(#[from] SortError),
 }
 
 impl Selection {

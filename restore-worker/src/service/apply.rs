@@ -30,7 +30,6 @@ use super::destination::Destination;
 use super::error::{ImportError, Reading};
 use super::policy::Transfer;
 use super::slices::SliceReader;
-use super::storages::Opened;
 use crate::engine::{EngineCf, EngineOp};
 use crate::filter::without_rollback_marks;
 
@@ -76,7 +75,7 @@ pub(super) async fn apply<H: Destination>(
     shared.cache.grow(&mut held, write_bytes as u64)?;
     for (meta, rule) in &slices {
         let slice = reader.slice(meta, &mut held).await?;
-        check_keys(meta, rule, &slice.plain, &reading(&opened, meta))?;
+        check_keys(meta, rule, &slice.plain, &reader.reading(meta))?;
     }
     let mut writer = Writer {
         shared: Arc::clone(shared),
@@ -90,7 +89,7 @@ pub(super) async fn apply<H: Destination>(
     let last = slices.len() - 1;
     for (index, (meta, rule)) in slices.into_iter().enumerate() {
         let slice = reader.slice(&meta, &mut writer.memory).await?;
-        let reading = reading(&opened, &meta);
+        let reading = reader.reading(&meta);
         let work = move |_: &H| {
             writer.add_slice(&meta, &rule, &slice, &reading)?;
             if index == last {
@@ -124,14 +123,6 @@ fn check_keys(
         }
     }
     Ok(())
-}
-
-fn reading(opened: &Opened, meta: &KvMeta) -> Reading {
-    Reading {
-        uri: opened.storage.uri(),
-        name: meta.name.clone(),
-        into: "memory".to_owned(),
-    }
 }
 
 fn column_family(meta: &KvMeta) -> Result<Cf, ImportError> {

@@ -15,7 +15,7 @@ use tempfile::NamedTempFile;
 use super::destination::{Destination, IngestFile};
 use super::host::{ImportHost, RegionError};
 use super::import_dir::{ImportDir, Record, checksum_of};
-use crate::engine::{Engine, EngineCf, EngineError};
+use crate::engine::ingest_into;
 use crate::sst::Tables;
 
 /// TiKV's words, including their spelling.
@@ -133,20 +133,6 @@ fn rewrite_upload(
     builder.finish()?;
     copy.as_file().sync_all()?;
     Ok(copy)
-}
-
-pub(super) fn ingest_into(
-    engine: &impl Engine,
-    files: &[(Cf, PathBuf)],
-) -> Result<(), EngineError> {
-    for cf in [Cf::Default, Cf::Write] {
-        let of_cf = files
-            .iter()
-            .filter(|(c, _)| *c == cf)
-            .map(|(_, path)| path.clone());
-        engine.ingest(EngineCf::from(cf), &of_cf.collect::<Vec<_>>())?;
-    }
-    Ok(())
 }
 
 fn locate(dir: &ImportDir, ssts: &[SstMeta]) -> Result<Vec<(Cf, PathBuf)>, RegionError> {

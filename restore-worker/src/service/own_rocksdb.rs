@@ -11,10 +11,10 @@ use pitr_proto::kvrpcpb::Context;
 use pitr_proto::metapb::{Region, RegionEpoch};
 
 use super::destination::{Destination, ingest_checked};
-use super::ingest::{failed, ingest_into};
+use super::ingest::failed;
 use super::{ImportDir, ImportError, RegionError};
 use crate::engine::rocks::RocksEngine;
-use crate::engine::{Engine, EngineOp};
+use crate::engine::{Engine, EngineOp, ingest_into};
 use crate::sst::Tables;
 
 /// Beyond this, the epochs of the regions with the lowest IDs are forgotten.

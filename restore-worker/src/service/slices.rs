@@ -33,12 +33,6 @@ pub(super) struct SliceReader<'a> {
     pub(super) max_slice_bytes: u64,
 }
 
-/// What is compared with the request, cached or not.
-enum Proof {
-    Holds,
-    Fails(String),
-}
-
 impl SliceReader<'_> {
     /// The proven slice. `held` is the memory of the call, which grows for the time of the read.
     pub(super) async fn slice(
@@ -79,10 +73,10 @@ impl SliceReader<'_> {
             };
             let slice = self.cache.get(&name, load).await?;
             match prove(meta, &slice) {
-                Proof::Holds => return Ok(slice),
+                Ok(()) => return Ok(slice),
                 // The object may have been replaced since: what it holds now decides.
-                Proof::Fails(_) if !fresh => self.cache.remove(&name),
-                Proof::Fails(what) => {
+                Err(_) if !fresh => self.cache.remove(&name),
+                Err(what) => {
                     self.cache.remove(&name);
                     return Err(self.reading(meta).damaged(what));
                 }
@@ -158,7 +152,7 @@ impl SliceReader<'_> {
         answer.map_err(|e| self.refused(meta, &e))
     }
 
-    fn reading(&self, meta: &KvMeta) -> Reading {
+    pub(super) fn reading(&self, meta: &KvMeta) -> Reading {
         Reading {
             uri: self.opened.storage.uri(),
             name: meta.name.clone(),
@@ -214,17 +208,17 @@ fn decode(
     Ok((plain, sha256, stored_sha256))
 }
 
-/// Compares with the request: length, digest of the encrypted bytes, digest of the plaintext.
-fn prove(meta: &KvMeta, slice: &CachedSlice) -> Proof {
+/// Compares with the request, cached or not: length, digest of the encrypted bytes, digest of the plaintext.
+fn prove(meta: &KvMeta, slice: &CachedSlice) -> Result<(), String> {
     let got = slice.plain.len();
     if meta.length != 0 && got as u64 != meta.length {
-        return Proof::Fails(format!("downloaded size {got}, expected {}", meta.length));
+        return Err(format!("downloaded size {got}, expected {}", meta.length));
     }
     let differ = |what: &str, expected: &[u8], got: &[u8]| {
         let (expected, got) = (hex::encode(expected), hex::encode(got));
         let what =
             format!("{what} file checksums do not match, expect: {expected}, calculate: {got}");
-        Proof::Fails(what)
+        Err(what)
     };
     let encrypted = meta
         .file_encryption_info
@@ -238,5 +232,5 @@ fn prove(meta: &KvMeta, slice: &CachedSlice) -> Proof {
     if !meta.sha256.is_empty() && meta.sha256[..] != slice.sha256[..] {
         return differ("plaintext", &meta.sha256, &slice.sha256);
     }
-    Proof::Holds
+    Ok(())
 }

@@ -127,30 +127,18 @@ fn identity(
         hash.update((bytes.len() as u64).to_le_bytes());
         hash.update(bytes);
     };
-    part(
-        request
-            .storage_backend
-            .clone()
-            .unwrap_or_default()
-            .encode_to_vec(),
-    );
+    let backend = request.storage_backend.clone().unwrap_or_default();
+    let rule = request.rewrite_rule.clone().unwrap_or_default();
+
+    part(backend.encode_to_vec());
     part(output.encode_to_vec());
-    part(
-        request
-            .rewrite_rule
-            .clone()
-            .unwrap_or_default()
-            .encode_to_vec(),
-    );
+    part(rule.encode_to_vec());
     part(request.request_type.to_le_bytes().to_vec());
     for (name, meta) in metas {
         part(name.clone().into_bytes());
         part(meta.encode_to_vec());
-        part(
-            cipher
-                .map(|c| c.fingerprint(&meta.cipher_iv).to_vec())
-                .unwrap_or_default(),
-        );
+        let fingerprint = cipher.map(|key| key.fingerprint(&meta.cipher_iv).to_vec());
+        part(fingerprint.unwrap_or_default());
     }
     hash.finalize()
 }
