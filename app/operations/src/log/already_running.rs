@@ -11,23 +11,23 @@ use pitr_foundation::cluster::Cluster;
 use pitr_foundation::source::Source;
 use pitr_foundation::{ranges, storage, time};
 use pitr_proto::backup::StorageBackend;
+use pitr_storage::Location;
 use pitr_storage::cloud::with_write_checksums;
-use pitr_storage::{Location, SharedStorage};
 use pitr_timeline::archive;
 
 use super::notes::Note;
-use super::start::{NO_END, Request, Started};
+use super::start::{Destination, NO_END, Request, Started};
 
 /// Returns the task that is asked for if it is registered under this name with the same arguments; fails if they differ.
 pub(super) async fn find(
     cluster: &Cluster,
     request: &Request,
-    (backend, storage): (&StorageBackend, &SharedStorage),
+    destination: &Destination,
 ) -> Result<Option<Started>, Failure> {
     let Some((task, _)) = cluster.tasks.find(&request.task).await? else {
         return Ok(None);
     };
-    if let Some(difference) = compare_place(&task, request, backend) {
+    if let Some(difference) = compare_place(&task, request, &destination.backend) {
         let refused = refuse(&task, difference);
         if request.source == Source::Builtin {
             // TiKV reads the registration only when it loads a task.
@@ -59,7 +59,7 @@ pub(super) async fn find(
         return Err(refuse(&task, difference));
     }
     // It is read also to find out whether the credentials still work: they may be why the command is repeated.
-    let info = archive::info(storage.as_ref()).await?;
+    let info = archive::info(destination.storage.as_ref()).await?;
     if let Some(point) = &request.start {
         let start = point.resolve(now, Some(now))?;
         let probe = info.start_probe.as_ref().map(|probe| probe.start_ts);
@@ -73,11 +73,8 @@ pub(super) async fn find(
             return Err(refuse(&task, difference));
         }
     }
-    Ok(Some(running(
-        task,
-        storage.uri(),
-        vec![Note::AlreadyRunning],
-    )))
+    let uri = destination.storage.uri();
+    Ok(Some(running(task, uri, vec![Note::AlreadyRunning])))
 }
 
 /// The report of a task that was registered before. It is noted if the task is paused.
@@ -176,7 +173,6 @@ mod tests {
     use pitr_storage::backend_of_url;
 
     use super::*;
-    use crate::log::start::Destination;
 
     #[tokio::test]
     async fn a_task_on_amazon_gets_checksums_and_one_without_them_still_matches_its_url() {

@@ -2,7 +2,7 @@
 
 use pitr_archive::open::ArchiveInfo;
 use pitr_authority::{AuthorityError, history};
-use pitr_failure::{Code, Failure, advice, command};
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::{ranges, time};
@@ -12,7 +12,7 @@ use pitr_timeline::{archive, catalog, ingest_notes};
 
 use super::notes::Note;
 use super::start::{Inspection, Request, Started, hold_gc};
-use super::take_over;
+use super::{new_log_advice, take_over};
 use crate::preflight::storage_rights;
 
 /// Makes sure that the archive can be continued, and moves the begin of the task to its end.
@@ -35,7 +35,7 @@ pub(super) async fn resume(
     let (task, take_over) = (&request.task, request.take_over);
     let settled = take_over::settle(cluster, storage, task, take_over, request.same_history);
     if let Some(note) = settled.await? {
-        started.notes.push(Note::TakenOver(note));
+        started.notes.push(Note::Text(note));
         // The archive ends earlier now.
         info = archive::info(storage.as_ref()).await?;
         begin_at_end(cluster, request, &info, started)?;
@@ -62,10 +62,7 @@ pub(super) async fn inspect(
         )
         .at(&info.uri)
         .effect("nothing was changed")
-        .action(advice![
-            "start a new log with a snapshot in an empty storage: ",
-            command!["serve", Cluster, Archive]
-        ]));
+        .action(new_log_advice()));
     }
     if let Some(reached) = archive.closed_at() {
         let uri = info.uri.clone();

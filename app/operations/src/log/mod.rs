@@ -19,7 +19,7 @@ mod take_over;
 pub mod uncaptured_keys;
 
 use pitr_cluster::tasks::Task;
-use pitr_failure::{Code, Failure};
+use pitr_failure::{Advice, Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::pause_key::Pause;
@@ -50,6 +50,14 @@ async fn require_safe_change(
         return Ok(());
     }
     hazards::refuse_unsafe_change(cluster, task).await
+}
+
+/// What to do about an archive in which the log cannot continue.
+fn new_log_advice() -> Advice {
+    advice![
+        "start a new log with a snapshot in an empty storage: ",
+        command!["serve", Cluster, Archive]
+    ]
 }
 
 fn not_registered(task: &str) -> Failure {

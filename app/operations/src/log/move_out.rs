@@ -12,7 +12,7 @@ use pitr_archive::{ArchiveError, catalog, meta_index};
 use pitr_authority::AuthorityError;
 use pitr_authority::claim::object;
 use pitr_env::SystemClock;
-use pitr_failure::{Code, Failure, advice, command};
+use pitr_failure::{Code, Failure};
 use pitr_format::catalog::Catalog;
 use pitr_format::chain::{ChainLink, ChainNote};
 use pitr_format::claim::Term;
@@ -22,6 +22,8 @@ use pitr_foundation::storage::if_exists;
 use pitr_foundation::time;
 use pitr_storage::{ObjectVersion, SharedStorage, StorageError};
 use pitr_timeline::snapshot_folders::{self, folder_of, list_path};
+
+use super::new_log_advice;
 
 /// Metas that are read at a time.
 const AT_A_TIME: usize = 16;
@@ -49,10 +51,7 @@ pub async fn move_out_or_close(
             .effect(
                 "nothing was changed; the archive contains only the history of the other cluster",
             )
-            .action(advice![
-                "start a new log with a snapshot in an empty storage: ",
-                command!["serve", Cluster, Archive]
-            ]));
+            .action(new_log_advice()));
     }
     let later = metas_since(archive, begin).await?;
     let is_anonymous =

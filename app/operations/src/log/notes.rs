@@ -5,12 +5,9 @@ use std::time::UNIX_EPOCH;
 
 use pitr_failure::{NextCommand, command};
 use pitr_format::Ts;
-use pitr_foundation::cluster::raw_keys::RawKeys;
 use pitr_foundation::source::Source;
 use pitr_foundation::time;
 use pitr_storage::cloud::CloudLocation;
-
-use crate::preflight::Shortfall;
 
 /// Something that whoever starts a log should know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,8 +29,6 @@ pub enum Note {
         /// Its name.
         task: String,
     },
-    /// A requirement is not met and was accepted.
-    Unmet(Shortfall),
     /// The credentials in the URL of the storage end.
     TemporaryCredentials {
         /// When, in seconds since 1970, if that is known.
@@ -46,22 +41,8 @@ pub enum Note {
         /// Who else has to know it.
         source: Source,
     },
-    /// RawKV data, or regions that were not searched for it.
-    RawKeys(RawKeys),
-    /// What users of a JuiceFS volume have to set.
-    JuiceFs(String),
-    /// Another process that raises checkpoints.
-    Advancer(String),
-    /// TiKV's own log backup is on, or does not answer.
-    OwnLogBackup(String),
-    /// The ranges hold no keys, or also those of others.
-    Ranges(String),
-    /// The cluster holds data of TiDB.
-    Tidb,
-    /// The cluster holds a part of a restore.
-    PartOfRestore(String),
-    /// What another cluster had written into the archive was taken out.
-    TakenOver(String),
+    /// What another check has found, in its own words.
+    Text(String),
 }
 
 impl Note {
@@ -111,7 +92,6 @@ impl fmt::Display for Note {
                 f,
                 "it is paused: {} resumes it", command!["log resume", Cluster, "--task-name {task}"]
             ),
-            Note::Unmet(shortfall) => shortfall.fmt(f),
             Note::TemporaryCredentials { end, source } => {
                 let when = match end {
                     Some(end) => format!("at {}", time::utc_second(*end)),
@@ -136,14 +116,7 @@ impl fmt::Display for Note {
                      and `serve` needs `storage.ca-path`"
                 }
             }),
-            Note::Tidb => f.write_str(pitr_foundation::cluster::tidb::COVERAGE),
-            Note::RawKeys(raw_keys) => f.write_str(&raw_keys.note().unwrap_or_default()),
-            Note::JuiceFs(text)
-            | Note::Advancer(text)
-            | Note::OwnLogBackup(text)
-            | Note::Ranges(text)
-            | Note::PartOfRestore(text)
-            | Note::TakenOver(text) => f.write_str(text),
+            Note::Text(text) => f.write_str(text),
         }
     }
 }

@@ -165,12 +165,7 @@ pub(super) struct Inspection {
 /// Compares a request with the task of its name, and changes nothing. Fails if they differ; `None` if there is no such task.
 pub async fn compare(cluster: &Cluster, request: &Request) -> Result<Option<Started>, Failure> {
     let destination = Destination::open(request).await?;
-    already_running::find(
-        cluster,
-        request,
-        (&destination.backend, &destination.storage),
-    )
-    .await
+    already_running::find(cluster, request, &destination).await
 }
 
 /// Registers the task.
@@ -191,7 +186,7 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
         )
         .await;
     }
-    if let Some(running) = already_running::find(cluster, &request, (backend, storage)).await? {
+    if let Some(running) = already_running::find(cluster, &request, &destination).await? {
         return Ok(running);
     }
     refuse_running(cluster, &request, backend).await?;
@@ -254,13 +249,15 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
     }
     // The same command may have been given twice at once.
     if let Err(TaskError::Exists { .. }) = registered
-        && let Some(running) = already_running::find(cluster, &request, (backend, storage)).await?
+        && let Some(running) = already_running::find(cluster, &request, &destination).await?
     {
         return Ok(running);
     }
     registered?;
     let unmet = inspection.preflight.accepted().into_iter();
-    started.notes.extend(unmet.map(Note::Unmet));
+    started
+        .notes
+        .extend(unmet.map(|shortfall| Note::Text(shortfall.to_string())));
     Ok(started)
 }
 
@@ -289,12 +286,7 @@ pub(super) async fn inspect(
     let safe = hazards::refuse_unsafe_key(cluster, request.source, key.as_ref()).await;
     preflight.require(&STABLE_TIKV, safe)?;
     notes.extend(destination.notes.iter().cloned());
-    notes.extend(
-        raw_keys
-            .clone()
-            .filter(|raw_keys| raw_keys.note().is_some())
-            .map(Note::RawKeys),
-    );
+    notes.extend(raw_keys.as_ref().and_then(RawKeys::note).map(Note::Text));
     let volumes = juicefs::notes(
         cluster,
         &request.ranges,
@@ -303,13 +295,15 @@ pub(super) async fn inspect(
         &request.clouds,
     )
     .await?;
-    notes.extend(volumes.into_iter().map(Note::JuiceFs));
-    notes.extend(advancer::note(cluster).await?.map(Note::Advancer));
-    notes.extend(tidb::schema(cluster).await.map(|_| Note::Tidb));
+    notes.extend(volumes.into_iter().map(Note::Text));
+    notes.extend(advancer::note(cluster).await?.map(Note::Text));
+    if tidb::schema(cluster).await.is_some() {
+        notes.push(Note::Text(tidb::COVERAGE.to_owned()));
+    }
     let has_keys = holds_keys(cluster, &request.ranges, now).await;
-    notes.extend(note_of_no_keys(&request.ranges, has_keys).map(Note::Ranges));
+    notes.extend(note_of_no_keys(&request.ranges, has_keys).map(Note::Text));
     if let Some(last) = LastRestore::read(cluster).await? {
-        notes.extend(last.note_of_part(cluster).await.map(Note::PartOfRestore));
+        notes.extend(last.note_of_part(cluster).await.map(Note::Text));
     }
     let started = Started {
         storage: destination.storage.uri(),
@@ -355,7 +349,7 @@ async fn inspect_source(
 ) -> Result<Vec<Note>, Failure> {
     if request.source == Source::Builtin {
         let notes = own_log_backup::check(cluster, stores, &request.ranges, now, preflight).await?;
-        return Ok(notes.into_iter().map(Note::OwnLogBackup).collect());
+        return Ok(notes.into_iter().map(Note::Text).collect());
     }
     preflight.require(
         &CAPTURED_KEYS,
@@ -446,9 +440,7 @@ fn resolve_start(start: Option<&Point>, now: Ts) -> Result<Ts, Failure> {
     let Some(point) = start else {
         return Ok(now);
     };
-    let ts = point
-        .resolve(now, Some(now))
-        .map_err(|error| Failure::from_error(Code::BadTime, &error))?;
+    let ts = point.resolve(now, Some(now))?;
     if ts > now || ts.is_zero() {
         let what = format!("start-ts {} is not in the past", time::line(ts));
         return Err(Failure::new(Code::BadTime, what)
@@ -463,9 +455,7 @@ fn resolve_end(end: Option<&Point>, now: Ts) -> Result<u64, Failure> {
     let Some(point) = end else {
         return Ok(NO_END);
     };
-    let ts = point
-        .resolve(now, Some(now))
-        .map_err(|error| Failure::from_error(Code::BadTime, &error))?;
+    let ts = point.resolve(now, Some(now))?;
     if ts <= now {
         let what = format!("end-ts {} is not in the future", time::line(ts));
         return Err(Failure::new(Code::BadTime, what)

@@ -9,7 +9,6 @@ use pitr_archive::open::ArchiveInfo;
 use pitr_authority::archive_identity;
 use pitr_authority::history::FORK_CODE;
 pub use pitr_capture::broken_task::GAP_CODE;
-use pitr_cluster::kv::KvError;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Advice, Code, Failure, NextCommand, advice, command};
@@ -33,6 +32,7 @@ use tokio::time::timeout;
 
 use crate::preflight::hazards::{self, Hazard};
 use crate::preflight::own_log_backup::OwnLogs;
+use crate::preflight::prefix_overlap::first_key;
 use crate::retention::pinned::PinnedData;
 
 /// How long a store is waited for.
@@ -440,16 +440,8 @@ async fn describe(
 /// is PD's to tell, and must not wait for one.
 pub(super) async fn holds_keys(cluster: &Cluster, ranges: &[RawRange], now: Ts) -> Option<bool> {
     let client = cluster.kv();
-    let look = async {
-        for (start, end) in ranges {
-            let keys = client.first_keys(start.clone(), end.clone(), now, 1);
-            if !keys.await?.is_empty() {
-                return Ok(true);
-            }
-        }
-        Ok::<_, KvError>(false)
-    };
-    timeout(STORE_PATIENCE, look).await.ok()?.ok()
+    let first = timeout(STORE_PATIENCE, first_key(&client, ranges, now)).await;
+    Some(first.ok()?.ok()?.is_some())
 }
 
 /// A note on ranges without a key, as a mistyped prefix has them. A new cluster is empty, and its log can begin so.

@@ -7,7 +7,7 @@ use pitr_archive::open::StandingClaim;
 use pitr_authority::claim::{ClaimObserver, ClaimState, object, terms};
 use pitr_authority::{AuthorityError, history};
 use pitr_cluster::pd::is_history_lost;
-use pitr_failure::{Code, Failure, advice, command};
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::claim::{Claim, Term};
 use pitr_format::object_name::MOVED_OUT_DIR;
@@ -18,6 +18,7 @@ use pitr_timeline::catalog;
 use tokio::time::{Instant, sleep};
 
 use super::move_out::move_out_or_close;
+use super::new_log_advice;
 
 /// How often the claim is read while nobody may renew it.
 const CLAIM_READS: u32 = 24;
@@ -114,10 +115,7 @@ async fn refuse_moved_out(cluster: &Cluster, storage: &SharedStorage) -> Result<
     Err(Failure::new(Code::HistoryForked, what)
         .at(storage.uri())
         .effect("nothing was changed")
-        .action(advice![
-            "start a new log with a snapshot in an empty storage: ",
-            command!["serve", Cluster, Archive]
-        ]))
+        .action(new_log_advice()))
 }
 
 /// Takes out what others wrote since the last claim of this cluster: how many metas, and up to where its own log
@@ -149,10 +147,7 @@ async fn take_out(
         return Err(Failure::new(Code::HistoryGone, what)
             .at(format!("GC safepoint {}", time::line(gc)))
             .effect("nothing was changed; a log from that time would have a gap")
-            .action(advice![
-                "start a new log with a snapshot in an empty storage: ",
-                command!["serve", Cluster, Archive]
-            ]));
+            .action(new_log_advice()));
     }
     let metas = move_out_or_close(storage, stands, others, proved).await?;
     history::continue_from(&cluster.tasks, &uri, proved).await?;

@@ -66,7 +66,8 @@ fn split(prefix: &[u8]) -> (Vec<RawRange>, Vec<RawRange>) {
     (longer, ended)
 }
 
-async fn first_key(
+/// The first key that is visible in the ranges.
+pub(crate) async fn first_key(
     client: &KvClient,
     ranges: &[RawRange],
     now: Ts,

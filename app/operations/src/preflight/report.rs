@@ -71,12 +71,7 @@ impl Report {
 
     /// Adds a line that is as it should be.
     pub fn add(&mut self, name: impl Into<String>, found: impl Into<String>) {
-        self.findings.push(Finding {
-            name: name.into(),
-            verdict: Verdict::Ok,
-            found: found.into(),
-            action: Advice::default(),
-        });
+        self.mend(name, Verdict::Ok, found, Advice::default());
     }
 
     /// Adds a line with what to do.
