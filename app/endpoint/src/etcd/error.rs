@@ -4,7 +4,6 @@
 use std::io;
 use std::path::PathBuf;
 
-use pitr_format::Class;
 use tonic::Status;
 
 /// Why a request failed.
@@ -49,17 +48,6 @@ pub enum EtcdError {
         /// What is wrong.
         reason: String,
     },
-}
-
-impl EtcdError {
-    /// What the caller can do.
-    pub fn class(&self) -> Class {
-        match self {
-            EtcdError::Journal { .. } => Class::Retry,
-            EtcdError::Compacted | EtcdError::LeaseNotFound => Class::Refresh,
-            _ => Class::Permanent,
-        }
-    }
 }
 
 impl From<EtcdError> for Status {

@@ -7,7 +7,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use pitr_format::Class;
 use serde::{Deserialize, Serialize};
 
 use crate::durable;
@@ -89,16 +88,6 @@ pub enum StateError {
         /// Id asked for.
         wanted: u64,
     },
-}
-
-impl StateError {
-    /// Disk trouble may pass; the rest needs a human.
-    pub fn class(&self) -> Class {
-        match self {
-            StateError::Io { .. } => Class::Retry,
-            StateError::Damaged { .. } | StateError::OtherCluster { .. } => Class::Permanent,
-        }
-    }
 }
 
 /// The file and its content.
