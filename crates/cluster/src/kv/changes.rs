@@ -99,7 +99,7 @@ impl KvClient {
         after: Ts,
         until: Ts,
     ) -> Result<Option<Change>, KvError> {
-        let (after, pd) = (after.max(Ts::new(1)), self.caller().stores().pd());
+        let (after, pd) = (after.max(Ts::new(1)), self.pd());
         let mut unchanged = complement(keys.to_vec());
         let (mut backoff, deadline) = (
             Backoff::for_regions(until.get()),
@@ -172,7 +172,7 @@ impl KvClient {
     }
 
     async fn ask_store(&self, store: u64, request: BackupRequest) -> StoreAnswer {
-        let (stores, mut answer) = (self.caller().stores(), StoreAnswer::default());
+        let (stores, mut answer) = (&self.stores, StoreAnswer::default());
         let reading = async {
             let mut client =
                 BackupClient::new(stores.of(store).await.map_err(|error| error.to_string())?);

@@ -124,7 +124,7 @@ impl KvClient {
                 unary::<_, Response>(channel, "/tikvpb.Tikv/Coprocessor", request)
             };
             let (answer, region) = regions
-                .call(self.caller(), CHECKSUM_CALL, (&start, &end), ask)
+                .call(self, CHECKSUM_CALL, (&start, &end), ask)
                 .await?;
             sum.merge(&answer.into_checksum()?);
             next = start_behind(&region, &end);

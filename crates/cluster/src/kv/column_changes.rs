@@ -8,7 +8,7 @@ use pitr_format::write_cf::{WriteType, WriteView};
 use pitr_format::{EncodedKey, Ts, tidb_keys};
 
 use super::error::KvError;
-use super::record_page::{RecordPage, user_key};
+use super::record_page::user_key;
 use super::scan::KvClient;
 
 /// The result of [`ColumnChangeReader::read`].
@@ -37,7 +37,7 @@ impl ColumnChangeReader {
 
     pub async fn read(&mut self) -> Result<ColumnChanges, KvError> {
         let (start, end) = tidb_keys::reorg_rows();
-        let until = self.client.caller().stores().pd().tso().await?;
+        let until = self.client.pd().tso().await?;
         let mut tables = BTreeMap::new();
         // Unlike the records below, this includes a committed row that still has its lock.
         let mut running = self.client.scan(start.clone(), end.clone(), until);
@@ -85,14 +85,9 @@ impl ColumnChangeReader {
             return Ok(tidb_keys::rewritten_table(row));
         }
         let stored = EncodedKey::encode(key).at(write.start_ts).into_bytes();
-        let page = RecordPage {
-            cf: "default",
-            limit: 1,
-            key_only: false,
-        };
         let (values, _) = self
             .client
-            .record_page(page, key, &stored, &tidb_keys::reorg_rows().1)
+            .record_page("default", 1, key, &stored, &tidb_keys::reorg_rows().1)
             .await?;
         // GC removes only values that were replaced before the checkpoint.
         Ok(values

@@ -9,7 +9,7 @@ use pitr_format::{EncodedKey, key};
 use pitr_proto::kvrpcpb::KvPair;
 
 use super::error::KvError;
-use super::record_page::{RecordPage, user_key};
+use super::record_page::user_key;
 use super::region_call::start_behind;
 use super::scan::KvClient;
 
@@ -51,13 +51,8 @@ impl KvClient {
     ) -> Result<Option<KvPair>, KvError> {
         let mut next = Some(start);
         while let Some(start) = next {
-            let page = RecordPage {
-                cf,
-                limit: 1,
-                key_only: false,
-            };
             let from = EncodedKey::encode(&start).into_bytes();
-            let (records, region) = self.record_page(page, &start, &from, end).await?;
+            let (records, region) = self.record_page(cf, 1, &start, &from, end).await?;
             if let Some(found) = records.into_iter().next() {
                 return Ok(Some(found));
             }

@@ -11,14 +11,13 @@
 //! Source: tikv/client-go `txnkv/txnlock/lock_resolver.go`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use pitr_format::{EncodedKey, Ts};
 use pitr_proto::kvrpcpb::{self, Action, LockInfo, Op};
 
 use super::error::{KvError, hex, refused};
-use super::region_call::RegionCaller;
+use super::scan::KvClient;
 use crate::pd::Region;
 
 /// A transaction with fewer locks than this is resolved key by key; for a larger one the store looks
@@ -109,7 +108,7 @@ fn is_pessimistic(lock: &LockInfo) -> bool {
 
 /// Judges and clears locks. One for each run over a key range, whose regions come one after the other.
 pub(super) struct Resolver {
-    pub caller: Arc<RegionCaller>,
+    pub client: KvClient,
     /// The reader's timestamp; zero pushes nobody.
     pub reader: Ts,
     /// The region that was cleared last, and of which transactions.
@@ -117,9 +116,9 @@ pub(super) struct Resolver {
 }
 
 impl Resolver {
-    pub fn new(caller: Arc<RegionCaller>, reader: Ts) -> Self {
+    pub fn new(client: KvClient, reader: Ts) -> Self {
         Resolver {
-            caller,
+            client,
             reader,
             cleared: Default::default(),
         }
@@ -198,7 +197,7 @@ impl Resolver {
         left: &BTreeSet<Bytes>,
     ) -> Result<(kvrpcpb::CheckSecondaryLocksResponse, Vec<Bytes>), KvError> {
         let (answer, region) = self
-            .caller
+            .client
             .call(
                 "KvCheckSecondaryLocks",
                 first,
@@ -224,7 +223,7 @@ impl Resolver {
     ) -> Result<kvrpcpb::CheckTxnStatusResponse, KvError> {
         let primary = &txn.primary;
         let (answer, _) = self
-            .caller
+            .client
             .call("KvCheckTxnStatus", primary, |mut stub, context, _| {
                 let request = kvrpcpb::CheckTxnStatusRequest {
                     context: Some(context),
@@ -252,7 +251,7 @@ impl Resolver {
         let mut left = txn.keys();
         while let Some(first) = left.first() {
             let (answer, region) = self
-                .caller
+                .client
                 .call("KvResolveLock", first, |mut stub, context, region| {
                     let mut keys = inside(region, &left);
                     let many = keys.len().max(txn.size()) >= WHOLE_REGION_LOCKS;
@@ -297,7 +296,7 @@ impl Resolver {
         let mut left = txn.keys();
         while let Some(first) = left.first() {
             let (answer, region) = self
-                .caller
+                .client
                 .call(
                     "KVPessimisticRollback",
                     first,

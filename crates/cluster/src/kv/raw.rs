@@ -32,7 +32,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::error::KvError;
-use super::region_call::RegionCaller;
+use super::scan::KvClient;
 use crate::pd::Region;
 use crate::stores::StoreChannels;
 
@@ -121,7 +121,7 @@ pub async fn find_raw_keys(
     limit: Duration,
 ) -> Result<Option<RawSearch>, KvError> {
     let search = Arc::new(Search {
-        caller: RegionCaller::new(stores.clone()),
+        client: KvClient::with_stores(stores.clone()),
         newest: Ts::compose(now.physical_ms() + AHEAD_MS, 0),
         state: Mutex::default(),
     });
@@ -144,7 +144,7 @@ pub async fn find_raw_keys(
 }
 
 struct Search {
-    caller: RegionCaller,
+    client: KvClient,
     /// No transaction began later.
     newest: Ts,
     state: Mutex<State>,
@@ -178,7 +178,7 @@ impl Search {
     /// Lists the regions, those first that begin with a raw key, the others in no order: if the time
     /// ends before all were looked into, they are no neighbours.
     async fn plan(&self, ranges: &[EncodedRange], scope: RawScope) -> Result<(), KvError> {
-        let pd = self.caller.stores().pd();
+        let pd = self.client.pd();
         let (mut known, mut bounds, mut others) = (HashSet::new(), Vec::new(), Vec::new());
         let mut holes = 0;
         for range in ranges {
@@ -254,7 +254,7 @@ impl Search {
 
     /// The first keys of a range, of one region.
     async fn page(&self, range: &EncodedRange) -> Page {
-        let Ok(region) = self.caller.stores().pd().region_of(&range.start).await else {
+        let Ok(region) = self.client.pd().region_of(&range.start).await else {
             return Page::Failed;
         };
         let Some(part) = region.range().intersect(range) else {
@@ -274,7 +274,7 @@ impl Search {
             };
             async move { TikvClient::new(channel).raw_scan(request).await }
         };
-        let refusal = match self.caller.attempt("RawScan", &region, &run).await {
+        let refusal = match self.client.attempt("RawScan", &region, &run).await {
             Ok(Ok(answer)) => match answer.kvs.first().and_then(|pair| pair.error.as_ref()) {
                 None => return Page::Keys(answer.kvs, Box::new(region)),
                 Some(error) if error.abort.contains(OTHER_API) => error.abort.clone(),

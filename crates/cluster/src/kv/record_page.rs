@@ -17,22 +17,8 @@ use crate::stores::MAX_MESSAGE;
 
 const CALL: &str = "RawScan";
 
-/// What one request reads.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RecordPage {
-    /// The column family.
-    pub cf: &'static str,
-    /// The most records in the response.
-    pub limit: u32,
-    /// Whether values are left out.
-    pub key_only: bool,
-}
-
-const WRITE_PAGE: RecordPage = RecordPage {
-    cf: "write",
-    limit: 4096,
-    key_only: false,
-};
+/// The most write records in one response.
+const WRITE_PAGE: u32 = 4096;
 
 /// The write records of a range, in ascending order of keys and descending order of time.
 pub(super) struct WriteRecords<'a> {
@@ -49,10 +35,10 @@ impl WriteRecords<'_> {
         };
         let (records, region) = self
             .client
-            .record_page(WRITE_PAGE, &key, &from, &self.end)
+            .record_page("write", WRITE_PAGE, &key, &from, &self.end)
             .await?;
         self.next = match records.last() {
-            Some(last) if records.len() == WRITE_PAGE.limit as usize => {
+            Some(last) if records.len() == WRITE_PAGE as usize => {
                 // All versions of a key are in one region.
                 let key = split_versioned(&last.key).map_or(key, |(key, _)| user_key(key));
                 Some((key, [&last.key[..], &[0]].concat().into()))
@@ -77,11 +63,12 @@ impl KvClient {
         }
     }
 
-    /// Records from `from` (as stored) up to `end` (as a client writes it, empty = no bound) in the region of `key`, and that
-    /// region.
+    /// At most `limit` records of the column family `cf` from `from` (as stored) up to `end` (as a client writes it, empty = no
+    /// bound) in the region of `key`, and that region.
     pub(super) async fn record_page(
         &self,
-        page: RecordPage,
+        cf: &str,
+        limit: u32,
         key: &Bytes,
         from: &Bytes,
         end: &Bytes,
@@ -104,9 +91,8 @@ impl KvClient {
                 }),
                 start_key: part.start,
                 end_key: part.end,
-                limit: page.limit,
-                key_only: page.key_only,
-                cf: page.cf.to_owned(),
+                limit,
+                cf: cf.to_owned(),
                 ..Default::default()
             };
             async move {
@@ -116,7 +102,7 @@ impl KvClient {
                     .await
             }
         };
-        let (answer, region) = self.caller().call_over(CALL, key, run).await?;
+        let (answer, region) = self.call_over(CALL, key, run).await?;
         if let Some(error) = answer.kvs.iter().find_map(|pair| pair.error.as_ref()) {
             return Err(refused(CALL, error));
         }

@@ -2,7 +2,6 @@
 //! are found.
 
 use std::future::Future;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use pitr_format::EncodedKey;
@@ -18,10 +17,11 @@ use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use super::error::{KvError, hex, region_error_text};
+use super::scan::KvClient;
 use crate::backoff::Backoff;
 use crate::net::describe;
 use crate::pd::Region;
-use crate::stores::{CALL_TIMEOUT, MAX_MESSAGE, StoreChannels};
+use crate::stores::{CALL_TIMEOUT, MAX_MESSAGE};
 
 /// About 30 s with the region backoff.
 const ATTEMPTS: u32 = 20;
@@ -59,23 +59,10 @@ region_answer!(
     SplitRegionResponse,
 );
 
-/// Calls by key.
-pub(super) struct RegionCaller {
-    stores: Arc<StoreChannels>,
-}
-
-impl RegionCaller {
-    pub fn new(stores: Arc<StoreChannels>) -> Self {
-        RegionCaller { stores }
-    }
-
-    pub fn stores(&self) -> &Arc<StoreChannels> {
-        &self.stores
-    }
-
+impl KvClient {
     /// Runs `run` with the context of the region of `key` (raw) until it answers without a region
     /// error. The region that answered is returned too: what the answer means depends on it.
-    pub async fn call<T, F, Fut>(
+    pub(super) async fn call<T, F, Fut>(
         &self,
         call: &'static str,
         key: &[u8],
@@ -93,8 +80,8 @@ impl RegionCaller {
         self.call_over(call, key, run).await
     }
 
-    /// [`RegionCaller::call`] for the calls that are not in [`Stub`]: `run` is given the channel.
-    pub async fn call_over<T, F, Fut>(
+    /// [`KvClient::call`] for the calls that are not in [`Stub`]: `run` is given the channel.
+    pub(super) async fn call_over<T, F, Fut>(
         &self,
         call: &'static str,
         key: &[u8],
@@ -109,7 +96,7 @@ impl RegionCaller {
         let mut backoff = Backoff::for_regions(key.len() as u64);
         let mut last = String::new();
         while backoff.attempts() < ATTEMPTS {
-            let region = self.stores.pd().region_of(encoded.as_bytes()).await?;
+            let region = self.pd().region_of(encoded.as_bytes()).await?;
             last = match self.attempt(call, &region, &run).await? {
                 Ok(answer) => return Ok((answer, region)),
                 Err(text) => text,
@@ -127,7 +114,7 @@ impl RegionCaller {
 
     /// Runs `run` once, with a channel to the region's leader. Outer error: give up. Inner error: find
     /// the region again.
-    pub async fn attempt<T, F, Fut>(
+    pub(super) async fn attempt<T, F, Fut>(
         &self,
         call: &'static str,
         region: &Region,

@@ -8,7 +8,8 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use super::error::KvError;
-use super::region_call::{RegionAnswer, RegionCaller};
+use super::region_call::RegionAnswer;
+use super::scan::KvClient;
 use crate::pd::{Region, contiguous_prefix};
 
 /// Regions that are loaded when a reader crosses a boundary.
@@ -21,10 +22,10 @@ pub(super) struct RegionCursor {
 }
 
 impl RegionCursor {
-    /// [`RegionCaller::call_over`] for raw keys that ascend towards `end`.
+    /// [`KvClient::call_over`] for raw keys that ascend towards `end`.
     pub async fn call<T, F, Fut>(
         &mut self,
-        caller: &RegionCaller,
+        client: &KvClient,
         call: &'static str,
         (key, end): (&[u8], &[u8]),
         run: F,
@@ -34,19 +35,19 @@ impl RegionCursor {
         F: Fn(Channel, kvrpcpb::Context, &Region) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        self.seek(caller, key, end).await?;
+        self.seek(client, key, end).await?;
         if let Some(region) = self.ahead.front() {
-            if let Ok(answer) = caller.attempt(call, region, &run).await? {
+            if let Ok(answer) = client.attempt(call, region, &run).await? {
                 return Ok((answer, region.clone()));
             }
         }
         self.ahead.clear();
-        let (answer, region) = caller.call_over(call, key, run).await?;
+        let (answer, region) = client.call_over(call, key, run).await?;
         self.ahead.push_back(region.clone());
         Ok((answer, region))
     }
 
-    async fn seek(&mut self, caller: &RegionCaller, key: &[u8], end: &[u8]) -> Result<(), KvError> {
+    async fn seek(&mut self, client: &KvClient, key: &[u8], end: &[u8]) -> Result<(), KvError> {
         if self.ahead.is_empty() {
             return Ok(());
         }
@@ -64,11 +65,7 @@ impl RegionCursor {
             } else {
                 EncodedKey::encode(end).into_bytes()
             };
-            let regions = caller
-                .stores()
-                .pd()
-                .scan_regions(&key, &end, REGIONS_AHEAD)
-                .await?;
+            let regions = client.pd().scan_regions(&key, &end, REGIONS_AHEAD).await?;
             self.ahead = contiguous_prefix(regions, &key).into();
         }
         Ok(())

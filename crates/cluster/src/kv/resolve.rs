@@ -21,7 +21,8 @@ use tokio::time::sleep;
 use super::error::{KvError, refused};
 use super::lock_page;
 use super::locks::{Resolver, TxnLocks, Verdict};
-use super::region_call::{RegionCaller, start_behind};
+use super::region_call::start_behind;
+use super::scan::KvClient;
 use crate::backoff::Backoff;
 use crate::pd::Region;
 use crate::stores::StoreChannels;
@@ -78,10 +79,10 @@ pub async fn resolve_locks(
     max_version: Ts,
     mode: LockMode,
 ) -> Result<LockReport, KvError> {
-    let caller = Arc::new(RegionCaller::new(stores.clone()));
+    let client = KvClient::with_stores(stores.clone());
     let mut work = Work {
-        resolver: Resolver::new(caller.clone(), Ts::ZERO),
-        caller,
+        resolver: Resolver::new(client.clone(), Ts::ZERO),
+        client,
         max_version,
         mode,
         only_count: false,
@@ -107,7 +108,7 @@ pub async fn resolve_locks(
 type RawRange = (Bytes, Bytes);
 
 struct Work {
-    caller: Arc<RegionCaller>,
+    client: KvClient,
     resolver: Resolver,
     max_version: Ts,
     mode: LockMode,
@@ -139,7 +140,7 @@ impl Work {
         let mut backoff = Backoff::for_regions(self.max_version.get());
         loop {
             let asked = self
-                .caller
+                .client
                 .call("KvScanLock", start, |mut stub, context, region| {
                     let request =
                         lock_page::request(Some(context), region, start, end, self.max_version);
@@ -159,7 +160,7 @@ impl Work {
 
     /// Judges each transaction of a page and clears what is over.
     async fn settle(&mut self, locks: Vec<LockInfo>) -> Result<(), KvError> {
-        let now = self.caller.stores().pd().tso().await?;
+        let now = self.client.pd().tso().await?;
         for txn in TxnLocks::group(locks) {
             let count = txn.locks.len() as u64;
             if self.only_count {

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::error::{KvError, hex, refused};
 use super::locks::{Resolver, TxnLocks, Verdict};
-use super::region_call::{RegionCaller, end_at, start_behind, unary};
+use super::region_call::{end_at, start_behind, unary};
 use super::region_cursor::RegionCursor;
 use super::scan_page::ScanPage;
 use crate::backoff::Backoff;
@@ -32,7 +32,7 @@ const SHORT_LOCK_WAIT: Duration = Duration::from_secs(1);
 /// Reads of one cluster; cheap to share.
 #[derive(Clone)]
 pub struct KvClient {
-    caller: Arc<RegionCaller>,
+    pub(super) stores: Arc<StoreChannels>,
 }
 
 impl KvClient {
@@ -43,20 +43,18 @@ impl KvClient {
 
     /// A client that shares channels with others.
     pub fn with_stores(stores: Arc<StoreChannels>) -> Self {
-        KvClient {
-            caller: Arc::new(RegionCaller::new(stores)),
-        }
+        KvClient { stores }
     }
 
-    pub(super) fn caller(&self) -> &RegionCaller {
-        &self.caller
+    pub(super) fn pd(&self) -> &PdClient {
+        self.stores.pd()
     }
 
     /// Scans `[start, end)` (raw keys, empty end = no bound) as visible at `ts`, ascending.
     pub fn scan(&self, start: impl Into<Bytes>, end: impl Into<Bytes>, ts: Ts) -> Scan {
         Scan {
-            resolver: Resolver::new(self.caller.clone(), ts),
-            caller: self.caller.clone(),
+            resolver: Resolver::new(self.clone(), ts),
+            client: self.clone(),
             regions: RegionCursor::default(),
             next: Some(start.into()),
             end: end.into(),
@@ -102,7 +100,7 @@ impl KvClient {
 
 /// A running scan.
 pub struct Scan {
-    caller: Arc<RegionCaller>,
+    client: KvClient,
     resolver: Resolver,
     regions: RegionCursor,
     /// First raw key that was not scanned yet; `None` = done.
@@ -166,7 +164,7 @@ impl Scan {
     async fn ask(&mut self, start: &Bytes) -> Result<(ScanPage, Region), KvError> {
         self.regions
             .call(
-                &self.caller,
+                &self.client,
                 "KvScan",
                 (start, &self.end),
                 |channel, context, region| {
@@ -210,7 +208,7 @@ impl Scan {
                 None => return Err(refused("KvScan", &error)),
             }
         }
-        let now = self.caller.stores().pd().tso().await?;
+        let now = self.client.pd().tso().await?;
         let mut alive = None;
         for txn in TxnLocks::group(locks) {
             let commit_ts = match self.resolver.judge(&txn, now).await? {

@@ -22,12 +22,7 @@ impl KvClient {
         let (mut left, mut made) = (keys, BTreeMap::new());
         while let Some(first) = left.first() {
             let encoded = EncodedKey::encode(first);
-            let region = self
-                .caller()
-                .stores()
-                .pd()
-                .region_of(encoded.as_bytes())
-                .await?;
+            let region = self.pd().region_of(encoded.as_bytes()).await?;
             if region.meta.start_key == *encoded.as_bytes() {
                 left = &left[1..];
                 continue;
@@ -46,7 +41,7 @@ impl KvClient {
                     stub.split_region(request).await
                 }
             };
-            let (answer, region) = self.caller().call(SPLIT_CALL, first, run).await?;
+            let (answer, region) = self.call(SPLIT_CALL, first, run).await?;
             if let Some(error) = answer.errors.first() {
                 return Err(refused(SPLIT_CALL, error));
             }

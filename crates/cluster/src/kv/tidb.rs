@@ -23,7 +23,7 @@ impl KvClient {
         let Some(version) = self.written_since(key, end, Ts::ZERO, &[]).await? else {
             return Ok(None);
         };
-        let now = self.caller().stores().pd().tso().await?;
+        let now = self.pd().tso().await?;
         let (start, end) = tidb_keys::ddl_jobs();
         Ok(Some(TidbSchema {
             changed_at: version.commit_ts,

@@ -68,7 +68,7 @@ impl KvClient {
                         TikvClient::new(channel).raw_batch_put(request).await
                     }
                 };
-                let (answer, region) = self.caller().call_over("RawBatchPut", first, put).await?;
+                let (answer, region) = self.call_over("RawBatchPut", first, put).await?;
                 if !answer.error.is_empty() {
                     return Err(KvError::Refused {
                         call: "RawBatchPut",
@@ -86,7 +86,7 @@ impl KvClient {
     pub async fn fence(&self) -> Result<(), KvError> {
         let mut next = Some(Bytes::new());
         while let Some(start) = next {
-            let region = self.caller().stores().pd().region_of(&start).await?;
+            let region = self.pd().region_of(&start).await?;
             // Close to its start. A region of one key cannot be split.
             let key = [&first_user_key(&region.meta.start_key)[..], &[0]].concat();
             let far = [&key[..], &[0x80]].concat();
@@ -122,7 +122,7 @@ impl KvClient {
                 };
                 async move { stub.kv_batch_get(request).await }
             };
-            let (answer, region) = self.caller().call("KvBatchGet", first, get).await?;
+            let (answer, region) = self.call("KvBatchGet", first, get).await?;
             if let Some(error) = answer
                 .error
                 .iter()

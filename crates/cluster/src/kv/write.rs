@@ -8,7 +8,7 @@ use pitr_format::{EncodedKey, Ts};
 use pitr_proto::kvrpcpb;
 
 use super::error::{KvError, refused};
-use super::region_call::start_behind;
+use super::region_call::{Stub, start_behind};
 use super::scan::KvClient;
 use crate::pd::Region;
 
@@ -23,12 +23,12 @@ impl KvClient {
     /// Writes one key.
     pub async fn put(&self, key: &Bytes, value: &Bytes) -> Result<(), KvError> {
         let pair = [(key.clone(), value.clone())];
-        let start = self.caller().stores().pd().tso().await?;
-        let prewrite = |mut stub: super::region_call::Stub, context, _: &Region| {
+        let start = self.pd().tso().await?;
+        let prewrite = |mut stub: Stub, context, _: &Region| {
             let request = prewrite_request(context, &pair, start);
             async move { stub.kv_prewrite(request).await }
         };
-        let (answer, _) = self.caller().call("KvPrewrite", key, prewrite).await?;
+        let (answer, _) = self.call("KvPrewrite", key, prewrite).await?;
         if let Some(error) = answer.errors.first() {
             return Err(refused("KvPrewrite", error));
         }
@@ -39,10 +39,10 @@ impl KvClient {
     /// that is killed leaves no locks. [`KvClient::written_since`] ignores these writes.
     pub async fn put_restored(&self, mut pairs: &[(Bytes, Bytes)]) -> Result<(), KvError> {
         while let Some((primary, _)) = pairs.first() {
-            let start = self.caller().stores().pd().tso().await?;
+            let start = self.pd().tso().await?;
             // A retry must not add keys: if the first attempt was committed, TiKV reports success without writing them.
             let count = AtomicUsize::new(pairs.len());
-            let prewrite = |mut stub: super::region_call::Stub, context, region: &Region| {
+            let prewrite = |mut stub: Stub, context, region: &Region| {
                 let range = region.range();
                 let inside = pairs
                     .partition_point(|(key, _)| range.contains(EncodedKey::encode(key).as_bytes()));
@@ -58,7 +58,7 @@ impl KvClient {
                 };
                 async move { stub.kv_prewrite(request).await }
             };
-            let (answer, _) = self.caller().call("KvPrewrite", primary, prewrite).await?;
+            let (answer, _) = self.call("KvPrewrite", primary, prewrite).await?;
             if let Some(error) = answer.errors.first() {
                 return Err(refused("KvPrewrite", error));
             }
@@ -67,7 +67,7 @@ impl KvClient {
                 self.commit(primary, start).await?;
                 // Reading them commits the other keys, in whichever regions they are now.
                 let (last, _) = &written[written.len() - 1];
-                let now = self.caller().stores().pd().tso().await?;
+                let now = self.pd().tso().await?;
                 let mut scan = self.scan(primary.clone(), [last, &[0][..]].concat(), now);
                 while scan.next_page().await?.is_some() {}
             }
@@ -77,8 +77,8 @@ impl KvClient {
     }
 
     async fn commit(&self, primary: &Bytes, start: Ts) -> Result<(), KvError> {
-        let commit_ts = self.caller().stores().pd().tso().await?;
-        let commit = |mut stub: super::region_call::Stub, context, _: &Region| {
+        let commit_ts = self.pd().tso().await?;
+        let commit = |mut stub: Stub, context, _: &Region| {
             let request = kvrpcpb::CommitRequest {
                 context: Some(context),
                 start_version: start.get(),
@@ -88,7 +88,7 @@ impl KvClient {
             };
             async move { stub.kv_commit(request).await }
         };
-        let (answer, _) = self.caller().call("KvCommit", primary, commit).await?;
+        let (answer, _) = self.call("KvCommit", primary, commit).await?;
         match answer.error {
             None => Ok(()),
             Some(error) => Err(refused("KvCommit", &error)),
@@ -99,7 +99,7 @@ impl KvClient {
     pub async fn delete_range(&self, start: Bytes, end: Bytes) -> Result<(), KvError> {
         let mut next = Some(start);
         while let Some(start) = next {
-            let run = |mut stub: super::region_call::Stub, context, region: &Region| {
+            let run = |mut stub: Stub, context, region: &Region| {
                 let behind = start_behind(region, &end);
                 let request = kvrpcpb::DeleteRangeRequest {
                     context: Some(context),
@@ -109,7 +109,7 @@ impl KvClient {
                 };
                 async move { stub.kv_delete_range(request).await }
             };
-            let (answer, region) = self.caller().call("KvDeleteRange", &start, run).await?;
+            let (answer, region) = self.call("KvDeleteRange", &start, run).await?;
             if !answer.error.is_empty() {
                 return Err(KvError::Refused {
                     call: "KvDeleteRange",
