@@ -287,11 +287,7 @@ pub mod op {
 
     /// Sets a key.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> pb::RequestOp {
-        wrap(Request::RequestPut(pb::PutRequest {
-            key: key.into(),
-            value: value.into(),
-            ..Default::default()
-        }))
+        put_leased(key, value, 0)
     }
 
     /// Sets a key that goes when the lease ends.

@@ -236,11 +236,7 @@ impl PdClient {
 }
 
 fn hex_of(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::new(), |mut out, b| {
-        let _ = write!(out, "{b:02X}");
-        out
-    })
+    bytes.iter().map(|byte| format!("{byte:02X}")).collect()
 }
 
 /// The leader answers an unknown region with an empty message and no error.

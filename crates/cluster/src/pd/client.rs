@@ -11,7 +11,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use super::discovery::{Found, Leader, Route, discover};
+use super::discovery::{Leader, Route, discover};
 use super::error::{Attempt, PdError, Verdict, judge_header, judge_status};
 use super::members::Members;
 use super::persist::Persistence;
@@ -87,7 +87,7 @@ impl PdClient {
             cluster_id: found.cluster_id,
             options,
             members,
-            leader: Mutex::new(Some(found.leader)),
+            leader: Mutex::new(Some(found)),
         });
         tokio::spawn(keep_up(Arc::downgrade(&client), client.options.refresh));
         Ok(client)
@@ -232,7 +232,7 @@ impl PdClient {
     /// Asks the members who they are and who leads.
     async fn look_up(&self) -> Result<Leader, Verdict> {
         let found = discover(&self.members, self.cluster_id, self.options.call_timeout);
-        let Found { leader, .. } = found.await?;
+        let leader = found.await?;
         *self.leader.lock() = Some(leader.clone());
         Ok(leader)
     }

@@ -25,6 +25,7 @@ const FORWARD: &str = "pd-forwarded-host";
 /// The leader, or who forwards to it.
 #[derive(Clone)]
 pub(super) struct Leader {
+    pub cluster_id: u64,
     /// Where calls go.
     pub url: String,
     pub channel: Channel,
@@ -51,22 +52,16 @@ impl Interceptor for Route {
     }
 }
 
-/// What the members told.
-pub(super) struct Found {
-    pub cluster_id: u64,
-    pub leader: Leader,
-}
-
 /// Asks the members who leads, and learns who they are. `expected` 0 accepts any cluster.
 pub(super) async fn discover(
     members: &Members,
     expected: u64,
     limit: Duration,
-) -> Result<Found, Verdict> {
+) -> Result<Leader, Verdict> {
     let ask = |url: String| async move { find_through(members, &url, expected, limit).await };
     let (found, answer) = first_answer(members.urls(), ask).await.map_err(verdict)?;
     members.learn(answer.members.iter().flat_map(|m| &m.client_urls));
-    members.answered(&found.leader.url);
+    members.answered(&found.url);
     Ok(found)
 }
 
@@ -88,7 +83,7 @@ async fn find_through(
     url: &str,
     expected: u64,
     limit: Duration,
-) -> Result<(Found, pdpb::GetMembersResponse), Verdict> {
+) -> Result<(Leader, pdpb::GetMembersResponse), Verdict> {
     let answer = get_members(members, url, expected, limit).await?;
     let cluster_id = answer.header.as_ref().map_or(0, |h| h.cluster_id);
     let leader = answer.leader.iter().flat_map(|leader| &leader.client_urls);
@@ -98,13 +93,11 @@ async fn find_through(
     };
     let found = |url: &str, route| {
         let channel = members.channel(url);
-        Ok::<_, Verdict>(Found {
+        Ok::<_, Verdict>(Leader {
             cluster_id,
-            leader: Leader {
-                url: url.to_owned(),
-                channel: channel.map_err(|e| Verdict::Fail(e.into()))?,
-                route,
-            },
+            url: url.to_owned(),
+            channel: channel.map_err(|e| Verdict::Fail(e.into()))?,
+            route,
         })
     };
     if leader_url == url {

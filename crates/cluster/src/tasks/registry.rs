@@ -227,15 +227,10 @@ impl TaskRegistry {
 
     /// Pauses a task; false if it is gone or paused already, and then nothing was changed.
     pub async fn pause(&self, name: &str, value: Vec<u8>) -> Result<bool, TaskError> {
-        keys::check_name(name)?;
         let key = keys::pause(name);
-        let mut conditions = vec![
-            compare::exists(keys::info(name)),
-            compare::absent(key.clone()),
-        ];
-        conditions.extend(self.fences.iter().cloned());
-        let done = self.etcd.txn(conditions, vec![op::put(key, value)]).await?;
-        Ok(done.succeeded)
+        let absent = compare::absent(key.clone());
+        self.change_pause(name, absent, vec![op::put(key, value)])
+            .await
     }
 
     /// Ends a pause and forgets the errors that may have led to it; false if the task is gone or
@@ -253,29 +248,33 @@ impl TaskRegistry {
     }
 
     async fn resume_if(&self, name: &str, pause: pb::Compare) -> Result<bool, TaskError> {
-        keys::check_name(name)?;
-        let key = keys::pause(name);
-        let mut conditions = vec![compare::exists(keys::info(name)), pause];
-        conditions.extend(self.fences.iter().cloned());
         let operations = vec![
-            op::delete(key),
+            op::delete(keys::pause(name)),
             op::delete_prefix(keys::last_errors_of(name)),
         ];
-        Ok(self.etcd.txn(conditions, operations).await?.succeeded)
+        self.change_pause(name, pause, operations).await
     }
 
     /// Replaces the value of the pause key of a task that is paused; false if it is gone or runs, and then nothing was
     /// changed.
     pub async fn replace_pause(&self, name: &str, value: Vec<u8>) -> Result<bool, TaskError> {
-        keys::check_name(name)?;
         let key = keys::pause(name);
-        let mut conditions = vec![
-            compare::exists(keys::info(name)),
-            compare::exists(key.clone()),
-        ];
+        let exists = compare::exists(key.clone());
+        self.change_pause(name, exists, vec![op::put(key, value)])
+            .await
+    }
+
+    /// Runs `operations` if the task exists, and `pause` and the fences hold. Returns whether they ran.
+    async fn change_pause(
+        &self,
+        name: &str,
+        pause: pb::Compare,
+        operations: Vec<pb::RequestOp>,
+    ) -> Result<bool, TaskError> {
+        keys::check_name(name)?;
+        let mut conditions = vec![compare::exists(keys::info(name)), pause];
         conditions.extend(self.fences.iter().cloned());
-        let done = self.etcd.txn(conditions, vec![op::put(key, value)]).await?;
-        Ok(done.succeeded)
+        Ok(self.etcd.txn(conditions, operations).await?.succeeded)
     }
 
     /// Forgets what stores reported as the last errors of a task.
