@@ -13,7 +13,7 @@ use pitr_authority::election::{BEAT, COORDINATORS, Candidate, Leader};
 use pitr_cluster::backoff::Backoff;
 use pitr_cluster::etcd::{EtcdClient, EtcdError};
 use pitr_cluster::pd::PdClient;
-use pitr_cluster::tasks::{Task, TaskEvent, TaskRegistry};
+use pitr_cluster::tasks::{TaskEvent, TaskRegistry};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -194,13 +194,7 @@ impl Coordinator {
             pd: self.pd.clone(),
             etcd: self.etcd.clone(),
             tasks: self.tasks.fenced(candidate.condition()),
-            policy: self.options.policy.clone(),
-            recovery: self.options.recovery.clone(),
-            locks: self.options.locks.clone(),
-            metrics: self.options.metrics.clone(),
-            beside: self.options.beside.clone(),
-            history_unwatched: self.options.history_unwatched,
-            sealers: self.options.sealers.clone(),
+            options: self.options.clone(),
             condition: candidate.condition(),
             authority,
             endpoints,
@@ -259,7 +253,7 @@ fn seat(
             let (paused, inbox) = watch::channel(task.paused);
             shared.needs.lock().insert(task.name.clone(), Need::Unknown);
             let name = task.name.clone();
-            let handle = work.spawn(coordinate(shared.clone(), task, inbox));
+            let handle = work.spawn(task_coordinator::run(shared.clone(), task, inbox));
             seats.insert(name, Seat { paused, handle });
         }
         TaskEvent::Removed(name) => {
@@ -278,10 +272,6 @@ fn seat(
             );
         }
     }
-}
-
-async fn coordinate(shared: Arc<Leadership>, task: Task, paused: watch::Receiver<bool>) {
-    task_coordinator::run(shared, task, paused).await;
 }
 
 fn pause(seats: &mut BTreeMap<String, Seat>, name: &str, paused: bool) {

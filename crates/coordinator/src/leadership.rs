@@ -1,8 +1,6 @@
 //! What the parts of one leadership share: the task coordinators, and whoever moves GC.
 
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -16,11 +14,10 @@ use pitr_proto::etcdserverpb as pb;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use crate::coordinator::Options;
 use crate::directory::Endpoint;
-use crate::own_log::MetricsPage;
-use crate::policy::{Need, Policy};
+use crate::policy::Need;
 use crate::status::CoordinatorStatus;
-use crate::witness::Sealers;
 
 /// Why a task is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,15 +75,11 @@ pub(crate) async fn is_safe_to_resume(
 }
 
 /// Resolves locks of ranges up to a ts.
-pub type Locks = Arc<
-    dyn Fn(Vec<EncodedRange>, Ts) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>>
-        + Send
-        + Sync,
->;
+pub type Locks =
+    Arc<dyn Fn(Vec<EncodedRange>, Ts) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// Runs beside the coordinator of each task, and ends with it.
-pub type Beside =
-    Arc<dyn Fn(Coordinated) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
+pub type Beside = Arc<dyn Fn(Coordinated) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A task that this process coordinates.
 pub struct Coordinated {
@@ -109,15 +102,7 @@ pub(crate) struct Leadership {
     pub tasks: TaskRegistry,
     /// Allows this process to raise checkpoints while it leads.
     pub authority: LeaderAuthority,
-    pub policy: Policy,
-    pub recovery: Arc<dyn TaskRecovery>,
-    pub locks: Option<Locks>,
-    pub metrics: MetricsPage,
-    pub beside: Option<Beside>,
-    /// Whether nobody tells when history was read that GC had removed.
-    pub history_unwatched: bool,
-    /// What seals the archives, where the stores write the log themselves.
-    pub sealers: Option<Sealers>,
+    pub options: Options,
     /// Holds in a transaction only while this process leads.
     pub condition: pb::Compare,
     pub endpoints: watch::Receiver<Arc<Vec<Endpoint>>>,

@@ -12,12 +12,11 @@
 //! Source: tikv/tikv `components/backup-stream/src/{endpoint,checkpoint_manager}.rs`.
 
 use std::collections::BTreeMap;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use pitr_cluster::pd::PdClient;
 use pitr_format::Ts;
 use pitr_format::seal::Counters;
@@ -26,9 +25,8 @@ use tokio::time::Instant;
 use crate::flush_guard::Reading;
 
 /// Reads `/metrics` at the status address of a store; else says why there is none.
-pub type MetricsPage = Arc<
-    dyn Fn(String) -> Pin<Box<dyn Future<Output = Result<Bytes, String>> + Send>> + Send + Sync,
->;
+pub type MetricsPage =
+    Arc<dyn Fn(String) -> BoxFuture<'static, Result<Bytes, String>> + Send + Sync>;
 
 /// Stores hear of a new task within milliseconds, after a broken watch within five seconds. After this time
 /// a store that logs a task of this name logs this registration.

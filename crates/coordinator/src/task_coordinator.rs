@@ -144,13 +144,13 @@ impl TaskCoordinator {
         let stored = shared.tasks.global_checkpoint(&task.name).await?;
         let now = shared.pd.tso().await?;
         let checkpoint = TaskCheckpoint::new(
-            shared.policy.clone(),
+            shared.options.policy.clone(),
             TaskRanges::new(task.encoded_ranges()),
             (Ts::new(task.info.start_ts), task.end_ts()),
             stored,
             now,
         );
-        let witness = match &shared.sealers {
+        let witness = match &shared.options.sealers {
             Some(sealers) => {
                 let (begin, seal) = (checkpoint.current(), sealers(task));
                 Some(Witness::begin(shared.clone(), task.clone(), registered, begin, seal).await)
@@ -159,7 +159,7 @@ impl TaskCoordinator {
         };
         let (hold, held) = watch::channel(String::new());
         let mut following = JoinSet::new();
-        if let Some(beside) = &shared.beside {
+        if let Some(beside) = &shared.options.beside {
             hold.send_replace(NOT_LOOKED_YET.to_owned());
             following.spawn(beside(Coordinated {
                 task: task.clone(),
@@ -197,7 +197,7 @@ impl TaskCoordinator {
     async fn serve(mut self) {
         let mut endpoints = self.shared.endpoints.clone();
         let mut pauses = self.paused.clone();
-        let mut tick = interval(self.shared.policy.tick());
+        let mut tick = interval(self.shared.options.policy.tick());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let retry_at = self.retry.as_ref().map(|retry| retry.at);
@@ -312,7 +312,7 @@ impl TaskCoordinator {
                 start_ts: Ts::new(self.task.info.start_ts),
                 known_since: self.began,
             };
-            let (pd, metrics) = (self.shared.pd.clone(), self.shared.metrics.clone());
+            let (pd, metrics) = (self.shared.pd.clone(), self.shared.options.metrics.clone());
             let heard = self.heard.0.clone();
             let stream = follow(pd, metrics, endpoint.clone(), registration, heard);
             let stream = self.following.spawn(stream);
@@ -354,7 +354,7 @@ impl TaskCoordinator {
         if !held.is_empty() {
             return Err(RaiseError::Held(held));
         }
-        if self.shared.history_unwatched {
+        if self.shared.options.history_unwatched {
             self.check_history().await?;
         }
         let reported = self
@@ -525,7 +525,7 @@ impl TaskCoordinator {
         match action {
             Action::PollRegions(ranges) => {
                 // Sidecars report when they miss history. A TiKV that writes its own log does not.
-                if !*self.paused.borrow() && !self.shared.history_unwatched {
+                if !*self.paused.borrow() && !self.shared.options.history_unwatched {
                     self.is_history_there(false).await;
                 }
                 self.poll(ranges);
@@ -588,7 +588,7 @@ impl TaskCoordinator {
         let Ok(Some((value, paused))) = tasks.pause_with_revision(&task).await else {
             return;
         };
-        let cause = shared.recovery.pause_cause(&value);
+        let cause = shared.options.recovery.pause_cause(&value);
         let is_allowed = match cause {
             PauseCause::Operator => false,
             PauseCause::TemporaryFailure => true,
@@ -597,7 +597,7 @@ impl TaskCoordinator {
         if !is_allowed {
             return;
         }
-        if !is_safe_to_resume(shared.recovery.as_ref(), &self.task, cause).await {
+        if !is_safe_to_resume(shared.options.recovery.as_ref(), &self.task, cause).await {
             return self.checkpoint.resume_attempted();
         }
         if !self.is_history_there(true).await {
@@ -659,7 +659,8 @@ impl TaskCoordinator {
     async fn skip_lost_history(&mut self, lost: LostHistory) -> Result<bool, String> {
         let shared = self.shared.clone();
         let (tasks, task) = (&shared.tasks, &self.task.name);
-        let Some(from) = shared.recovery.skip_lost_history(&self.task, lost).await? else {
+        let recovery = &shared.options.recovery;
+        let Some(from) = recovery.skip_lost_history(&self.task, lost).await? else {
             return Ok(false);
         };
         let permit = self.permit().await.map_err(|error| error.to_string())?;
@@ -703,7 +704,8 @@ impl TaskCoordinator {
             return;
         }
         let task = &self.task.name;
-        if let Err(reason) = self.shared.recovery.check_safe_change(&self.task).await {
+        let recovery = &self.shared.options.recovery;
+        if let Err(reason) = recovery.check_safe_change(&self.task).await {
             // The coordinator releases GC at the limit whether or not the task is paused.
             tracing::error!(
                 task,
@@ -715,7 +717,7 @@ impl TaskCoordinator {
             return;
         }
         let why = format!("{LAG_MESSAGE}{seconds} s, the limit is reached");
-        let value = self.shared.recovery.pause_value(&why);
+        let value = recovery.pause_value(&why);
         match self.shared.tasks.pause(task, value).await {
             Ok(paused) => tracing::error!(task, seconds, paused, "the task is paused"),
             Err(error) => tracing::warn!(task, %error, "the task cannot be paused"),
@@ -738,7 +740,7 @@ impl TaskCoordinator {
     }
 
     fn resolve_locks(&mut self, ranges: Vec<EncodedRange>, target: Ts) {
-        let Some(locks) = self.shared.locks.clone() else {
+        let Some(locks) = self.shared.options.locks.clone() else {
             return;
         };
         tracing::info!(task = self.task.name, %target, ranges = ranges.len(), "looking for locks");

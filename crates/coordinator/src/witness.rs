@@ -298,7 +298,7 @@ impl Witness {
         let mut reads = Vec::new();
         for endpoint in endpoints.iter() {
             let (store, address) = (endpoint.store_id, endpoint.own_status_address.clone());
-            let page = (self.shared.metrics)(address.unwrap_or_default());
+            let page = (self.shared.options.metrics)(address.unwrap_or_default());
             let (task, start_ts) = (self.task.name.clone(), Ts::new(self.task.info.start_ts));
             reads.push(async move {
                 let read = |page: bytes::Bytes| {
