@@ -14,7 +14,7 @@ use pitr_format::{Cf, EncodedKey, Ts};
 use pitr_proto::backup::{
     DataFileInfo, File, FileType, LogFileSubcompaction, LogFileSubcompactions, SpansOfFile,
 };
-use pitr_storage::{ObjectInfo, Storage, StorageError};
+use pitr_storage::{ObjectInfo, Storage, StorageError, if_exists};
 use prost::Message;
 
 use crate::damage::Damage;
@@ -96,10 +96,7 @@ pub async fn read<E: From<Damage> + From<StorageError>>(
 /// The objects in a folder; none if there is no such folder.
 async fn list(storage: &dyn Storage, folder: &str) -> Result<Vec<ObjectInfo>, StorageError> {
     let folder = format!("{}/", folder.trim_end_matches('/'));
-    match storage.list(&folder).await {
-        Err(error) if error.is_not_found() => Ok(Vec::new()),
-        listed => listed,
-    }
+    Ok(if_exists(storage.list(&folder).await)?.unwrap_or_default())
 }
 
 /// The objects of a compaction.

@@ -83,7 +83,11 @@ pub async fn totals(
             }
             Kind::Log | Kind::SchemaLog => {
                 tally.totals.logs.add(object.size);
-                tally.listed.push(Listed::new(object));
+                tally.listed.push(Listed {
+                    object,
+                    referenced: false,
+                    cut: false,
+                });
             }
             _ => {}
         }
@@ -105,16 +109,6 @@ struct Listed {
     object: ObjectInfo,
     referenced: bool,
     cut: bool,
-}
-
-impl Listed {
-    fn new(object: ObjectInfo) -> Self {
-        Listed {
-            object,
-            referenced: false,
-            cut: false,
-        }
-    }
 }
 
 /// The sums while metas go by.

@@ -153,7 +153,10 @@ impl Sorter {
         if self.runs.is_empty() {
             self.repetitions.add(self.buffer.sort());
             return Ok(Sorted {
-                runs: vec![Run::memory(self.buffer, self.held)],
+                runs: vec![Run::Memory {
+                    buffer: self.buffer,
+                    _held: self.held,
+                }],
                 repetitions: self.repetitions,
             });
         }

@@ -27,13 +27,6 @@ pub(super) enum Run {
 }
 
 impl Run {
-    pub(super) fn memory(buffer: Buffer, held: Reservation) -> Self {
-        Run::Memory {
-            buffer,
-            _held: held,
-        }
-    }
-
     /// A reader at `from`: an entry index of a run in memory, a byte offset of a file.
     pub(super) fn open(&self, from: u64) -> Result<RunReader<'_>, SortError> {
         match self {
@@ -49,11 +42,9 @@ impl Run {
     pub(super) fn remove(self) -> Result<(), SortError> {
         match self {
             Run::Memory { .. } => Ok(()),
-            Run::File(file) => std::fs::remove_file(file.path()).map_err(|source| SortError::Run {
-                path: file.path().to_owned(),
-                action: "remove",
-                source,
-            }),
+            Run::File(file) => {
+                std::fs::remove_file(file.path()).map_err(failed(file.path(), "remove"))
+            }
         }
     }
 }
@@ -112,14 +103,7 @@ pub(super) struct FileReader<'a> {
 impl<'a> FileReader<'a> {
     fn open(run: &'a SequentialFile, from: u64) -> Result<Self, SortError> {
         let path = run.path();
-        let failed = |action| {
-            move |source| SortError::Run {
-                path: path.to_owned(),
-                action,
-                source,
-            }
-        };
-        let file = run.open(from).map_err(failed("open"))?;
+        let file = run.open(from).map_err(failed(path, "open"))?;
         let mut reader = FileReader {
             file: BufReader::with_capacity(IO_BUFFER, file),
             path,
@@ -127,7 +111,7 @@ impl<'a> FileReader<'a> {
             entry: None,
             bytes: Vec::new(),
         };
-        reader.read().map_err(failed("read"))?;
+        reader.read().map_err(failed(path, "read"))?;
         Ok(reader)
     }
 
@@ -141,11 +125,7 @@ impl<'a> FileReader<'a> {
         if self.entry.is_some() {
             self.at += (HEADER + self.bytes.len()) as u64;
         }
-        self.read().map_err(|source| SortError::Run {
-            path: self.path.to_owned(),
-            action: "read",
-            source,
-        })
+        self.read().map_err(failed(self.path, "read"))
     }
 
     /// Reads the entry at the file's position.
@@ -177,22 +157,13 @@ pub(super) struct RunWriter {
 
 impl RunWriter {
     pub(super) fn create(path: PathBuf) -> Result<Self, SortError> {
-        match SequentialWriter::create(path.clone()) {
-            Ok(file) => Ok(RunWriter { file, path }),
-            Err(source) => Err(SortError::Run {
-                path,
-                action: "create",
-                source,
-            }),
-        }
+        let file = SequentialWriter::create(path.clone()).map_err(failed(&path, "create"))?;
+        Ok(RunWriter { file, path })
     }
 
     pub(super) fn append(&mut self, entry: EntryRef<'_>) -> Result<(), SortError> {
-        self.append_parts(entry).map_err(|source| SortError::Run {
-            path: self.path.clone(),
-            action: "write",
-            source,
-        })
+        self.append_parts(entry)
+            .map_err(failed(&self.path, "write"))
     }
 
     fn append_parts(&mut self, entry: EntryRef<'_>) -> std::io::Result<()> {
@@ -205,14 +176,16 @@ impl RunWriter {
     }
 
     pub(super) fn finish(self) -> Result<Run, SortError> {
-        match self.file.finish() {
-            Ok(file) => Ok(Run::File(file)),
-            Err(source) => Err(SortError::Run {
-                path: self.path,
-                action: "flush",
-                source,
-            }),
-        }
+        let file = self.file.finish().map_err(failed(&self.path, "flush"))?;
+        Ok(Run::File(file))
+    }
+}
+
+fn failed(path: &Path, action: &'static str) -> impl FnOnce(std::io::Error) -> SortError {
+    move |source| SortError::Run {
+        path: path.to_owned(),
+        action,
+        source,
     }
 }
 

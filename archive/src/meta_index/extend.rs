@@ -11,7 +11,7 @@ use pitr_format::meta_index::{
     IndexError, IndexPartName, IndexedMeta, PartReader, PartWriter, position,
 };
 use pitr_format::object_name::META_DIR;
-use pitr_storage::{ObjectVersion, SharedStorage, StorageError, StorageErrorKind};
+use pitr_storage::{ObjectVersion, SharedStorage, StorageError, StorageErrorKind, if_exists};
 
 use super::key_reader::Section;
 use super::key_writer::add_section;
@@ -165,7 +165,8 @@ fn merge_next(chosen: &[Chosen]) -> Option<Range<usize>> {
 fn similar_neighbors(chosen: &[Chosen]) -> Option<Range<usize>> {
     let is_full = |at: usize| chosen[at].part.size > MAX_PART / 2;
     let continues = |at: usize| at > 0 && chosen[at - 1].part.name.to == chosen[at].from;
-    for wanted in 0..=level_of_largest(chosen) {
+    let highest = chosen.iter().map(|chosen| level(&chosen.part)).max()?;
+    for wanted in 0..=highest {
         let mut run = 0..0;
         for at in 0..chosen.len() {
             if is_full(at) || level(&chosen[at].part) > wanted {
@@ -188,11 +189,6 @@ fn similar_neighbors(chosen: &[Chosen]) -> Option<Range<usize>> {
         }
     }
     None
-}
-
-fn level_of_largest(chosen: &[Chosen]) -> u32 {
-    let levels = chosen.iter().map(|chosen| level(&chosen.part));
-    levels.max().unwrap_or_default()
 }
 
 struct Writer<'a> {
@@ -292,24 +288,15 @@ impl Writer<'_> {
             return Ok(Extension::DONE);
         };
         let (from, to) = (first.from, last.part.name.to);
-        let late = self.checkpoint.physical_ms().saturating_sub(LATE_MS);
-        let listed_from = from.max(Ts::compose(late, 0));
+        let listed_from = from.max(self.checkpoint.earlier(LATE_MS));
         let mut names = Names::between(self.storage, position(listed_from), Some(position(to)));
         let mut writer = PartWriter::default();
         let mut metas = 0;
         for chosen in run {
             let path = chosen.part.name.write();
-            let read = get(
-                self.storage.as_ref(),
-                self.env.clock.as_ref(),
-                &path,
-                ATTEMPTS,
-            )
-            .await;
-            let bytes = match read {
+            let Some(bytes) = self.get(&path).await? else {
                 // Somebody else merges the same objects.
-                Err(error) if error.is_not_found() => return Ok(Extension::DONE),
-                read => read?,
+                return Ok(Extension::DONE);
             };
             let is_whole = bytes.len() as u64 == chosen.part.size;
             match self
@@ -403,16 +390,8 @@ impl Writer<'_> {
     /// `None` if it is gone. Damaged metas may be repaired, so they are not copied.
     async fn read(&self, listed: ObjectVersion) -> Result<Option<IndexedMeta>, StorageError> {
         let (path, size) = (listed.object.path, listed.object.size);
-        let read = get(
-            self.storage.as_ref(),
-            self.env.clock.as_ref(),
-            &path,
-            ATTEMPTS,
-        )
-        .await;
-        let bytes = match read {
-            Err(error) if error.is_not_found() => return Ok(None),
-            read => read?,
+        let Some(bytes) = self.get(&path).await? else {
+            return Ok(None);
         };
         let is_whole = bytes.len() as u64 == size;
         let content = MetaObject::of(path.clone(), Ok(bytes.clone())).content;
@@ -444,6 +423,11 @@ impl Writer<'_> {
 
     fn failed(&self, error: &dyn std::error::Error) -> ArchiveError {
         Damage::new("the index of metas", error).into()
+    }
+
+    async fn get(&self, path: &str) -> Result<Option<Bytes>, StorageError> {
+        let (storage, clock) = (self.storage.as_ref(), self.env.clock.as_ref());
+        if_exists(get(storage, clock, path, ATTEMPTS).await)
     }
 }
 

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use pitr_format::Ts;
 use pitr_format::meta_index::IndexPartName;
 use pitr_format::object_name::META_INDEX_DIR;
-use pitr_storage::{SharedStorage, StorageError};
+use pitr_storage::{SharedStorage, StorageError, if_exists};
 
 /// Largest object that is written, about: a reader has one in memory.
 pub(super) const MAX_PART: u64 = 32 << 20;
@@ -25,10 +25,7 @@ pub(super) struct Chosen {
 }
 
 pub(super) async fn list(storage: &SharedStorage) -> Result<Vec<Part>, StorageError> {
-    let listed = match storage.list(META_INDEX_DIR).await {
-        Err(error) if error.is_not_found() => Vec::new(),
-        listed => listed?,
-    };
+    let listed = if_exists(storage.list(META_INDEX_DIR).await)?.unwrap_or_default();
     let parts = listed.into_iter().filter_map(|object| {
         let (name, size) = (IndexPartName::parse(&object.path)?, object.size);
         Some(Part { name, size })

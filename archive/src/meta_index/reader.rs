@@ -146,7 +146,7 @@ impl Metas {
         if self.indexed() < WORTH_TRUST {
             return Ok(false);
         }
-        let until = Ts::compose(end.physical_ms().saturating_sub(LISTED_MS), 0);
+        let until = end.earlier(LISTED_MS);
         let truncated = self.archive.info.truncate_safepoint;
         let from = if truncated.is_zero() {
             first
@@ -357,7 +357,9 @@ impl Metas {
                 return Ok(Some(original(before)));
             }
             // What follows an error is listed from here on.
-            open_from(&mut self.open, &indexed.path);
+            if let Some(open) = &mut self.open {
+                open.names.start.clone_from(&indexed.path);
+            }
             let listed = self.pop_listed(|path| *path == *indexed.path);
             let is_moved_out = self.moved_out.contains(&indexed.path);
             if listed.is_some() || self.trusted.contains(&indexed.path) && !is_moved_out {
@@ -478,12 +480,6 @@ fn original(listed: ObjectVersion) -> FoundMeta {
     FoundMeta {
         listed,
         content: None,
-    }
-}
-
-fn open_from(open: &mut Option<OpenPart>, path: &str) {
-    if let Some(open) = open {
-        path.clone_into(&mut open.names.start);
     }
 }
 

@@ -72,12 +72,18 @@ impl Pace {
     pub async fn step<T>(&self, work: impl Future<Output = T>) -> T {
         let began = self.clock.now();
         let done = work.await;
-        self.after(Step {
-            took: self.clock.now().saturating_sub(began),
-            ..Step::default()
-        })
-        .await;
+        self.since(began, 0, 0).await;
         done
+    }
+
+    /// [`Pace::after`] for a step that has lasted from `began` until now.
+    pub(super) async fn since(&self, began: Duration, bytes: u64, requests: u64) {
+        let step = Step {
+            took: self.clock.now().saturating_sub(began),
+            bytes,
+            requests,
+        };
+        self.after(step).await;
     }
 
     /// Waits until the next step may begin.

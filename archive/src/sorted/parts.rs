@@ -3,13 +3,14 @@
 //! A part fits as long as the log has exactly the metas that were sorted, by name and size. A truncation, a meta that came late or one
 //! that another tool rewrote make it useless: the log is read then, and the next sorter removes the part and makes another.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use futures::StreamExt;
 use pitr_format::object_name::MetaName;
 use pitr_format::sorted_part::{MetaSum, SORTED_DIR, SortedIndex, SortedPartName};
 use pitr_format::{Cf, Ts};
-use pitr_storage::{ObjectInfo, SharedStorage, Storage, StorageError};
+use pitr_storage::{ObjectInfo, SharedStorage, Storage, StorageError, if_exists};
 
 use crate::damage::Damage;
 use crate::fetch::FetchError;
@@ -35,23 +36,10 @@ pub(super) fn flush_of(path: &str) -> Option<(u64, Ts)> {
 pub(crate) async fn list(
     storage: &dyn Storage,
 ) -> Result<Vec<(SortedPartName, ObjectInfo)>, StorageError> {
-    let listed = match storage.list(SORTED_DIR).await {
-        Err(error) if error.is_not_found() => Vec::new(),
-        listed => listed?,
-    };
+    let listed = if_exists(storage.list(SORTED_DIR).await)?.unwrap_or_default();
     let named = |object: ObjectInfo| Some((SortedPartName::parse(&object.path)?, object));
     let mut parts: Vec<_> = listed.into_iter().filter_map(named).collect();
-    parts.sort_by(|(a, _), (b, _)| {
-        let key = |name: &SortedPartName| {
-            (
-                name.store_id,
-                name.after,
-                std::cmp::Reverse(name.until),
-                name.id,
-            )
-        };
-        key(a).cmp(&key(b))
-    });
+    parts.sort_by_key(|(name, _)| (name.store_id, name.after, Reverse(name.until), name.id));
     Ok(parts)
 }
 

@@ -8,7 +8,7 @@ use pitr_format::object_name::MetaName;
 use pitr_format::sorted_part::{MetaSum, SortedPartName};
 use pitr_storage::{ObjectInfo, SharedStorage, StorageError};
 
-use super::pace::{Pace, Step};
+use super::pace::Pace;
 use super::parts::{Candidates, flush_of, sorted_until};
 use super::records::is_read;
 use super::request::{SortError, SortRequest};
@@ -184,13 +184,7 @@ impl Segment {
                 // A damaged one belongs to no part.
                 segment = None;
             }
-            let took = archive.env().clock.now().saturating_sub(began);
-            pace.after(Step {
-                took,
-                bytes: size,
-                requests,
-            })
-            .await;
+            pace.since(began, size, requests).await;
         }
         let least = request.least_bytes.max(1);
         Ok(segment.filter(|open| open.plain_bytes >= least))

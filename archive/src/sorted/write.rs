@@ -139,13 +139,7 @@ pub async fn sort_next(
     }]);
     let began = clock.now();
     storage.put(&object, content).await?;
-    let took = clock.now().saturating_sub(began);
-    pace.after(Step {
-        took,
-        bytes: stored_bytes,
-        requests: 1,
-    })
-    .await;
+    pace.since(began, stored_bytes, 1).await;
     Ok(Some(SortedReport {
         object,
         store_id: segment.store_id,
