@@ -8,7 +8,6 @@ use pitr_archive::Archive;
 use pitr_archive::sorted::pace::Limits;
 use pitr_archive::sorted::{SortRequest, SortedReport, remove_useless};
 use pitr_failure::Failure;
-use pitr_format::Ts;
 use pitr_foundation::Source;
 use pitr_operations::log::compact::{self, Backlog};
 use pitr_storage::SharedStorage;
@@ -148,7 +147,7 @@ impl LogSorting {
         let request = SortRequest {
             stores: self.flushes.stores,
             looks_back: is_check_due,
-            until: Ts::compose(checkpoint.physical_ms().saturating_sub(age), 0),
+            until: checkpoint.earlier(age),
             part_bytes: compact::PART_BYTES,
             least_bytes: self.min_bytes,
             temp_dir: workspace.temp_dir,
@@ -170,7 +169,7 @@ mod tests {
     use pitr_format::meta::{build_group, build_metadata, encode_metadata};
     use pitr_format::object_name::{self, MetaName};
     use pitr_format::slice::{SliceBuilder, SliceId};
-    use pitr_format::{Cf, EncodedKey, KvRecord, OpKind, RecordBatch};
+    use pitr_format::{Cf, EncodedKey, KvRecord, OpKind, RecordBatch, Ts};
 
     use super::*;
 

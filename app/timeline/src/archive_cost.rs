@@ -224,7 +224,7 @@ pub async fn measure_daily(storage: &SharedStorage) -> Result<(), Failure> {
 fn measured_time(info: &ArchiveInfo) -> (Ts, Duration) {
     let (begin, end) = (info.log_min(), info.log_max.unwrap_or_default());
     let day = u64::try_from(MEASURED.as_millis()).unwrap_or(u64::MAX);
-    let since = Ts::compose(end.physical_ms().saturating_sub(day), 0).max(begin);
+    let since = end.earlier(day).max(begin);
     (since, time::lag(end, since))
 }
 

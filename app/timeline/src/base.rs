@@ -79,12 +79,8 @@ pub async fn open_in(archive: &Archive, folder: &str) -> Result<Base, Failure> {
 
 /// [`open_in`] without a key. An encrypted snapshot is [locked](Base::is_locked), and comes with the ID of its key.
 pub async fn open_list(archive: &Archive, folder: &str) -> Result<(Base, Option<String>), Failure> {
-    base_of(
-        FileList::of_archive(archive, folder).await,
-        archive.storage(),
-        folder,
-        None,
-    )
+    let list = FileList::of_archive(archive, folder).await;
+    base_of(list, archive.storage(), folder, None)
 }
 
 /// The key of an encrypted snapshot in an archive.
@@ -110,13 +106,9 @@ pub async fn data_key(archive: &Archive) -> Result<Option<DataKey>, Failure> {
 
 /// Opens a finished snapshot without a key.
 pub async fn open(storage: &SharedStorage, folder: &str) -> Result<Base, Failure> {
-    Ok(base_of(
-        FileList::read(storage, folder, None).await,
-        storage,
-        folder,
-        None,
-    )?
-    .0)
+    let list = FileList::read(storage, folder, None).await;
+    let (base, _) = base_of(list, storage, folder, None)?;
+    Ok(base)
 }
 
 /// Opens a snapshot in a storage of its own for reading its files.

@@ -101,29 +101,19 @@ pub async fn keep(archive: &SharedStorage, look: Look<'_>) {
         }
     };
     if !LastCheck::is_loss(&before.outcome) {
-        let LastCheck {
-            verb,
-            at,
-            until,
-            outcome,
-            holes,
-            ..
-        } = look.into_check();
+        let new = look.into_check();
         let whole_until = Some(before.checked_until().get());
-        let holes = joined(holes.into_iter().chain(before.holes));
-        replace(
-            archive,
-            &LastCheck {
-                verb,
-                at,
-                until,
-                outcome,
-                holes,
-                whole_until,
-                ..before
-            },
-        )
-        .await;
+        let holes = joined(new.holes.into_iter().chain(before.holes));
+        let check = LastCheck {
+            verb: new.verb,
+            at: new.at,
+            until: new.until,
+            outcome: new.outcome,
+            holes,
+            whole_until,
+            ..before
+        };
+        replace(archive, &check).await;
     } else if LastCheck::is_loss(look.outcome) && !look.holes.is_empty() {
         let all = before.missing().into_iter().chain(look.holes);
         let holes = joined(all.map(|(from, to)| (from.get(), to.get())));

@@ -256,7 +256,8 @@ impl World {
                     holds::release(&catalog::open(&storage).await?, &name).await?;
                 }
                 Command::VerifyData => {
-                    let checked = data::check(storage, env, &self.temp_dir(), |_| ()).await?;
+                    let checked =
+                        data::check_with_key(storage, None, env, &self.temp_dir(), |_| ()).await?;
                     self.has_silent_damage = false;
                     checked.judge()?;
                     let mut contents = self.storage.contents();
@@ -476,8 +477,9 @@ impl World {
                     // The command may have recorded damage, which a reader avoids even after its repair.
                     if now.is_ok() && !after.contents().once_harmed.is_empty() {
                         let checked = after.fork();
-                        let _ = Box::pin(data::check(
+                        let _ = Box::pin(data::check_with_key(
                             self.keys.open(checked.clone()),
+                            None,
                             self.process.env(),
                             &self.temp_dir(),
                             |_| (),

@@ -380,14 +380,10 @@ impl Export {
             at = end;
         }
         let [before, after] = digests.map(|digest| Bytes::from(digest.finalize().to_vec()));
-        Ok((
-            before.clone(),
-            if conversion.0.is_empty() {
-                before
-            } else {
-                after
-            },
-        ))
+        if conversion.0.is_empty() {
+            return Ok((before.clone(), before));
+        }
+        Ok((before, after))
     }
 
     fn disk(&self, error: &std::io::Error) -> Failure {

@@ -83,16 +83,6 @@ impl DataCheck {
     }
 }
 
-/// Checks the archive, or the single snapshot, in a storage, and records the result there.
-pub async fn check(
-    storage: SharedStorage,
-    env: Env,
-    temp_dir: &Path,
-    progress: impl Fn(Stage) + Sync,
-) -> Result<DataCheck, Failure> {
-    check_with_key(storage, None, env, temp_dir, progress).await
-}
-
 /// Whether a storage that cannot be opened as an archive holds a snapshot. The head of an encrypted one looks like damage.
 async fn is_snapshot(storage: &SharedStorage, error: &ArchiveError) -> bool {
     match error {
@@ -108,7 +98,9 @@ async fn is_snapshot(storage: &SharedStorage, error: &ArchiveError) -> bool {
     }
 }
 
-/// [`check`] with the key of a standalone snapshot. The keys of an archive come with its storage.
+/// Checks the archive, or the single snapshot, in a storage, and records the result there.
+///
+/// `snapshot_key` is the key of a standalone snapshot. The keys of an archive come with its storage.
 pub async fn check_with_key(
     storage: SharedStorage,
     snapshot_key: Option<&DataKey>,

@@ -251,9 +251,7 @@ impl Known {
             },
         }
     }
-}
 
-impl Known {
     fn holder(&self, sub: u64, tailed: &Tailed) -> Option<&Holder> {
         self.held.get(&tailed.store_id)?.get(&sub)
     }
