@@ -16,7 +16,6 @@ use std::time::Duration;
 use pitr_cluster::etcd::{EtcdClient, EtcdError, Lease, Watcher, compare, op};
 use pitr_cluster::tasks::TaskError;
 use pitr_proto::etcdserverpb as pb;
-use pitr_proto::etcdserverpb::response_op::Response;
 use pitr_proto::mvccpb::KeyValue;
 use tokio::time::timeout;
 
@@ -93,10 +92,7 @@ impl Candidate {
         let read = vec![op::get(key.clone())];
         let answer = etcd.txn_or(vec![absent], vec![put], read).await?;
         // A key that exists is ours too: the first answer was lost, and nobody has our lease.
-        let found = answer.responses.first().and_then(|op| match &op.response {
-            Some(Response::ResponseRange(range)) => range.kvs.first(),
-            _ => None,
-        });
+        let found = answer.read(0).first();
         let revision = found.map_or(answer.revision, |kv| kv.create_revision);
         Ok(Candidate {
             etcd,

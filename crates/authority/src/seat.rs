@@ -17,7 +17,6 @@ use bytes::Bytes;
 use pitr_cluster::etcd::{EtcdClient, EtcdError, TxnOutcome, compare, op};
 use pitr_format::Class;
 use pitr_proto::etcdserverpb as pb;
-use pitr_proto::etcdserverpb::response_op::Response;
 use pitr_proto::mvccpb::KeyValue;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
@@ -320,11 +319,8 @@ impl Keys {
 
 /// The answers to the two reads.
 fn read(answer: TxnOutcome) -> (Option<KeyValue>, Option<KeyValue>) {
-    let mut found = answer.responses.into_iter().map(|op| match op.response {
-        Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
-        _ => None,
-    });
-    (found.next().flatten(), found.next().flatten())
+    let found = |index| answer.read(index).first().cloned();
+    (found(0), found(1))
 }
 
 /// What every holder says of itself, by store.

@@ -34,6 +34,20 @@ pub struct TxnOutcome {
     pub responses: Vec<pb::ResponseOp>,
 }
 
+impl TxnOutcome {
+    /// Returns the keys that the operation at `index` has read; none if it is not a read.
+    pub fn read(&self, index: usize) -> &[KeyValue] {
+        let response = self
+            .responses
+            .get(index)
+            .and_then(|op| op.response.as_ref());
+        match response {
+            Some(pb::response_op::Response::ResponseRange(range)) => &range.kvs,
+            _ => &[],
+        }
+    }
+}
+
 impl EtcdClient {
     /// The etcd inside a cluster's PD, reached as that is; both clients know the same members. Dials at
     /// the first call.

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use pitr_format::Ts;
-use pitr_proto::etcdserverpb::response_op::Response;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -60,12 +59,7 @@ impl TaskRegistry {
         if !answer.succeeded {
             return Ok(None);
         }
-        let found = answer.responses.into_iter().next();
-        let kv = match found.and_then(|op| op.response) {
-            Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
-            _ => None,
-        };
-        let ts = kv.as_ref().map(parse_ts).transpose()?;
+        let ts = answer.read(0).first().map(parse_ts).transpose()?;
         Ok(Some((ts, answer.revision)))
     }
 }

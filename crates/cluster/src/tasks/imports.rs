@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pitr_proto::etcdserverpb as pb;
-use pitr_proto::etcdserverpb::response_op::Response;
 use tokio::task::JoinHandle;
 use tokio::time::interval;
 
@@ -115,12 +114,7 @@ impl RestoreKey {
         let answer = etcd.txn_or(alone, vec![put], vec![look]).await?;
         let mut created = answer.revision;
         if !answer.succeeded {
-            let found = answer.responses.into_iter().next();
-            let found = found.and_then(|found| match found.response {
-                Some(Response::ResponseRange(range)) => Some(range.kvs),
-                _ => None,
-            });
-            let found = found.unwrap_or_default();
+            let found = answer.read(0);
             let other = found
                 .iter()
                 .find(|kv| !kv.key.starts_with(shared.as_bytes()));

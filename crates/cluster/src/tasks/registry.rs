@@ -7,7 +7,6 @@ use bytes::Bytes;
 use pitr_format::Ts;
 use pitr_proto::backup::{StreamBackupError, StreamBackupTaskInfo};
 use pitr_proto::etcdserverpb as pb;
-use pitr_proto::etcdserverpb::response_op::Response;
 use pitr_proto::mvccpb::KeyValue;
 use prost::Message;
 
@@ -73,14 +72,8 @@ impl TaskRegistry {
         let reads = [keys::INFO, keys::RANGES, keys::PAUSE];
         let reads = reads.iter().map(|prefix| op::get_prefix(prefix.as_bytes()));
         let outcome = self.etcd.txn(Vec::new(), reads.collect()).await?;
-        let mut lists = outcome.responses.into_iter().map(|r| match r.response {
-            Some(Response::ResponseRange(range)) => range.kvs,
-            _ => Vec::new(),
-        });
-        let mut next = || lists.next().unwrap_or_default();
-        let (infos, ranges, pauses) = (next(), next(), next());
         Ok(Snapshot {
-            tasks: assemble(infos, &ranges, &pauses),
+            tasks: assemble(outcome.read(0), outcome.read(1), outcome.read(2)),
             revision: outcome.revision,
         })
     }
@@ -168,17 +161,13 @@ impl TaskRegistry {
     pub async fn stop(&self, name: &str) -> Result<(), TaskError> {
         keys::check_name(name)?;
         let exists = compare::exists(keys::info(name));
-        match self
-            .etcd
-            .txn(vec![exists], stop_operations(name))
-            .await?
-            .succeeded
-        {
-            true => Ok(()),
-            false => Err(TaskError::NotFound {
-                name: name.to_owned(),
-            }),
+        let outcome = self.etcd.txn(vec![exists], stop_operations(name)).await?;
+        if outcome.succeeded {
+            return Ok(());
         }
+        Err(TaskError::NotFound {
+            name: name.to_owned(),
+        })
     }
 
     /// [`TaskRegistry::stop`] that puts a key in the same transaction: `leave` makes it from the last global
@@ -335,13 +324,7 @@ impl TaskRegistry {
         let Some(kv) = self.etcd.get(key.as_bytes()).await? else {
             return Ok(None);
         };
-        match StreamBackupTaskInfo::decode(kv.value) {
-            Ok(info) => Ok(Some((info, kv.mod_revision))),
-            Err(error) => Err(TaskError::Damaged {
-                key,
-                reason: error.to_string(),
-            }),
-        }
+        Ok(Some((decode(&kv)?, kv.mod_revision)))
     }
 
     /// Storage checkpoint of each store.
@@ -361,14 +344,9 @@ impl TaskRegistry {
     ) -> Result<Vec<(u64, StreamBackupError)>, TaskError> {
         let prefix = keys::last_errors_of(name);
         let (kvs, _) = self.etcd.get_prefix(prefix.as_bytes()).await?;
-        kvs.into_iter()
+        kvs.iter()
             .filter_map(|kv| Some((keys::store_behind(&prefix, &kv.key)?, kv)))
-            .map(
-                |(store, kv)| match StreamBackupError::decode(kv.value.clone()) {
-                    Ok(error) => Ok((store, error)),
-                    Err(e) => Err(damaged(&kv, &e.to_string())),
-                },
-            )
+            .map(|(store, kv)| Ok((store, decode(kv)?)))
             .collect()
     }
 }
@@ -376,7 +354,7 @@ impl TaskRegistry {
 /// Builds the tasks of one list. A value that is not a task is skipped with a warning, as TiKV
 /// does: it must not stop the others.
 fn assemble(
-    infos: Vec<KeyValue>,
+    infos: &[KeyValue],
     ranges: &[KeyValue],
     pauses: &[KeyValue],
 ) -> BTreeMap<String, (Task, i64)> {
@@ -447,6 +425,10 @@ pub(super) fn parse_ts(kv: &KeyValue) -> Result<Ts, TaskError> {
         Ok(bytes) => Ok(Ts::new(u64::from_be_bytes(bytes))),
         Err(_) => Err(damaged(kv, "expected 8 bytes, big-endian")),
     }
+}
+
+fn decode<M: Message + Default>(kv: &KeyValue) -> Result<M, TaskError> {
+    M::decode(kv.value.clone()).map_err(|error| damaged(kv, &error.to_string()))
 }
 
 fn damaged(kv: &KeyValue, reason: &str) -> TaskError {
@@ -552,7 +534,7 @@ mod tests {
                 })
                 .collect()
         };
-        let tasks = assemble(kvs("/info/"), &kvs("/ranges/"), &kvs("/pause/"));
+        let tasks = assemble(&kvs("/info/"), &kvs("/ranges/"), &kvs("/pause/"));
         let names: Vec<_> = tasks.keys().cloned().collect();
         assert_eq!(names, ["adv", "t1"]);
         let start_ts = tasks["t1"].0.info.start_ts;
@@ -572,7 +554,7 @@ mod tests {
         let (_, v2) = recorded("PUT", "/pause/pitr").remove(0);
         for value in [Vec::new(), v2] {
             let pauses = [kv("/tidb/br-stream/pause/pitr", value)];
-            let tasks = assemble(vec![info("pitr"), info("pit")], &[], &pauses);
+            let tasks = assemble(&[info("pitr"), info("pit")], &[], &pauses);
             assert!(tasks["pitr"].0.paused);
             assert!(!tasks["pit"].0.paused);
         }
