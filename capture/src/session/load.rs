@@ -252,17 +252,12 @@ impl LogStart<'_> {
     }
 
     async fn open_publisher(&self) -> Result<Publisher, PublishError> {
-        let LogStart {
-            context,
-            task,
-            registered,
-            ..
-        } = *self;
+        let (context, task) = (self.context, self.task);
         let sink = CheckpointSink {
             context: context.clone(),
             authority: self.authority.clone(),
             task: task.name.clone(),
-            registered,
+            registered: self.registered,
         };
         let config = PublisherConfig {
             task: task.name.clone(),

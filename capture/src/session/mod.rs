@@ -201,7 +201,8 @@ impl Session {
                     let cause = ended.unwrap_or(Interruption::Failed(panicked));
                     drain_cause = Some(after_interruption(&self.context, &self.task, cause, self.has_flushed).await);
                 }
-                () = changed(&mut self.global) => self.learn(),
+                // The channel closes once the task is gone, of which the supervisor hears too.
+                Ok(()) = self.global.changed() => self.learn(),
                 Some(asked) = inbox.orders.recv(), if !is_draining && orders.is_empty() => {
                     orders = Orders::begin(asked, &mut inbox.orders);
                     self.writer.request_flush();
@@ -305,12 +306,5 @@ fn end(ending: EndReason, drain_cause: Option<End>) -> End {
             End::Failed { reason, ran, clean }
         }
         (_, Some(cause)) => cause,
-    }
-}
-
-/// Waits until the global checkpoint changes. Never returns once the task is gone, of which the supervisor hears too.
-async fn changed(global: &mut watch::Receiver<Option<Ts>>) {
-    if global.changed().await.is_err() {
-        std::future::pending::<()>().await;
     }
 }

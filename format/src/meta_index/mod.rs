@@ -19,7 +19,7 @@
 
 pub mod key_section;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use crate::compress::{CompressError, compress_at, decompress};
 use crate::object_name::{META_DIR, META_INDEX_DIR, META_SUFFIX};
@@ -284,19 +284,15 @@ impl Entries {
         if self.block.is_empty() {
             return Ok(None);
         }
-        let len = take(&mut self.block, 2)?;
-        let len = usize::from(u16::from_le_bytes([len[0], len[1]]));
-        let name = take(&mut self.block, len)?;
+        let len = take(&mut self.block, 2)?.get_u16_le();
+        let name = take(&mut self.block, len.into())?;
         let name = std::str::from_utf8(&name).map_err(|_| IndexError("a name is not text"))?;
         if *self.last >= *name || !name.ends_with(META_SUFFIX) {
             return Err(IndexError("its names are not in order"));
         }
         name.clone_into(&mut self.last);
         let (size, content) = match number(&mut self.block)? {
-            NO_CONTENT => {
-                let (low, high) = (number(&mut self.block)?, number(&mut self.block)?);
-                (u64::from(high) << 32 | u64::from(low), None)
-            }
+            NO_CONTENT => (take(&mut self.block, 8)?.get_u64_le(), None),
             len => (u64::from(len), Some(take(&mut self.block, len as usize)?)),
         };
         self.count += 1;
@@ -317,9 +313,7 @@ fn take(from: &mut Bytes, len: usize) -> Result<Bytes, IndexError> {
 }
 
 fn number(from: &mut Bytes) -> Result<u32, IndexError> {
-    let bytes = take(from, 4)?;
-    let digits = bytes.iter().rev();
-    Ok(digits.fold(0, |number, byte| number << 8 | u32::from(*byte)))
+    Ok(take(from, 4)?.get_u32_le())
 }
 
 #[cfg(test)]

@@ -16,9 +16,8 @@ impl ImportClient {
     ) -> Result<Option<pb::Range>, ImportError> {
         let sst = request.sst.as_ref();
         let region_id = sst.map_or(0, |sst| sst.region_id);
-        if let Some(pace) = &self.pace {
-            pace.wait(store_id, sst.map_or(0, |sst| sst.length)).await;
-        }
+        let length = sst.map_or(0, |sst| sst.length);
+        self.throttle(store_id, length).await;
         let mut stub = self.stub(store_id).await?;
         let answer = match timeout(LONG_CALL, stub.download(request)).await {
             Ok(Ok(answer)) => answer.into_inner(),

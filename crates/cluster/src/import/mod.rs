@@ -102,9 +102,7 @@ impl ImportError {
             ImportError::Read { .. } => Class::Permanent,
         }
     }
-}
 
-impl ImportError {
     /// How long a busy store asks to be left alone.
     pub fn wait(&self) -> Option<Duration> {
         let ImportError::Region { error, .. } = self else {

@@ -69,7 +69,11 @@ impl Listener {
         loop {
             let refused = match &mut self.0 {
                 Kind::Plain(listener) => match listener.accept().await {
-                    Ok((stream, peer)) => return (ServerStream::Plain(at_once(stream)), peer),
+                    Ok((stream, peer)) => {
+                        // Answers are small, and somebody waits for them.
+                        let _ = stream.set_nodelay(true);
+                        return (ServerStream::Plain(stream), peer);
+                    }
                     Err(error) => error,
                 },
                 Kind::Tls(listener) => match listener.accept().await {
@@ -96,12 +100,6 @@ impl Listener {
             }
         }
     }
-}
-
-/// Answers are small, and somebody waits for them.
-fn at_once(stream: TcpStream) -> TcpStream {
-    let _ = stream.set_nodelay(true);
-    stream
 }
 
 #[cfg(feature = "axum")]
