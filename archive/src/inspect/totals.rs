@@ -223,9 +223,11 @@ mod tests {
         let mut tally = Tally::default();
         for (path, size) in sizes {
             let path = (*path).to_owned();
-            tally
-                .listed
-                .push(Listed::new(ObjectInfo { path, size: *size }));
+            tally.listed.push(Listed {
+                object: ObjectInfo { path, size: *size },
+                referenced: false,
+                cut: false,
+            });
         }
         tally.add(&MetaContent {
             store_id: 4,
