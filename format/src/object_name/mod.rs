@@ -64,6 +64,8 @@ pub const FILE_DIGESTS: &str = "tikv-pitr/file-digests";
 pub const SNAPSHOT_SUMMARY: &str = "tikv-pitr/restored-files";
 /// Of which moment and which keys a snapshot is; relative to its folder. Ours alone.
 pub const SNAPSHOT_HEAD: &str = "tikv-pitr/snapshot.json";
+/// Which writer has last resumed the log of an engine without PD. Ours alone.
+pub const EMBEDDED_WRITER: &str = "tikv-pitr/embedded-writer";
 /// Metas that another cluster wrote and that were taken out of [`META_DIR`]. Ours alone.
 pub const MOVED_OUT_DIR: &str = "tikv-pitr/moved-out/";
 /// Copies of many metas in one object each, see [`crate::meta_index`]. Ours alone.

@@ -1,6 +1,7 @@
 //! The errors of a [`Log`](super::Log).
 
 use std::error::Error;
+use std::fmt::Display;
 
 use pitr_archive::ArchiveError;
 use pitr_archive::fetch::FetchError;
@@ -12,9 +13,18 @@ use pitr_storage::StorageError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogError {
-    /// The arguments are invalid. The log is unchanged, and remains usable.
+    /// The arguments are invalid. The log is unchanged and remains usable, but no flush passes the changes of the call.
     #[error("nothing was logged: {0}")]
     Rejected(String),
+    /// A flush would pass changes that an earlier call has failed to add. Nothing was flushed, and the log remains usable.
+    #[error(
+        "cannot flush past {time}, because changes of that time were not logged; send them again, replay the commits since the \
+         checkpoint after `Log::resume`, or give them up with `Log::abandon_until`"
+    )]
+    MissingChanges {
+        /// The earliest timestamp of these changes; zero for a record with a malformed key.
+        time: Ts,
+    },
     /// The storage does not contain what the call requires.
     #[error("cannot log to {uri}: {reason}")]
     WrongArchive {
@@ -54,8 +64,8 @@ pub enum LogError {
     /// A request to the storage failed. Earlier changes remain buffered, and the call can be repeated.
     #[error("{0}; repeat the call when the storage is available")]
     Storage(Box<dyn Error + Send + Sync>),
-    /// The changes after the checkpoint are lost, and the log accepts no more calls.
-    #[error("the log has stopped: {0}; continue from its checkpoint with `Log::resume`")]
+    /// The changes after the checkpoint are lost, and the log accepts no more calls. The text says how to continue.
+    #[error("the log has stopped: {0}")]
     Stopped(String),
 }
 
@@ -64,8 +74,18 @@ impl LogError {
         LogError::Storage(Box::new(cause))
     }
 
-    pub(super) fn stopped(cause: impl ToString) -> Self {
-        LogError::Stopped(cause.to_string())
+    pub(super) fn stopped(cause: impl Display) -> Self {
+        LogError::Stopped(format!(
+            "{cause}; continue from its checkpoint with `Log::resume`"
+        ))
+    }
+
+    /// `Log::resume` alone would replace the other writer in turn, and skip the commits that its checkpoint has passed.
+    pub(super) fn replaced(checkpoint: Ts) -> Self {
+        LogError::Stopped(format!(
+            "another writer has taken over the archive; run only one. The commits after {checkpoint} that only this one was given may be \
+             missing, also before the archive's checkpoint: if there are any, create a new log"
+        ))
     }
 
     pub(super) fn rejected(cause: impl ToString) -> Self {

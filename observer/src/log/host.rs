@@ -1,9 +1,9 @@
 //! Replaces PD and the coordinator for a log that has one writer.
 
 use async_trait::async_trait;
-use pitr_format::object_name::{BACKUP_META, checkpoint_path};
+use pitr_format::object_name::{BACKUP_META, EMBEDDED_WRITER, checkpoint_path};
 use pitr_format::{Ts, checkpoint_ts};
-use pitr_storage::SharedStorage;
+use pitr_storage::{SharedStorage, StorageError, if_exists};
 
 use crate::log_writer::StepError;
 use crate::{FlushTable, FlushedProof, Generation, LogHost, ProgressSink, SinkError};
@@ -14,9 +14,40 @@ pub(super) struct SingleWriter {
     pub now: Ts,
     /// This writer has published no later checkpoint.
     pub resolved: Ts,
+    /// A random number.
+    pub id: u64,
+    /// Another writer was found.
+    pub is_replaced: bool,
+}
+
+/// The content of [`EMBEDDED_WRITER`]. The complement tells a damaged object from that of another writer.
+fn encode_writer(id: u64) -> Vec<u8> {
+    [id.to_le_bytes(), (!id).to_le_bytes()].concat()
+}
+
+fn decode_writer(stored: &[u8]) -> Option<u64> {
+    let id = u64::from_le_bytes(*stored.first_chunk()?);
+    (stored == encode_writer(id)).then_some(id)
 }
 
 impl SingleWriter {
+    /// Stops the earlier writers. An idle one would otherwise flush past the commits that only this one is given.
+    pub async fn replace_others(&self) -> Result<(), StorageError> {
+        let content = encode_writer(self.id);
+        self.storage.put(EMBEDDED_WRITER, content.into()).await
+    }
+
+    /// Writers of older versions leave no ID, and show only by their checkpoint.
+    async fn has_successor(&self) -> Result<bool, StorageError> {
+        let writer = if_exists(self.storage.get(EMBEDDED_WRITER).await)?;
+        let writer = writer.and_then(|stored| decode_writer(&stored));
+
+        let checkpoint = if_exists(self.storage.get(&checkpoint_path(super::STORE_ID)).await)?;
+        let checkpoint = checkpoint.and_then(|stored| checkpoint_ts::decode(&stored).ok());
+
+        Ok(writer.is_some_and(|id| id != self.id) || checkpoint > Some(self.resolved))
+    }
+
     /// An unmounted file system leaves a directory that accepts every write.
     async fn require(
         &self,
@@ -50,17 +81,13 @@ impl LogHost for SingleWriter {
 
     async fn authorize_publish(&mut self) -> Result<(), StepError<String>> {
         self.require(BACKUP_META, StepError::Retry).await?;
-        match self.storage.get(&checkpoint_path(super::STORE_ID)).await {
-            Ok(stored)
-                if checkpoint_ts::decode(&stored).is_ok_and(|stored| stored > self.resolved) =>
-            {
-                Err(StepError::Restart(
-                    "another writer has advanced the checkpoint".to_owned(),
-                ))
-            }
-            Err(error) if !error.is_not_found() => Err(StepError::Retry(error.to_string())),
-            _ => Ok(()),
+
+        let found = self.has_successor().await;
+        self.is_replaced = found.map_err(|error| StepError::Retry(error.to_string()))?;
+        if self.is_replaced {
+            return Err(StepError::Restart("it was replaced".to_owned()));
         }
+        Ok(())
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use bytes::Bytes;
-use pitr_format::key::split_versioned;
+use pitr_format::key::{check_versioned, split_versioned};
 use pitr_format::key_version::KeyVersion;
 use pitr_format::slice::check_record;
 use pitr_format::write_cf::{WriteType, WriteView};
@@ -21,33 +21,50 @@ pub(super) fn check_time(time: Ts) -> Result<(), LogError> {
     Ok(())
 }
 
-/// The commit timestamp and the key of a change.
-pub(super) type Position = (Ts, Bytes);
+/// The new value of each key of a transaction; `None` for a deletion.
+pub(super) type Changes = BTreeMap<Bytes, Option<Bytes>>;
 
-/// Returns the records of a transaction, and the position of its last change. Positions must ascend, because two values at one position
-/// would make every restore fail.
-pub(super) fn records_of<K: AsRef<[u8]>, V: AsRef<[u8]>>(
-    commit_ts: Ts,
+/// Retains the last change of each key.
+pub(super) fn collect<K: AsRef<[u8]>, V: AsRef<[u8]>>(
     changes: impl IntoIterator<Item = (K, Option<V>)>,
-    mut last: Position,
-) -> Result<(RecordBatch, Position), LogError> {
+) -> Changes {
     let copy = Bytes::copy_from_slice;
-    let mut last_changes = BTreeMap::new();
+    let mut last_changes = Changes::new();
     for (key, value) in changes {
         last_changes.insert(copy(key.as_ref()), value.map(|value| copy(value.as_ref())));
     }
+    last_changes
+}
+
+/// Fails unless a commit follows the earlier ones, of which `last_keys` has the greatest key. One that was refused may come late, but
+/// its keys must still ascend: two values of a key at one time would make every restore fail.
+pub(super) fn check_order(
+    time: Ts,
+    first_key: &Bytes,
+    last_keys: &BTreeMap<Ts, Bytes>,
+    was_refused: bool,
+) -> Result<(), LogError> {
+    if last_keys.get(&time).is_some_and(|last| first_key <= last) {
+        return Err(LogError::Rejected(format!(
+            "commit {time} already has this key or a greater one; send the parts of a transaction in key order, and each key once"
+        )));
+    }
+
+    match last_keys.last_key_value() {
+        Some((newest, _)) if time < *newest && !was_refused => Err(LogError::Rejected(format!(
+            "commit {time} follows commit {newest}; send it again, and send new transactions in time order"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the records of a transaction.
+pub(super) fn records_of(commit_ts: Ts, changes: Changes) -> Result<RecordBatch, LogError> {
     let mut records = RecordBatch::default();
-    for (key, value) in last_changes {
+    for (key, value) in changes {
         if key.is_empty() {
             return Err(LogError::rejected("a key is empty"));
         }
-        if (commit_ts, &key) <= (last.0, &last.1) {
-            return Err(LogError::Rejected(format!(
-                "commit {commit_ts} follows commit {}; send transactions in time order, and the parts of one in key order",
-                last.0
-            )));
-        }
-        last = (commit_ts, key.clone());
         let version = KeyVersion {
             key,
             value,
@@ -62,7 +79,12 @@ pub(super) fn records_of<K: AsRef<[u8]>, V: AsRef<[u8]>>(
             }
         }
     }
-    Ok((records, last))
+    Ok(records)
+}
+
+/// Returns the timestamp of a record. A malformed key may belong to any commit, so its time is zero.
+pub(super) fn time_of(record: RecordRef<'_>) -> Ts {
+    check_versioned(record.key).map_or(Ts::ZERO, |(_, time)| time)
 }
 
 /// Fails if a commit lacks its long value although the log has passed its start, because a truncation may have deleted that value.

@@ -4,10 +4,13 @@ mod archive;
 mod error;
 mod host;
 mod input;
+mod missing;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use pitr_archive::encryption::write_keys;
 use pitr_format::{EncodedRange, RecordBatch, Ts};
 use pitr_storage::SharedStorage;
@@ -15,6 +18,7 @@ use pitr_storage::SharedStorage;
 pub use self::archive::create_archive;
 pub use self::error::LogError;
 use self::host::{OwnCheckpoint, SingleWriter};
+use self::missing::{MissingChanges, change_id};
 use crate::log_writer::{Step, StepError};
 use crate::{
     Env, FlushSchedule, Flusher, FlusherConfig, LogWriter, Observer, ObserverConfig, Publisher,
@@ -33,7 +37,9 @@ const MAX_SEND_ATTEMPTS: u32 = 30_000;
 /// Send each transaction after it is durable in the engine, and call [`Log::flush_until`] regularly. Dropping the log, or cancelling a
 /// call while it flushes, discards the changes after the [checkpoint](Log::checkpoint); [`Log::resume`] continues from there.
 ///
-/// The log is encrypted if its storage has keys. It takes no lock: the engine must ensure that an archive has one writer at a time.
+/// The checkpoint never passes a change whose call has failed, until the change is sent again or [abandoned](Log::abandon_until).
+///
+/// The log is encrypted if its storage has keys. An archive has one writer at a time: [`Log::resume`] stops the previous one.
 pub struct Log {
     /// `None` after a fatal error or a cancelled flush.
     writer: Option<LogWriter<SingleWriter>>,
@@ -41,8 +47,11 @@ pub struct Log {
     checkpoint: Ts,
     /// No commit up to this time may follow.
     resolved: Ts,
-    last_change: input::Position,
+    /// The greatest key of each commit after `resolved`.
+    last_keys: BTreeMap<Ts, Bytes>,
+    missing: MissingChanges,
     has_buffered_records: bool,
+    is_replaced: bool,
 }
 
 impl Log {
@@ -50,7 +59,7 @@ impl Log {
     pub async fn create(storage: SharedStorage, start: Ts, env: Env) -> Result<Self, LogError> {
         let (cluster_id, _) = env.random.uuid().as_u64_pair();
         create_archive(&storage, cluster_id, start).await?;
-        Self::resume(storage, start, env).await
+        Self::open(storage, start, env).await
     }
 
     /// Continues a log. The caller must then send every commit after [`Log::checkpoint`], also those that it has sent before.
@@ -58,11 +67,22 @@ impl Log {
     /// `replay_after` is the time after which the engine still has all commits. An archive that ends earlier would get a gap that no
     /// reader can detect, and is refused with [`LogError::Behind`]. One that has lost objects is refused too; this reads all
     /// metadata of the log.
+    ///
+    /// If an earlier writer is still running, its next flush fails.
     pub async fn resume(
         storage: SharedStorage,
         replay_after: Ts,
         env: Env,
     ) -> Result<Self, LogError> {
+        let mut log = Self::open(storage, replay_after, env).await?;
+
+        // Last, so that a refused call leaves the running writer alone.
+        let host = log.writer()?.host_mut();
+        host.replace_others().await.map_err(LogError::storage)?;
+        Ok(log)
+    }
+
+    async fn open(storage: SharedStorage, replay_after: Ts, env: Env) -> Result<Self, LogError> {
         let checkpoint = archive::checkpoint_of(&storage, &env).await?;
         if checkpoint < replay_after {
             return Err(LogError::Behind {
@@ -76,8 +96,10 @@ impl Log {
             env,
             checkpoint,
             resolved: checkpoint,
-            last_change: Default::default(),
+            last_keys: BTreeMap::new(),
+            missing: MissingChanges::default(),
             has_buffered_records: false,
+            is_replaced: false,
         })
     }
 
@@ -89,15 +111,24 @@ impl Log {
     /// Adds a transaction: each key with its new value, or with `None` if it was deleted. The last change of a key counts.
     ///
     /// Send transactions in time order. One that exceeds the limit of [`Log::append`] can be sent in several calls with the same `time`,
-    /// if the keys of each call are greater than those of the previous one.
+    /// if the keys of each call are greater than those of the previous one. A transaction whose call has failed may be sent again after
+    /// later ones.
     pub async fn commit<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &mut self,
         time: Ts,
         changes: impl IntoIterator<Item = (K, Option<V>)>,
     ) -> Result<(), LogError> {
-        let (records, last) = input::records_of(time, changes, self.last_change.clone())?;
-        self.append(records).await?;
-        self.last_change = last;
+        let changes = input::collect(changes);
+        self.missing
+            .offer(changes.keys().map(|key| change_id(time, key)));
+
+        if let Some(first) = changes.keys().next() {
+            input::check_order(time, first, &self.last_keys, self.missing.was_refused(time))?;
+        }
+        let last_key = changes.keys().next_back().cloned();
+        self.add(input::records_of(time, changes)?).await?;
+
+        self.last_keys.extend(last_key.map(|key| (time, key)));
         Ok(())
     }
 
@@ -109,7 +140,22 @@ impl Log {
     /// Restores fail if a long value is missing, or if one key has two values with the same timestamp.
     ///
     /// One call takes up to a quarter of the memory budget. When the budget is exhausted, the call first uploads the buffered records.
-    pub async fn append(&mut self, mut records: RecordBatch) -> Result<(), LogError> {
+    pub async fn append(&mut self, records: RecordBatch) -> Result<(), LogError> {
+        let changes = (&records).into_iter();
+        self.missing.offer(
+            changes.map(|record| change_id(input::time_of(record), (record.cf, record.key))),
+        );
+        self.add(records).await
+    }
+
+    /// Gives up the changes up to and including `time` whose calls have failed, so that flushes may pass them.
+    ///
+    /// Restores then lack these changes without a warning, but have the parts of their transactions that other calls have added.
+    pub fn abandon_until(&mut self, time: Ts) {
+        self.missing.abandon_until(time);
+    }
+
+    async fn add(&mut self, mut records: RecordBatch) -> Result<(), LogError> {
         records.shrink_to_fit();
         let (size, limit) = (records.held_bytes() as u64, self.env.budget.limit());
         if size > limit / 4 {
@@ -131,13 +177,23 @@ impl Log {
         )
         .await?;
         self.has_buffered_records = true;
+        self.missing.accept();
         Ok(())
     }
 
     /// Declares that all commits up to and including `time` were sent, and makes every such time restorable.
+    ///
+    /// Fails with [`LogError::MissingChanges`] while the log lacks a change up to `time` that it was given.
     pub async fn flush_until(&mut self, time: Ts) -> Result<(), LogError> {
         input::check_time(time)?;
+        // Sending the changes again would not help a log that has stopped.
+        self.writer()?;
+        if let Some(earliest) = self.missing.earliest().filter(|earliest| *earliest <= time) {
+            return Err(LogError::MissingChanges { time: earliest });
+        }
+
         self.resolved = self.resolved.max(time);
+        self.last_keys = self.last_keys.split_off(&self.resolved.next());
         self.send(
             SourceEvent::Resolved {
                 sub: SUBSCRIPTION,
@@ -149,7 +205,7 @@ impl Log {
         self.flush().await?;
         if self.checkpoint < time {
             self.writer = None;
-            return Err(LogError::Stopped(format!(
+            return Err(LogError::stopped(format!(
                 "a flush has only reached {}",
                 self.checkpoint
             )));
@@ -157,12 +213,20 @@ impl Log {
         Ok(())
     }
 
+    fn writer(&mut self) -> Result<&mut LogWriter<SingleWriter>, LogError> {
+        if self.is_replaced {
+            return Err(LogError::replaced(self.checkpoint));
+        }
+        self.writer.as_mut().ok_or_else(stopped_earlier)
+    }
+
     async fn send(&mut self, mut event: SourceEvent, time: Ts) -> Result<(), LogError> {
+        let resolved = self.resolved;
         for _ in 0..MAX_SEND_ATTEMPTS {
-            let writer = self.writer.as_mut().ok_or_else(stopped_earlier)?;
+            let writer = self.writer()?;
             let host = writer.host_mut();
             host.now = host.now.max(time);
-            host.resolved = self.resolved;
+            host.resolved = resolved;
             event = match writer.observer().try_send(event) {
                 Err(SendError::Full(event)) => event,
                 sent => return sent.map_err(LogError::stopped),
@@ -200,6 +264,10 @@ impl Log {
                     return Err(LogError::stopped("it has reached the largest timestamp"));
                 }
                 Err(StepError::Retry(error)) => break Err(LogError::storage(error)),
+                Err(StepError::Restart(_)) if writer.host_mut().is_replaced => {
+                    self.is_replaced = true;
+                    return Err(LogError::replaced(self.checkpoint));
+                }
                 Err(StepError::Restart(error)) => return Err(LogError::stopped(error)),
             }
         };
@@ -268,6 +336,8 @@ async fn start_writer(
         storage,
         now: checkpoint,
         resolved: checkpoint,
+        id: env.random.uuid().as_u64_pair().1,
+        is_replaced: false,
     };
     let schedule = FlushSchedule::new(FLUSH_INTERVAL, u64::MAX, env.clock.now());
     Ok(LogWriter::new(

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pitr_encryption::{Keys, MasterKey};
 use pitr_format::key::data_key;
-use pitr_format::object_name::{BACKUP_META, META_DIR, checkpoint_path};
+use pitr_format::object_name::{BACKUP_META, EMBEDDED_WRITER, META_DIR, checkpoint_path};
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{Cf, EncodedKey, OpKind, RecordBatch};
 use pitr_observer::metrics::{self, Registry};
@@ -246,8 +246,90 @@ async fn invalid_input_is_rejected_and_the_log_continues() {
             Err(LogError::Rejected(_))
         ));
     }
+    assert_missing(&mut log, time(2), Ts::ZERO).await;
+    log.abandon_until(time(2).prev());
+    assert_missing(&mut log, time(2), time(2)).await;
+    log.abandon_until(time(2));
     log.flush_until(time(2)).await.unwrap();
     assert_eq!(read(&storage, time(2)).await.unwrap(), expected(2));
+}
+
+async fn assert_missing(log: &mut Log, until: Ts, missing: Ts) {
+    let result = log.flush_until(until).await;
+    assert!(
+        matches!(result, Err(LogError::MissingChanges { time }) if time == missing),
+        "{result:?}"
+    );
+}
+
+#[tokio::test]
+async fn no_flush_passes_a_commit_that_came_out_of_order_until_it_is_sent_again() {
+    let (storage, mut log) = create().await;
+    commit(&mut log, [1, 3]).await;
+    log.commit(time(2), changes(2)).await.unwrap_err();
+
+    assert_missing(&mut log, time(3), time(2)).await;
+    log.flush_until(time(1)).await.unwrap();
+
+    commit(&mut log, [2]).await;
+    log.flush_until(time(3)).await.unwrap();
+    for n in 1..=3 {
+        assert_eq!(read(&storage, time(n)).await.unwrap(), expected(n));
+    }
+}
+
+#[tokio::test]
+async fn no_flush_passes_a_part_of_a_transaction() {
+    let (storage, mut log) = create().await;
+    let value = vec![7; MEMORY as usize / 8];
+    let [first, second] = ["a", "b"].map(|key| (key, Some(&value)));
+    log.commit(time(1), [first, second]).await.unwrap_err();
+
+    log.commit(time(1), [first]).await.unwrap();
+    assert_missing(&mut log, time(1), time(1)).await;
+    log.commit(time(1), [second]).await.unwrap();
+    log.flush_until(time(1)).await.unwrap();
+    assert_eq!(read(&storage, time(1)).await.unwrap().len(), 2);
+
+    log.commit(time(2), [("d", Some("1"))]).await.unwrap();
+    log.commit(time(2), [("c", Some("1"))]).await.unwrap_err();
+    log.commit(time(2), [("e", Some("1"))]).await.unwrap();
+    assert_missing(&mut log, time(2), time(2)).await;
+}
+
+#[tokio::test]
+async fn a_replaced_writer_does_not_flush_past_the_commits_of_its_successor() {
+    let (storage, mut old) = create().await;
+    commit(&mut old, [1]).await;
+    let behind = Log::resume(storage.clone(), time(9), env()).await;
+    assert!(matches!(behind, Err(LogError::Behind { .. })));
+    old.flush_until(time(1)).await.unwrap();
+
+    let mut new = Log::resume(storage.clone(), START, env()).await.unwrap();
+    commit(&mut new, [2]).await;
+    for _ in 0..2 {
+        let error = old.flush_until(time(6)).await.unwrap_err().to_string();
+        assert!(error.contains("another writer"), "{error}");
+    }
+
+    new.flush_until(time(2)).await.unwrap();
+    assert_eq!(read(&storage, time(2)).await.unwrap(), expected(2));
+}
+
+#[tokio::test]
+async fn a_damaged_or_lost_writer_id_does_not_stop_the_log() {
+    let (storage, _) = create().await;
+    let mut log = Log::resume(storage.clone(), START, env()).await.unwrap();
+    let id = storage.get(EMBEDDED_WRITER).await.unwrap();
+    let mut flipped = id.to_vec();
+    flipped[0] ^= 1;
+
+    for (n, damaged) in (1..).zip([flipped.into(), id.slice(..9), id.slice(..0)]) {
+        storage.put(EMBEDDED_WRITER, damaged.into()).await.unwrap();
+        log.flush_until(time(n)).await.unwrap();
+    }
+    storage.delete(EMBEDDED_WRITER).await.unwrap();
+    log.flush_until(time(4)).await.unwrap();
 }
 
 #[tokio::test]
@@ -359,6 +441,7 @@ async fn a_budget_that_others_hold_does_not_block_forever() {
         Err(LogError::Busy)
     ));
     drop(held);
+    assert_missing(&mut log, time(1), time(1)).await;
     commit(&mut log, [1]).await;
 }
 
