@@ -5,7 +5,7 @@ use std::path::Path;
 use pitr_archive::inventory::{Inventory, Query};
 use pitr_archive::plan::{JudgedPlan, WorkFiles};
 use pitr_archive::snapshots::folders::list_path;
-use pitr_archive::snapshots::{ListError, Snapshot};
+use pitr_archive::snapshots::{ListError, Snapshot, SnapshotState};
 use pitr_archive::verdict::{Facts, Origin, Verdict};
 use pitr_archive::{Archive, Damage, Plan, PlanError, Window};
 use pitr_format::Ts;
@@ -47,8 +47,21 @@ pub async fn plan_point(
                 .await
                 .or(Err(refusal))
         }
+        Err(refusal @ PlanError::NotProvenEmpty { .. }) => {
+            Err(lost_snapshot(&inventory, time).map_or(refusal, PlanError::Damage))
+        }
         planned => planned,
     }
+}
+
+/// Describes the newest snapshot with which a restore to `time` could have begun.
+fn lost_snapshot(inventory: &Inventory, time: Ts) -> Option<Damage> {
+    let snapshots = inventory.snapshots.iter().rev();
+    let mut earlier = snapshots.filter(|snapshot| snapshot.at <= time);
+    earlier.find_map(|snapshot| match &snapshot.state {
+        SnapshotState::Damaged(what) => Some(Damage::new(&snapshot.folder, what)),
+        _ => None,
+    })
 }
 
 async fn plan_from(

@@ -42,7 +42,7 @@ pub enum PlanError {
     /// Nothing proves that the ranges were empty when the log began.
     #[error(
         "the archive holds changes only since {start}, and its ranges are not known to have been empty then: a restore \
-         needs a snapshot for the older data, or `--log-only` for the changes alone"
+         needs a snapshot for the older data"
     )]
     NotProvenEmpty {
         /// Start of the log.

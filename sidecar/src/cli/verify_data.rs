@@ -158,7 +158,7 @@ fn text(checked: &DataCheck, verbose: bool) -> String {
     }));
     let problems = report.problems.iter();
     lines.extend(problems.map(|problem| format!("damaged: {}: {}", problem.object, problem.what)));
-    if report.problems.is_empty() {
+    if checked.judge().is_ok() {
         lines.push("no damage was found".to_owned());
     }
     let unreferenced = report.unreferenced.iter();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pitr_format::key_version::KeyVersion;
+use pitr_format::object_name::META_DIR;
 use pitr_format::{Cf, OpKind, RecordBatch};
 use pitr_observer::metrics::Registry;
 use pitr_observer::{Env, Log, LogError, Ts, open_url};
@@ -61,6 +62,35 @@ async fn it_is_restored_after_snapshots_truncations_and_copies() {
     }
     let into_copy = Log::resume(open_url(&copy).unwrap(), time(0), env).await;
     assert!(matches!(into_copy, Err(LogError::WrongArchive { .. })));
+
+    let storage = open_url(&url).unwrap();
+    for object in storage.list("").await.unwrap() {
+        if object.path.ends_with(".sst") {
+            storage.delete(&object.path).await.unwrap();
+        }
+    }
+    let archive = Archive::open(storage, Default::default()).await.unwrap();
+    let error = State::latest(&archive, dir.path()).await.err().unwrap();
+    assert!(error.to_string().contains(".sst"), "{error}");
+}
+
+#[tokio::test]
+async fn a_log_that_has_lost_its_metas_is_not_called_undamaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let url = format!("local://{}", dir.path().display());
+    let storage = open_url(&url).unwrap();
+    let env = Env::with_registry(&Registry::new(), 64 << 20).unwrap();
+    let time = |second: u64| Ts::compose(1_735_732_800_000 + 1000 * second, 1);
+    let mut log = Log::create(storage.clone(), time(0), env).await.unwrap();
+    log.commit(time(1), [("key", Some("value"))]).await.unwrap();
+    log.flush_until(time(2)).await.unwrap();
+
+    for meta in storage.list(META_DIR).await.unwrap() {
+        storage.delete(&meta.path).await.unwrap();
+    }
+    let ran = tikv_pitr(&["verify", "data", "-s", &url]);
+    assert_ne!(ran.code, 0);
+    assert!(!ran.stdout.contains("no damage"), "{}", ran.stdout);
 }
 
 #[tokio::test]
