@@ -28,6 +28,36 @@ pub(crate) fn request(
 
 /// Returns the start of the next page in the same region, if this one is full.
 pub(crate) fn next_start(page: &[LockInfo]) -> Option<Bytes> {
-    let last = page.get(PAGE_LOCKS - 1..)?.last()?;
-    Some([&last.key[..], &[0]].concat().into())
+    // The store counts each holder of a shared lock against the limit, but returns them as one entry.
+    let holders = page.iter().map(|lock| lock.shared_lock_infos.len().max(1));
+    if holders.sum::<usize>() < PAGE_LOCKS {
+        return None;
+    }
+
+    Some([&page.last()?.key[..], &[0]].concat().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn page(holders: usize, plain_locks: usize) -> Vec<LockInfo> {
+        let lock = |key: &'static str| LockInfo {
+            key: key.into(),
+            ..LockInfo::default()
+        };
+        let shared = LockInfo {
+            shared_lock_infos: vec![lock("a"); holders],
+            ..lock("a")
+        };
+        [vec![shared], vec![lock("b"); plain_locks]].concat()
+    }
+
+    #[test]
+    fn each_holder_of_a_shared_lock_counts_towards_a_full_page() {
+        assert_eq!(next_start(&[]), None);
+        assert_eq!(next_start(&page(2, PAGE_LOCKS - 3)), None);
+        assert_eq!(next_start(&page(2, PAGE_LOCKS - 2)), Some("b\0".into()));
+        assert_eq!(next_start(&page(0, PAGE_LOCKS - 1)), Some("b\0".into()));
+    }
 }
