@@ -19,7 +19,7 @@ import grpc  # type: ignore[import-untyped]
 
 from harness import br_calls
 from harness.import_client import WIRE, local, sst_meta
-from harness.import_service import FILES, KEY, WorkerTest, cluster_answers, data_answers, recorded, row, stored_records, summary
+from harness.import_service import FILES, KEY, WorkerTest, cluster_answers, data_answers, put, recorded, row, stored_records, summary
 from harness.parts import Cluster, Sidecar
 from harness.ports import free_port
 from harness.txn_client import TxnClient
@@ -208,6 +208,13 @@ class BesideStore(WorkerTest):
         end(self.worker.process, signal.SIGTERM)
         self.assertEqual(self.worker.process.returncode, 0)
         self.assertRaisesRegex(Failure, "ImportSST requests was restored", self.log_start)
+
+    def test_records_from_the_future_of_pd_are_refused(self) -> None:
+        driver, future = self.driver, 1 << 62
+        meta = driver.log_slice("write", [(row(1, future), put(10, b"one"))], restore_ts=future)
+        self.assertIn("PITR1504", driver.apply(2, meta).error.message)
+        self.assertIn("PITR1504", driver.ingest(driver.download(2, "write", new_timestamp=future)[0]).error.message)
+        self.assertEqual(stored_records(self.cluster.pd), {"default": {}, "write": {}})
 
     def test_no_log_starts_during_an_import(self) -> None:
         self.assert_ok(self.driver.apply(2, self.driver.one_row()))

@@ -88,7 +88,8 @@ fn not_source(cluster: &Cluster, source_cluster: Option<u64>) -> Result<(), Fail
     Ok(())
 }
 
-async fn ahead_of(cluster: &Cluster, restored: Ts) -> Result<(), Failure> {
+/// Refuses to import a time that the clock of the target has not passed. Restores and the requests to workers all ask here.
+pub(crate) async fn ahead_of(cluster: &Cluster, restored: Ts) -> Result<(), Failure> {
     let now = cluster.now().await?;
     if now <= restored {
         return Err(refused(Code::TargetClockBehind, "the target's clock is behind the restored time")

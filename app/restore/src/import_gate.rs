@@ -19,6 +19,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
+use super::checks;
 use super::last::{LastRestore, RESTORED_KEYS};
 use super::registration::{refuse_imports_but, refuse_logs};
 
@@ -45,8 +46,15 @@ impl ImportGate {
         }
     }
 
-    /// Permits an ingest into these ranges. The import stays registered at least until the result is dropped.
-    pub async fn admit(&self, ranges: &[EncodedRange]) -> Result<Arc<RestoreKey>, Failure> {
+    /// Permits an ingest of records up to the time `newest` into these ranges. The import stays registered at least until the result is
+    /// dropped.
+    pub async fn admit(
+        &self,
+        ranges: &[EncodedRange],
+        newest: Ts,
+    ) -> Result<Arc<RestoreKey>, Failure> {
+        checks::ahead_of(&self.cluster, newest).await?;
+
         let mut session = self.session.lock().await;
         if let Some((key, _)) = &*session
             && !self

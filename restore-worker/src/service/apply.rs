@@ -7,6 +7,7 @@
 //! |---|---|
 //! | metas without a rule are dropped | refused |
 //! | a column family other than default and write is ignored | refused |
+//! | a rule may produce keys that are not encoded | refused |
 //! | digest and length are not compared for a cached slice | always compared |
 //! | slices of equal names in two archives share the cache | the storage is part of the name |
 //! | slices before a damaged one are written | all slices of a request are proven first |
@@ -29,6 +30,7 @@ use super::cache::CachedSlice;
 use super::destination::Destination;
 use super::error::{ImportError, Reading};
 use super::policy::Transfer;
+use super::renamed_key::require_encoded;
 use super::slices::SliceReader;
 use crate::engine::{EngineCf, EngineOp};
 use crate::filter::without_rollback_marks;
@@ -106,7 +108,7 @@ pub(super) async fn apply<H: Destination>(
 }
 
 /// Finds what would end the request in the middle: an unknown column family, a key without the
-/// prefix of its rule, a key without a timestamp.
+/// prefix of its rule, a key without a timestamp. Also finds a key whose encoding the rule breaks.
 fn check_keys(
     meta: &KvMeta,
     rule: &RewriteRule,
@@ -114,12 +116,16 @@ fn check_keys(
     reading: &Reading,
 ) -> Result<(), ImportError> {
     column_family(meta)?;
+    let is_renaming = rule.old_key_prefix != rule.new_key_prefix;
     for record in RecordIter::new(plain) {
         // Framing was proven when the slice was read.
         let Ok((key, _)) = record else { break };
         let [prefix, rest] = rewrite(meta, rule, key)?;
         if rest.len() <= TS_LEN {
             split_versioned(&[prefix, rest].concat()).map_err(|e| reading.damaged(e))?;
+        }
+        if is_renaming {
+            require_encoded(key, &[prefix, rest].concat())?;
         }
     }
     Ok(())

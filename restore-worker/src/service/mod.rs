@@ -25,6 +25,7 @@ mod mode;
 #[cfg(feature = "rocks")]
 pub mod own_rocksdb;
 pub mod policy;
+mod renamed_key;
 mod slices;
 mod speed;
 mod storages;

@@ -433,3 +433,12 @@ async fn many_calls_for_one_slice_at_once_read_it_once_and_all_write_it() {
     // Each call also checks its region.
     assert_eq!(desk.threads.done(), 17 + 16);
 }
+
+#[tokio::test]
+async fn a_rule_that_breaks_the_encoding_of_keys_is_refused() {
+    let desk = Desk::new();
+    let meta = desk.slice("a", &[short(b"old/key", 1, 10, "v")]);
+    let error = desk.apply_renamed(&meta, b"old/", b"n/").await.unwrap_err();
+    assert!(error.contains("no encoded key"), "{error}");
+    assert!(desk.seen().is_empty());
+}

@@ -14,6 +14,7 @@ use pitr_format::{Cf, EncodedKey};
 use pitr_proto::import_sstpb::{DownloadRequestType, RewriteRule, SstMeta};
 
 use super::super::error::ImportError;
+use super::super::renamed_key::require_encoded;
 
 /// A key without `z`, and its value.
 pub(super) type KeyValue = (Vec<u8>, Vec<u8>);
@@ -161,18 +162,7 @@ impl KeyRule {
         let rest = self.rest(key)?;
         let renamed = [&self.new[..], rest].concat();
         if self.old != self.new {
-            // A prefix of another length modulo 8 moves the groups of the encoding.
-            let whole = split_versioned(&renamed)
-                .and_then(|(encoded, _)| Ok(decode_prefix(encoded)?.1 == encoded.len()));
-            if !matches!(whole, Ok(true)) {
-                let what = format!(
-                    "rewrite rule: key {} becomes {}, which is no encoded key; use the request \
-                     type Keyspace",
-                    hex::encode_upper(key),
-                    hex::encode_upper(&renamed)
-                );
-                return Err(ImportError::BadFormat(what));
-            }
+            require_encoded(key, &renamed)?;
         }
         Ok(renamed)
     }

@@ -16,7 +16,8 @@ use pitr_cluster::import::{ImportClient, ImportError as CallError};
 use pitr_cluster::pd;
 use pitr_cluster::stores::StoreChannels;
 use pitr_failure::{Code, Exit, Failure};
-use pitr_format::{Cf, Class, EncodedRange};
+use pitr_format::key::split_versioned;
+use pitr_format::{Cf, Class, EncodedRange, Ts};
 use pitr_proto::import_sstpb::{MultiIngestRequest, Range, SstMeta};
 use pitr_proto::kvrpcpb::{Context, RawScanRequest};
 use pitr_proto::metapb::{Region, RegionEpoch};
@@ -26,8 +27,8 @@ use pitr_restore::import_gate::ImportGate;
 use pitr_restore_worker::engine::{EngineCf, EngineOp};
 use pitr_restore_worker::service::destination::{Destination, IngestFile, ingest_checked};
 use pitr_restore_worker::service::{ImportDir, ImportError, RegionError};
-use pitr_restore_worker::sst::Tables;
 use pitr_restore_worker::sst::rocks::RocksSstFactory;
+use pitr_restore_worker::sst::{SstError, Tables};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -141,11 +142,30 @@ impl StoreDestination {
         )))
     }
 
-    async fn replicate(&self, region: &Region, files: &[IngestFile]) -> Result<(), RegionError> {
+    /// Reads the timestamps in the files, because no request declares them.
+    fn newest_time(&self, files: &[IngestFile]) -> Result<Ts, SstError> {
+        let mut newest = Ts::ZERO;
+        for file in files {
+            let scratch = self.batches.join(Uuid::new_v4().to_string());
+            let table = self.sst_tables().reader.open(&file.path, &scratch)?;
+            table.visit(&mut |key, _| {
+                newest = newest.max(time_of(key));
+                true
+            })?;
+        }
+        Ok(newest)
+    }
+
+    async fn replicate(
+        &self,
+        region: &Region,
+        files: &[IngestFile],
+        newest: Ts,
+    ) -> Result<(), RegionError> {
         let ranges: Vec<_> = files.iter().map(key_range).collect();
         let _registered = self
             .gate
-            .admit(&ranges)
+            .admit(&ranges, newest)
             .await
             .map_err(|failure| refusal(&failure))?;
         let mut metas = Vec::new();
@@ -231,11 +251,21 @@ impl Destination for StoreDestination {
     }
 
     fn write_changes(&self, context: &Context, changes: &[EngineOp]) -> Result<(), ImportError> {
+        // Removing a record from the future does no harm.
+        let times = changes.iter().filter_map(|change| match change {
+            EngineOp::Put { key, .. } => Some(time_of(key)),
+            EngineOp::Delete { .. } => None,
+        });
+        let newest = times.max().unwrap_or_default();
+
         let dir = self.batches.join(Uuid::new_v4().to_string());
         let written = write_files(&dir, changes)
             .map_err(|error| permanent(format!("{}: {error}", dir.display())))
             .and_then(|files| {
-                self.wait(async { self.replicate(&self.region(context).await?, &files).await })
+                self.wait(async {
+                    let region = self.region(context).await?;
+                    self.replicate(&region, &files, newest).await
+                })
             });
         // What remains is removed at the next start.
         let _ = fs::remove_dir_all(&dir);
@@ -255,7 +285,8 @@ impl Destination for StoreDestination {
         request: &MultiIngestRequest,
     ) -> Result<(), RegionError> {
         ingest_checked(self, dir, request, |region, files| {
-            self.wait(self.replicate(region, files))
+            let newest = self.newest_time(files).map_err(permanent)?;
+            self.wait(self.replicate(region, files, newest))
         })
     }
 
@@ -304,6 +335,10 @@ fn write_files(dir: &Path, changes: &[EngineOp]) -> std::io::Result<Vec<IngestFi
         files.push(IngestFile { cf, path, meta });
     }
     Ok(files)
+}
+
+fn time_of(key: &[u8]) -> Ts {
+    split_versioned(key).map_or(Ts::ZERO, |(_, time)| time)
 }
 
 fn key_range(file: &IngestFile) -> EncodedRange {
