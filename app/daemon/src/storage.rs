@@ -55,7 +55,7 @@ pub async fn open_base(
             ),
         }
     }
-    lineage::check_snapshot(base.ts, home.as_ref(), log.archive()).await?;
+    lineage::check_snapshot(&base, home.as_ref(), log.archive()).await?;
     Ok(base)
 }
 

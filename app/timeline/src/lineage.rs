@@ -2,16 +2,19 @@
 
 use pitr_archive::Archive;
 use pitr_archive::lineage::{History, Lineage, Witness, compare, evidence};
+use pitr_archive::snapshots::head::Head;
 use pitr_authority::claim::terms;
 use pitr_authority::history;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_format::object_name::SNAPSHOT_HEAD;
 use pitr_format::place::is_same_place;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::storage::url_of_task;
 use pitr_foundation::time;
 use pitr_proto::backup::StreamBackupTaskInfo;
+use pitr_restore_worker::base::Base;
 use pitr_storage::{SharedStorage, backend_of_url};
 
 use super::{catalog, snapshot_folders};
@@ -105,40 +108,86 @@ async fn check_copy(
     }
 }
 
-/// Fails if the log does not continue the snapshot of the time `at`. `home` is the archive that contains the snapshot, if any: a
-/// snapshot by itself identifies only its cluster.
-pub async fn check_snapshot(at: Ts, home: Option<&Archive>, log: &Archive) -> Result<(), Failure> {
-    let folder = snapshot_folders::of_whole(at);
-    let what = match home {
-        _ if log.catalog().is_foreign(&folder) => {
-            "a take-over has removed the snapshot, because a clone of the cluster wrote it"
-                .to_owned()
+/// Fails if the log does not continue a snapshot. `home` is the archive that contains the snapshot, if any.
+pub async fn check_snapshot(
+    base: &Base,
+    home: Option<&Archive>,
+    log: &Archive,
+) -> Result<(), Failure> {
+    let (at, folder) = (base.ts, snapshot_folders::of_whole(base.ts));
+    if log.catalog().is_foreign(&folder) {
+        let what = "a take-over has removed the snapshot, because a clone of the cluster wrote it";
+        return Err(other_history(what, at, log));
+    }
+    if log.catalog().snapshot(&folder).is_some() {
+        return Ok(());
+    }
+    let Some(home) = home else {
+        return check_snapshot_origin(base, None, log).await;
+    };
+
+    let mut recorded = evidence::record(home, at, None).await?;
+    recorded.last_snapshot = None;
+    let what = match evidence::compare_recorded(&recorded, log).await? {
+        Lineage::ForkedAt(fork) => format!(
+            "the snapshot and the log have different histories after {}",
+            time::line(fork)
+        ),
+        Lineage::Unknown => {
+            "nothing shows that the snapshot and the log have the same history".to_owned()
         }
-        Some(home) if log.catalog().snapshot(&folder).is_none() => {
-            let mut recorded = evidence::record(home, at, None).await?;
-            recorded.last_snapshot = None;
-            match evidence::compare_recorded(&recorded, log).await? {
-                Lineage::ForkedAt(fork) => format!(
-                    "the snapshot and the log have different histories after {}",
-                    time::line(fork)
-                ),
-                Lineage::Unknown => {
-                    "nothing shows that the snapshot and the log have the same history".to_owned()
-                }
-                // A cluster may have had several logs.
-                _ => return Ok(()),
-            }
-        }
+        // A cluster may have had several logs, but a clone starts a log of its own too.
+        Lineage::Other => return check_snapshot_origin(base, Some(home), log).await,
         _ => return Ok(()),
     };
-    Err(Failure::new(Code::HistoryForked, what)
+    Err(other_history(what, at, log))
+}
+
+/// A snapshot that shares no flush with the log is compared as a running cluster is: by the addresses of its PD.
+async fn check_snapshot_origin(
+    base: &Base,
+    home: Option<&Archive>,
+    log: &Archive,
+) -> Result<(), Failure> {
+    // That has an error of its own when the restore is planned.
+    if History::of(log).cluster_id != Some(base.cluster_id) {
+        return Ok(());
+    }
+
+    let head = Head::read(&base.storage, &base.folder).await?;
+    let recorded = head.map(|head| head.pd).filter(|pd| !pd.is_empty());
+    let origin = recorded.or_else(|| Some(home?.claim()?.pd.clone()));
+    let (Some(origin), Some(claim)) = (origin, log.claim()) else {
+        tracing::warn!(
+            snapshot = base.storage.uri(),
+            "cannot tell whether the snapshot was taken of a clone of the logged cluster"
+        );
+        return Ok(());
+    };
+    if claim.is_of_pd(&origin) {
+        return Ok(());
+    }
+
+    let what = format!(
+        "the snapshot may be that of a clone: it was taken at the PD {}, and the log was written at {}",
+        origin.join(","),
+        claim.pd.join(",")
+    );
+    Err(other_history(what, base.ts, log).action(format!(
+        "omit `--snapshot`, or specify a snapshot of the logged cluster. If that cluster has only moved to other addresses, set `pd` in \
+         the snapshot's `{SNAPSHOT_HEAD}` to the new ones"
+    )))
+}
+
+fn other_history(what: impl Into<String>, snapshot: Ts, log: &Archive) -> Failure {
+    Failure::new(Code::HistoryForked, what)
         .at(format!(
             "{}, and the snapshot of {}",
             log.info.uri,
-            time::line(at)
+            time::line(snapshot)
         ))
         .effect("nothing was written")
-        .action("omit `--snapshot`, or specify the archive that contains the snapshot with `-s`"))
+        .action("omit `--snapshot`, or specify the archive that contains the snapshot with `-s`")
 }
 
 #[cfg(test)]

@@ -30,6 +30,9 @@ pub struct Head {
     /// The ID of the key of its files, so that it is not resumed with another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_id: Option<String>,
+    /// The client URLs of the cluster's PD, which tell a clone from its original. Empty if they are unknown.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pd: Vec<String>,
 }
 
 impl Head {
@@ -45,6 +48,7 @@ impl Head {
             made_from: None,
             proves_r_keys: false,
             key_id: None,
+            pd: Vec::new(),
         }
     }
 

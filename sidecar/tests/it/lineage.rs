@@ -44,6 +44,7 @@ pub fn set_terms(storage: &Storage, terms: &Value) {
     for file in files_below(&storage.dir().join(CLAIM_DIR)) {
         let mut claim: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
         claim["terms"] = terms.clone();
+        claim.as_object_mut().unwrap().remove("sha256");
         fs::write(file, claim.to_string()).unwrap();
     }
 }
@@ -135,6 +136,28 @@ fn nothing_is_merged_after_a_rollback_of_cluster_and_archive() {
     // Version `f2dccb1b` has merged both.
     copy_dir(&second.dir().join(META_DIR), &third.dir().join(META_DIR));
     copy(&archive.url(), &third.url()).fails_with(11, &["PITR1417", "rollback"]);
+}
+
+#[test]
+fn the_snapshot_of_a_clone_is_not_combined_with_the_log_of_its_original() {
+    let (cluster, archive) = logged();
+    let (cluster, disks) = cluster.copied();
+    let clone = Cluster::clone_from(&disks);
+    Client::of(&clone).put(b"discarded", b"1");
+
+    let [own, foreign] = [&cluster, &clone].map(|cluster| {
+        let snapshot = Storage::new();
+        cluster
+            .run(&["backup", "txn", "-s", &snapshot.url(), "--json"])
+            .json();
+        snapshot
+    });
+    log(&cluster, "newer");
+
+    let url = archive.url();
+    let scan = |snapshot: &Storage| tikv_pitr(&["scan", "-s", &url, "--snapshot", &snapshot.url()]);
+    assert!(scan(&own).stdout.contains("newer"));
+    scan(&foreign).fails_with(11, &["PITR1412", "clone"]);
 }
 
 #[test]

@@ -16,6 +16,8 @@
 pub mod grants;
 pub mod object;
 pub mod renewal;
+#[cfg(test)]
+mod renewal_tests;
 pub mod terms;
 
 use std::time::Duration;
@@ -117,10 +119,7 @@ impl ClaimObserver {
             return ClaimState::Free;
         }
         let waited = self.unchanged(claim, now);
-        // With certificates the same member has another scheme.
-        let host = |url: &str| url.rsplit("://").next().unwrap_or_default().to_owned();
-        let own: Vec<_> = pd.iter().map(|url| host(url)).collect();
-        if !claim.pd.iter().any(|url| own.contains(&host(url))) {
+        if !claim.is_of_pd(pd) {
             return ClaimState::OtherPd;
         }
         let left = Duration::from_millis(claim.patience_ms).saturating_sub(waited);

@@ -348,6 +348,7 @@ async fn begin(
     }
     let mut head = Head::new(own, at, wanted);
     head.key_id = key_id;
+    head.pd = cluster.pd.member_urls();
     let key = format!("{BEGUN}{uri}");
     cluster.etcd.put(key, at.to_string()).await?;
     head.write(storage).await?;
