@@ -144,6 +144,9 @@ pub trait SourceCluster: Reader {
     /// Asks the stores to flush their logs. Returns false if one does not support that.
     async fn flush(&self) -> bool;
 
+    /// Returns the reason if the log of these keys is paused, or lacks a process that it needs.
+    async fn why_log_is_stopped(&self, keys: &[RawRange]) -> Result<Option<String>, Failure>;
+
     /// Resolves the locks of clients that have ended.
     async fn resolve_dead_locks(&self, keys: &[RawRange]) -> Result<(), Failure>;
 

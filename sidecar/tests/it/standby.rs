@@ -509,6 +509,8 @@ fn a_planned_switch_waits_for_the_last_write_and_refuses_a_source_in_use() {
     refused.fails_with(11, &["clients still write"]);
     sites.wait_for_counters();
     sites.client.put(b"last", b"acknowledged");
+    let dry_run = sites.promote(&[&planned[..], &["--dry-run"]].concat());
+    assert_eq!(dry_run.json()["dry_run"], true);
     let (_, report) = sites.assert_promoted(&planned);
     assert_eq!(report["nothing_lost"], true);
     assert_eq!(
@@ -706,6 +708,24 @@ fn a_standby_reloads_after_a_rollback_of_source_and_archive_that_no_term_shows()
     });
     set_terms(&sites.archive, &json!([]));
     assert!(sites.assert_promoted(&[]).0 >= written);
+}
+
+#[test]
+fn the_dry_run_of_a_planned_switch_refuses_a_log_that_does_not_advance() {
+    let sites = Sites::start();
+    let _follower = sites.follow(&[]);
+    sites.wait_for(sites.archived());
+    let source_pd = sites.source.pd();
+    let dry_run = ["standby", "promote", "--dry-run", "--source-pd", &source_pd];
+
+    sites.sidecar.stop();
+    sites.standby.run(&dry_run).fails_with(11, &["no sidecar"]);
+
+    sites
+        .source
+        .run(&["log", "pause", "--task-name", "t", "--json"])
+        .json();
+    sites.standby.run(&dry_run).fails_with(11, &["is paused"]);
 }
 
 #[test]

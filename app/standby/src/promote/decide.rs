@@ -241,12 +241,8 @@ impl Promoter<'_> {
         )
         .await?;
         let timeline = self.open(source).await?;
-        let at = if self.options.dry_run {
-            self.latest(&timeline).await?
-        } else {
-            since
-        };
-        match self.match_restore(&timeline, at, &When::at(at)).await? {
+        let when = When::at(since);
+        match self.match_restore(&timeline, since, &when).await? {
             Some(obstacle) => Err(switchover::lossy(obstacle.what())),
             None => Ok(since),
         }

@@ -33,7 +33,8 @@ pub(super) fn lossy(reason: &str) -> Failure {
     )
 }
 
-/// Returns a time that the archive has reached, and after which the source has not written. A dry run does not wait for the archive.
+/// Returns a time that the archive has reached, and after which the source has not written. A dry run waits too, because nothing else
+/// shows that the log advances.
 pub(super) async fn wait_for_last_write(
     standby: &Standby,
     state: &State,
@@ -43,15 +44,13 @@ pub(super) async fn wait_for_last_write(
     counts: &mut Readings,
 ) -> Result<Ts, Failure> {
     let since = origin.now().await?;
-    if options.dry_run {
-        sleep(MIN_IDLE).await;
-        return Ok(since);
-    }
     let idle = async {
         sleep(MIN_IDLE).await;
         // A stopped client may have left locks, which also block the log.
         let (keys, now) = (state.log.keys(), origin.now().await?);
-        if let Some(Change::Lock(_)) = origin.find_change(&keys, since, now).await? {
+        if !options.dry_run
+            && let Some(Change::Lock(_)) = origin.find_change(&keys, since, now).await?
+        {
             origin.resolve_dead_locks(&keys).await?;
         }
         prove_idle(origin, state, since).await
@@ -59,7 +58,7 @@ pub(super) async fn wait_for_last_write(
     tokio::try_join!(
         check_coverage(origin, state, counts),
         idle,
-        wait_until_archived(standby, source, origin, since, options.timeout)
+        wait_until_archived(standby, state, source, origin, since, options.timeout)
     )?;
     Ok(since)
 }
@@ -153,9 +152,27 @@ pub(super) async fn require_writer(
     ).at(&timeline.info().uri))
 }
 
+/// Ends the wait early if it cannot succeed, because the clients are stopped meanwhile.
+async fn wait_for_stopped_log(origin: &dyn SourceCluster, state: &State) -> Failure {
+    loop {
+        sleep(MIN_IDLE).await;
+        // If the source does not answer, the timeout decides.
+        if let Ok(Some(reason)) = origin.why_log_is_stopped(&state.log.keys()).await {
+            return refusal(
+                format!("the log of the source does not advance: {reason}"),
+                advice![
+                    command!["status", Cluster],
+                    " on the source shows how to continue its log. Then run the command again"
+                ],
+            );
+        }
+    }
+}
+
 /// Waits until the archive has everything that the source has committed up to `at`.
 async fn wait_until_archived(
     standby: &Standby,
+    state: &State,
     source: &Source,
     origin: &dyn SourceCluster,
     at: Ts,
@@ -178,6 +195,7 @@ async fn wait_until_archived(
         tokio::select! {
             biased;
             archived = archived => archived,
+            stopped = wait_for_stopped_log(origin, state) => Err(stopped),
             never = flushing => never,
         }
     };

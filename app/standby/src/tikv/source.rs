@@ -10,8 +10,10 @@ use pitr_coordinator::store_counts::{COUNTERS, Counts, Readings, changes};
 use pitr_coordinator::task_coordinator::flush_now;
 use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
-use pitr_foundation::cluster::{Cluster, tidb};
+use pitr_foundation::cluster::task_state::StateOnStore;
+use pitr_foundation::cluster::{Cluster, members, tidb};
 use pitr_foundation::ranges::RawRange;
+use pitr_operations::preflight::own_log_backup::OwnLogs;
 use pitr_timeline::lineage::{self, Relation};
 
 use crate::cluster::{Bypass, SourceCluster};
@@ -37,6 +39,35 @@ impl SourceCluster for Cluster {
             .iter()
             .map(|store| flush_now(self.pd.security(), store));
         !join_all(flushes).await.contains(&false)
+    }
+
+    async fn why_log_is_stopped(&self, keys: &[RawRange]) -> Result<Option<String>, Failure> {
+        let (tasks, _) = self.tasks.list().await?;
+        let keys = EncodedRange::of_user_keys(keys);
+        let Some(task) = tasks.iter().find(|task| task.logs_any_of(&keys)) else {
+            return Ok(Some("it has no task".to_owned()));
+        };
+        if task.paused {
+            return Ok(Some(format!("task {} is paused", task.name)));
+        }
+
+        let stores = members::stores(self).await?;
+        let own_logs = OwnLogs::read(self, &stores).await?;
+        let start = Ts::new(task.info.start_ts);
+        let states: Vec<_> = members::task_on_stores(&stores, &task.name)
+            .iter()
+            .map(|store| own_logs.state(&task.name, start, store))
+            .collect();
+
+        // One sidecar is enough, because it captures the stores that have none.
+        let reason = if states.iter().all(|state| *state == StateOnStore::NoSidecar) {
+            Some("no sidecar is running")
+        } else if states.contains(&StateOnStore::NotCoordinated) {
+            Some("no coordinator is running")
+        } else {
+            None
+        };
+        Ok(reason.map(str::to_owned))
     }
 
     async fn resolve_dead_locks(&self, keys: &[RawRange]) -> Result<(), Failure> {

@@ -104,10 +104,12 @@ impl World {
     }
 
     async fn promote_after_dry_run(&mut self, flags: Flags) -> Result<(), Violation> {
+        // The dry run of a planned switch makes the source flush.
+        let is_archive_idle = !flags.is_planned;
         let contents = |world: &World| {
             (
                 format!("{:?}", world.standby.cluster.lock()),
-                world.storage.contents().fingerprint(),
+                is_archive_idle.then(|| world.storage.contents().fingerprint()),
             )
         };
         let before = contents(self);

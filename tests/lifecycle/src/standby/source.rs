@@ -62,6 +62,10 @@ impl SourceCluster for ModelSource {
         true
     }
 
+    async fn why_log_is_stopped(&self, _: &[RawRange]) -> Result<Option<String>, Failure> {
+        Ok(None)
+    }
+
     async fn resolve_dead_locks(&self, _: &[RawRange]) -> Result<(), Failure> {
         Ok(())
     }
