@@ -7,14 +7,23 @@
 //! tikv-pitr catalog 1\n  {"generation":3,"start":{…},"truncated_to":0,"snapshots":[…],"holds":[…],"gaps":[…],"damage":[…]}  SHA-256
 //! ```
 //!
-//! A writer drops fields that it does not know, so a new field needs a new number in the first line.
+//! A writer preserves the members that it does not know. A member that readers must understand is named in the list `requires`, and
+//! a reader refuses a catalog with a name that it does not know. Released versions do neither: they refuse a `2` in the first line, which
+//! therefore goes with that list, and what they drop is recovered from [`ADDITIONS`].
+
+mod findings;
+mod unknown;
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
+pub use self::findings::AuditState;
+use self::unknown::Unknown;
+use crate::finding::Finding;
 use crate::ingested::Ingested;
 use crate::key_ring::KeyRing;
 use crate::seal::Seals;
@@ -27,6 +36,8 @@ pub const GENERATIONS_DIR: &str = "tikv-pitr/catalog/generations/";
 pub const CURRENT: &str = "tikv-pitr/catalog/current";
 /// Folder of both.
 pub const CATALOG_DIR: &str = "tikv-pitr/catalog/";
+/// A catalog with only the [additions](Catalog::additions) of the newest one. It exists once there are any.
+pub const ADDITIONS: &str = "tikv-pitr/catalog-additions";
 /// Damaged objects that are recorded at most.
 pub const MAX_DAMAGED_OBJECTS: usize = 1_000;
 /// Unlogged changes that are recorded at most.
@@ -34,6 +45,7 @@ const MAX_UNLOGGED_CHANGES: usize = 256;
 
 const TWIN_SUFFIX: &str = ".twin";
 const HEADER: &[u8] = b"tikv-pitr catalog 1\n";
+const HEADER_WITH_FEATURES: &[u8] = b"tikv-pitr catalog 2\n";
 
 /// Why a catalog cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,6 +95,9 @@ pub struct Catalog {
     /// Set if `archive copy` writes the archive. Then no object is ever overwritten.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<CopyState>,
+    /// The claim as its coordinator has last recorded it. It stands in for an object that is lost or damaged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<crate::claim::Claim>,
 }
 
 /// What a copy knows about itself.
@@ -195,17 +210,42 @@ pub struct DamagedObject {
 impl Catalog {
     /// The stored form.
     pub fn encode(&self) -> Bytes {
-        // Numbers and strings always have a JSON form.
-        sealed::seal(HEADER, &serde_json::to_vec(self).unwrap_or_default())
+        if self.unknown.is_empty() {
+            return sealed::seal(HEADER, &serde_json::to_vec(self).unwrap_or_default());
+        }
+
+        let mut document = self.to_json();
+        self.unknown.restore(&mut document);
+        sealed::seal(HEADER, document.to_string().as_bytes())
     }
 
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
-        let text = sealed::open(HEADER, bytes).map_err(|error| match error {
-            sealed::SealError::Damaged => CatalogError::Damaged(error.to_string()),
+        let damaged = |error: &dyn std::fmt::Display| CatalogError::Damaged(error.to_string());
+        let text = match sealed::open(HEADER, bytes) {
+            Err(sealed::SealError::Unknown) => sealed::open(HEADER_WITH_FEATURES, bytes),
+            opened => opened,
+        };
+        let text = text.map_err(|error| match error {
+            sealed::SealError::Damaged => damaged(&error),
             sealed::SealError::Unknown => CatalogError::Newer,
         })?;
-        serde_json::from_slice(text).map_err(|error| CatalogError::Damaged(error.to_string()))
+        let document: Value = serde_json::from_slice(text).map_err(|error| damaged(&error))?;
+
+        // No feature is defined yet, so every name is unknown.
+        if document["requires"].get(0).is_some() {
+            return Err(CatalogError::Newer);
+        }
+
+        let mut catalog = Catalog::deserialize(&document).map_err(|error| damaged(&error))?;
+        catalog.unknown = Unknown::between(&document, &catalog.to_json());
+        catalog.lacks_additions = document.get("findings").is_none();
+        Ok(catalog)
+    }
+
+    fn to_json(&self) -> Value {
+        // Numbers and strings always have a JSON form.
+        serde_json::to_value(self).unwrap_or_default()
     }
 
     /// Where the history ends, if the archive was closed.

@@ -9,14 +9,22 @@
 //! ```json
 //! {"cluster_id":7,"task":"pitr","pd":["http://10.0.0.1:2379"],"number":"9f…","renewal":4,"patience_ms":120000,"checkpoint":470630700887572481}
 //! ```
+//!
+//! The last member, `sha256`, is the checksum of the text before it. Older versions neither write nor check it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use crate::{Class, Ts};
 
 /// Folder of the versions.
 pub const CLAIM_DIR: &str = "tikv-pitr/claim/";
+
+/// What precedes and follows the checksum.
+const SUM_FRAME: (&str, &str) = (",\"sha256\":\"", "\"}");
+/// Hex digits of the checksum.
+const SUM_LEN: usize = 64;
 
 /// The object is not the expected JSON.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -86,6 +94,14 @@ pub fn short_name(number: &str) -> u64 {
 }
 
 impl Claim {
+    /// Returns whether it was renewed at the PD with these client URLs. A clone has the IDs of its original, but other addresses.
+    pub fn is_of_pd(&self, urls: &[String]) -> bool {
+        // With certificates the same member has another scheme.
+        let host = |url: &String| url.rsplit("://").next().unwrap_or_default().to_owned();
+        let hosts: Vec<_> = urls.iter().map(host).collect();
+        self.pd.iter().any(|url| hosts.contains(&host(url)))
+    }
+
     /// Adds the term of this claim, which begins where the archive has reached `from`.
     pub fn begin_term(&mut self, from: Ts) {
         let name = short_name(&self.number);
@@ -126,13 +142,31 @@ pub fn version_of(path: &str) -> Option<u64> {
 
 /// The JSON text.
 pub fn encode(claim: &Claim) -> Result<Bytes, ClaimError> {
-    let text = serde_json::to_vec(claim);
-    text.map(Bytes::from).map_err(|e| ClaimError(e.to_string()))
+    let mut text = serde_json::to_vec(claim).map_err(|e| ClaimError(e.to_string()))?;
+    // The frame of the checksum has the closing brace.
+    text.pop();
+
+    let sum = hex::encode(Sha256::digest(&text));
+    text.extend([SUM_FRAME.0, &sum, SUM_FRAME.1].concat().bytes());
+    Ok(text.into())
 }
 
 /// Reads the JSON text; members of later versions are ignored.
 pub fn decode(bytes: &[u8]) -> Result<Claim, ClaimError> {
+    let is_wrong =
+        |(text, sum): (&[u8], &[u8])| hex::encode(Sha256::digest(text)).as_bytes() != sum;
+    if split_sum(bytes).is_some_and(is_wrong) {
+        return Err(ClaimError("its SHA-256 is wrong".to_owned()));
+    }
+
     serde_json::from_slice(bytes).map_err(|e| ClaimError(e.to_string()))
+}
+
+/// The checked text and its checksum, if it has one.
+fn split_sum(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let unclosed = bytes.strip_suffix(SUM_FRAME.1.as_bytes())?;
+    let (text, sum) = unclosed.split_last_chunk::<SUM_LEN>()?;
+    Some((text.strip_suffix(SUM_FRAME.0.as_bytes())?, sum.as_slice()))
 }
 
 #[cfg(test)]
@@ -157,7 +191,13 @@ mod tests {
         };
         let text = encode(&claim).unwrap();
         let expect = r#"{"cluster_id":18446744073709551615,"task":"t","pd":["http://a:1"],"number":"9f","renewal":3,"patience_ms":120000,"checkpoint":18446744073709551615}"#;
-        assert_eq!(text, expect);
+        assert!(text.starts_with(expect.trim_end_matches('}').as_bytes()));
+        for bit in 0..text.len() * 8 {
+            let mut flipped = text.to_vec();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode(&flipped).ok().is_none_or(|read| read == claim));
+        }
+        assert_eq!(decode(&text).as_ref(), Ok(&claim));
         let later = expect.replace("\"task\"", "\"new\":[1],\"task\"");
         assert_eq!(decode(later.as_bytes()), Ok(claim));
         assert!(decode(&text[1..]).is_err());

@@ -15,6 +15,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use pitr_format::catalog::CATALOG_DIR;
 use pitr_format::object_name::BACKUP_META;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
@@ -73,6 +74,8 @@ impl DurableWriter {
         let (required, what) = match self.requires {
             Requires::Nothing => return Ok(()),
             Requires::Root => (self.root.clone(), "the directory does not exist"),
+            // An archive that has lost its `backupmeta` is still there, and gets the object back.
+            Requires::Archive if self.root.join(CATALOG_DIR).exists() => return Ok(()),
             Requires::Archive => (
                 self.root.join(BACKUP_META),
                 "there is no `backupmeta` in the directory",

@@ -10,6 +10,7 @@ use pitr_archive::{Archive, ArchiveError};
 use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::catalog::{Catalog, CopyState, LogStart, UnloggedChange};
 use pitr_format::claim::{self, Claim};
+use pitr_format::finding::Finding;
 use pitr_format::ingested::Ingested;
 use pitr_format::key_ring::KeyRing;
 use pitr_format::object_name::{
@@ -88,6 +89,7 @@ pub(crate) async fn prepare(
         });
         ring.iter().for_each(|ring| catalog.put_key_ring(ring));
         adopt_take_overs(catalog, &source);
+        mirror_open_findings(catalog, source.catalog());
         adopt_gaps(catalog, source.catalog(), &notes);
     })
     .await?;
@@ -136,6 +138,11 @@ pub(crate) fn adopt_gaps(catalog: &mut Catalog, other: &Catalog, notes: &[Ingest
         }
         catalog.gaps.push(note);
     }
+    for finding in other.findings() {
+        if !finding.is_open() && finding.to > catalog.truncated_to {
+            catalog.put_finding(finding);
+        }
+    }
     for change in &other.unlogged {
         let covers = |known: &UnloggedChange| {
             known.kind == change.kind && known.from <= change.from && change.to <= known.to
@@ -143,6 +150,15 @@ pub(crate) fn adopt_gaps(catalog: &mut Catalog, other: &Catalog, notes: &[Ingest
         if change.to > catalog.truncated_to && !catalog.unlogged.iter().any(covers) {
             catalog.put_unlogged(*change);
         }
+    }
+}
+
+/// The source may still end or withdraw these findings, so the copy has exactly those that are open there.
+fn mirror_open_findings(catalog: &mut Catalog, source: &Catalog) {
+    let is_open_there = |finding: &Finding| source.findings().contains(finding);
+    catalog.retain_findings(|finding| !finding.is_open() || is_open_there(finding));
+    for finding in source.findings().iter().filter(|finding| finding.is_open()) {
+        catalog.put_finding(finding);
     }
 }
 
@@ -162,7 +178,7 @@ async fn is_empty(transfer: &Transfer) -> Result<bool, Failure> {
     }
 }
 
-/// Opens the copy. If a truncated `backupmeta` or claim prevents that, it is written again first.
+/// Opens the copy. If a truncated `backupmeta` prevents that, it is written again first.
 async fn open_or_recover(transfer: &Transfer, source: &Archive) -> Result<Archive, Failure> {
     let (to, env) = (transfer.to.as_ref(), &transfer.options.env);
     match Archive::open(transfer.to.clone(), env.clone()).await {
@@ -178,17 +194,6 @@ async fn open_or_recover(transfer: &Transfer, source: &Archive) -> Result<Archiv
         .map(|start| History::of_log(start.cluster_id, Some(start.start_ts.get())));
     if own.is_some_and(|own| is_same_log(&own, &History::of(source))) {
         transfer.optional(BACKUP_META).await?;
-        if let (Err(ArchiveError::Damage(_)), Some(claim)) =
-            (StandingClaim::read(to).await, source.claim())
-        {
-            // The terms of the source would hide a fork.
-            let neutral = Claim {
-                terms: Vec::new(),
-                closed: false,
-                ..claim.clone()
-            };
-            put_claim(transfer, &neutral, StandingClaim::newest(to).await?).await?;
-        }
     }
     open_copy(transfer).await
 }
@@ -373,14 +378,8 @@ async fn copy_claim(transfer: &Transfer, source: &Archive) -> Result<(), Failure
     {
         return Ok(());
     }
-    put_claim(transfer, claim, copied.map(|copied| copied.version)).await
-}
 
-async fn put_claim(
-    transfer: &Transfer,
-    claim: &Claim,
-    previous: Option<u64>,
-) -> Result<(), Failure> {
+    let previous = StandingClaim::newest(transfer.to.as_ref()).await?;
     let released = Claim {
         holder: String::new(),
         released: true,

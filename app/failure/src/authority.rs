@@ -75,7 +75,7 @@ impl From<AuthorityError> for Failure {
                 .at(uri)
                 .effect("nothing is written there; the checkpoint does not advance")
                 .action(
-                    advice!["mount the storage. If `backupmeta` was lost, or another tool started the task: run ", NextCommand::log_stop("NAME"), ", then ", command!["log start", Cluster, "--task-name NAME", Archive], " with the same storage"],
+                    advice!["mount the storage. The coordinator writes a lost `backupmeta` again if the archive has a catalog. Otherwise run ", NextCommand::log_stop("NAME"), ", then ", command!["log start", Cluster, "--task-name NAME", Archive], " with the same storage"],
                 ),
             AuthorityError::TaskReplaced => Failure::new(Code::TaskReplaced, what),
         }

@@ -399,7 +399,7 @@ codes! {
         title: "The archive has no `backupmeta`",
         cause: "The storage is not mounted, the URL is wrong, the object was lost, or the task was not started by `serve` or `log start`.",
         effect: "Nothing is written to the storage.",
-        action: "Mount the storage or correct the URL. Recover a lost `backupmeta` from a copy or an older version of the bucket. If sidecars wrote the log, `log stop` followed by `log start` with the same storage recreates it. `tikv-pitr verify data -s URL` can still check the remaining objects."
+        action: "Mount the storage or correct the URL. The coordinator writes a lost `backupmeta` again within a minute, if the archive has a catalog. Otherwise recover it from a copy or an older version of the bucket. `tikv-pitr verify data -s URL` can still check the remaining objects."
     }
     NoCheckpoint = 1402 => NotFound {
         title: "The archive has no checkpoint yet",
@@ -435,7 +435,7 @@ codes! {
         title: "The archive is damaged",
         cause: "An object is missing, or its contents do not match its metadata.",
         effect: "A restore that needs the object fails. Its target may already contain undamaged partitions, and must not be used until a restore completes.",
-        action: "Recover the object from a copy with `tikv-pitr archive repair -s URL --from COPY`, and run the command again; an interrupted restore resumes. Or choose a point in time before the object was written, and restore into an empty target. `tikv-pitr verify data -s URL` lists all damage."
+        action: "Recover the object from a copy with `tikv-pitr archive repair -s URL --from COPY`, and run the command again; an interrupted restore resumes. Or choose a point in time before the object was written, and restore into an empty target. `tikv-pitr verify data -s URL` lists all damage. If the cluster still runs, `tikv-pitr snapshot create -u PD:2379` makes later points in time restorable."
     }
     UnsupportedArchive = 1408 => Conflict {
         title: "The archive needs a key, or another version",
@@ -502,6 +502,12 @@ codes! {
         cause: "Objects of the source are missing or damaged, or were deleted before they were copied.",
         effect: "Everything else was copied. The copy does not claim the times that it cannot restore, and continues after the next snapshot.",
         action: "`tikv-pitr verify data -s URL` lists the damage in the source. If it cannot be repaired, run `tikv-pitr snapshot create -u PD:2379`, and copy again."
+    }
+    NewerArchive = 1419 => Conflict {
+        title: "The archive needs a newer version",
+        cause: "A newer version of tikv-pitr wrote the catalog of the archive, and uses a feature that this version does not support.",
+        effect: "Nothing was changed. The archive is not damaged.",
+        action: "Upgrade tikv-pitr on this machine to the version that writes the archive. Do not repair or delete the catalog."
     }
     OutsideWindow = 1501 => Usage {
         title: "The time is outside the recovery window",
@@ -747,7 +753,7 @@ codes! {
         title: "Another sidecar serves the store",
         cause: "Two sidecars are running with the same store ID, or this one was suspended until its lease in PD's etcd expired and another one took over.",
         effect: "None: the other sidecar captures the store, and this one has published nothing since.",
-        action: "Run one sidecar per store. The message contains the address of the other sidecar; stop one of the two."
+        action: "Run one sidecar per store. The message contains the address of the other sidecar; stop one of the two. A restore worker is a sidecar too: to add `-s` or another setting, restart that process with it."
     }
     TikvDoesNotFlush = 1609 => TryAgain {
         title: "A TiKV does not flush its log to the storage",

@@ -53,7 +53,7 @@ pub async fn look(storage: &SharedStorage) -> Result<Found, Failure> {
     }
 }
 
-/// Writes the `backupmeta` of an archive that lost it.
+/// Writes the `backupmeta` of an archive in which it is lost or damaged.
 pub async fn write_lost_head(
     storage: &SharedStorage,
     info: &ArchiveInfo,
@@ -66,14 +66,7 @@ pub async fn write_lost_head(
         cluster_version,
         ..meta
     });
-    match storage
-        .put_new(object_name::BACKUP_META, bytes.into())
-        .await
-    {
-        // Somebody has brought it back.
-        Err(error) if error.kind == StorageErrorKind::AlreadyExists => Ok(()),
-        written => Ok(written?),
-    }
+    Ok(storage.put(object_name::BACKUP_META, bytes.into()).await?)
 }
 
 /// Everything the archive says about itself.

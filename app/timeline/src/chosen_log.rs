@@ -31,6 +31,8 @@ pub struct ChosenLog {
     facts: Facts,
     begin: verdict::Origin,
     accept_gaps: bool,
+    /// The log is read beyond its checkpoint, which is missing.
+    is_extended: bool,
     changes_only: bool,
     /// The snapshot with which the restore begins: with all files, and with those of the keys.
     whole_base: Option<Base>,
@@ -58,6 +60,10 @@ impl ChosenLog {
             && checkpoint::lost_end(timeline.archive()).await?.is_some();
         if is_extended {
             timeline.archive = checkpoint::with_proven_end(timeline.archive()).await?;
+        } else if RequestedTime::of(when.point.as_ref()) == RequestedTime::Absolute
+            && let Some(claimed) = checkpoint::with_claimed_end(timeline.archive())
+        {
+            timeline.archive = claimed;
         }
         let timeline = &timeline;
         let (archive, logged) = (timeline.archive(), timeline.ranges());
@@ -148,6 +154,7 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
             facts: start.facts,
             begin: start.origin,
             accept_gaps: policy.accept_gaps,
+            is_extended,
             changes_only,
             whole_base: start.base,
             base,
@@ -230,10 +237,13 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
             .explained(self.plan(planned).await)
             .await?;
         if let Err(missing) = log.completeness.require() {
-            if !self.accept_gaps {
-                let refusal = self.origin.watch.explain(missing).await;
+            let refusal = self.origin.watch.explain(missing.clone()).await;
+            // Beyond the checkpoint, a running log may still fill a hole.
+            if !self.is_extended {
                 let (verdict, until) = (&log.completeness.findings, self.window.restored);
                 Box::pin(self.origin.timeline.record_gaps(verdict, until, &refusal)).await;
+            }
+            if !self.accept_gaps {
                 return Err(refusal);
             }
             let what = format!("{} ({})", missing.what, missing.place);
@@ -250,7 +260,7 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
     /// The state with slices that [`ChosenLog::check`] has found to be complete before, in the same objects, unless it had a `doubt`.
     pub fn with_cached_slices(mut self, slices: Plan, doubt: Option<String>) -> CheckedState {
         // The cached proof replaces what earlier checks have recorded.
-        self.facts.gaps.retain(|gap| gap.cause.change().is_some());
+        self.facts.gaps.retain(|gap| gap.cause.change().is_some() || matches!(gap.cause, Cause::Unmonitored(_)));
         let times = (self.begin.at, self.window.restored);
         self.facts
             .gaps

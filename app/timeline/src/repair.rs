@@ -1,6 +1,7 @@
 //! Writes the small objects of an archive again from its [catalog](super::catalog), after they were lost or damaged.
 
 use pitr_archive::coverage::{self, Coverage, ProofScope};
+use pitr_archive::encryption::stored_key_rings;
 use pitr_archive::open::truncated_to;
 use pitr_archive::{Archive, Damage};
 use pitr_failure::Failure;
@@ -9,8 +10,8 @@ use pitr_format::object_name::{START_PROBE, TRUNCATE_SAFEPOINT};
 use pitr_format::{Ts, start_probe, truncate_safepoint, ts};
 use pitr_foundation::time;
 
-use super::base;
 use super::catalog::{has_objects_before, read_optional, reconcile, record_if_writable};
+use super::{base, holds};
 
 /// Finds the objects that the catalog stands in for, and writes them again where that is possible: older versions depend on them.
 /// Returns a warning for each.
@@ -18,6 +19,20 @@ pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
     let storage = archive.storage();
     let stored =
         pitr_archive::catalog::read(storage.as_ref(), archive.env().clock.as_ref()).await?;
+    let mut warnings = rewrite_objects(archive).await?;
+    let reconciled = reconcile(archive).await;
+    if let Some(Damage { object, what }) = stored.bad_copy {
+        let outcome = outcome(reconciled.is_ok());
+        warnings.push(format!(
+            "{object}: {what}. The other copy of the catalog is intact; {outcome}"
+        ));
+    }
+    Ok(warnings)
+}
+
+/// The part of [`repair`] that does not change the catalog.
+pub async fn rewrite_objects(archive: &Archive) -> Result<Vec<String>, Failure> {
+    let storage = archive.storage();
     let catalog = archive.catalog();
     let mut wrong = Vec::new();
     if let Some(probe) = catalog
@@ -33,7 +48,14 @@ pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
     if let Some(ring) = &catalog.key_ring
         && read_optional(storage, &ring.path()).await? != Some(ring.encode())
     {
-        wrong.push((ring.path(), ring.encode()));
+        // A rotation may have replaced it since the archive was opened.
+        let (rings, _) = stored_key_rings(storage.as_ref(), archive.env().clock.as_ref()).await?;
+        if rings
+            .iter()
+            .all(|other| other.generation <= ring.generation)
+        {
+            wrong.push((ring.path(), ring.encode()));
+        }
     }
     let mut warnings = Vec::new();
     let safepoint = truncated_to(storage.as_ref(), archive.env().clock.as_ref()).await?;
@@ -66,27 +88,22 @@ pub async fn repair(archive: &Archive) -> Result<Vec<String>, Failure> {
             wrong.push((note.path(), note.encode()));
         }
     }
-    let outcome = |is_repaired| {
-        if is_repaired {
-            "it was written again"
-        } else {
-            "it could not be written again"
-        }
-    };
+    wrong.extend(holds::damaged(archive).await?);
     for (path, bytes) in wrong {
         let outcome = outcome(storage.put(&path, bytes.into()).await.is_ok());
         warnings.push(format!(
             "{path} was missing or damaged. The catalog has its content; {outcome}"
         ));
     }
-    let reconciled = reconcile(archive).await;
-    if let Some(Damage { object, what }) = stored.bad_copy {
-        let outcome = outcome(reconciled.is_ok());
-        warnings.push(format!(
-            "{object}: {what}. The other copy of the catalog is intact; {outcome}"
-        ));
-    }
     Ok(warnings)
+}
+
+fn outcome(is_repaired: bool) -> &'static str {
+    if is_repaired {
+        "it was written again"
+    } else {
+        "it could not be written again"
+    }
 }
 
 /// Returns whether a proof covers the times that a copy had missed.

@@ -1,11 +1,15 @@
 //! The claim on an archive: the newest version of an object that may be replaced at any time
 //! ([`pitr_format::claim`]).
+//!
+//! If the object is lost or damaged, the record in the catalog stands in for it. So neither frees the archive for another cluster.
 
 use bytes::Bytes;
+use pitr_env::SystemClock;
+use pitr_format::catalog::Catalog;
 use pitr_format::claim::{self, Claim};
 use pitr_storage::{Storage, StorageError, StorageErrorKind};
 
-use crate::damage::Damage;
+use crate::catalog;
 use crate::error::ArchiveError;
 
 /// So often the newest version may be replaced while it is read.
@@ -14,9 +18,9 @@ const ATTEMPTS: u32 = 8;
 /// A claim as it stands in the archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StandingClaim {
-    /// Its version; those before it mean nothing any more.
+    /// Its version; those before it mean nothing any more. Zero if the object is lost.
     pub version: u64,
-    /// The whole object.
+    /// The whole object, which may be damaged.
     pub bytes: Bytes,
     /// What it says.
     pub claim: Claim,
@@ -25,20 +29,27 @@ pub struct StandingClaim {
 impl StandingClaim {
     /// Reads the claim that counts; `None` if there is none.
     pub async fn read(storage: &dyn Storage) -> Result<Option<StandingClaim>, ArchiveError> {
+        let stored = StandingClaim::read_object(storage).await?;
+        let (version, bytes) = stored.unwrap_or_default();
+        let claim = match claim::decode(&bytes) {
+            Ok(claim) => Some(claim),
+            Err(_) => recorded(&catalog::read(storage, &SystemClock::new()).await?.catalog),
+        };
+        Ok(claim.map(|claim| StandingClaim {
+            version,
+            bytes,
+            claim,
+        }))
+    }
+
+    /// Reads the newest version and its bytes, whatever they are.
+    pub async fn read_object(storage: &dyn Storage) -> Result<Option<(u64, Bytes)>, ArchiveError> {
         for _ in 0..ATTEMPTS {
             let Some(version) = StandingClaim::newest(storage).await? else {
                 return Ok(None);
             };
-            let path = claim::path(version);
-            match storage.get(&path).await {
-                Ok(bytes) => {
-                    let claim = claim::decode(&bytes).map_err(|e| Damage::new(&path, e))?;
-                    return Ok(Some(StandingClaim {
-                        version,
-                        bytes,
-                        claim,
-                    }));
-                }
+            match storage.get(&claim::path(version)).await {
+                Ok(bytes) => return Ok(Some((version, bytes))),
                 // Replaced by a newer one between the two calls.
                 Err(error) if error.is_not_found() => {}
                 Err(error) => return Err(error.into()),
@@ -64,4 +75,25 @@ impl StandingClaim {
             Err(error) => Err(error),
         }
     }
+}
+
+/// The claim of an archive with this object and this catalog.
+pub(super) fn of(stored: Option<(u64, Bytes)>, catalog: &Catalog) -> Option<Claim> {
+    let Some((version, bytes)) = stored else {
+        return recorded(catalog);
+    };
+
+    claim::decode(&bytes)
+        .inspect_err(|error| tracing::warn!("{} is ignored: {error}", claim::path(version)))
+        .ok()
+        .or_else(|| recorded(catalog))
+}
+
+fn recorded(catalog: &Catalog) -> Option<Claim> {
+    let mut claim = catalog.claim.clone()?;
+    if let Some(end) = catalog.closed_at() {
+        claim.closed = true;
+        claim.checkpoint = end;
+    }
+    Some(claim)
 }

@@ -11,7 +11,8 @@ use pitr_format::start_probe::StartProbe;
 use pitr_format::{checkpoint_ts, migration, object_name, start_probe, truncate_safepoint};
 use pitr_storage::{ObjectInfo, Storage, StorageError};
 
-use super::claim::StandingClaim;
+use super::claim::{self, StandingClaim};
+use super::suspect::{is_garbled_head, is_garbled_safepoint, is_impossible_checkpoint};
 use crate::catalog;
 use crate::damage::Damage;
 use crate::error::ArchiveError;
@@ -35,7 +36,7 @@ const SPELLINGS: [&str; 2] = [
 pub struct ArchiveInfo {
     /// Where it lies.
     pub uri: String,
-    /// `backupmeta`. Where it is missing, what our own objects tell of it: all but the version of the cluster.
+    /// `backupmeta`. Where it is missing or damaged, what our own objects tell of it: all but the version of the cluster.
     pub backup_meta: Option<LogBackupMeta>,
     /// Content of the truncate safepoint's object; zero if there is none.
     pub truncate_safepoint: Ts,
@@ -43,7 +44,7 @@ pub struct ArchiveInfo {
     pub log_max: Option<Ts>,
     /// What the first `log start` found in the ranges, if it looked.
     pub start_probe: Option<StartProbe>,
-    /// Objects beside the checkpoints that are not 8 bytes long.
+    /// Checkpoints that are damaged.
     pub bad_checkpoints: Vec<String>,
     /// Migrations of other tools that took records out of the log, or that this version cannot read: see
     /// [`Migrations`] for what they concern.
@@ -76,11 +77,26 @@ impl ArchiveInfo {
         clock: &dyn Clock,
     ) -> Result<(ArchiveInfo, Catalog, Option<Claim>), ArchiveError> {
         let root = Root { storage, clock };
-        let (mut log_max, bad_checkpoints) = root.checkpoints().await?;
-        let claim = StandingClaim::read(storage).await?.map(|found| found.claim);
-        let stored_meta = root.backup_meta().await?;
-        // After the checkpoints, so that it has every gap that began before them.
-        let catalog = root.catalog(stored_meta.as_ref()).await?;
+        let (checkpoints, mut bad_checkpoints) = root.checkpoints().await?;
+        let stored_claim = StandingClaim::read_object(storage).await?;
+        // After the checkpoints, so that the catalog has every gap that began before them.
+        let (stored_meta, catalog) = root.head().await?;
+        let claim = claim::of(stored_claim, &catalog);
+
+        let claimed = claim.as_ref().map_or(Ts::ZERO, |claim| claim.checkpoint);
+        let started = stored_meta.as_ref().map_or(Ts::ZERO, |meta| meta.start_ts);
+        let reached = claimed.max(started).max(catalog.seals.until);
+        let mut log_max = None;
+        for (path, ts) in checkpoints {
+            // The name of a copy's checkpoint repeats its value.
+            let is_of_store = !path.starts_with(object_name::COPY_CHECKPOINT_PREFIX);
+            if is_of_store && is_impossible_checkpoint(storage, clock, ts, reached).await? {
+                bad_checkpoints.push(path);
+            } else {
+                log_max = log_max.max(Some(ts));
+            }
+        }
+
         let start = catalog.start.as_ref();
         let start_probe = match start.and_then(|start| start.probe.clone()) {
             None => root.start_probe().await?,
@@ -100,7 +116,7 @@ impl ArchiveInfo {
         } else {
             &SPELLINGS
         };
-        let safepoint = root.safepoint_in(spellings).await?;
+        let safepoint = root.safepoint_in(spellings, Some(&catalog)).await?;
         let info = ArchiveInfo {
             uri: storage.uri(),
             backup_meta,
@@ -113,7 +129,7 @@ impl ArchiveInfo {
         Ok((info, catalog, claim))
     }
 
-    /// Whether `backupmeta` is gone and known all the same.
+    /// Whether `backupmeta` is gone or damaged, and known all the same.
     pub fn lacks_head(&self) -> bool {
         let meta = self.backup_meta.as_ref();
         meta.is_some_and(|meta| meta.cluster_version.is_empty())
@@ -167,8 +183,8 @@ impl ArchiveInfo {
         }
         if self.lacks_head() {
             out.push(
-                "`backupmeta` is missing: the start of the log and its cluster are taken from `tikv-pitr/`; `log start` \
-                 with this storage recreates it"
+                "`backupmeta` is missing or damaged: the start of the log and its cluster are taken from `tikv-pitr/`; \
+                 `serve` or `log start` with this storage writes it again"
                     .to_owned(),
             );
         }
@@ -183,13 +199,13 @@ impl ArchiveInfo {
                  a restore that needs them is refused"
             ));
         }
-        let ignored = |path: &String| format!("{path} is not a checkpoint of 8 bytes; ignored");
+        let ignored = |path: &String| format!("{path} is not a valid checkpoint; ignored");
         out.extend(self.bad_checkpoints.iter().map(ignored));
         out
     }
 }
 
-/// See [`super::Archive::closed_at`]. Older versions record it only in the claim, which has no checksum.
+/// See [`super::Archive::closed_at`]. Older versions record it only in the claim.
 pub(super) fn closed_at(catalog: &Catalog, claim: Option<&Claim>) -> Option<Ts> {
     let closed = claim.filter(|claim| claim.closed);
     catalog.closed_at().or(closed.map(|claim| claim.checkpoint))
@@ -226,23 +242,48 @@ impl Root<'_> {
         }
     }
 
-    async fn backup_meta(&self) -> Result<Option<LogBackupMeta>, ArchiveError> {
+    /// `backupmeta`, and the catalog of its log. A damaged object counts as missing if the catalog can stand in for it, and a catalog
+    /// that an earlier log has left in the storage counts as none.
+    pub(super) async fn head(&self) -> Result<(Option<LogBackupMeta>, Catalog), ArchiveError> {
         let path = object_name::BACKUP_META;
-        let Some(bytes) = self.optional(path).await? else {
-            return Ok(None);
-        };
-        match backup_meta::decode(&bytes) {
-            Ok(meta) => Ok(Some(meta)),
-            Err(error @ BackupMetaError::Snapshot { .. }) => Err(ArchiveError::NotALog {
-                uri: self.storage.uri(),
-                error,
-            }),
-            Err(error) => Err(Damage::new(path, error).into()),
+        let stored = self.optional(path).await?;
+        let decoded = stored.map(|bytes| backup_meta::decode(&bytes)).transpose();
+        if let Err(error @ BackupMetaError::Snapshot { .. }) = decoded {
+            let uri = self.storage.uri();
+            return Err(ArchiveError::NotALog { uri, error });
         }
+
+        let found = catalog::read(self.storage, self.clock).await?.catalog;
+        let (meta, start) = match (decoded, &found.start) {
+            (Ok(Some(meta)), Some(start)) => (meta, start),
+            (Ok(meta), _) => return Ok((meta, found)),
+            (Err(BackupMetaError::Damaged(_)), Some(_)) => return Ok((None, found)),
+            (Err(error), _) => return Err(Damage::new(path, error).into()),
+        };
+        if (meta.cluster_id, meta.start_ts) == (start.cluster_id, start.start_ts) {
+            return Ok((Some(meta), found));
+        }
+
+        let probed = self.start_probe().await?.map(|probe| probe.start_ts);
+        let is_new_log = meta.start_ts != start.start_ts && probed == Some(meta.start_ts);
+        if !is_new_log && is_garbled_head(&meta, start) {
+            return Ok((None, found));
+        }
+        if is_new_log || start.probe.is_none() {
+            return Ok((Some(meta), Catalog::default()));
+        }
+
+        let what = format!(
+            "it names the cluster {} and the start {}, the catalog names {} and {}. If the object is damaged, delete it; if another tool \
+             began a new log here, delete `tikv-pitr/`",
+            meta.cluster_id, meta.start_ts, start.cluster_id, start.start_ts
+        );
+        Err(Damage::new(path, what).into())
     }
 
-    async fn checkpoints(&self) -> Result<(Option<Ts>, Vec<String>), StorageError> {
-        let (mut max, mut bad, mut archived) = (None, Vec::new(), None);
+    /// The checkpoints with their paths, and the objects that cannot be decoded.
+    async fn checkpoints(&self) -> Result<(Vec<(String, Ts)>, Vec<String>), StorageError> {
+        let (mut found, mut bad, mut archived) = (Vec::new(), Vec::new(), None);
         let mut listed = self.storage.list(object_name::CHECKPOINT_DIR).await?;
         listed.retain(|object| original(&object.path).ends_with(object_name::CHECKPOINT_SUFFIX));
         let mut has_copy_checkpoint = false;
@@ -281,15 +322,15 @@ impl Root<'_> {
                     if !is_of_copy
                         || original(&object.path) == object_name::copy_checkpoint_path(ts) =>
                 {
-                    max = max.max(Some(ts));
+                    found.push((object.path, ts));
                     has_copy_checkpoint |= is_of_copy;
                 }
                 _ => bad.insert(0, object.path),
             }
         }
-        match (archived, max) {
-            (Some(error), None) => Err(error),
-            _ => Ok((max, bad)),
+        match archived {
+            Some(error) if found.is_empty() => Err(error),
+            _ => Ok((found, bad)),
         }
     }
 
@@ -315,40 +356,32 @@ impl Root<'_> {
         Ok(decoded.map_err(damaged)?)
     }
 
-    /// The catalog of the log that has this head. One that an earlier log has left in the storage counts as none.
-    async fn catalog(&self, meta: Option<&LogBackupMeta>) -> Result<Catalog, ArchiveError> {
-        let found = catalog::read(self.storage, self.clock).await?.catalog;
-        let Some((meta, start)) = meta.zip(found.start.as_ref()) else {
-            return Ok(found);
-        };
-        if (meta.cluster_id, meta.start_ts) == (start.cluster_id, start.start_ts) {
-            return Ok(found);
-        }
-        let probed = self.start_probe().await?.map(|probe| probe.start_ts);
-        let is_new_log = meta.start_ts != start.start_ts && probed == Some(meta.start_ts);
-        if is_new_log || start.probe.is_none() {
-            return Ok(Catalog::default());
-        }
-        let what = format!(
-            "it names the cluster {} and the start {}, the catalog names {} and {}. If the object is damaged, delete it; if another tool \
-             began a new log here, delete `tikv-pitr/`",
-            meta.cluster_id, meta.start_ts, start.cluster_id, start.start_ts
-        );
-        Err(Damage::new(object_name::BACKUP_META, what).into())
-    }
-
     pub(super) async fn safepoint(&self) -> Result<Ts, ArchiveError> {
-        self.safepoint_in(&SPELLINGS).await
+        self.safepoint_in(&SPELLINGS, None).await
     }
 
-    async fn safepoint_in(&self, spellings: &[&str]) -> Result<Ts, ArchiveError> {
+    /// A damaged object counts as missing if the archive has a catalog, which is read unless it is `known`.
+    async fn safepoint_in(
+        &self,
+        spellings: &[&str],
+        known: Option<&Catalog>,
+    ) -> Result<Ts, ArchiveError> {
+        let truncation = |catalog: &Catalog| catalog.start.as_ref().map(|_| catalog.truncated_to);
         let mut max = Ts::ZERO;
         for &path in spellings {
             let Some(bytes) = self.optional(path).await? else {
                 continue;
             };
-            let safepoint = truncate_safepoint::decode(&bytes).map_err(|e| Damage::new(path, e))?;
-            max = max.max(safepoint);
+            let recorded = match known {
+                Some(catalog) => truncation(catalog),
+                None => truncation(&catalog::read(self.storage, self.clock).await?.catalog),
+            };
+            match (truncate_safepoint::decode(&bytes), recorded) {
+                (Ok(_), Some(recorded)) if is_garbled_safepoint(&bytes, recorded) => {}
+                (Ok(safepoint), _) => max = max.max(safepoint),
+                (Err(_), Some(_)) => {}
+                (Err(error), None) => return Err(Damage::new(path, error).into()),
+            }
         }
         // `br log truncate --clean-up-compactions` writes it only there. A damaged one is refused when the log is planned.
         if let Some(bytes) = self.optional(migration::BASE).await? {

@@ -1,7 +1,7 @@
 //! An archive opened for reading: what it says about itself, and the metadata of every flush, which
 //! is read meta by meta and never held as a whole.
 //!
-//! A missing `backupmeta` or `.ts` is a state, not a failure: the check of an archive works
+//! A missing or damaged `backupmeta` or `.ts` is a state, not a failure: the check of an archive works
 //! without them, a restore refuses with the reason (see `plan`). A damaged `.meta` is
 //! found as damage, so that the check lists all of them and a plan names the first.
 
@@ -9,13 +9,14 @@ mod claim;
 mod info;
 mod metas;
 pub(crate) mod names;
+mod suspect;
 mod walk;
 
 use std::sync::Arc;
 
 use pitr_env::Clock;
 use pitr_format::Ts;
-use pitr_format::catalog::Catalog;
+use pitr_format::catalog::{Catalog, LogStart};
 use pitr_format::claim::Claim;
 use pitr_storage::{SharedStorage, Storage, StorageError};
 
@@ -26,12 +27,24 @@ pub use info::{ArchiveInfo, CHECKPOINT_TWIN_SUFFIX, Recoverable};
 pub use metas::{MetaContent, MetaObject};
 pub(crate) use metas::{read_bytes, read_one};
 pub use names::{Names as MetaNames, flushed_since, undated_metas};
+#[doc(hidden)]
+pub use suspect::{is_flipped, is_impossible_checkpoint};
 pub use walk::{MetaWalk, meta_paths};
 pub(crate) use walk::{Original, list};
 
 /// Up to where an archive was truncated, by us or by BR; zero if it never was.
 pub async fn truncated_to(storage: &dyn Storage, clock: &dyn Clock) -> Result<Ts, ArchiveError> {
     info::Root { storage, clock }.safepoint().await
+}
+
+/// How the log began by its catalog, if `backupmeta` is lost or damaged.
+#[doc(hidden)]
+pub async fn start_of_lost_head(
+    storage: &dyn Storage,
+    clock: &dyn Clock,
+) -> Result<Option<LogStart>, ArchiveError> {
+    let (head, catalog) = info::Root { storage, clock }.head().await?;
+    Ok(catalog.start.filter(|_| head.is_none()))
 }
 
 /// An opened archive.

@@ -17,8 +17,9 @@ use pitr_proto::mvccpb::KeyValue;
 use pitr_storage::{Location, SharedStorage, StorageError};
 use serde::{Deserialize, Serialize};
 
-use crate::claim::{object, terms};
+use crate::claim::terms;
 use crate::error::AuthorityError;
+use crate::stored_checkpoints::StoredCheckpoints;
 
 /// What PD keeps of each archive: its storage → JSON.
 pub const ARCHIVES: &str = "/tikv-pitr/v1/archive/";
@@ -63,18 +64,29 @@ pub async fn check(
     storage: &SharedStorage,
     task: &Task,
 ) -> Result<(), AuthorityError> {
+    checked(tasks, storage, task).await.map(drop)
+}
+
+/// [`check`], which returns the checkpoints of the archive.
+pub(crate) async fn checked(
+    tasks: &TaskRegistry,
+    storage: &SharedStorage,
+    task: &Task,
+) -> Result<StoredCheckpoints, AuthorityError> {
     // In this order: what stands in the archive stood in PD before.
-    let reached = checkpoint(storage).await?;
+    let mut stored = StoredCheckpoints::read(storage).await?;
     let uri = storage.uri();
     let kept = read(tasks, &uri).await?;
     let known = kept.map_or(Ts::ZERO, |kept| Ts::new(kept.checkpoint));
     let own = own_checkpoint(tasks, task).await?;
     let known = known.max(own.unwrap_or(Ts::ZERO));
+    stored.compare_with_pd(tasks, task, known).await?;
+    let reached = stored.reached();
     if kept.is_some_and(|kept| kept.is_forked(Ts::new(task.info.start_ts))) {
         return Err(forked(uri, reached, known));
     }
     if own.is_none() {
-        return Ok(());
+        return Ok(stored);
     }
     let note = |state, archive| Kept {
         checkpoint: known.get(),
@@ -92,7 +104,7 @@ pub async fn check(
     if kept.is_some_and(|kept| kept.state != State::Running) {
         write(tasks, &uri, &note(State::Running, None), task).await?;
     }
-    Ok(())
+    Ok(stored)
 }
 
 /// Gives up the archive of a log that ran while PD was set back: it holds what the cluster no longer has, whatever the checkpoints
@@ -254,30 +266,9 @@ async fn own_checkpoint(tasks: &TaskRegistry, task: &Task) -> Result<Option<Ts>,
     Ok(Some(global.unwrap_or(start_ts).max(start_ts)))
 }
 
-/// The largest checkpoint in an archive; zero without any. A TiKV that writes its log itself begins again with a
-/// smaller one when it is set back; the claim keeps what was reached.
+/// The largest checkpoint in an archive; zero without any. Fails if the archive is closed.
 pub async fn checkpoint(storage: &SharedStorage) -> Result<Ts, AuthorityError> {
-    let claim = object::read(storage).await?.map(|stands| stands.claim);
-    let mut reached = claim.as_ref().map_or(Ts::ZERO, |claim| claim.checkpoint);
-    if claim.is_some_and(|claim| claim.closed) {
-        let uri = storage.uri();
-        return Err(AuthorityError::Closed { uri, reached });
-    }
-    let mut archived = None;
-    for object in storage.list(object_name::CHECKPOINT_DIR).await? {
-        if object.path.ends_with(object_name::CHECKPOINT_SUFFIX) {
-            match read_checkpoint(storage, &object.path).await {
-                Ok(ts) => reached = reached.max(ts),
-                Err(error) if error.is_archived() => archived = Some(error),
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-    // That of a store that left long ago. Those that were written since reach as far.
-    match archived {
-        Some(error) if reached.is_zero() => Err(error.into()),
-        _ => Ok(reached),
-    }
+    Ok(StoredCheckpoints::read(storage).await?.reached())
 }
 
 /// Zero if there is none, or if the bytes are none.

@@ -52,6 +52,7 @@ pub mod process;
 pub mod seat;
 #[doc(hidden)]
 pub mod store_authority;
+mod stored_checkpoints;
 
 #[doc(hidden)]
 pub use checkpoints::CheckpointPermit;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pitr_cluster::tasks::{Task, TaskRegistry};
 use pitr_format::claim::short_name;
+use pitr_format::object_name::checkpoint_path;
 use pitr_storage::SharedStorage;
 use tokio::time::{Instant, sleep};
 
@@ -98,8 +99,16 @@ impl LogAuthority {
     }
 
     /// Fails if the archive holds another history than the cluster. To be called before the first change is read.
-    pub async fn check_history(&self) -> Result<(), AuthorityError> {
-        history::check(&self.sources.tasks, self.archive.reader(), &self.task).await
+    pub async fn check_history(self: &Arc<Self>) -> Result<(), AuthorityError> {
+        let tasks = &self.sources.tasks;
+        let stored = history::checked(tasks, self.archive.reader(), &self.task).await?;
+
+        // The writer never lowers the checkpoint of its store, and would report a damaged one to PD.
+        let own = checkpoint_path(self.store.store_id());
+        let archive = self.archive();
+        stored
+            .rewrite_damaged(tasks, &archive, &self.task, |path| path == own)
+            .await
     }
 
     /// Fails unless a flush may begin now. `is_closing`: the task is gone, and its checkpoint in PD with it, so there is no history

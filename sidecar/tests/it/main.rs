@@ -76,6 +76,7 @@ mod servers;
 mod shared_snapshots;
 mod signals;
 mod sizes;
+mod small_objects;
 mod snapshots;
 mod sorted_logs;
 mod speed_test;

@@ -253,12 +253,6 @@ fn an_archive_that_lost_its_backupmeta_is_restored_and_gets_it_back() {
     assert!(metadata.stderr.contains(told), "{}", metadata.stderr);
     assert_restores(&source, &archive, &Cluster::start());
 
-    let sidecar = Sidecar::start(&source);
-    sidecar.wait_status("PITR1401");
-    sidecar.wait_status(
-        "then `tikv-pitr log start -u PD:2379 --task-name NAME -s URL` with the same storage",
-    );
-    sidecar.stop();
     assert_eq!(source.run(&["log", "stop", "--task-name", "t"]).code, 0);
     assert_eq!(source.log_start(&archive.url()).json()["restarted"], true);
     log(2);

@@ -111,7 +111,7 @@ fn a_damaged_safepoint_does_not_remove_the_snapshot_that_it_hides() {
         let right = fs::read_to_string(archive.path(SAFEPOINT)).unwrap();
         fs::write(
             archive.path(SAFEPOINT),
-            (right.parse::<u64>().unwrap() + 10).to_string(),
+            (right.parse::<u64>().unwrap() + 11).to_string(),
         )
         .unwrap();
         if !has_catalog {

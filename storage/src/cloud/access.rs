@@ -218,7 +218,7 @@ impl CloudAccess {
     }
 
     /// Opens an archive that was begun before, for reading and writing. Where it is a directory, nothing is written
-    /// unless there is a `backupmeta` in it: otherwise its disk is not mounted, and the write is
+    /// unless there is a `backupmeta` or a catalog in it: otherwise its disk is not mounted, and the write is
     /// [`crate::StorageErrorKind::NotFound`].
     pub fn open_archive(&self, place: &Location) -> Result<SharedStorage> {
         place.open_with(self, Requires::Archive)

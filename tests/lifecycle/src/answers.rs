@@ -253,18 +253,19 @@ impl World {
         {
             return true;
         }
-        match question.wrong_checkpoint {
-            // An older checkpoint looks like a log whose other stores have not flushed yet.
-            Some(wrong) => at == wrong || at > wrong && is_snapshot,
-            // Without a checkpoint, nothing shows an idle period, or flushes that are missing at the end.
-            None => {
-                question.faults.affects_checkpoint
-                    && latest.is_some_and(|latest| {
-                        at < latest
-                            && (at >= question.newest_listed || model.at(at) == model.at(latest))
-                    })
-            }
-        }
+        // An older checkpoint looks like a log whose other stores have not flushed yet.
+        let is_believed = question
+            .wrong_checkpoint
+            .is_some_and(|wrong| at == wrong || at > wrong && is_snapshot);
+        // An impossible one counts as missing.
+        let is_missing = question
+            .wrong_checkpoint
+            .is_none_or(|wrong| Some(wrong) > latest);
+        // Without a checkpoint, nothing shows an idle period, or flushes that are missing at the end.
+        let is_plausible = latest.is_some_and(|latest| {
+            at < latest && (at >= question.newest_listed || model.at(at) == model.at(latest))
+        });
+        is_believed || is_missing && question.faults.affects_checkpoint && is_plausible
     }
 }
 

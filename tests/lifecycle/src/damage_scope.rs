@@ -1,7 +1,6 @@
 //! The restores that each damaged object may affect. An object of a kind that is not named here must affect none.
 
 use pitr_format::Ts;
-use pitr_format::claim::CLAIM_DIR;
 use pitr_format::ingested::INGESTED_DIR;
 use pitr_format::key_ring::KEYS_DIR;
 use pitr_format::object_name::{
@@ -102,10 +101,6 @@ impl World {
             } else if is_stray_meta(path) {
                 // Its name does not show which commits it has.
                 faults.affects_everything = true;
-            } else if path.starts_with(CLAIM_DIR) {
-                // An unreadable claim may have closed the archive. A missing one is normal in archives of BR.
-                faults.affects_everything |=
-                    contents.harmed.contains_key(path) && contents.objects.contains_key(path);
             } else if path.starts_with(SEALS_DIR) {
                 faults.seals.push(Interval::new(Ts::ZERO, Ts::MAX));
                 // Only the seals show that such a meta has come back.

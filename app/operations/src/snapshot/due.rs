@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pitr_archive::Env;
+use pitr_archive::fetch::FetchError;
 use pitr_archive::verdict::Grade;
 use pitr_authority::archive_identity;
 use pitr_cluster::pd::is_history_lost;
@@ -72,10 +73,16 @@ pub async fn find_due(
     }
     // One that was begun before the log was encrypted has plaintext files.
     if let Some(ts) = begun {
-        let head = Head::read(&archive, &snapshot_folders::of_whole(ts)).await?;
         let is_encrypted =
             request.keys.is_required || timeline.archive().catalog().key_ring.is_some();
-        begun = begun.filter(|_| !is_encrypted || head.is_some_and(|head| head.key_id.is_some()));
+        let can_resume = match Head::read(&archive, &snapshot_folders::of_whole(ts)).await {
+            Err(FetchError::Damage(_)) => false,
+            head => {
+                let has_key = head?.is_some_and(|head| head.key_id.is_some());
+                has_key || !is_encrypted
+            }
+        };
+        begun = begun.filter(|_| can_resume);
     }
     if begun.is_none() && !is_needed(&timeline, now, age).await? {
         return Ok(None);

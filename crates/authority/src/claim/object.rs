@@ -25,9 +25,16 @@ pub async fn change(
     next: &Claim,
 ) -> Result<bool, AuthorityError> {
     let bytes = claim::encode(next)?;
-    if let Some(before) = before {
-        let path = claim::path(before.version);
-        let replaced = storage.replace(&path, &before.bytes, bytes.clone().into());
+    let stored = match before {
+        Some(before) => (before.version > 0).then(|| (before.version, before.bytes.clone())),
+        None => match StandingClaim::read_object(storage.as_ref()).await? {
+            Some((_, found)) if claim::decode(&found).is_ok() => return Ok(false),
+            damaged => damaged,
+        },
+    };
+    if let Some((version, expected)) = &stored {
+        let path = claim::path(*version);
+        let replaced = storage.replace(&path, expected, bytes.clone().into());
         match replaced.await {
             Ok(()) => return Ok(true),
             // This storage cannot do it.
@@ -35,7 +42,7 @@ pub async fn change(
             Err(error) => return settle(storage, error, next).await,
         }
     }
-    let version = before.map_or(1, |before| before.version + 1);
+    let version = stored.map_or(1, |(version, _)| version + 1);
     match storage.put_new(&claim::path(version), bytes.into()).await {
         Ok(()) => {}
         Err(error) => return settle(storage, error, next).await,
@@ -45,6 +52,17 @@ pub async fn change(
     }
     remove_below(storage, version).await;
     Ok(true)
+}
+
+/// Records a claim in the catalog, where it stands in for the object. Returns false if the log has no catalog yet.
+pub async fn record(storage: &SharedStorage, claim: &Claim) -> Result<bool, AuthorityError> {
+    let clock = SystemClock::new();
+    let updated = catalog::update(storage.as_ref(), &clock, |catalog| {
+        if catalog.start.is_some() {
+            catalog.claim = Some(claim.clone());
+        }
+    });
+    Ok(updated.await?.start.is_some())
 }
 
 /// Ends the history of an archive at a point in time: nothing later is restored, and no log continues it.

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use pitr_archive::open::StandingClaim;
 use pitr_cluster::tasks::{Task, TaskRegistry};
 use pitr_format::Ts;
 use pitr_format::claim::Claim;
+use pitr_format::object_name::BACKUP_META;
 use pitr_storage::SharedStorage;
 use tokio::time::Instant;
 
@@ -23,8 +25,12 @@ pub struct ClaimRenewal {
     periods: Periods,
     /// The stores write the log themselves.
     by_stores: bool,
-    /// `backupmeta` was read and names our cluster.
-    is_ours: bool,
+    /// `backupmeta` as it was when it last named our cluster.
+    own_head: Option<Bytes>,
+    /// `backupmeta` is lost or damaged, and the catalog names our cluster.
+    lacks_head: bool,
+    /// What the last renewal has written.
+    renewed: Option<Claim>,
     observer: ClaimObserver,
     began: Instant,
     /// The number of a claim that is taken anew.
@@ -43,7 +49,9 @@ impl ClaimRenewal {
             task,
             periods,
             by_stores,
-            is_ours: false,
+            own_head: None,
+            lacks_head: false,
+            renewed: None,
             observer: ClaimObserver::default(),
             began: Instant::now(),
             number: uuid::Uuid::new_v4().simple().to_string(),
@@ -68,6 +76,16 @@ impl ClaimRenewal {
             .is_some_and(|until| Instant::now() < until)
     }
 
+    /// The claim, if the last renewal has succeeded. The archive then has the history of this cluster.
+    pub fn renewed(&self) -> Option<&Claim> {
+        self.renewed.as_ref()
+    }
+
+    /// Whether the last renewal found `backupmeta` lost or damaged.
+    pub fn lacks_head(&self) -> bool {
+        self.lacks_head
+    }
+
     /// Renews the claim, or takes it if it is free, and returns its number. `known`: the claim that this process or the coordinator
     /// before it has renewed.
     pub async fn renew(
@@ -76,6 +94,7 @@ impl ClaimRenewal {
         tasks: &TaskRegistry,
         known: Option<&str>,
     ) -> Result<String, AuthorityError> {
+        self.renewed = None;
         let renewed = self.try_renew(pd, tasks, known).await;
         match &renewed {
             Ok(_) => self.is_held = true,
@@ -155,7 +174,7 @@ impl ClaimRenewal {
             terms: claim.map_or_else(Vec::new, |claim| claim.terms.clone()),
         };
         if renewed.is_none() {
-            next.begin_term(history::checkpoint(archive).await?);
+            next.begin_term(history::checked(tasks, archive, task).await?.reached());
             terms::remember(tasks.etcd(), &uri, &next).await?;
         }
         if !object::change(archive, standing.as_ref(), &next).await? {
@@ -164,22 +183,47 @@ impl ClaimRenewal {
                 what: "the claim on the archive was changed concurrently",
             });
         }
-        Ok(next.number)
+        Ok(self.renewed.insert(next).number.clone())
     }
 
     /// Also fails where the storage is not mounted: nothing may be written into the hole.
     async fn check_archive(&mut self, own: u64) -> Result<(), AuthorityError> {
-        if self.is_ours {
-            return archive_identity::check_presence(&self.archive).await;
+        self.lacks_head = false;
+        let head = match self.archive.get(BACKUP_META).await {
+            Ok(bytes) => Some(bytes),
+            // It is still there.
+            Err(error) if error.is_archived() && self.is_held => return Ok(()),
+            Err(error) if error.is_archived() || error.is_not_found() => None,
+            Err(error) => return Err(error.into()),
+        };
+        if head.is_some() && head == self.own_head {
+            return Ok(());
         }
-        let found = archive_identity::cluster_of(&self.archive).await?;
+
+        let recorded = archive_identity::cluster_of_lost_head(&self.archive).await?;
+        let found = match recorded {
+            Some(cluster_id) => cluster_id,
+            None => archive_identity::cluster_of(&self.archive).await?,
+        };
         if found != own {
             let uri = self.archive.uri();
             return Err(AuthorityError::OtherCluster { uri, found, own });
         }
-        self.is_ours = true;
+
+        self.lacks_head = recorded.is_some();
+        self.own_head = head.filter(|_| recorded.is_none());
         Ok(())
     }
+}
+
+/// Writes the damaged checkpoints of an archive again. Fails if it holds another history.
+pub async fn repair_checkpoints(
+    tasks: &TaskRegistry,
+    archive: &SharedStorage,
+    task: &Task,
+) -> Result<(), AuthorityError> {
+    let stored = history::checked(tasks, archive, task).await?;
+    stored.rewrite_damaged(tasks, archive, task, |_| true).await
 }
 
 /// Gives up a claim that this process renewed, so that a successor need not wait.

@@ -22,6 +22,7 @@ use pitr_storage::SharedStorage;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::small_objects::{Renewed, SmallObjects};
 use crate::serve::OpenStorage;
 
 /// How often the sidecars get new grants.
@@ -87,7 +88,9 @@ impl ArchiveClaims {
         match (self.open_storage)(&task.info) {
             Ok(archive) => {
                 let by_stores = self.source == Source::Builtin;
+                let small_objects = SmallObjects::new(&self.cluster, &archive, &task);
                 let keeper = ClaimKeeper {
+                    renewed: watch::Sender::new(None),
                     renewal: ClaimRenewal::new(archive, task, self.periods, by_stores),
                     claims: self,
                     registered,
@@ -95,7 +98,8 @@ impl ArchiveClaims {
                     hold,
                     is_failing: false,
                 };
-                keeper.run(endpoints).await;
+                let repairs = small_objects.run(keeper.renewed.subscribe());
+                tokio::join!(keeper.run(endpoints), repairs);
             }
             Err(error) => {
                 tracing::info!(task = task.name, %error, "this process cannot claim the task's archive");
@@ -137,6 +141,8 @@ struct ClaimKeeper {
     registered: i64,
     /// The last renewal.
     held: Option<Held>,
+    /// Announces each renewal that has succeeded.
+    renewed: watch::Sender<Option<Renewed>>,
     /// Why the checkpoint must not rise.
     hold: watch::Sender<String>,
     /// The last renewal failed, and that was reported.
@@ -168,7 +174,9 @@ impl ClaimKeeper {
         let (pd, tasks) = (&*claims.cluster.pd, &claims.cluster.tasks);
         let known = claims.number(&uri, self.registered);
         let renewing = self.renewal.renew(pd, tasks, known.as_deref());
-        match timeout(RENEWAL_TIMEOUT, renewing).await {
+        let outcome = timeout(RENEWAL_TIMEOUT, renewing).await;
+        self.renewed.send_replace(Renewed::of(&self.renewal));
+        match outcome {
             Ok(Ok(number)) => {
                 let kept = Kept {
                     archive: self.renewal.archive().clone(),

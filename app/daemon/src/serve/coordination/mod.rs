@@ -2,8 +2,11 @@
 //! gives its place up so that the next one leads at once.
 
 pub(super) mod archive_claims;
+mod blind_stores;
 mod import_gaps;
+mod precedence;
 mod seals;
+mod small_objects;
 mod task_recovery;
 mod unlogged_changes;
 
@@ -14,7 +17,7 @@ use pitr_cluster::kv::{LockMode, LockReport, resolve_locks};
 use pitr_cluster::stores::StoreChannels;
 use pitr_coordinator::leadership::{Beside, Locks};
 use pitr_coordinator::own_log::MetricsPage;
-use pitr_coordinator::{Coordinator, GcDriver, Options, Policy};
+use pitr_coordinator::{Coordinator, CoordinatorStatus, GcDriver, Options, Policy};
 use pitr_foundation::Source;
 use pitr_foundation::cluster::Cluster;
 use tokio::sync::watch;
@@ -23,10 +26,12 @@ use tokio::time::timeout;
 
 use super::jobs::JobRunner;
 use super::reporting::Reports;
+use super::stopped;
 use crate::config::Config;
 use crate::storage;
 use archive_claims::ArchiveClaims;
 use import_gaps::ImportGaps;
+use precedence::Precedence;
 use task_recovery::SidecarRecovery;
 use unlogged_changes::with_unlogged_changes;
 
@@ -36,6 +41,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A coordinator that runs, or a sidecar that is none.
 pub(super) struct Coordination {
     stop: watch::Sender<bool>,
+    /// Requests the last check for range deletes and ingested files.
+    leaving: watch::Sender<bool>,
     running: Option<JoinHandle<()>>,
     claims: Arc<ArchiveClaims>,
 }
@@ -51,9 +58,11 @@ impl Coordination {
         reports: &Reports,
     ) -> Self {
         let (stop, inbox) = watch::channel(false);
+        let leaving = watch::Sender::new(false);
         if !config.coordinator {
             return Coordination {
                 stop,
+                leaving,
                 running: None,
                 claims,
             };
@@ -85,7 +94,7 @@ impl Coordination {
                 cluster,
                 config,
                 jobs,
-                with_unlogged_changes(cluster, config, claims.beside()),
+                with_unlogged_changes(cluster, config, leaving.clone(), claims.beside()),
             )),
             history_unwatched: builtin,
             sealers: builtin.then(|| seals::sealers(cluster, storage::opener(config))),
@@ -95,29 +104,11 @@ impl Coordination {
                 locks: locks(cluster, LockMode::GcRollback, None),
             }),
         };
-        let (pd, etcd) = (cluster.pd.clone(), cluster.etcd.clone());
-        let coordinator = Coordinator::new(pd, etcd, cluster.tasks.clone(), options);
-        let mut status = coordinator.status();
-        let reports = reports.clone();
-        let running = tokio::spawn(async move {
-            let run = coordinator.run(inbox);
-            let show = async {
-                loop {
-                    let now = status.borrow_and_update().clone();
-                    reports.metrics.show_coordinator(&now);
-                    reports.board.update(|page| page.coordinator = Some(now));
-                    if status.changed().await.is_err() {
-                        std::future::pending::<()>().await;
-                    }
-                }
-            };
-            tokio::select! {
-                () = run => {}
-                () = show => {}
-            }
-        });
+        let precedence = Precedence::new(config, cluster, daemon);
+        let running = tokio::spawn(stand_for_election(cluster.clone(), options, precedence, reports.clone(), inbox));
         Coordination {
             stop,
+            leaving,
             running: Some(running),
             claims,
         }
@@ -125,6 +116,12 @@ impl Coordination {
 
     /// Leaves the election.
     pub async fn leave(self) {
+        // The checkpoint has passed the last reading of the counters, and no coordinator may follow.
+        self.leaving.send_replace(true);
+        if timeout(LEAVE_TIMEOUT, self.leaving.closed()).await.is_err() {
+            tracing::warn!("a range delete or an ingest since the last check is detected only by the next coordinator");
+        }
+
         self.stop.send_replace(true);
         if let Some(running) = self.running
             && timeout(LEAVE_TIMEOUT, running).await.is_err()
@@ -133,6 +130,60 @@ impl Coordination {
         }
         self.claims.leave().await;
     }
+}
+
+/// Takes part in the election whenever no other process has precedence, until `stop` turns true.
+async fn stand_for_election(
+    cluster: Cluster,
+    options: Options,
+    mut precedence: Precedence,
+    reports: Reports,
+    mut stop: watch::Receiver<bool>,
+) {
+    loop {
+        tokio::select! {
+            biased;
+            () = stopped(&mut stop) => break,
+            () = precedence.wait_for_turn() => {}
+        }
+
+        let (pd, etcd) = (cluster.pd.clone(), cluster.etcd.clone());
+        let coordinator = Coordinator::new(pd, etcd, cluster.tasks.clone(), options.clone());
+        let (resign, resigned) = watch::channel(false);
+        let end_of_turn = async {
+            tokio::select! {
+                () = stopped(&mut stop) => {}
+                () = precedence.wait_until_outranked() => {}
+            }
+            resign.send_replace(true);
+            precedence.withdraw().await;
+        };
+        tokio::join!(run_and_show(coordinator, resigned, &reports), end_of_turn);
+    }
+    precedence.withdraw().await;
+}
+
+async fn run_and_show(coordinator: Coordinator, stop: watch::Receiver<bool>, reports: &Reports) {
+    let show = |status: CoordinatorStatus| {
+        reports.metrics.show_coordinator(&status);
+        reports.board.update(|page| page.coordinator = Some(status));
+    };
+    let mut status = coordinator.status();
+    let follow = async {
+        loop {
+            let current = status.borrow_and_update().clone();
+            show(current);
+            if status.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    };
+
+    tokio::select! {
+        () = coordinator.run(stop) => {}
+        () = follow => {}
+    }
+    show(CoordinatorStatus::default());
 }
 
 /// `others`, the background jobs, and the record of what other tools write past the log.

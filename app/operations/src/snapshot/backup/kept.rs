@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use pitr_failure::{Code, Failure};
+use pitr_failure::Failure;
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::storage::if_exists;
 use pitr_proto::backup::{BackupRange, File, MetaFile};
@@ -39,10 +39,8 @@ impl Keeper {
         };
         for object in listed(storage).await? {
             let bytes = storage.get(&object).await?;
-            // Written whole or not at all, so this is damage.
-            let kept = MetaFile::decode(bytes);
-            let kept =
-                kept.map_err(|e| Failure::new(Code::ArchiveDamaged, e.to_string()).at(&object))?;
+            // The stores are asked again for the ranges of a damaged record.
+            let kept = MetaFile::decode(bytes).unwrap_or_default();
             for range in kept.backup_ranges {
                 if !range.files.iter().all(is_there) {
                     continue;
