@@ -2,7 +2,7 @@
 //!
 //! A value may have been written long before the transaction that it belongs to was committed. So a meta stays if it
 //! reaches up to the oldest value that a later commit may need. Each goes as a whole, its log objects first: what an
-//! interrupted truncation leaves is found by the next one.
+//! interrupted truncation leaves is found by the next one. Log files that no meta names are found by their folder: see [`Sweep`].
 //!
 //! `br log truncate` takes single log objects out of a meta (pingcap/tidb `br/pkg/stream/stream_metas.go`). Both may
 //! follow one another on one archive.
@@ -14,7 +14,7 @@ use pitr_format::chain::ChainLink;
 use pitr_format::meta::{LogObject, outline};
 use pitr_format::object_name::{MetaName, TRUNCATE_SAFEPOINT};
 use pitr_format::{Cf, Ts, truncate_safepoint};
-use pitr_storage::{SharedStorage, StorageError};
+use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
 
 use crate::damage::Damage;
 use crate::fetch::{ATTEMPTS, get};
@@ -24,6 +24,10 @@ use crate::open::{Archive, ArchiveError, MetaObject, list, read_one};
 
 /// Metas that are looked at, or removed, at a time.
 const AT_A_TIME: usize = 32;
+/// A meta that cannot be read may have commits that need values of this age. TiDB ends every transaction within this time.
+const LONGEST_TRANSACTION_MS: u64 = 24 * 60 * 60 * 1000;
+/// A log file that is this close to the checkpoint may belong to a flush whose meta is still being uploaded.
+const FLUSH_MARGIN_MS: u64 = 60 * 60 * 1000;
 
 /// What goes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,44 +42,100 @@ pub struct Truncation {
     pub bytes: u64,
 }
 
+/// A [`Truncation`], and what it cannot find through the metas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sweep {
+    /// The metas that go.
+    pub truncation: Truncation,
+    /// No remaining meta names a log file whose records are all older than this. A flush that was killed leaves such a file.
+    pub unreferenced_before: Ts,
+    /// Damaged metas whose names do not show that they have expired. They remain.
+    pub unreadable: Vec<Damage>,
+}
+
 /// A meta, as far as it matters here.
 enum Reach {
     /// Nothing in it is later than the new begin; its newest record.
     Old(String, Ts),
     /// It has later commits, which need values from here on.
     Needs(Ts),
+    Unreadable(Damage),
 }
 
-impl Truncation {
+impl Sweep {
     /// Finds what nobody needs who restores to `until` or later, and has everything before from elsewhere.
-    pub async fn plan(archive: &Archive, until: Ts) -> Result<Truncation, ArchiveError> {
+    pub async fn plan(archive: &Archive, until: Ts) -> Result<Sweep, ArchiveError> {
         let listed = list(archive.storage()).await?;
         let count = listed.len();
         let mut reaches = futures::stream::iter(listed)
             .map(|object| reach(archive, object.path, until))
             .buffer_unordered(AT_A_TIME);
-        let (mut needed, mut old) = (until, Vec::new());
-        while let Some(reach) = reaches.try_next().await? {
+        let (mut needed, mut oldest_retained) = (until, Ts::MAX);
+        let (mut old, mut unreadable) = (Vec::new(), Vec::new());
+        while let Some((reach, oldest)) = reaches.try_next().await? {
             match reach {
-                Reach::Old(path, newest) => old.push((path, newest)),
-                Reach::Needs(from) => needed = needed.min(from),
+                Reach::Old(path, newest) => old.push((path, newest, oldest)),
+                Reach::Needs(from) => {
+                    needed = needed.min(from);
+                    oldest_retained = oldest_retained.min(oldest);
+                }
+                Reach::Unreadable(damage) => {
+                    needed = needed.min(until.earlier(LONGEST_TRANSACTION_MS));
+                    oldest_retained = oldest_retained.min(oldest);
+                    unreadable.push(damage);
+                }
             }
         }
-        old.retain(|(_, newest)| *newest < needed);
+        unreadable.sort();
+
+        let (mut old, mut retained): (Vec<_>, Vec<_>) =
+            old.into_iter().partition(|(_, newest, _)| *newest < needed);
         old.sort();
         // TiKV writes no meta while nothing changes. Only its last one, or the claim, shows that such a log is not lost.
         let is_claimed = archive.claim().is_some_and(|claim| claim.by_stores);
-        let is_of_tikv = |(path, _): &(String, Ts)| ChainLink::of(path).is_none();
+        let is_of_tikv = |(path, ..): &(String, Ts, Ts)| ChainLink::of(path).is_none();
         if old.len() == count && !is_claimed && old.last().is_some_and(is_of_tikv) {
-            old.pop();
+            retained.extend(old.pop());
         }
-        let metas: Vec<_> = old.into_iter().map(|(path, _)| path).collect();
+
+        let checkpoint = archive.info.log_max.unwrap_or_default();
+        let unreferenced_before = retained
+            .iter()
+            .fold(oldest_retained, |bound, (.., oldest)| bound.min(*oldest))
+            .min(needed)
+            .min(checkpoint.earlier(FLUSH_MARGIN_MS));
+        let metas = old.into_iter().map(|(path, ..)| path).collect();
+        Ok(Sweep {
+            truncation: Truncation::of(archive, until, metas).await?,
+            unreferenced_before,
+            unreadable,
+        })
+    }
+}
+
+impl Truncation {
+    /// The metas of [`Sweep::plan`].
+    pub async fn plan(archive: &Archive, until: Ts) -> Result<Truncation, ArchiveError> {
+        Ok(Sweep::plan(archive, until).await?.truncation)
+    }
+
+    async fn of(
+        archive: &Archive,
+        until: Ts,
+        metas: Vec<String>,
+    ) -> Result<Truncation, StorageError> {
         let (mut logs, mut bytes) = (0, 0);
         let mut outlines = futures::stream::iter(&metas)
             .map(|path| logs_of(archive, path))
             .buffer_unordered(AT_A_TIME)
             .boxed();
-        while let Some(found) = outlines.try_next().await? {
+        while let Some(outline) = outlines.next().await {
+            let found = match outline {
+                // The removal of this meta reports it, and the others can go.
+                Err(error) if error.kind == StorageErrorKind::PermissionDenied => continue,
+                outline => outline?,
+            };
             logs += found.len() as u64;
             bytes += found.iter().map(|log| log.size).sum::<u64>();
         }
@@ -111,7 +171,8 @@ impl Truncation {
         Ok(())
     }
 
-    /// Removes some of [`Truncation::metas`], for callers that have something to do in between. `gone` hears of each.
+    /// Removes some of [`Truncation::metas`], for callers that have something to do in between. `gone` hears of each. An object that
+    /// cannot be deleted keeps only its own meta; the first error is returned after the others are removed.
     pub async fn remove(
         archive: &Archive,
         metas: &[String],
@@ -126,8 +187,8 @@ impl Truncation {
             gone();
             Ok::<_, ArchiveError>(())
         });
-        let removals = removals.buffer_unordered(AT_A_TIME);
-        removals.try_for_each(|()| std::future::ready(Ok(()))).await
+        let results: Vec<_> = removals.buffer_unordered(AT_A_TIME).collect().await;
+        results.into_iter().collect()
     }
 }
 
@@ -150,46 +211,54 @@ pub(crate) async fn expired_logs(archive: &Archive) -> Result<HashSet<String>, A
 
 /// Names say it, but for those of old writers. A meta may have records that are newer than its flush: TiKV takes that ts before
 /// it closes the files, and without PD it counts on from the last one.
-async fn reach(archive: &Archive, path: String, until: Ts) -> Result<Reach, ArchiveError> {
+///
+/// Also returns a time that none of its records precedes.
+async fn reach(archive: &Archive, path: String, until: Ts) -> Result<(Reach, Ts), ArchiveError> {
+    let mut oldest_by_name = Ts::MAX;
     if let Ok(name) = MetaName::parse(&path) {
         let is_empty = name.is_marked_empty();
         let is_flushed = name.flush_ts <= until;
         if is_empty && is_flushed {
-            return Ok(Reach::Old(path, Ts::ZERO));
+            return Ok((Reach::Old(path, Ts::ZERO), Ts::MAX));
         }
         if is_empty {
-            return Ok(Reach::Needs(until));
+            return Ok((Reach::Needs(until), Ts::MAX));
         }
         if is_flushed && !name.max_ts.is_zero() && name.max_ts <= until {
-            return Ok(Reach::Old(path, name.max_ts));
+            return Ok((Reach::Old(path, name.max_ts), name.min_ts));
         }
         if !name.max_ts.is_zero() && !name.min_begin_ts.is_zero() {
-            return Ok(Reach::Needs(name.min_begin_ts));
+            return Ok((Reach::Needs(name.min_begin_ts), name.min_ts));
+        }
+        if !name.min_ts.is_zero() {
+            oldest_by_name = name.min_ts;
         }
     }
     let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
     let MetaObject { path, content, .. } = read_one(storage, clock, path).await?;
-    let slices = content?.slices;
+    let slices = match content {
+        Ok(content) => content.slices,
+        Err(damage) => return Ok((Reach::Unreadable(damage), oldest_by_name)),
+    };
+    let starts = slices.iter().map(|slice| slice.info.min_ts);
+    let oldest = starts.min().map_or(Ts::MAX, Ts::new);
     let newest = slices.iter().map(|slice| slice.info.max_ts).max();
     let newest = Ts::new(newest.unwrap_or_default());
     if newest <= until {
-        return Ok(Reach::Old(path, newest));
+        return Ok((Reach::Old(path, newest), oldest));
     }
     let writes = slices.iter().filter(|slice| slice.cf == Cf::Write);
     let begins = writes.map(|slice| slice.info.min_begin_ts_in_default_cf);
-    Ok(Reach::Needs(begins.min().map_or(until, Ts::new)))
+    Ok((Reach::Needs(begins.min().map_or(until, Ts::new)), oldest))
 }
 
-/// The log objects of a meta; none if it is gone.
-async fn logs_of(archive: &Archive, path: &str) -> Result<Vec<LogObject>, ArchiveError> {
+/// The log objects of an expired meta. There are none if it is gone, damaged, or in a tier that cannot be read: a [`Sweep`] finds those.
+pub async fn logs_of(archive: &Archive, path: &str) -> Result<Vec<LogObject>, StorageError> {
     let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
     match get(storage, clock, path, ATTEMPTS).await {
-        Ok(bytes) => {
-            let (_, logs) = outline(&bytes).map_err(|error| Damage::new(path, error))?;
-            Ok(logs)
-        }
-        Err(error) if error.is_not_found() => Ok(Vec::new()),
-        Err(error) => Err(error.into()),
+        Ok(bytes) => Ok(outline(&bytes).map(|(_, logs)| logs).unwrap_or_default()),
+        Err(error) if error.is_not_found() || error.is_archived() => Ok(Vec::new()),
+        Err(error) => Err(error),
     }
 }
 

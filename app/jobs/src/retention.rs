@@ -7,6 +7,7 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_operations::retention::period::delete_expired;
 use pitr_timeline::br;
+use pitr_timeline::running::require_deletions;
 
 use crate::{Host, Job, Load};
 
@@ -63,6 +64,9 @@ impl<H: Host> Job<H> for RetentionJob {
             let uri = storage.uri();
             return Err(AuthorityError::OtherCluster { uri, found, own }.into());
         }
+        // Reported from the first run on, not only once something has expired.
+        require_deletions(&storage).await?;
+
         let RetentionJob {
             period,
             deleted_before,

@@ -48,6 +48,26 @@ pub struct Hold {
 /// it is; one that pins a later time is an error.
 pub async fn keep(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure> {
     path(name)?;
+    let warning = require_restorable(archive, at).await?;
+    let existed = list(archive).await?.iter().any(|hold| hold.name == name);
+    let hold = keep_log(archive, name, at).await?;
+
+    // On a full storage, a truncation deletes expired data before it can write its lock. It stops when it sees this pin.
+    let checking = async {
+        let current = Archive::open(archive.storage().clone(), archive.env().clone()).await?;
+        require_restorable(&current, at).await
+    };
+    if !existed && let Err(failure) = Box::pin(checking).await {
+        return Err(undo(archive, name, failure).await);
+    }
+    if let Some(warning) = warning {
+        tracing::warn!("{warning}");
+    }
+    Ok(hold)
+}
+
+/// Fails if a restore to this time would be refused. Returns what the user should know about such a restore.
+async fn require_restorable(archive: &Archive, at: Ts) -> Result<Option<String>, Failure> {
     let timeline = Timeline::of(archive.clone()).await?;
     let until = at
         .min(archive.info.log_max.unwrap_or_default())
@@ -73,25 +93,22 @@ pub async fn keep(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Failure
                 time::line(at),
                 doubts::describe(gap)
             );
-            return Err(Failure::new(code, what)
+            Err(Failure::new(code, what)
                 .at(&archive.info.uri)
                 .effect("no pin was created")
                 .action(advice![
                     "choose a time that ",
                     command!["gaps", Archive],
                     " shows as restorable; a pin also retains everything after its time"
-                ]));
+                ]))
         }
-        Some((_, gap)) => tracing::warn!(
+        Some((_, gap)) => Ok(Some(format!(
             "a restore of the pinned time may be wrong: {}",
             doubts::describe(gap)
-        ),
-        None if needs_external => {
-            tracing::warn!("a restore of the pinned time needs an external snapshot")
-        }
-        None => {}
+        ))),
+        None => Ok(needs_external
+            .then(|| "a restore of the pinned time needs an external snapshot".to_owned())),
     }
-    keep_log(archive, name, at).await
 }
 
 /// Like [`keep`], for a reader that has the state at that time, and needs only the log since then.
@@ -116,38 +133,61 @@ pub async fn keep_log(archive: &Archive, name: &str, at: Ts) -> Result<Hold, Fai
     if is_taken {
         return Err(holds_later_time(storage, name));
     }
+    // Before anything is written, because the storage may not allow deleting it again.
+    refuse_truncation(archive).await?;
     let entry = write(storage, name, at).await?;
+    match confirm(archive, &entry).await {
+        Ok(()) => Ok(Hold::of(&entry)),
+        Err(failure) => Err(undo(archive, name, failure).await),
+    }
+}
+
+/// Records a pin whose object was just written, and fails if a truncation may have overlooked it.
+async fn confirm(archive: &Archive, entry: &HoldEntry) -> Result<(), Failure> {
     let add = |catalog: &mut Catalog| {
-        catalog.holds.retain(|hold| hold.name != name);
+        catalog.holds.retain(|hold| hold.name != entry.name);
         catalog.holds.push(entry.clone());
     };
     let recorded = catalog::record(archive, add).await?;
     // A truncation looks at what is held once it has its lock, so that one of the two sees the other.
-    if let Some(truncation) = running(storage).await? {
-        remove(archive, name).await?;
-        let who = truncation.who();
-        let what =
-            format!("the archive is being truncated by {who}, which may delete this point in time");
-        return Err(Failure::new(Code::TruncationRunning, what)
-            .at(&info.uri)
-            .effect("no pin was created")
-            .action(truncation.action()));
-    }
+    refuse_truncation(archive).await?;
+
     // One may have ended since the archive was opened.
-    let stored = truncated_to(storage.as_ref(), archive.env().clock.as_ref()).await?;
+    let stored = truncated_to(archive.storage().as_ref(), archive.env().clock.as_ref()).await?;
     let begin = recorded.truncated_to.max(stored);
-    if at < begin {
-        remove(archive, name).await?;
+    if entry.at < begin {
         let what = format!(
             "{} cannot be protected: the archive has just been truncated, and begins at {}",
-            time::line(at),
+            time::line(entry.at),
             time::line(begin)
         );
-        return Err(Failure::new(Code::OutsideWindow, what)
-            .at(&info.uri)
-            .effect("no pin was created"));
+        return Err(Failure::new(Code::OutsideWindow, what).at(&archive.info.uri));
     }
-    Ok(Hold::of(&entry))
+    Ok(())
+}
+
+async fn refuse_truncation(archive: &Archive) -> Result<(), Failure> {
+    let Some(truncation) = running(archive.storage()).await? else {
+        return Ok(());
+    };
+    let who = truncation.who();
+    let what =
+        format!("the archive is being truncated by {who}, which may delete this point in time");
+    Err(Failure::new(Code::TruncationRunning, what)
+        .at(&archive.info.uri)
+        .effect("no pin was created")
+        .action(truncation.action()))
+}
+
+/// Removes a pin that was not confirmed. Returns `failure`, with an effect that says whether the pin is gone.
+async fn undo(archive: &Archive, name: &str, failure: Failure) -> Failure {
+    match remove(archive, name).await {
+        Ok(()) => failure.effect("no pin was created"),
+        Err(removal) => failure.effect(format!(
+            "the pin {name} was written and may remain, but it may not protect its time. Removing it failed: {}",
+            removal.what
+        )),
+    }
 }
 
 /// Returns the pins whose names begin with `prefix`, earliest first.
@@ -225,7 +265,14 @@ pub async fn release(archive: &Archive, name: &str) -> Result<(), Failure> {
         .at(&archive.info.uri)
         .action(advice![command!["keep", Archive], " lists the pins"]));
     }
-    remove(archive, name).await
+    remove(archive, name).await.map_err(|failure| {
+        let failure = failure.effect(format!("the pin {name} may remain, and retain data"));
+        if failure.code == Code::StorageDenied {
+            return failure
+                .action("allow this process to write and delete objects under the prefix");
+        }
+        failure
+    })
 }
 
 /// The object first: the catalog would adopt it again.
@@ -248,6 +295,26 @@ pub async fn list(archive: &Archive) -> Result<Vec<Hold>, Failure> {
     }
     holds.sort_by_key(|hold| hold.at);
     Ok(holds.iter().map(Hold::of).collect())
+}
+
+/// The paths of the objects that cannot be decoded, with the content that the catalog has. A missing object may be that of a pin which
+/// is being released.
+pub(super) async fn damaged(archive: &Archive) -> Result<Vec<(String, bytes::Bytes)>, Failure> {
+    let objects = stored(archive.storage()).await?;
+    let mut damaged = Vec::new();
+    for hold in &archive.catalog().holds {
+        if objects
+            .iter()
+            .any(|(name, content)| *name == hold.name && content.is_err())
+        {
+            let content = Stored {
+                at: hold.at.get(),
+                made: hold.made.get(),
+            };
+            damaged.push((path(&hold.name)?, json::encode(&content).into()));
+        }
+    }
+    Ok(damaged)
 }
 
 /// The name of each object, and its content.
@@ -298,7 +365,34 @@ fn path(name: &str) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixture;
     use pitr_failure::Exit;
+    use pitr_format::catalog::CATALOG_DIR;
+    use pitr_format::lock::TRUNCATING;
+    use pitr_storage::fault::{self, Call, Fault, FaultPlan, FaultyStorage, Rule};
+
+    #[tokio::test]
+    async fn a_refused_pin_is_reported_truthfully_where_deletions_are_denied() {
+        let at = Ts::compose(5_000_000, 0);
+        let denied = Fault::Error(fault::When::Before, StorageErrorKind::PermissionDenied);
+        let denying = FaultPlan::none().with(Rule::always(Call::Delete, denied));
+        let plain = fixture::log(at, true, Default::default()).await;
+        let faulty = FaultyStorage::new(plain.clone(), denying.clone());
+        let storage: SharedStorage = faulty.clone();
+        let opened = catalog::open(&storage).await.unwrap();
+
+        plain.put(TRUNCATING, "{}".into()).await.unwrap();
+        let refused = keep_log(&opened, "audit", at).await.unwrap_err();
+        assert_eq!(refused.code, Code::TruncationRunning);
+        assert_eq!(list(&opened).await, Ok(Vec::new()));
+
+        plain.delete(TRUNCATING).await.unwrap();
+        let in_catalog = |path: &str| path.starts_with(CATALOG_DIR);
+        faulty.set_plan(denying.with(Rule::always(Call::Write, denied).on_names(in_catalog)));
+        let failed = keep_log(&opened, "audit", at).await.unwrap_err();
+        assert!(failed.effect.contains("was written"), "{failed}");
+        assert_eq!(list(&opened).await.unwrap().len(), 1);
+    }
 
     #[tokio::test]
     async fn a_name_holds_one_moment_until_it_is_released() {

@@ -40,12 +40,15 @@ impl References {
             if !is_referring(&folder) || going.contains(&folder[..]) {
                 continue;
             }
+            let entry = catalog.snapshot(&folder);
+            let is_described = entry.is_some_and(|entry| entry.list_digest.is_some());
             let snapshot = match base::open(archive, &folder).await {
-                // Removed since the listing, or lost: then the list may come back, and needs its files.
-                Err(failure) if failure.code == Code::NoBackupMeta => {
-                    let used = catalog
-                        .snapshot(&folder)
-                        .map_or(&[][..], |entry| &entry.uses);
+                // Removed since the listing, lost or damaged. The list may come back, and then needs its files.
+                Err(failure)
+                    if failure.code == Code::NoBackupMeta
+                        || failure.code == Code::NotASnapshot && is_described =>
+                {
+                    let used = entry.map_or(&[][..], |entry| &entry.uses);
                     let objects = listed.iter().map(|listed| &listed.object);
                     let files = objects.filter(|object| {
                         object.path.ends_with(".sst")

@@ -172,6 +172,43 @@ async fn look(
     }
 }
 
+/// Fails if the storage refuses to delete objects. Changes nothing.
+pub async fn require_deletions(storage: &SharedStorage) -> Result<(), Failure> {
+    // No intent has this name.
+    let probe = format!("{}{INTENT}none", lock::TRUNCATING);
+    match delete(storage, &probe).await {
+        Err(error) if error.kind == StorageErrorKind::PermissionDenied => {
+            let what = format!("the storage refuses to delete objects: {}", error.detail);
+            Err(Failure::new(Code::StorageDenied, what)
+                .at(storage.uri())
+                .effect("nothing was removed, so the archive keeps growing")
+                .action("check the credentials, and allow them to delete objects under the prefix"))
+        }
+        deleted => Ok(deleted?),
+    }
+}
+
+/// Deletes a lock or an intent of this process. One that cannot be deleted is marked as expired, so that nobody waits for it.
+async fn withdraw(storage: &SharedStorage, path: &str, content: &Content) {
+    let Err(error) = delete(storage, path).await else {
+        return;
+    };
+    let expired = Content {
+        expire_at: (Timestamp::UNIX_EPOCH + LEASE).to_string(),
+        ..content.clone()
+    };
+    // The deletion may have succeeded after all, and another process may hold the lock by now.
+    let is_refused = error.kind == StorageErrorKind::PermissionDenied;
+    if !is_refused
+        || storage
+            .put(path, json::encode(&expired).into())
+            .await
+            .is_err()
+    {
+        tracing::warn!(%error, "cannot delete {path}: other processes wait until it expires");
+    }
+}
+
 /// The lock of this process.
 pub struct Lock {
     content: Content,
@@ -182,15 +219,20 @@ pub struct Lock {
 impl Lock {
     /// Takes the lock, also in place of one whose holder is gone.
     pub async fn take(storage: &SharedStorage, now: Timestamp) -> Result<Self, Failure> {
+        // Where objects cannot be deleted, each attempt would otherwise add an intent and a lock.
+        require_deletions(storage).await?;
+        let (_, dead) = look(storage, "", now).await?;
+        for standing in dead.iter().filter(|dead| dead.path.contains(INTENT)) {
+            delete(storage, &standing.path).await?;
+        }
+
         let content = Content::new(now);
         let intent = format!("{}{INTENT}{}", lock::TRUNCATING, Uuid::new_v4().simple());
         storage
             .put_new(&intent, json::encode(&content).into())
             .await?;
         let taken = Lock::take_as(storage, &intent, &content, now).await;
-        if let Err(error) = delete(storage, &intent).await {
-            tracing::warn!(%error, "cannot delete {intent}: other processes wait until it expires");
-        }
+        withdraw(storage, &intent, &content).await;
         taken?;
         Ok(Lock {
             content,
@@ -245,15 +287,17 @@ impl Lock {
             ..self.content.clone()
         };
         let bytes = Bytes::from(json::encode(&next));
-        match storage
+        let mut renewed = storage
             .replace(lock::TRUNCATING, &there, bytes.clone().into())
-            .await
-        {
+            .await;
+        // This storage cannot replace an object on a condition.
+        if matches!(&renewed, Err(error) if error.kind == StorageErrorKind::InvalidConfig) {
+            renewed = storage.put(lock::TRUNCATING, bytes.into()).await;
+        }
+        match renewed {
             Ok(()) => {}
-            // This storage cannot replace an object on a condition.
-            Err(error) if error.kind == StorageErrorKind::InvalidConfig => {
-                storage.put(lock::TRUNCATING, bytes.into()).await?;
-            }
+            // The lock is still valid, and the next deletions make room to renew it.
+            Err(error) if error.kind == StorageErrorKind::NoSpace => return Ok(()),
             Err(error) if error.kind == StorageErrorKind::AlreadyExists => {
                 return Err(self.lost(storage));
             }
@@ -274,25 +318,25 @@ impl Lock {
 
     /// Removes the lock, unless somebody else holds it by now.
     pub async fn release(self, storage: &SharedStorage) {
-        let removed = async {
-            let there = Standing::read(storage, lock::TRUNCATING.to_owned())
-                .await?
-                .and_then(|standing| standing.content);
-            if there.is_some_and(|lock| lock.txn_id == self.content.txn_id) {
-                Ok(delete(storage, lock::TRUNCATING).await?)
-            } else {
-                Ok::<_, Failure>(())
+        match Standing::read(storage, lock::TRUNCATING.to_owned()).await {
+            Ok(standing) => {
+                let there = standing.and_then(|standing| standing.content);
+                if there.is_some_and(|lock| lock.txn_id == self.content.txn_id) {
+                    withdraw(storage, lock::TRUNCATING, &self.content).await;
+                }
             }
-        };
-        if let Err(failure) = removed.await {
-            let reason = failure.one_line();
-            tracing::warn!(reason, "{} remains until it expires", lock::TRUNCATING);
+            Err(failure) => {
+                let reason = failure.one_line();
+                tracing::warn!(reason, "{} remains until it expires", lock::TRUNCATING);
+            }
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
+
     use super::*;
     use crate::fixture::storage;
 
@@ -397,5 +441,23 @@ mod tests {
             [lock::TRUNCATING],
             "another's lock stays"
         );
+    }
+
+    #[tokio::test]
+    async fn a_storage_that_denies_deletions_is_left_without_a_valid_lock() {
+        let denied = Fault::Error(When::Before, StorageErrorKind::PermissionDenied);
+        let denying = FaultPlan::none().with(Rule::always(Call::Delete, denied));
+        let faulty = FaultyStorage::new(storage(), denying.clone());
+        let storage: SharedStorage = faulty.clone();
+        let refused = take(&storage).await.err().unwrap();
+        assert_eq!(refused.code, Code::StorageDenied);
+        assert!(objects(&storage).await.is_empty());
+
+        // The permission is revoked during a truncation.
+        faulty.set_plan(FaultPlan::none());
+        let lock = Lock::take(&storage, Timestamp::now()).await.unwrap();
+        faulty.set_plan(denying);
+        lock.release(&storage).await;
+        assert!(running(&storage).await.unwrap().is_none());
     }
 }

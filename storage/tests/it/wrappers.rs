@@ -38,7 +38,7 @@ const INHERITED_DEFAULTS: &[(&str, &[&str])] = &[
     ),
     // A wrapper. The default of `folders` is slower but correct, and only the operator calls it, on a backend.
     ("GuardedArchive", &["folders"]),
-    // Only `speed-test` calls `remove_leftovers`, and never through these.
+    // Only `speed-test` and retention call `remove_leftovers`, and never through these.
     ("ChangedStorage", &["folders", "remove_leftovers"]),
     // No test encrypts through these.
     ("SimArchive", &["folders", "keys", "remove_leftovers"]),

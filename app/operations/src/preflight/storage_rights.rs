@@ -64,9 +64,11 @@ impl Rights {
             return Ok(());
         }
         let what = "nothing can be deleted in the storage";
-        let action = "Logging does not need this permission, but `log truncate` does";
+        let action = "allow deleting objects under the prefix: `--retention`, `log truncate` and `release` fail without that, so the archive \
+                      keeps growing";
         Err(Failure::new(Code::StorageDenied, what)
             .at(&self.uri)
+            .effect("the log can be written, but nothing expires")
             .action(action))
     }
 }

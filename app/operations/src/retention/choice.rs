@@ -16,6 +16,7 @@ use super::Keep;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// What an archive has before the truncation.
+#[derive(Clone)]
 pub(super) struct History {
     pub facts: Facts,
     /// Snapshots within the log that can replace older data, ascending.

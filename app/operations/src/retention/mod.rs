@@ -2,43 +2,38 @@
 //!
 //! Every moment that is retained or held can still be restored afterwards. It needs the newest snapshot before it, and the log since that
 //! snapshot; so that is where the log begins then. Older snapshots go with the older log, but for files to which newer snapshots refer
-//! ([`references`]). `choice` proves this by the metadata, and `rehearsal` by the bytes, before anything is removed.
+//! ([`pitr_timeline::references`]). `choice` proves this by the metadata, and `rehearsal` by the bytes, before anything is removed.
+//! `removal` deletes it, and `full_storage` makes room where even the lock cannot be written.
 
 mod choice;
+mod full_storage;
 pub mod period;
 pub mod pinned;
 mod rehearsal;
+mod removal;
 
 use std::collections::BTreeSet;
 
-use futures::{StreamExt, TryStreamExt};
-use jiff::Timestamp;
 use pitr_archive::Archive;
 use pitr_archive::migrations::Migrations;
 use pitr_archive::open::truncated_to;
-use pitr_archive::sorted::remove_useless;
-use pitr_archive::truncation::{Truncation, delete};
+use pitr_archive::truncation::Sweep;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_format::catalog::Catalog;
-use pitr_format::object_name::SNAPSHOT_HEAD;
 use pitr_foundation::time;
-use pitr_storage::{ObjectVersion, SharedStorage};
+use pitr_storage::ObjectVersion;
 use pitr_timeline::assessment::{self, Content};
 use pitr_timeline::base::{self, SnapshotState};
-use pitr_timeline::references::{self, References};
-use pitr_timeline::running::Lock;
-use pitr_timeline::snapshot_folders::{self, finished, folder_of, is_referring, list_path};
-use pitr_timeline::{Timeline, catalog, holds};
+use pitr_timeline::holds::Hold;
+use pitr_timeline::references::References;
+use pitr_timeline::running::require_deletions;
+use pitr_timeline::snapshot_folders::{self, finished, folder_of};
+use pitr_timeline::{Timeline, holds};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use self::choice::{Choice, History};
-
-/// Objects of a snapshot that are removed at a time.
-const AT_A_TIME: usize = 16;
-/// Metas, or objects of a snapshot, that are removed before the lock is checked again.
-const BATCH: usize = 128;
+use self::full_storage::Room;
 
 /// What stays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,11 +78,12 @@ pub struct RetentionReport {
 /// A decision that can be carried out.
 pub struct Retention {
     timeline: Timeline,
+    keep: Keep,
     history: History,
     choice: Choice,
     /// The folder of the snapshot with which the archive begins afterwards, if the log is cut at one.
     first_snapshot: Option<String>,
-    truncation: Truncation,
+    sweep: Sweep,
     /// Folders of the snapshots that go.
     snapshots: Vec<String>,
     /// The snapshots with which a restore can begin, and their folders.
@@ -159,12 +155,13 @@ impl Retention {
             .iter()
             .map(|snapshot| (snapshot.at, snapshot.folder.clone()));
         let usable = folders.collect();
-        Retention::of(timeline, history, choice, usable, &assessed.listed).await
+        Retention::of(timeline, keep, history, choice, usable, &assessed.listed).await
     }
 
     /// Finds the objects that go. `usable`: the snapshots with which a restore can begin, with their folders.
     async fn of(
         timeline: Timeline,
+        keep: Keep,
         history: History,
         choice: Choice,
         usable: Vec<(Ts, String)>,
@@ -177,11 +174,12 @@ impl Retention {
             Some(begin) => begin,
             None => interrupted_until(archive, &history).await?,
         };
-        let truncation = if until.is_zero() {
-            Truncation::default()
+        let sweep = if until.is_zero() {
+            Sweep::default()
         } else {
-            Truncation::plan(archive, until).await?
+            Sweep::plan(archive, until).await?
         };
+        let truncation = &sweep.truncation;
         let removes_log = until > log.log_start || !truncation.metas.is_empty();
         let (go, mut stay): (Vec<_>, Vec<_>) = base::expected(archive, listed)
             .into_iter()
@@ -232,9 +230,10 @@ impl Retention {
             first_snapshot: first_snapshot.map(|(_, folder)| folder),
             usable,
             timeline,
+            keep,
             history,
             choice,
-            truncation,
+            sweep,
             snapshots,
             unfinished_until,
             report,
@@ -247,19 +246,26 @@ impl Retention {
     }
 
     /// Reads the snapshots that take the place of what goes, and then removes that. `gone` hears of each flush. After an interruption the
-    /// same command continues.
+    /// same command continues. An object that cannot be deleted is an error, which is returned after the others are gone.
     pub async fn carry_out(self, gone: impl Fn()) -> Result<RetentionReport, Failure> {
         let (uri, pinned_until) = (self.report.archive.clone(), self.choice.pinned_until);
+        // Before the rehearsal, which may take hours.
+        require_deletions(self.timeline.storage()).await?;
         let rehearsed = match self.rehearse().await {
             Err(gone) if gone.code == Code::NoBackupMeta => return Err(truncated_meanwhile(&uri)),
             rehearsed => rehearsed?,
         };
-        let storage = rehearsed.timeline.storage();
-        let mut lock = Lock::take(storage, Timestamp::now()).await?;
-        let removed = rehearsed.remove(&mut lock, gone).await;
-        lock.release(storage).await;
-        removed?;
-        pinned::record(storage, pinned_until).await;
+
+        let mut room = Room::default();
+        let leftovers = loop {
+            let failure = match rehearsed.remove_under_lock(&gone).await {
+                Ok(leftovers) => break leftovers,
+                Err(failure) => failure,
+            };
+            Box::pin(room.make_after(failure, &rehearsed)).await?;
+        };
+        pinned::record(rehearsed.timeline.storage(), pinned_until).await;
+        leftovers.into_result()?;
         Ok(RetentionReport {
             done: true,
             ..rehearsed.report
@@ -294,75 +300,43 @@ impl Retention {
         }
         // The listing of the plan is too large to be held during a rehearsal.
         let listed = snapshot_folders::objects(self.timeline.storage()).await?;
-        Retention::of(self.timeline, self.history, choice, self.usable, &listed).await
+        Retention::of(
+            self.timeline,
+            self.keep,
+            self.history,
+            choice,
+            self.usable,
+            &listed,
+        )
+        .await
     }
 
-    async fn remove(&self, lock: &mut Lock, gone: impl Fn()) -> Result<(), Failure> {
-        let storage = self.timeline.storage();
-        let archive = Archive::open(storage.clone(), self.timeline.archive().env().clone()).await?;
-        let listed = snapshot_folders::objects(storage).await?;
-        let finished = finished(&listed);
-        self.refuse_changed_archive(&archive, &finished).await?;
-        let catalog = catalog::reconcile_with(&archive, &finished).await?;
-        // Read again: a snapshot may have been finished since the plan was made.
-        let references =
-            References::read(storage, &catalog, &listed, &going(&self.snapshots)).await?;
-        // First, so that a reader that misses an object finds the reason.
-        let until = self.truncation.until;
-        let forget = |catalog: &mut Catalog| {
-            // An entry without a list remains while the log has its time, so that a copy can tell this from a rollback.
-            for entry in &mut catalog.snapshots {
-                if self.snapshots.contains(&entry.folder) {
-                    entry.list_digest = None;
-                    entry.uses.clear();
-                }
-            }
-            catalog::truncate(catalog, until);
-        };
-        if !until.is_zero() {
-            self.truncation.begin(&archive).await?;
-        }
-        catalog::record(&archive, forget).await?;
-        // An interruption must not leave a snapshot that refers to deleted files.
-        let (referring, whole): (Vec<_>, Vec<_>) = self
-            .snapshots
-            .iter()
-            .partition(|folder| is_referring(folder));
-        for folder in referring.into_iter().rev().chain(whole) {
-            remove_snapshot(storage, folder, &references, lock).await?;
-        }
-        self.remove_guards(&finished).await?;
-        for metas in self.truncation.metas.chunks(BATCH) {
-            lock.hold(storage, Timestamp::now()).await?;
-            Truncation::remove(&archive, metas, &gone).await?;
-        }
-        remove_useless(storage).await?;
-        // Another process may have adopted a snapshot again while its list was still there.
-        catalog::record(&archive, forget).await.map(drop)
-    }
-
-    /// Fails if a hold was added or another truncation ran between the plan and the lock: what that removed may be what this plan counts on.
-    async fn refuse_changed_archive(
+    /// Fails if the plan is no longer allowed: a new pin needs something that it removes, or another truncation has removed something
+    /// that it relies on. Other changes of the archive do not matter, or a standby that moves its pin would prevent every deletion.
+    async fn require_allowed(
         &self,
         now: &Archive,
         finished: &[(Ts, String)],
     ) -> Result<(), Failure> {
         let held = holds::list(now).await?;
-        if let Some(new) = held.iter().find(|hold| !self.history.holds.contains(hold)) {
-            return Err(outdated_plan(
-                Code::ObjectExists,
-                &format!(
-                    "the pin `{}` was created after the deletion was planned",
-                    new.name
-                ),
-                &now.info.uri,
-            ));
+        if let Some(pin) = held.first().filter(|pin| self.would_harm(pin)) {
+            let what = format!(
+                "the pin `{}` was created after the deletion was planned, and needs data that it removes",
+                pin.name
+            );
+            return Err(outdated_plan(Code::ObjectExists, &what, &now.info.uri));
         }
+
+        // An earlier attempt at this cut may have written the safepoint.
+        let expected = [
+            self.timeline.info().truncate_safepoint,
+            self.sweep.truncation.until,
+        ];
         let mut kept = self
             .usable
             .iter()
             .filter(|(at, _)| self.choice.kept.contains(at));
-        if now.info.truncate_safepoint != self.timeline.info().truncate_safepoint
+        if !expected.contains(&now.info.truncate_safepoint)
             || !kept.all(|kept| finished.contains(kept))
         {
             return Err(truncated_meanwhile(&now.info.uri));
@@ -370,18 +344,21 @@ impl Retention {
         Ok(())
     }
 
-    /// Removes the guards of the snapshots that went, and of those that were given up before they were `finished`.
-    async fn remove_guards(&self, finished: &[(Ts, String)]) -> Result<(), Failure> {
-        let storage = self.timeline.storage();
-        for at in references::guarded(storage).await? {
-            let folder = snapshot_folders::of_referring(at);
-            let is_finished = finished.iter().any(|(_, finished)| *finished == folder);
-            let is_given_up = at < self.unfinished_until && !is_finished;
-            if is_given_up || self.snapshots.contains(&folder) {
-                delete(storage, &references::path_of_guard(at)).await?;
-            }
+    /// Whether a plan that had known this pin would retain more.
+    fn would_harm(&self, pin: &Hold) -> bool {
+        // A pin protects all later times.
+        let known = self.history.holds.first();
+        if known.is_some_and(|known| known.at.tso <= pin.at.tso) {
+            return false;
         }
-        Ok(())
+        let history = History {
+            holds: vec![pin.clone()],
+            ..self.history.clone()
+        };
+        let allowed = history.choose(self.keep);
+        pin.at.ts() < self.sweep.truncation.until
+            || allowed.log_begins < self.choice.log_begins
+            || allowed.kept.iter().any(|at| !self.choice.kept.contains(at))
     }
 }
 
@@ -442,36 +419,24 @@ async fn refuse_unread(archive: &Archive) -> Result<(), Failure> {
     }
 }
 
-/// Its head and the list of its files first: nobody takes the rest for a snapshot then, nor for a damaged one. Files to which others refer stay.
-async fn remove_snapshot(
-    storage: &SharedStorage,
-    folder: &str,
-    references: &References,
-    lock: &mut Lock,
-) -> Result<(), Failure> {
-    let list = list_path(folder);
-    let mut others = storage.list(folder).await?;
-    others.retain(|object| object.path != list && !references.contains(&object.path));
-    lock.hold(storage, Timestamp::now()).await?;
-    delete(storage, &format!("{folder}{SNAPSHOT_HEAD}")).await?;
-    delete(storage, &list).await?;
-    for others in others.chunks(BATCH) {
-        lock.hold(storage, Timestamp::now()).await?;
-        futures::stream::iter(others)
-            .map(|object| delete(storage, &object.path))
-            .buffer_unordered(AT_A_TIME)
-            .try_for_each(|()| std::future::ready(Ok(())))
-            .await?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
     use bytes::Bytes;
-    use pitr_format::object_name::{BACKUP_META, MetaName, SNAPSHOTS_DIR};
+    use pitr_format::lock::TRUNCATING;
+    use pitr_format::meta::{build_group, build_metadata, encode_metadata};
+    use pitr_format::object_name::{BACKUP_META, META_DIR, MetaName, SNAPSHOTS_DIR, log_path};
+    use pitr_format::slice::{SliceBuilder, SliceId};
     use pitr_format::snapshot_meta::{self, SnapshotMeta};
+    use pitr_format::{Cf, EncodedKey, KvRecord, OpKind, RecordBatch};
     use pitr_proto::backup::{File, Metadata};
+    use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
+    use pitr_storage::{SharedStorage, StorageErrorKind};
+    use pitr_timeline::snapshot_folders::list_path;
+    use pitr_timeline::{catalog, references};
+    use uuid::Uuid;
 
     use super::choice::tests::at;
     use super::*;
@@ -571,11 +536,9 @@ mod tests {
         let interrupted = plan(&storage, at(2, 0)).await;
         assert_eq!(interrupted.report().flushes, 1);
         let Retention {
-            timeline,
-            truncation,
-            ..
+            timeline, sweep, ..
         } = interrupted;
-        truncation.begin(timeline.archive()).await.unwrap();
+        sweep.truncation.begin(timeline.archive()).await.unwrap();
         let head = format!("{SNAPSHOTS_DIR}{}/{BACKUP_META}", at(1, 1));
         storage.delete(&head).await.unwrap();
 
@@ -620,9 +583,8 @@ mod tests {
         }
         // Without the rehearsal, which refuses this file.
         let planned = plan(&storage, at(2, 0)).await;
-        let mut lock = Lock::take(&storage, Timestamp::now()).await.unwrap();
-        planned.remove(&mut lock, || ()).await.unwrap();
-        lock.release(&storage).await;
+        let leftovers = planned.remove_under_lock(|| ()).await.unwrap();
+        leftovers.into_result().unwrap();
         let done = planned.report();
         assert_eq!((done.files_kept, done.bytes_kept), (1, 1));
         assert_eq!(done.snapshots_removed.len(), 1);
@@ -676,5 +638,190 @@ mod tests {
         let log_begins = report.log_begins.as_ref().map(|begin| begin.tso);
         assert_eq!(log_begins, Some(at(1, 9).get()));
         assert_eq!(report.snapshots_removed.len(), 1);
+    }
+
+    /// Writes a flush with one log file for each of these times. Returns the paths of its meta and its files.
+    async fn put_flush(storage: &SharedStorage, times: &[Ts]) -> (String, Vec<String>) {
+        let (mut groups, mut paths) = (Vec::new(), Vec::new());
+        for ts in times {
+            let mut slice = SliceBuilder::new(SliceId {
+                table_id: 0,
+                region_id: 2,
+                cf: Cf::Default,
+                op: OpKind::Put,
+                is_meta: false,
+            });
+            let record = KvRecord {
+                cf: Cf::Default,
+                op: OpKind::Put,
+                key: EncodedKey::encode(b"key").at(*ts).into_bytes(),
+                value: "value".into(),
+            };
+            let batch = RecordBatch::of([&record]).unwrap();
+            slice.append(batch.iter().next().unwrap()).unwrap();
+            let sealed = slice.seal().unwrap();
+            let path = log_path(1, *ts, *ts, Uuid::nil(), false);
+            storage.put(&path, sealed.stored.into()).await.unwrap();
+            groups.push(build_group(path.clone(), vec![sealed.info]));
+            paths.push(path);
+        }
+        let flushed = *times.last().unwrap();
+        let metadata = build_metadata(1, flushed, groups);
+        let meta = MetaName::of_flush(flushed, &metadata).write();
+        let bytes = encode_metadata(&metadata);
+        storage.put(&meta, bytes.into()).await.unwrap();
+        (meta, paths)
+    }
+
+    /// A log with snapshots at `at(1, 1)` and `at(2, 0)`, and a flush after them.
+    async fn with_two_snapshots() -> SharedStorage {
+        let storage = log(false).await;
+        for moment in [at(1, 1), at(2, 0)] {
+            put_snapshot(&storage, moment, Vec::new()).await;
+        }
+        put_flush(&storage, &[at(2, 300)]).await;
+        storage
+    }
+
+    async fn exists(storage: &SharedStorage, path: &str) -> bool {
+        storage.head(path).await.unwrap().is_some()
+    }
+
+    #[tokio::test]
+    async fn a_pin_that_moves_after_the_cut_does_not_prevent_it() {
+        for was_pinned in [true, false] {
+            let storage = with_two_snapshots().await;
+            let move_pin = async |to| {
+                let opened = catalog::open(&storage).await.unwrap();
+                holds::move_pin(&opened, "standby-", to).await.unwrap();
+            };
+            if was_pinned {
+                move_pin(at(2, 10)).await;
+            }
+            let planned = plan(&storage, at(2, 5)).await;
+            move_pin(at(2, 20)).await;
+            planned.carry_out(|| ()).await.unwrap();
+            assert_eq!(open(&storage).await.info().truncate_safepoint, at(2, 0));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_new_pin_before_the_cut_prevents_it_although_a_later_one_was_known() {
+        let storage = with_two_snapshots().await;
+        let opened = catalog::open(&storage).await.unwrap();
+        holds::keep_log(&opened, "late", at(2, 10)).await.unwrap();
+        let planned = plan(&storage, at(2, 5)).await;
+        holds::keep_log(&opened, "early", at(1, 5)).await.unwrap();
+        let refused = planned.carry_out(|| ()).await.unwrap_err();
+        assert!(refused.what.contains("`early`"), "{refused}");
+        assert!(open(&storage).await.info().truncate_safepoint.is_zero());
+    }
+
+    #[tokio::test]
+    async fn expired_log_files_go_without_a_readable_meta_unless_a_retained_one_names_them() {
+        let storage = with_two_snapshots().await;
+        let (killed, of_killed) = put_flush(&storage, &[at(1, 5)]).await;
+        storage.delete(&killed).await.unwrap();
+        let (damaged, of_damaged) = put_flush(&storage, &[at(1, 70)]).await;
+        storage.put(&damaged, "x".into()).await.unwrap();
+        let (_, retained) = put_flush(&storage, &[at(1, 600), at(2, 400)]).await;
+        let (running, of_running) = put_flush(&storage, &[at(2, 500)]).await;
+        storage.delete(&running).await.unwrap();
+
+        let planned = plan(&storage, at(2, 5)).await;
+        planned.carry_out(|| ()).await.unwrap();
+        for path in [&of_killed[0], &damaged, &of_damaged[0]] {
+            assert!(!exists(&storage, path).await, "{path}");
+        }
+        for path in retained.iter().chain(&of_running) {
+            assert!(exists(&storage, path).await, "{path}");
+        }
+    }
+
+    #[tokio::test]
+    async fn an_object_that_cannot_be_deleted_is_named_after_the_others_are_gone() {
+        let plain = with_two_snapshots().await;
+        let (meta, logs) = put_flush(&plain, &[at(1, 5)]).await;
+        let stuck = format!("{SNAPSHOTS_DIR}{}/1.sst", at(1, 1));
+        plain.put(&stuck, "x".into()).await.unwrap();
+        let denied = Fault::Error(When::Before, StorageErrorKind::PermissionDenied);
+        let rule = Rule::always(Call::Delete, denied).on_names(|path| path.ends_with(".sst"));
+        let storage: SharedStorage =
+            FaultyStorage::new(plain.clone(), FaultPlan::none().with(rule));
+
+        let planned = plan(&storage, at(2, 5)).await;
+        let failed = planned.carry_out(|| ()).await.unwrap_err();
+        assert!(failed.what.contains(&stuck), "{failed}");
+        for path in [meta.as_str(), logs[0].as_str(), TRUNCATING] {
+            assert!(!exists(&plain, path).await, "{path}");
+        }
+
+        plan(&plain, at(2, 5)).await.carry_out(|| ()).await.unwrap();
+        assert!(!exists(&plain, &stuck).await);
+    }
+
+    #[tokio::test]
+    async fn a_damaged_meta_of_unknown_age_stays_and_is_named_after_the_truncation() {
+        let storage = with_two_snapshots().await;
+        let damaged = format!("{META_DIR}{}-{}.meta", at(1, 5), Uuid::nil());
+        storage.put(&damaged, "x".into()).await.unwrap();
+        let planned = plan(&storage, at(2, 5)).await;
+        let failed = planned.carry_out(|| ()).await.unwrap_err();
+        assert!(failed.what.contains(&damaged), "{failed}");
+        assert!(exists(&storage, &damaged).await);
+        let expired = list_path(&snapshot_folders::of_whole(at(1, 1)));
+        assert!(!exists(&storage, &expired).await);
+    }
+
+    /// A storage that refuses every write until `needed` log files are deleted.
+    fn full(storage: &SharedStorage, needed: usize) -> SharedStorage {
+        let deleted = Arc::new(AtomicUsize::new(0));
+        let counted = deleted.clone();
+        let count = move |path: &str| {
+            counted.fetch_add(usize::from(path.ends_with(".log")), SeqCst);
+            false
+        };
+        let no_space = Fault::Error(When::Before, StorageErrorKind::NoSpace);
+        let is_full = move |_: &str| deleted.load(SeqCst) < needed;
+        let plan = FaultPlan::none()
+            .with(Rule::always(Call::Delete, no_space).on_names(count))
+            .with(Rule::always(Call::Write, no_space).on_names(is_full));
+        FaultyStorage::new(storage.clone(), plan)
+    }
+
+    #[tokio::test]
+    async fn a_full_storage_is_truncated() {
+        let storage = with_two_snapshots().await;
+        for minute in 5..45 {
+            put_flush(&storage, &[at(1, minute)]).await;
+        }
+        let planned = plan(&full(&storage, 20), at(2, 5)).await;
+        planned.carry_out(|| ()).await.unwrap();
+        let opened = catalog::open(&storage).await.unwrap();
+        assert_eq!(opened.catalog().truncated_to, at(2, 0));
+        assert_eq!(storage.list(META_DIR).await.unwrap().len(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_storage_that_stays_full_loses_nothing_that_is_retained_or_pinned() {
+        let storage = with_two_snapshots().await;
+        let (meta, expired) = put_flush(&storage, &[at(1, 5)]).await;
+        let (_, retained) = put_flush(&storage, &[at(2, 1)]).await;
+        let full = full(&storage, usize::MAX);
+
+        let planned = plan(&full, at(2, 5)).await;
+        let opened = catalog::open(&storage).await.unwrap();
+        holds::keep_log(&opened, "audit", at(1, 9)).await.unwrap();
+        let refused = planned.carry_out(|| ()).await.unwrap_err();
+        assert_eq!(refused.code, Code::ObjectExists);
+        assert!(exists(&storage, &expired[0]).await);
+
+        holds::release(&opened, "audit").await.unwrap();
+        let planned = plan(&full, at(2, 5)).await;
+        let failed = planned.carry_out(|| ()).await.unwrap_err();
+        assert_eq!(failed.code, Code::StorageFull);
+        assert!(!exists(&storage, &expired[0]).await);
+        assert!(exists(&storage, &meta).await, "it shows the missing file");
+        assert!(exists(&storage, &retained[0]).await);
     }
 }

@@ -133,7 +133,7 @@ fn a_meta_without_a_date_in_its_name_shows_a_fork() {
 
 #[test]
 fn the_remains_of_an_interrupted_truncation_are_not_damage() {
-    for changes in 6..16 {
+    for changes in 8..18 {
         let interrupted = Interrupt(TruncateUntil(End), changes);
         assert_holds(&[
             Write(64),
@@ -150,7 +150,7 @@ fn the_remains_of_an_interrupted_truncation_are_not_damage() {
 
 #[test]
 fn a_snapshot_that_an_interrupted_truncation_has_left_is_not_copied() {
-    for changes in 3..9 {
+    for changes in 5..11 {
         assert_holds(&[
             Snapshot,
             Flush,
