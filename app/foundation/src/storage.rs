@@ -82,6 +82,11 @@ pub fn quoted(url: &str) -> String {
 
 /// Whether the storage `inner` is a folder below `outer`. Both are given by their URLs without credentials.
 pub fn is_inside(inner: &str, outer: &str) -> bool {
+    path_within(inner, outer).is_some_and(|path| !path.as_os_str().is_empty())
+}
+
+/// The path of the storage `inner` within `outer`, which is empty if they are the same. `None` if it is elsewhere.
+pub fn path_within(inner: &str, outer: &str) -> Option<PathBuf> {
     let resolve = |url: &str| {
         if let Ok(Location::Local(directory)) = Location::parse(url) {
             return (without_links(&directory), String::new());
@@ -90,7 +95,8 @@ pub fn is_inside(inner: &str, outer: &str) -> bool {
         (PathBuf::from(place), endpoint.to_owned())
     };
     let ((inner, inner_endpoint), (outer, outer_endpoint)) = (resolve(inner), resolve(outer));
-    inner_endpoint == outer_endpoint && inner != outer && inner.starts_with(outer)
+    let path = inner.strip_prefix(outer).ok()?;
+    (inner_endpoint == outer_endpoint).then(|| path.to_owned())
 }
 
 /// Resolves the symbolic links in the part of a path that exists.

@@ -541,6 +541,14 @@ impl Config {
                 let rule = "needs `storage.url` (`-s`), which names the log of these backups";
                 return refuse("br-backups", String::from(url.clone()), rule);
             }
+            let uri = |url: &StorageUrl| url.location().map(Location::uri).ok();
+            if self.storage.url.as_ref().and_then(uri) == uri(url) {
+                return Err(ConfigError::Value {
+                    key: "br-backups",
+                    value: url.clone().into(),
+                    rule: "the location of the full backups, which is not that of the log",
+                });
+            }
         }
         let Some(period) = self.retention else {
             return Ok(());

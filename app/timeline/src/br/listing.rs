@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes};
-use pitr_failure::{Code, Failure};
+use pitr_failure::{Code, Exit, Failure};
 use pitr_storage::{ObjectInfo, SharedStorage};
 use prost::encoding::{WireType, decode_key, decode_varint};
 use serde::{Deserialize, Serialize};
@@ -48,20 +48,31 @@ pub(super) enum Kind {
     Other,
     /// It is running or has failed.
     Unfinished,
-    /// It is encrypted or damaged.
+    /// It is encrypted or damaged, or the storage refuses to read it.
     Unreadable,
 }
 
+/// `excluded` is the folder of the archive, whose snapshots look like backups.
 pub(super) async fn folders(
     storage: &SharedStorage,
+    excluded: Option<&str>,
     cached: &[Folder],
 ) -> Result<Vec<Folder>, Failure> {
+    let excluded_by = |path: &str| {
+        excluded.filter(|folder| {
+            path.strip_prefix(*folder)
+                .is_some_and(|rest| rest.starts_with('/'))
+        })
+    };
     let (mut folders, mut after) = (BTreeMap::new(), String::new());
     loop {
         let page = storage.list_after("", &after, PAGE).await?;
         for listed in &page {
             let (path, name) = split(&listed.object.path);
-            let version = listed.version.clone();
+            if excluded_by(path).is_some() {
+                continue;
+            }
+            let mut version = listed.version.clone();
             let kind = match name {
                 // This sorts before `backupmeta`.
                 "backup.lock" => Kind::Unfinished,
@@ -72,7 +83,15 @@ pub(super) async fn folders(
                         && folder.kind != Kind::Unfinished
                 }) {
                     Some(folder) => folder.kind,
-                    None => read_kind(storage, &listed.object).await?,
+                    None => match read_kind(storage, &listed.object).await {
+                        // Such as one in an archive tier. It must not keep the pin from moving, and is read again next time.
+                        Err(failure) if failure.exit() != Exit::TryAgain => {
+                            tracing::warn!(reason = failure.what, "a backup of BR cannot be read");
+                            version = None;
+                            Kind::Unreadable
+                        }
+                        kind => kind?,
+                    },
                 },
                 _ => continue,
             };
@@ -99,6 +118,11 @@ pub(super) async fn folders(
         let Some(last) = page.last().filter(|_| page.len() >= PAGE) else {
             return Ok(folders.into_values().collect());
         };
+        if let Some(folder) = excluded_by(&last.object.path) {
+            // `0` follows `/`.
+            after = format!("{folder}0");
+            continue;
+        }
         after = match split(&last.object.path) {
             // The names of data files begin with a digit, and `:` follows `9`.
             (path, name) if name.ends_with(".sst") && name < ":" => format!("{path}:"),
@@ -149,6 +173,8 @@ async fn read_kind(storage: &SharedStorage, meta: &ObjectInfo) -> Result<Kind, F
 #[cfg(test)]
 mod tests {
     use pitr_proto::backup::{BackupMeta, File};
+    use pitr_storage::StorageErrorKind;
+    use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule, When};
     use prost::Message;
 
     use super::*;
@@ -196,12 +222,18 @@ mod tests {
                 full.encode_to_vec()[..8].to_vec(),
             ),
             ("f/backup.lock".to_owned(), vec![]),
+            ("g/backupmeta".to_owned(), full.encode_to_vec()),
+            ("c/bases/9/backupmeta".to_owned(), full.encode_to_vec()),
         ];
+        objects.extend((0..2 * PAGE).map(|number| (format!("c/v1/{number}.log"), vec![])));
         objects.extend((0..2 * PAGE).map(|number| (format!("a/{number}_write.sst"), vec![])));
         for (path, bytes) in objects {
             storage.put(&path, bytes.into()).await.unwrap();
         }
-        let kinds: Vec<_> = folders(&storage, &[])
+        let denied = Fault::Error(When::Before, StorageErrorKind::PermissionDenied);
+        let rule = Rule::always(Call::Read, denied).on_names(|path| path.starts_with("g/"));
+        let storage: SharedStorage = FaultyStorage::new(storage, FaultPlan::none().with(rule));
+        let kinds: Vec<_> = folders(&storage, Some("c"), &[])
             .await
             .unwrap()
             .iter()
@@ -217,7 +249,8 @@ mod tests {
                 Kind::Other,
                 Kind::Other,
                 Kind::Unreadable,
-                Kind::Unfinished
+                Kind::Unfinished,
+                Kind::Unreadable
             ]
         );
     }

@@ -8,12 +8,13 @@ mod window;
 
 use std::time::Duration;
 
+use percent_encoding::percent_decode_str;
 use pitr_archive::Archive;
 use pitr_archive::open::MetaNames;
 use pitr_failure::{Code, Failure};
 use pitr_format::chain::ChainLink;
 use pitr_format::{Ts, r_keys};
-use pitr_foundation::storage::is_inside;
+use pitr_foundation::storage::path_within;
 use pitr_foundation::{json, time};
 use pitr_storage::SharedStorage;
 use serde::{Deserialize, Serialize};
@@ -121,18 +122,14 @@ pub struct Update {
 
 /// Lists the full backups, and moves the pin. If they cannot be listed, the pin stays, or is created at the start of the log.
 pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
-    if archive.info.uri == update.url || is_inside(&archive.info.uri, &update.url) {
-        let failure = Failure::new(Code::BadArguments, "`br-backups` contains the archive");
-        return Err(failure
-            .at(update.url)
-            .action("specify a location that has only the full backups"));
-    }
+    let own_folder = folder_within(&archive.info.uri, &update.url)?;
     let previous = Listing::read(archive).await?;
     let cached = previous
         .as_ref()
         .filter(|previous| previous.url == update.url);
     let mut folders = match listing::folders(
         &update.backups,
+        own_folder.as_deref(),
         cached.map_or(&[], |listing| &listing.folders),
     )
     .await
@@ -176,6 +173,27 @@ pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
         .await?)
 }
 
+/// The folder of the archive, without a trailing slash, if it is below the location of the backups.
+fn folder_within(archive: &str, backups: &str) -> Result<Option<String>, Failure> {
+    let Some(path) = path_within(archive, backups) else {
+        return Ok(None);
+    };
+    let path = path.to_string_lossy();
+    if path.is_empty() {
+        let failure = Failure::new(Code::BadArguments, "`br-backups` is the archive itself");
+        return Err(failure
+            .at(backups)
+            .action("specify the location of the full backups"));
+    }
+    // The path of a directory is already decoded.
+    if archive.starts_with("local:") {
+        return Ok(Some(path.into_owned()));
+    }
+    Ok(Some(
+        percent_decode_str(&path).decode_utf8_lossy().into_owned(),
+    ))
+}
+
 /// The versions that omit the rows of a column change are those that omit keys with the prefix `r`.
 async fn has_older_writer(archive: &Archive, since: Ts) -> Result<bool, Failure> {
     let mut names = MetaNames::since(archive.storage(), since).await?;
@@ -212,4 +230,20 @@ fn pin(archive: &Archive) -> Option<&str> {
         .iter()
         .map(|hold| hold.name.as_str())
         .find(|name| name.starts_with(PIN_PREFIX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_archive_may_be_below_the_backups_but_not_the_same_location() {
+        let folder = |archive| folder_within(archive, "s3://b/tidb");
+        assert_eq!(
+            folder("s3://b/tidb/a%20b/log"),
+            Ok(Some("a b/log".to_owned()))
+        );
+        assert_eq!(folder("s3://b/tidb-log"), Ok(None));
+        assert_eq!(folder("s3://b/tidb").unwrap_err().code, Code::BadArguments);
+    }
 }
