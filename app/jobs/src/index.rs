@@ -48,12 +48,14 @@ impl<H: Host> Job<H> for Index {
             {
                 tracing::info!(%error, "cannot add key sections to the index");
             }
-            index_metas(&storage, &workspace.env).await?;
-            if measures {
-                catalog::maintain(&storage, &name, &ranges).await?;
-                measure_daily(&storage).await?;
+            // Each step is useful without the others.
+            let indexed = index_metas(&storage, &workspace.env).await;
+            if !measures {
+                return indexed;
             }
-            Ok(())
+            let maintained = catalog::maintain(&storage, &name, &ranges).await;
+            let measured = measure_daily(&storage).await;
+            indexed.and(maintained).and(measured)
         });
         working.await?;
         if measures {

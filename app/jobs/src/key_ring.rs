@@ -51,8 +51,10 @@ impl<H: Host> Job<H> for KeyRingJob {
         let checkpoint = host.checkpoint().await?;
         let since = self.checked_until;
         let working = host.execute(Load::Metadata, async move |_| {
-            rotation::record_arns(&archive, &keys).await?;
+            // A key that does not answer must not keep the others from being shared.
+            let recorded = rotation::record_arns(&archive, &keys).await;
             sharing::share_used_keys(&archive, &keys, since).await?;
+            recorded?;
             Ok(true)
         });
         if working.await? {

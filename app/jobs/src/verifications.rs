@@ -42,17 +42,24 @@ impl<H: Host> Job<H> for Verifications {
         let storage = host.open_archive()?;
         let runs = last_runs::read(&storage).await?;
         let last = runs.iter().find(|run| run.kind == Kind::Restore);
-        let now = time::local_now();
-        if last.is_some_and(|last| time::lag(now, Ts::new(last.at.tso)) < self.interval) {
+        if last.is_some_and(|last| is_recent(last.at.ts(), time::local_now(), self.interval)) {
             return Ok(());
         }
         let archive = storage.clone();
         let verified = host
             .execute(Load::Data, move |workspace| verify(archive, workspace))
             .await;
-        host.report_verifications(last_runs::read(&storage).await?);
-        verified
+        let reported = last_runs::read(&storage)
+            .await
+            .map(|runs| host.report_verifications(runs));
+        verified?;
+        Ok(reported?)
     }
+}
+
+/// A time far in the future comes from a wrong clock or from damage, and must not postpone the job until then.
+fn is_recent(last: Ts, now: Ts, interval: Duration) -> bool {
+    time::lag(now, last).max(time::lag(last, now)) < interval
 }
 
 async fn verify(storage: SharedStorage, workspace: Workspace) -> Result<(), Failure> {
@@ -63,4 +70,17 @@ async fn verify(storage: SharedStorage, workspace: Workspace) -> Result<(), Fail
     let source = LogSource::at(timeline, When::at(at));
     verification::run(source, workspace.temp_dir, None, Arc::default()).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_verification_that_is_dated_far_ahead_does_not_postpone_the_next() {
+        let hour = |number: u64| Ts::compose(number * 3_600_000, 0);
+        let day = Duration::from_secs(24 * 3600);
+        let recent = [70, 90, 101, 9000].map(|last| is_recent(hour(last), hour(100), day));
+        assert_eq!(recent, [false, true, true, false]);
+    }
 }

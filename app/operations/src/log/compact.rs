@@ -124,7 +124,7 @@ impl Backlog {
         })
     }
 
-    /// Writes the next part, if there is one. A damaged log file prevents only its own part, and is reported after the others.
+    /// Writes the next part, if there is one. A log file that is damaged or in an archive tier prevents only its own part, and is reported after the others.
     pub async fn sort_next(
         &mut self,
         archive: &Archive,
@@ -132,13 +132,22 @@ impl Backlog {
     ) -> Result<Option<SortedReport>, Failure> {
         loop {
             match sort_next(archive, request, &mut self.unsorted).await {
-                Err(damage @ SortError::Damage(_)) => {
-                    self.first_damage.get_or_insert_with(|| failure(damage));
+                Err(error) if is_of_one_object(&error) => {
+                    self.first_damage.get_or_insert_with(|| failure(error));
                 }
                 Ok(None) => return self.first_damage.take().map_or(Ok(None), Err),
                 result => return result.map_err(failure),
             }
         }
+    }
+}
+
+/// Whether other flushes may be sorted despite this error.
+fn is_of_one_object(error: &SortError) -> bool {
+    match error {
+        SortError::Damage(_) => true,
+        SortError::Storage(error) => error.is_archived(),
+        _ => false,
     }
 }
 

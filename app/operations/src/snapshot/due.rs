@@ -7,7 +7,7 @@ use pitr_archive::fetch::FetchError;
 use pitr_archive::verdict::Grade;
 use pitr_authority::archive_identity;
 use pitr_cluster::pd::is_history_lost;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::object_name::{SNAPSHOT_HEAD, SNAPSHOTS_DIR};
 use pitr_format::snapshot_meta::SnapshotMeta;
@@ -149,8 +149,22 @@ pub async fn take(
     };
     // The other process can cause a failure at any step: it publishes the list, deletes the progress records, and releases GC.
     match published(cluster, &archive, at).await {
-        Ok(Some(meta)) => backup::accept_published(cluster, &folder, &meta, began).await,
-        Ok(None) | Err(_) => Err(failure),
+        Ok(Some(meta)) => {
+            tracing::info!(
+                reason = failure.what,
+                "this attempt failed, but the snapshot is published and restorable"
+            );
+            backup::accept_published(cluster, &folder, &meta, began).await
+        }
+        Ok(None) => Err(failure),
+        Err(other) if lineage::is_other_history(&other) => Err(other),
+        Err(other) => {
+            tracing::warn!(
+                reason = other.one_line(),
+                "cannot check whether another process has published the snapshot"
+            );
+            Err(failure)
+        }
     }
 }
 
@@ -160,7 +174,12 @@ async fn published(
     archive: &SharedStorage,
     at: Ts,
 ) -> Result<Option<SnapshotMeta>, Failure> {
-    let meta = snapshot_folders::read_list(archive, &snapshot_folders::of_whole(at)).await?;
+    let meta = match snapshot_folders::read_list(archive, &snapshot_folders::of_whole(at)).await {
+        Err(failure) if failure.code == Code::ObjectNotFound => return Ok(None),
+        read => read?,
+    };
+    // A clone has the same ID, and must not report the snapshot of the original as its own.
+    lineage::check_cluster(cluster, archive).await?;
     let timeline = Timeline::open(archive.clone(), Env::default()).await?;
     let inventory = timeline.inventory(None).await?;
     let is_usable = inventory.usable().any(|snapshot| snapshot.at == at);

@@ -1,6 +1,6 @@
 //! Completes the [summaries](summary) of the snapshots of an archive, newest first, in steps that survive a restart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -24,6 +24,8 @@ pub struct Summarizer {
     /// The folder of the last step, and the first key of the files that it did not reach. Files that get no entry are thus not read in
     /// every step.
     position: Option<(String, Bytes)>,
+    /// The folders whose last step has not succeeded. The others go first.
+    failed: BTreeSet<String>,
 }
 
 /// A snapshot whose summary may be incomplete.
@@ -42,7 +44,7 @@ struct State {
 }
 
 impl Summarizer {
-    /// The newest snapshot that needs a [step](Summarizer::step).
+    /// The newest snapshot that needs a [step](Summarizer::step). One whose step has failed waits until the others have had their turn.
     pub async fn next(
         &mut self,
         storage: &SharedStorage,
@@ -50,6 +52,7 @@ impl Summarizer {
     ) -> Result<Option<Pending>, Failure> {
         let folders = folders(catalog);
         self.finished.retain(|folder, _| folders.contains(folder));
+        let mut retry: Option<Pending> = None;
         for (age, folder) in folders.into_iter().enumerate() {
             let finished = self.finished.get(&folder);
             // A restore may have removed or replaced the summary. Only the newest one is worth a request each time.
@@ -64,11 +67,17 @@ impl Summarizer {
                 damaged_objects: catalog.damage.len(),
                 summary_size,
             };
-            if finished != Some(&state) {
+            if finished == Some(&state) {
+                continue;
+            }
+            // It counts as failed until its step ends.
+            if self.failed.insert(folder.clone()) {
                 return Ok(Some(Pending { folder, state }));
             }
+            retry.get_or_insert(Pending { folder, state });
         }
-        Ok(None)
+        self.failed = retry.iter().map(|retry| retry.folder.clone()).collect();
+        Ok(retry)
     }
 
     /// Reads about `max_bytes` of the files that the summary of a snapshot lacks, and stores it. Damage is recorded in the catalog.
@@ -87,6 +96,7 @@ impl Summarizer {
             Err(failure) if matches!(failure.code, Code::NoBackupMeta | Code::NotASnapshot) => None,
             Err(failure) => return Err(failure),
         };
+        self.failed.remove(&folder);
         if let Some(next) = next {
             self.position = Some((folder, next));
         } else {
@@ -184,4 +194,30 @@ async fn report(timeline: &Timeline, watch: &Watch, error: RestoreError) -> Fail
         timeline.record_snapshot_damage(damage).await;
     }
     failure
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_format::Ts;
+    use pitr_format::catalog::SnapshotEntry;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_snapshot_whose_step_fails_does_not_keep_older_ones_waiting() {
+        let mut catalog = Catalog::default();
+        for at in [1, 2] {
+            catalog.put_snapshot(SnapshotEntry {
+                at: Ts::new(at),
+                folder: format!("bases/{at}/"),
+                list_digest: Some("digest".to_owned()),
+                ..SnapshotEntry::default()
+            });
+        }
+        let (storage, mut summarizer) = (crate::fixture::storage(), Summarizer::default());
+        for expected in ["bases/2/", "bases/1/", "bases/2/", "bases/1/"] {
+            let pending = summarizer.next(&storage, &catalog).await.unwrap();
+            assert_eq!(pending.unwrap().folder, expected);
+        }
+    }
 }

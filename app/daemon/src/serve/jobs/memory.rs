@@ -1,6 +1,8 @@
 //! The share of `memory-budget` that jobs take. Those that read much data run one at a time, so it does not grow with the number of jobs
 //! or tasks.
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -91,6 +93,14 @@ impl JobMemory {
         on_own_thread(async move || {
             // The thread of a cancelled job ends later than this future. The next job gets its turn when the memory is free.
             let _held = (reservation, turn);
+            // A cleaner of temporary files may have deleted it since the start. Work that needs it reports a failure.
+            let created = DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&workspace.temp_dir);
+            if let Err(error) = created {
+                tracing::debug!(%error, "cannot create the temporary directory");
+            }
             work(workspace).await
         })
         .await
@@ -117,5 +127,13 @@ mod tests {
             }
             assert_eq!(process.peak(), share);
         }
+    }
+
+    #[tokio::test]
+    async fn a_job_finds_its_temporary_directory_although_it_was_deleted() {
+        let parent = tempfile::tempdir().unwrap();
+        let memory = JobMemory::new(MemoryBudget::new(1 << 20), parent.path().join("deleted"));
+        let found = memory.run_on_data(async |workspace| Ok(workspace.temp_dir.is_dir()));
+        assert!(found.await.unwrap());
     }
 }
