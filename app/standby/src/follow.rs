@@ -1,6 +1,7 @@
 //! `standby follow` and `standby reload`.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -58,6 +59,7 @@ pub async fn follow(
 ) -> Result<bool, Failure> {
     let mut stop = std::pin::pin!(stop);
     let mut is_first = true;
+    let setup = Setup::default();
     loop {
         let taken = tokio::select! {
             taken = wait_for_seat(standby, source, options.delay, std::mem::take(&mut is_first)) => taken?,
@@ -80,12 +82,12 @@ pub async fn follow(
             tokio::select! {
                 biased;
                 () = &mut stop => Ok(()),
-                Err(failure) = Box::pin(lead(standby, &seat, source, options)) => Err(failure),
+                Err(failure) = Box::pin(lead(standby, &seat, source, options, &setup)) => Err(failure),
             }
         };
         match seat.hold(leading).await {
             Ok(()) => return Ok(false),
-            Err(failure) if is_setup_mistake(&failure) => return Err(failure),
+            Err(failure) if setup.is_mistake(&failure) => return Err(failure),
             Err(failure) => tracing::warn!(
                 reason = failure.what,
                 "this process no longer follows the archive"
@@ -95,18 +97,31 @@ pub async fn follow(
     }
 }
 
-/// Whether repeating cannot help, and nobody would notice a follower that only logs it.
-fn is_setup_mistake(failure: &Failure) -> bool {
-    use Code::*;
-    matches!(
-        failure.code,
-        StandbyOfTidb
-            | OtherStandby
-            | BadKeyFile
-            | BadTempDir
-            | TooLittleMemory
-            | UnsupportedArchive
-    )
+/// Whether this process has shown that its settings work. From then on, every fault may pass, such as a disk that is full for a moment.
+#[derive(Default)]
+struct Setup {
+    has_worked: AtomicBool,
+}
+
+impl Setup {
+    fn confirm(&self) {
+        self.has_worked.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether repeating cannot help, and nobody would notice a follower that only logs it.
+    fn is_mistake(&self, failure: &Failure) -> bool {
+        use Code::*;
+        !self.has_worked.load(Ordering::Relaxed)
+            && matches!(
+                failure.code,
+                StandbyOfTidb
+                    | OtherStandby
+                    | BadKeyFile
+                    | BadTempDir
+                    | TooLittleMemory
+                    | UnsupportedArchive
+            )
+    }
 }
 
 /// `None` if the standby is promoted meanwhile.
@@ -232,6 +247,7 @@ async fn lead(
     seat: &Seat<'_>,
     source: &Source,
     options: &FollowOptions,
+    setup: &Setup,
 ) -> Result<Infallible, Failure> {
     seat.update(|state| {
         let before = std::mem::replace(&mut state.archive, source.storage.uri());
@@ -262,6 +278,7 @@ async fn lead(
     let follower = Follower {
         executor: Executor::new(standby, seat, options.load.clone()),
         source,
+        setup,
         damage: None,
     };
     tokio::select! {
@@ -274,6 +291,7 @@ async fn lead(
 struct Follower<'a> {
     executor: Executor<'a>,
     source: &'a Source,
+    setup: &'a Setup,
     /// Why the last step could not be read. A newer snapshot leads past that.
     damage: Option<String>,
 }
@@ -289,11 +307,18 @@ impl Follower<'_> {
     async fn run(mut self, interval: Duration) -> Result<Infallible, Failure> {
         let seat = self.executor.seat;
         loop {
-            let problem = match Box::pin(self.advance_with_any_clock()).await {
+            let progress = Box::pin(self.advance_with_any_clock()).await;
+            // A standby that still waits for its first load has not used its settings yet.
+            if progress.is_ok() && seat.state().at().is_some() {
+                self.setup.confirm();
+            }
+            let problem = match progress {
                 Ok(Progress::Behind) => continue,
                 Ok(Progress::UpToDate) => None,
                 Ok(Progress::Blocked(reason)) => Some(reason),
-                Err(failure) if failure.code == Code::StandbyBusy || is_setup_mistake(&failure) => {
+                Err(failure)
+                    if failure.code == Code::StandbyBusy || self.setup.is_mistake(&failure) =>
+                {
                     return Err(failure);
                 }
                 Err(failure) => {

@@ -339,6 +339,25 @@ fn an_accident_that_has_arrived_is_undone_by_an_earlier_time() {
 }
 
 #[test]
+fn a_follower_waits_for_a_temporary_directory_that_has_worked() {
+    let (sites, parent) = (Sites::start(), tempfile::tempdir().unwrap());
+    let (dir, moved) = (parent.path().join("temp"), parent.path().join("moved"));
+    std::fs::create_dir(&dir).unwrap();
+    let flags = ["--ingest-threshold", "1B", "--temp-dir"];
+    let _follower = sites.follow(&[&flags[..], &[dir.to_str().unwrap()]].concat());
+    sites.wait_for(sites.archived());
+    sites.wait_for(sites.archived());
+
+    std::fs::rename(&dir, &moved).unwrap();
+    let written = sites.write(2);
+    wait_until("the follower reports the directory", || {
+        sites.status()["problem"].to_string().contains("PITR1509")
+    });
+    std::fs::rename(&moved, &dir).unwrap();
+    sites.wait_for(written);
+}
+
+#[test]
 fn a_large_step_is_ingested_with_its_deletions() {
     let sites = Sites::start();
     let _follower = sites.follow(&["--ingest-threshold", "1B"]);
