@@ -1,8 +1,11 @@
 //! Temporary keys end while a log runs.
 
 use crate::bucket::{Bucket, SECRETS};
+use crate::builtin::BACKS_UP;
 use crate::command::tikv_pitr;
-use crate::system::{Client, Cluster, Sidecar, load};
+use crate::pauses::Keys;
+use crate::stores::always_answering;
+use crate::system::{Client, Cluster, Sidecar, load, wait_until};
 
 #[test]
 fn a_log_whose_keys_have_ended_goes_on_with_new_ones_and_lacks_nothing() {
@@ -83,4 +86,44 @@ fn a_start_with_more_than_new_keys_is_refused_while_the_task_runs() {
         "--json",
     ];
     assert_ne!(cluster.run(&ranges).code, 0);
+}
+
+#[test]
+fn serve_gives_a_running_log_the_keys_with_which_it_is_restarted() {
+    let (cluster, dir) = (Cluster::start(), tempfile::tempdir().unwrap());
+    let bucket = Bucket::of(dir.path());
+    cluster.log_start(&bucket.url()).json();
+    let client = Client::of(&cluster);
+    client.write(&load(0));
+    bucket.accept_only("new-token");
+
+    let new = bucket.url().replace(SECRETS[2], "new-token");
+    let serve = Sidecar::start_with_args(&cluster, "", &["-s", &new]);
+    cluster.wait_checkpoint(client.now());
+    let said = serve.said();
+    assert!(said.contains("with the new credentials"), "{said}");
+}
+
+#[test]
+fn serve_continues_tikvs_own_log_with_the_keys_with_which_it_is_restarted() {
+    let status = always_answering(BACKS_UP);
+    let cluster = Cluster::start_with(|config| {
+        config.advertise_status_addrs = vec![status.to_string()];
+    });
+    let dir = tempfile::tempdir().unwrap();
+    let bucket = Bucket::of(dir.path());
+    let started = cluster
+        .log_start_with(&bucket.url(), &["--source", "builtin"])
+        .json();
+    bucket.accept_only("new-token");
+
+    let new = bucket.url().replace(SECRETS[2], "new-token");
+    let serve = Sidecar::start_builtin(&cluster, &format!("storage.url = \"{new}\"\n"));
+    wait_until("the log continues", || {
+        serve.said().contains("the log continues")
+    });
+    let registered = Keys::of(&cluster).get("/tidb/br-stream/info/t").unwrap();
+    assert!(String::from_utf8_lossy(&registered).contains("new-token"));
+    let status = cluster.log_status();
+    assert_eq!(status["tasks"][0]["start_ts"], started["start"]["tso"]);
 }

@@ -13,6 +13,7 @@ use pitr_foundation::cluster::Cluster;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::{juicefs, time};
 use pitr_operations::log::notes::Note;
+use pitr_operations::log::rotated_credentials;
 use pitr_operations::log::start::{self, Request, Started};
 use pitr_timeline::archive::{self, Found};
 
@@ -158,9 +159,6 @@ async fn register(
             ])
             .into());
     }
-    if !request.keys.is_empty() {
-        check_keys(config, &running, &request.keys).await?;
-    }
     warn_of_ranges(&running.name, &running.ranges);
     if config.task_name.is_some() && request.task != running.name {
         tracing::warn!(
@@ -169,8 +167,27 @@ async fn register(
         );
     }
     request.task.clone_from(&running.name);
-    request.ranges = running.ranges;
-    // The registration is not changed: a URL that omits its credentials or its encryption options must not remove them.
+    request.ranges.clone_from(&running.ranges);
+    // First, because the next steps open the archive with the credentials of the task.
+    match Box::pin(rotated_credentials::adopt(cluster, &running, &request)).await {
+        Ok(Some(started)) => {
+            report(&running.name, &started);
+            return Ok(());
+        }
+        Ok(None) => {}
+        // It was stopped, and the next attempt continues its archive.
+        Err(failure) if cluster.tasks.find(&running.name).await?.is_none() => {
+            return Err(StepError::Temporary(failure));
+        }
+        Err(failure) => tracing::warn!(
+            task = running.name,
+            reason = failure.one_line(),
+            "the task keeps its credentials; to try the configured ones again, restart `serve`"
+        ),
+    }
+    if !request.keys.is_empty() {
+        check_keys(config, &running, &request.keys).await?;
+    }
     match start::compare(cluster, &request).await {
         Ok(started) => started
             .iter()

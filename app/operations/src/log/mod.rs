@@ -3,6 +3,7 @@
 pub mod already_running;
 pub mod compact;
 mod continued_archive;
+pub mod job_reports;
 pub mod lost_history;
 pub mod move_out;
 mod new_archive;
@@ -12,6 +13,7 @@ pub mod pause;
 pub mod plaintext;
 pub mod restart;
 pub mod resume;
+pub mod rotated_credentials;
 pub mod start;
 pub mod status;
 pub mod stop;

@@ -12,7 +12,7 @@ use pitr_timeline::archive::{self, Found};
 
 use super::continued_archive;
 use super::start::{self, Destination, Request};
-use crate::preflight::storage_rights;
+use crate::preflight::storage_rights::{self, Rights};
 
 /// Fails if `log start --source builtin` of all keys into this storage might be refused once the running task has stopped.
 pub async fn check(
@@ -37,9 +37,16 @@ pub async fn check(
         metadata_urls: Default::default(),
         keys,
     };
+    let requirements = inspect(cluster, &request).await?.requirements();
+    requirements.into_iter().try_for_each(|(_, result)| result)
+}
+
+/// Fails if this request might be refused once its task has stopped. Returns what the storage allows.
+pub(super) async fn inspect(cluster: &Cluster, request: &Request) -> Result<Rights, Failure> {
+    let task = request.task.as_str();
     request.security_config()?;
-    let destination = Destination::open(&request).await?;
-    let (mut inspection, mut started) = start::inspect(cluster, &request, &destination).await?;
+    let destination = Destination::open(request).await?;
+    let (mut inspection, mut started) = start::inspect(cluster, request, &destination).await?;
     let storage = &destination.storage;
     rotation::check(storage, &request.keys).await?;
     if let Found::Archive(info) = archive::look(storage).await? {
@@ -62,9 +69,8 @@ pub async fn check(
             ]));
         }
         advancer::refuse_for_log_from_the_past(cluster).await?;
-        continued_archive::inspect(cluster, &request, storage, &info, &mut started).await?;
+        continued_archive::inspect(cluster, request, storage, &info, &mut started).await?;
         start::hold_gc(cluster, &mut inspection.preflight, task, started.start_ts).await?;
     }
-    let requirements = storage_rights::rights(storage).await?.requirements();
-    requirements.into_iter().try_for_each(|(_, result)| result)
+    Ok(storage_rights::rights(storage).await?)
 }
