@@ -114,6 +114,23 @@ groups:
             Data outside the retention period of task {{ $labels.task }} cannot be deleted, so its archive keeps growing. See the
             log of `serve` for the cause.
           runbook_url: docs/alerts.md#tikvpitrretentionfails
+      - alert: TikvPitrJobOverdue
+        expr: max by (job, task, work, cause) (tikv_pitr_upkeep_overdue) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The background job {{ $labels.work }} of task {{ $labels.task }} is overdue ({{ $labels.cause }}). Run
+            `tikv-pitr status -u PD:2379` for the cause and the fix.
+          runbook_url: docs/alerts.md#tikvpitrjoboverdue
+      - alert: TikvPitrDifference
+        expr: max by (job, task, difference) (tikv_pitr_log_difference) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The log of task {{ $labels.task }} was found to differ from the cluster: {{ $labels.difference }}. Run
+            `tikv-pitr status -u PD:2379` to see which times can be restored exactly.
+          runbook_url: docs/alerts.md#tikvpitrdifference
       - alert: TikvPitrPinned
         expr: max by (job, task, pin) (tikv_pitr_pinned_bytes) > 0
         for: 1h

@@ -31,7 +31,24 @@ SECTIONS = {
             "consecutive failures of a background job: `index` (indexing metadata files), `snapshots` (creating snapshots from the archive, "
             "`base-make-after`), `sorting` (`[log-sorting]`), `retention` (deleting data outside the retention period), `verification` (test "
             "restores), `plaintext` (checking that new flushes are encrypted), `key_ring` (letting every master key open the log), "
-            "`summaries` (summarizing snapshots for restores), `br_backups` (listing the full backups of BR)",
+            "`summaries` (summarizing snapshots for restores), `br_backups` (listing the full backups of BR), `completeness` (checking for gaps), "
+            "`audit` (comparing the log with the cluster), `versions` (checking the versions of the stores)",
+        ),
+        Metric(
+            "tikv_pitr_upkeep_overdue", "gauge", "0 or 1", ("task", "work", "store", "cause"),
+            "1 if a background job is [overdue](guides/monitor.md#background-jobs). `work` is as above, `cluster_snapshots` or `copy`. `store` is set for a job "
+            "of a store's sidecar. `cause` is an error code, `hanging` or `none`",
+        ),
+        Metric("tikv_pitr_upkeep_last_success_ts", "gauge", "TSO", ("task", "work", "store"), "when the job last did its work, or found none; 0 if never"),
+        Metric("tikv_pitr_upkeep_last_failure_ts", "gauge", "TSO", ("task", "work", "store"), "when the job last failed; 0 if never"),
+        Metric("tikv_pitr_archive_read_ts", "gauge", "TSO", ("task",), "when the process last read the archive, which is the age of its findings about it; 0 if never"),
+        Metric(
+            "tikv_pitr_last_confirmed_ts", "gauge", "TSO", ("task",),
+            "last point in time at which the audit or `verify live` found the log equal to the cluster; 0 if never",
+        ),
+        Metric(
+            "tikv_pitr_log_difference", "gauge", "0 or 1", ("task", "difference"),
+            "1 while the log contains times at which it was found to differ from the cluster. `difference` has the keys and times of the newest",
         ),
         Metric(
             "tikv_pitr_copy_lag_seconds", "gauge", "seconds", ("copy",),
@@ -74,7 +91,7 @@ SECTIONS = {
         Metric(
             "tikv_pitr_protected", "gauge", "0 or 1", ("task", "cause"),
             "1 if new writes will be restorable, as in `status`. `cause` is the most important finding, such as `paused`, `lag`, `first_flush`, "
-            "`no_snapshot`, `unreadable`, `refused` or `inexact`, or `none`",
+            "`no_snapshot`, `unreadable`, `refused`, `inexact`, `cluster_down`, `job_overdue`, `unknown` (PD does not answer), or `none`",
         ),
         Metric(
             "tikv_pitr_pinned_bytes", "gauge", "bytes", ("task", "pin"),
@@ -125,7 +142,7 @@ SECTIONS = {
         Metric("tikv_pitr_refused_events", "counter", "events", (), "events that had to wait for buffer space"),
     ],
     "Flush": [
-        Metric("tikv_pitr_flush_interval_seconds", "gauge", "seconds", (), "maximum time between flushes, `log-backup.max-flush-interval`"),
+        Metric("tikv_pitr_flush_interval_seconds", "gauge", "seconds", (), "maximum time between flushes: `log-backup.max-flush-interval`, of TiKV if it writes the log"),
         Metric("tikv_log_backup_flush_duration_sec", "histogram", "seconds", ("stage",), "duration of each flush stage: `generate_metadata`, `save_files`"),
         Metric("tikv_log_backup_flush_file_size", "histogram", "bytes", (), "size of each log file"),
         Metric("tikv_log_backup_upload_file_size_bytes", "counter", "bytes", ("type",), "bytes uploaded: `log`, `metadata`"),

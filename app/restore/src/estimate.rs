@@ -1,5 +1,6 @@
 //! What a restore will take, for `--dry-run`: regions, room on the stores, and time. Its first seconds are tried out, into nothing.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,8 +14,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::spread_regions;
 use super::store_space::{RestoredBytes, StoreSpace};
+use super::{spread_regions, workers};
 
 /// How long a restore is tried out.
 const TRIED_FOR: Duration = Duration::from_secs(5);
@@ -36,6 +37,9 @@ pub struct Estimate {
     /// What the target has; absent if it was not asked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<StoreSpace>,
+    /// The addresses of the target's restore workers; absent if it has none, or if the restore would not use them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub workers: Vec<String>,
 }
 
 impl Estimate {
@@ -49,6 +53,10 @@ impl Estimate {
         let space = match target {
             Some(cluster) => StoreSpace::of(cluster).await.ok(),
             None => None,
+        };
+        let workers = match target {
+            Some(cluster) => workers::addresses(cluster).await.unwrap_or_default(),
+            None => BTreeSet::new(),
         };
         let options = plan.worker_options(temp_dir.to_owned());
         let region_bytes = match target {
@@ -78,6 +86,7 @@ impl Estimate {
             seconds: rate.map(|rate| all as f64 / rate),
             bytes_per_store: space.as_ref().map(|space| space.share(most)),
             target: space,
+            workers: workers.into_iter().collect(),
         }
     }
 }

@@ -45,6 +45,7 @@ pub(crate) mod output;
 mod past_args;
 mod progress;
 mod progress_log;
+mod protection_advice;
 #[cfg(test)]
 mod quoted_command_tests;
 mod ratelimit;

@@ -306,7 +306,8 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
         print(&args, &restored, report)?;
     }
     if restored.problem.is_none() && args.volume.is_none() {
-        output::advise_protection("restored");
+        let target = args.pd.connect().await.ok();
+        super::protection_advice::print("restored", target.as_ref()).await;
     }
     restore_display::end(restored)
 }
@@ -365,7 +366,6 @@ impl Args {
                 accept_destroyed: self.accept_destroyed,
             });
         }
-        timeline.records_log_losses = !self.dry_run;
         let source = LogSource {
             timeline,
             when: When { point, now },
@@ -449,8 +449,11 @@ async fn show_plan(args: &Args) -> Outcome {
         } else {
             None
         };
-        let estimate =
+        let mut estimate =
             Estimate::of(&plan, options.versions, &options.temp_dir, target.as_ref()).await;
+        if args.no_workers || args.base.is_some() || args.volume.is_some() {
+            estimate.workers.clear();
+        }
         let text = format!(
             "{}\n{}",
             plan_text(&plan, args.output.verbose),
@@ -501,6 +504,10 @@ fn estimate_text(estimate: &Estimate) -> String {
         text.push_str(&format!(
             "\ntime:     at least {takes}; this machine reads and sorts the archive at {rate:.1} MB/s"
         ));
+    }
+    if !estimate.workers.is_empty() {
+        let workers = estimate.workers.join(", ");
+        text.push_str(&format!("\nworkers:  {workers}; those that can read the archive share the work, which the time does not take into account"));
     }
     if let (Some(needed), Some(target)) = (estimate.bytes_per_store, &estimate.target) {
         text.push_str(&format!(

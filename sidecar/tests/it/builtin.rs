@@ -632,6 +632,13 @@ fn where_tikv_logs_by_itself_the_status_says_so() {
     assert_eq!(on_store["state"], "logged_by_tikv", "{on_store}");
     let text = world.cluster.run(&["log", "status"]);
     text.fails_with(21, &["waiting for the first flush"]);
+
+    wait_until("the metric has TiKV's flush interval", || {
+        let metrics = world.daemon.page("/metrics");
+        metrics.contains("\ntikv_pitr_flush_interval_seconds 10\n")
+    });
+    let check = world.cluster.run(&["check"]).stdout;
+    assert!(check.contains("TiKV flushes every 10s"), "{check}");
     world.daemon.stop();
 }
 

@@ -28,7 +28,7 @@ pub fn page(sidecar: &Sidecar) -> Value {
     serde_json::from_str(body).unwrap_or_default()
 }
 
-fn leads(sidecar: &Sidecar) -> bool {
+pub fn leads(sidecar: &Sidecar) -> bool {
     page(sidecar)["coordinator"]["leads"] == json!(true)
 }
 

@@ -143,6 +143,10 @@ fn a_worker_restores_a_snapshot_and_the_log_past_the_command_with_the_same_repor
     });
     let (mut target, url) = (Cluster::start(), source.archive.url());
     let _worker = start_worker(&target, &url);
+    let plan = target
+        .run(&["restore", "point", "-s", &url, "--dry-run"])
+        .stdout;
+    assert!(plan.contains("workers:  127.0.0.1:"), "{plan}");
     // Only the command goes through the proxy. The shell's counters include the files that its child has read.
     let proxy = Recorder::before(&mut target);
     let output = Command::new("sh")
@@ -167,6 +171,7 @@ fn a_worker_restores_a_snapshot_and_the_log_past_the_command_with_the_same_repor
     assert_eq!(report["workers"][0]["bytes_written"], written, "{stderr}");
     assert!(transferred < written / 20, "{transferred} of {written}");
     assert!(stderr.contains("worker 127.0.0.1:"), "{stderr}");
+    assert!(stderr.contains("and restart them"), "{stderr}");
     source.assert_restored(&target, &report);
 
     let mut other = Cluster::start();

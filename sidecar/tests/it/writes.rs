@@ -39,7 +39,7 @@ const READS: [&str; 19] = [
 ];
 
 /// Lines of the source that belong to another condition than those that are made here.
-const ELSEWHERE: [(&str, &str); 11] = [
+const ELSEWHERE: [(&str, &str); 12] = [
     (
         "/tikv-pitr/v1/restored/imports",
         "`ImportSST` requests to a worker (`test_restore_service.py`)",
@@ -51,6 +51,10 @@ const ELSEWHERE: [(&str, &str); 11] = [
     (
         "/tikv-pitr/v1/worker/",
         "a restore worker (`spread_restores`)",
+    ),
+    (
+        "/tikv-pitr/v1/precedence/",
+        "a process with settings for jobs (`job_reports`)",
     ),
     ("/tikv-pitr/v1/copy/", "a second copy (`second_copies`)"),
     (

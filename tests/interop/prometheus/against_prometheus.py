@@ -79,6 +79,10 @@ CASES = {
     ("TikvPitrRetentionFails", "warning"): (
         {UPKEEP.format("retention"): "1"}, {UPKEEP.format("retention"): "0", UPKEEP.format("index"): "3"},
     ),
+    ("TikvPitrJobOverdue", "warning"): (
+        {'tikv_pitr_upkeep_overdue{task="t",work="index",cause="hanging"}': "1"}, {'tikv_pitr_upkeep_overdue{task="t",work="index",cause="none"}': "0"},
+    ),
+    ("TikvPitrDifference", "warning"): ({'tikv_pitr_log_difference{task="t",difference="10 keys"}': "1"}, {'tikv_pitr_log_difference{task="t"}': "0"}),
     ("TikvPitrPinned", "warning"): ({'tikv_pitr_pinned_bytes{task="t",pin="audit"}': "4096"}, {'tikv_pitr_pinned_bytes{task="t"}': "0"}),
     ("TikvPitrNotRestorable", "critical"): (
         {'tikv_pitr_protected{task="t",cause="inexact"}': "0"},

@@ -10,7 +10,14 @@ use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::TaskState;
 use pitr_operations::status::health::{self, Severity, TaskFacts};
 use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How often the archives are read while somebody requests the status page or `/healthz`, and at least while they cannot be read.
+pub const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// How long such a request waits for a new reading.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+const REFRESH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Shared by the runners and the server.
 #[derive(Debug)]
@@ -26,6 +33,7 @@ pub struct Board {
     has_lost_task: AtomicBool,
     /// Whether the archives should be read before their interval has passed.
     wants_refresh: AtomicBool,
+    refresh_requested: Notify,
     /// Lag above which the sidecar is not healthy.
     lag_limit: Duration,
 }
@@ -45,6 +53,7 @@ impl Board {
             outages: Mutex::default(),
             has_lost_task: AtomicBool::new(false),
             wants_refresh: AtomicBool::new(false),
+            refresh_requested: Notify::new(),
             lag_limit,
         }
     }
@@ -87,6 +96,25 @@ impl Board {
     /// Asks for the archives to be read again soon.
     pub fn request_refresh(&self) {
         self.wants_refresh.store(true, Relaxed);
+        self.refresh_requested.notify_one();
+    }
+
+    /// Asks for that, and waits briefly if the last reading is outdated.
+    pub async fn refresh(&self) {
+        self.request_refresh();
+        let is_outdated = || self.page.lock().archive_age() > Some(REFRESH_INTERVAL);
+        let refreshed = async {
+            while is_outdated() {
+                sleep(REFRESH_POLL_INTERVAL).await;
+            }
+        };
+        // A storage that hangs must not block the answer, which states its age.
+        let _ = timeout(REFRESH_TIMEOUT, refreshed).await;
+    }
+
+    /// Returns when that is requested, or after `limit`.
+    pub async fn wait_for_refresh_request(&self, limit: Duration) {
+        let _ = timeout(limit, self.refresh_requested.notified()).await;
     }
 
     /// Returns whether that was requested since the last call.
@@ -243,6 +271,30 @@ mod tests {
         );
         board.remove("t");
         assert!(board.health().unwrap_err().contains("the log was stopped"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_waits_for_a_new_reading_of_the_archive_but_not_for_long() {
+        let board = Board::new(LIMIT);
+        board.set_state("t", 7, TaskState::Running);
+        let read_at = |at| board.task("t", |task| task.archive_read_at = Some(time::show(at)));
+        let is_current = || board.snapshot().archive_age() < Some(REFRESH_INTERVAL);
+        read_at(7.into());
+
+        let request = async {
+            board.refresh().await;
+            is_current()
+        };
+        let reader = async {
+            board.wait_for_refresh_request(LIMIT).await;
+            sleep(REFRESH_TIMEOUT / 2).await;
+            read_at(time::local_now());
+        };
+        assert!(tokio::join!(request, reader).0);
+
+        read_at(7.into());
+        board.refresh().await;
+        assert!(!is_current());
     }
 
     #[test]

@@ -193,7 +193,7 @@ fn known_arguments(settings: &[Setting]) -> KnownArguments {
 async fn human_page(State(pages): State<Pages>, uri: Uri) -> Html<String> {
     let picked = url::form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
         .find(|(name, _)| name == "at");
-    pages.board.request_refresh();
+    pages.board.refresh().await;
     let status = pages.status();
     let sidecars = pages.sidecars(&status).await;
     Html(page::render(&Overview {
@@ -207,18 +207,30 @@ async fn human_page(State(pages): State<Pages>, uri: Uri) -> Html<String> {
     }))
 }
 
-/// With `?verbose` also from when to when each archive can be restored.
-async fn health_page(State(pages): State<Pages>, asked: Uri) -> (StatusCode, String) {
-    pages.board.request_refresh();
+/// The header `Age` has the seconds since the archives were read. `?verbose` adds from when to when each can be restored.
+async fn health_page(State(pages): State<Pages>, asked: Uri) -> impl IntoResponse {
+    /// The text states an age above this.
+    const OUTDATED: Duration = Duration::from_secs(60);
+
+    pages.board.refresh().await;
+    let page = pages.board.snapshot();
+    let age = page.archive_age().unwrap_or_default();
+    let age_line = format!("the archive was last read {} s ago\n", age.as_secs());
     let (status, mut text) = match pages.board.health() {
         Ok(Some(reason)) => (StatusCode::OK, format!("ok, but {reason}\n")),
+        Ok(None) if age > OUTDATED => (StatusCode::OK, "ok, but outdated\n".to_owned()),
         health => yes_or_no(health.map(drop)),
     };
-    let is_verbose = |query: &str| query.split('&').any(|word| word.starts_with("verbose"));
-    if asked.query().is_some_and(is_verbose) {
-        text.push_str(&pages.board.snapshot().windows());
+
+    let has_flag = |query: &str| query.split('&').any(|word| word.starts_with("verbose"));
+    let is_verbose = asked.query().is_some_and(has_flag);
+    if is_verbose {
+        text.push_str(&page.windows());
     }
-    (status, text)
+    if age > OUTDATED || (is_verbose && page.archive_age().is_some()) {
+        text.push_str(&age_line);
+    }
+    (status, [(header::AGE, age.as_secs().to_string())], text)
 }
 
 async fn ready_page(State(pages): State<Pages>) -> (StatusCode, String) {
@@ -317,6 +329,12 @@ mod tests {
         assert!(text.contains("tikv_log_backup_enabled 1"), "{text}");
         assert!(fetch(server.addr(), "/").await.contains("<h2>Task t "));
         assert!(text.contains("tikv_pitr_tasks 1"), "{text}");
+        assert!(!fetch(server.addr(), "/").await.contains("href=/"));
+        assert!(
+            fetch(server.addr(), "/healthz")
+                .await
+                .contains("\r\nage: 0\r\n")
+        );
         assert!(fetch(server.addr(), "/readyz").await.contains("200 OK"));
         let config = fetch(server.addr(), "/config").await;
         assert!(

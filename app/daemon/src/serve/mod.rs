@@ -45,7 +45,7 @@ use jobs::JobRunner;
 use reporting::Reports;
 use reporting::recovery_windows::RecoveryWindows;
 use reporting::task_reporter::TaskReporter;
-use reporting::temp_disk;
+use reporting::{cluster_watch, temp_disk};
 use restore_service::RestoreService;
 use startup::{ConnectedStore, listeners, startup_check};
 
@@ -155,6 +155,7 @@ async fn run_service(
         Coordination::start(config, &cluster, &daemon, claims, jobs.clone(), &reports);
     let _check = startup_check::start(config, security, &cluster);
     let _windows = RecoveryWindows::watch(&cluster, open_storage.clone(), &reports);
+    let _cluster_watch = cluster_watch::start(config, &cluster, &reports);
     let _temp_disk = env
         .spill
         .as_ref()

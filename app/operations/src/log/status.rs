@@ -30,6 +30,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
 
+use crate::log::job_reports::JobReports;
 use crate::preflight::hazards::{self, Hazard};
 use crate::preflight::own_log_backup::OwnLogs;
 use crate::preflight::prefix_overlap::first_key;
@@ -118,6 +119,9 @@ pub struct TaskReport {
     /// How the task can crash a store or expose data; absent if nothing is known.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hazards: Vec<Hazard>,
+    /// Its coordinator and its background jobs.
+    #[serde(flatten)]
+    pub job_reports: JobReports,
 }
 
 impl TaskReport {
@@ -193,7 +197,7 @@ pub struct StoreProgress {
 }
 
 /// The last error of a store.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct StoreError {
     store_id: u64,
     last_error: LastError,
@@ -237,7 +241,7 @@ impl fmt::Display for StoreError {
 }
 
 /// An error as it stands in PD.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct LastError {
     happen_at: u64,
     error_code: String,
@@ -263,7 +267,9 @@ pub async fn tasks(
         false => Some(OwnLogs::read(cluster, stores).await?),
     };
     let omits_r_keys = stores.iter().any(StoreStatus::omits_r_keys);
-    let describe = |task: Task| {
+    let mut described = Vec::new();
+    for task in tasks {
+        let job_reports = JobReports::read(cluster, &task, stores, &coordinators).await?;
         let start_ts = Ts::new(task.info.start_ts);
         let snapshot_problem = members::snapshot_problem(stores, &coordinators, &task.name);
         let mut stores = members::task_on_stores(stores, &task.name);
@@ -280,17 +286,16 @@ pub async fn tasks(
                 on.state = own_logs.state(&task.name, start_ts, on);
             }
         }
-        describe(
+        described.push(describe(
             cluster,
             task,
-            (stores, snapshot_problem),
+            (stores, snapshot_problem, job_reports),
             (now, safe_point),
             omits_r_keys,
             clouds,
-        )
-    };
+        ));
+    }
     // Each waits for its storage and for stores, which may be down: all at once they do not add up.
-    let described: Vec<_> = tasks.into_iter().map(describe).collect();
     let found: Vec<_> = iter(described).buffered(AT_A_TIME).try_collect().await?;
     match wanted {
         Some(name) if found.is_empty() => Err(super::not_registered(name)),
@@ -335,19 +340,64 @@ impl ArchiveReading {
     }
 }
 
+/// How far a task is, and whether it is paused or has failed.
+pub(crate) struct StateInPd {
+    progress: Vec<(u64, Ts)>,
+    checkpoint: Ts,
+    pause: Option<Pause>,
+    pub errors: Vec<StoreError>,
+    /// Whether GC has passed the checkpoint during a pause.
+    pub lost_history: bool,
+}
+
+impl StateInPd {
+    /// `safe_point` must have been read before: GC may follow a checkpoint that advances meanwhile.
+    pub async fn read(cluster: &Cluster, task: &Task, safe_point: Ts) -> Result<Self, Failure> {
+        let progress = cluster.tasks.storage_checkpoints(&task.name).await?;
+        let errors = cluster.tasks.last_errors(&task.name).await?;
+        let pause = cluster.tasks.pause_value(&task.name).await?;
+
+        let start = Ts::new(task.info.start_ts);
+        let checkpoint = progress.iter().map(|(_, ts)| *ts).fold(start, Ts::max);
+        let is_unfinished = checkpoint < task.end_ts();
+        Ok(StateInPd {
+            progress,
+            checkpoint,
+            lost_history: pause.is_some()
+                && is_unfinished
+                && is_history_lost(checkpoint, safe_point),
+            pause: pause.map(|value| Pause::decode(&value)),
+            errors: errors
+                .into_iter()
+                .map(|(store_id, error)| StoreError {
+                    store_id,
+                    last_error: LastError {
+                        happen_at: error.happen_at,
+                        error_code: error.error_code,
+                        error_message: error.error_message,
+                    },
+                })
+                .collect(),
+        })
+    }
+}
+
 async fn describe(
     cluster: &Cluster,
     task: Task,
-    (stores, snapshot_problem): (Vec<TaskOnStore>, Option<String>),
+    (stores, snapshot_problem, job_reports): (Vec<TaskOnStore>, Option<String>, JobReports),
     (now, safe_point): (Ts, Ts),
     omits_r_keys: bool,
     clouds: &CloudAccess,
 ) -> Result<TaskReport, Failure> {
-    let progress = cluster.tasks.storage_checkpoints(&task.name).await?;
-    let errors = cluster.tasks.last_errors(&task.name).await?;
+    let StateInPd {
+        progress,
+        checkpoint,
+        pause,
+        errors,
+        lost_history,
+    } = StateInPd::read(cluster, &task, safe_point).await?;
     let central = cluster.tasks.global_checkpoint(&task.name).await?;
-    let pause = cluster.tasks.pause_value(&task.name).await?;
-    let pause = pause.map(|value| Pause::decode(&value));
     let unproven = if omits_r_keys {
         ranges::unproven(&task.ranges)
     } else {
@@ -372,9 +422,6 @@ async fn describe(
     let needs_full_copy = info
         .as_ref()
         .and_then(|info| Some(!info.start_probe.as_ref()?.empty));
-    let start = Ts::new(task.info.start_ts);
-    let checkpoint = progress.iter().map(|(_, ts)| *ts).fold(start, Ts::max);
-    let is_unfinished = checkpoint < task.end_ts();
     let fails =
         |store: &TaskOnStore| matches!(store.state, StateOnStore::Known(TaskState::Failing { .. }));
     Ok(TaskReport {
@@ -418,27 +465,18 @@ async fn describe(
         checkpoint_time: time::show(checkpoint),
         central_global: central.map(Ts::get),
         lag_seconds: time::lag(now.min(task.end_ts()), checkpoint).as_secs_f64(),
-        last_errors: errors
-            .into_iter()
-            .map(|(store_id, error)| StoreError {
-                store_id,
-                last_error: LastError {
-                    happen_at: error.happen_at,
-                    error_code: error.error_code,
-                    error_message: error.error_message,
-                },
-            })
-            .collect(),
-        lost_history: pause.is_some() && is_unfinished && is_history_lost(checkpoint, safe_point),
+        last_errors: errors,
+        lost_history,
         extra_pause_information: pause,
         snapshot_problem,
         hazards,
+        job_reports,
     })
 }
 
 /// Whether any key is visible in the ranges. Where no store answers soon nothing is known: the status of the tasks
 /// is PD's to tell, and must not wait for one.
-pub(super) async fn holds_keys(cluster: &Cluster, ranges: &[RawRange], now: Ts) -> Option<bool> {
+pub(crate) async fn holds_keys(cluster: &Cluster, ranges: &[RawRange], now: Ts) -> Option<bool> {
     let client = cluster.kv();
     let first = timeout(STORE_PATIENCE, first_key(&client, ranges, now)).await;
     Some(first.ok()?.ok()?.is_some())

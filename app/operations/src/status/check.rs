@@ -177,6 +177,9 @@ async fn of_cluster(
     } else {
         writers.check(report);
     }
+    if tasks.have_state(StateOnStore::LoggedByTikv) {
+        of_flush_interval(report, cluster).await?;
+    }
     let protection = Protection::of(&tasks.reports, None);
     match protection.judge() {
         Ok(()) => report.add("log", protection.to_string()),
@@ -230,6 +233,26 @@ async fn of_cluster(
         }
     }
     tasks.show(report, cluster, clouds).await
+}
+
+/// How often the slowest TiKV flushes its own log. The setting of `serve` has no effect on that.
+async fn of_flush_interval(report: &mut Report, cluster: &Cluster) -> Result<(), Failure> {
+    let answers = own_log_backup::read_all(cluster, &cluster.tikv_stores().await?).await;
+    let intervals = answers
+        .into_iter()
+        .filter_map(|(_, answer)| answer.ok()?.max_flush_interval);
+    let Some(longest) = intervals.max() else {
+        return Ok(());
+    };
+
+    let found = format!("TiKV flushes every {}", humantime::format_duration(longest));
+    if longest < LAG_LIMIT {
+        report.add("flush interval", found);
+    } else {
+        let action = "lower `log-backup.max-flush-interval` in TiKV's configuration: the lag exceeds its default limit between flushes";
+        report.mend("flush interval", Verdict::Warn, found, action);
+    }
+    Ok(())
 }
 
 /// What other tools write past the logs, and what the logs lack since.
@@ -418,7 +441,7 @@ impl Writers<'_> {
                 Verdict::Warn,
                 "TiKV itself, but no coordinator is running",
                 advice![
-                    "run one ",
+                    "if a `serve` was running, restart it with the same settings; otherwise run one ",
                     command!["serve", Cluster, Archive],
                     " for the whole cluster"
                 ],

@@ -1,6 +1,7 @@
 //! Everything about a cluster on one page, from PD and from the running sidecars.
 
 pub mod check;
+pub mod cluster_findings;
 pub mod copies;
 pub mod diagnose;
 pub mod health;
@@ -17,7 +18,7 @@ use pitr_cluster::tls::Security;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_foundation::cluster::members::{self, Member, StoreStatus};
 use pitr_foundation::cluster::{Cluster, gc_holds, pages, tidb};
-use pitr_foundation::time;
+use pitr_foundation::{StorageUrl, time};
 use pitr_restore::last;
 use pitr_storage::cloud::CloudAccess;
 use schemars::JsonSchema;
@@ -47,10 +48,34 @@ pub struct Request {
     pub ask_pd: bool,
     /// Only this task.
     pub task_name: Option<String>,
+    /// Only the task that writes to this archive.
+    pub storage: Option<StorageUrl>,
     /// The lag above which a task does not protect.
     pub max_lag: Option<Duration>,
     /// Credentials for storages of tasks.
     pub clouds: CloudAccess,
+}
+
+impl Request {
+    /// Returns the name of the only task to show, if one was selected.
+    fn wanted_task<'a>(&'a self, registered: &'a [Task]) -> Result<Option<&'a str>, Failure> {
+        let Some(url) = &self.storage else {
+            return Ok(self.task_name.as_deref());
+        };
+        if let Some(task) = registered.iter().find(|task| url.is_storage_of(task)) {
+            return Ok(Some(&task.name));
+        }
+
+        let what = "no task of this cluster writes to the storage";
+        Err(Failure::new(Code::TaskNotFound, what)
+            .at(url.location()?.uri())
+            .effect("new writes are not backed up there")
+            .action(advice![
+                "omit `-s` to see all tasks. Without a cluster, ",
+                command!["gaps", Archive],
+                " shows what an archive can restore"
+            ]))
+    }
 }
 
 /// The whole story.
@@ -135,14 +160,10 @@ pub async fn look(
     let cluster_id = cluster.pd.cluster_id();
     let stores = members::stores(cluster).await?;
     let coordinators = members::coordinators(&cluster.etcd).await?;
-    let tasks = status::tasks(
-        cluster,
-        &stores,
-        request.task_name.as_deref(),
-        &request.clouds,
-    );
     let (now, safe_point) = (cluster.now().await?, cluster.pd.gc_safe_point().await?);
     let (registered, _) = cluster.tasks.list().await?;
+    let wanted = request.wanted_task(&registered)?;
+    let tasks = status::tasks(cluster, &stores, wanted, &request.clouds);
     let contents = volumes::contents_of_logged(cluster, &registered, now, &request.clouds);
     let (schema, tasks, asked, contents) = tokio::join!(
         tidb::schema(cluster),

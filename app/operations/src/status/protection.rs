@@ -150,6 +150,7 @@ mod tests {
 
     use super::*;
     use crate::fixture::on_store;
+    use crate::log::job_reports::{JobSettings, JobStatus};
     use crate::log::status::GAP_CODE;
     use crate::log::status::fixture::report;
     use pitr_failure::Exit;
@@ -298,6 +299,40 @@ mod tests {
         assert!(
             yes.starts_with("protected: yes; task t: no sidecar runs for store 3"),
             "{yes}"
+        );
+    }
+
+    #[test]
+    fn an_earlier_difference_and_an_overdue_job_are_warnings() {
+        let warnings = line(|task| {
+            task.archive.difference = Some("10 keys at noon".to_owned());
+            task.job_reports.jobs.push(JobStatus {
+                name: "retention".to_owned(),
+                overdue: true,
+                ..JobStatus::default()
+            });
+        });
+        for part in [
+            "protected: yes; ",
+            "10 keys at noon",
+            "the job retention is overdue",
+        ] {
+            assert!(warnings.contains(part), "{warnings}");
+        }
+    }
+
+    #[test]
+    fn a_dead_coordinator_is_to_be_restarted_with_its_retention() {
+        let mut tasks = report(5.0, None);
+        tasks[0].stores = vec![on_store(1, StateOnStore::NotCoordinated)];
+        tasks[0].job_reports.job_settings = Some(JobSettings {
+            host: "alpha".to_owned(),
+            retention_seconds: Some(7 * 24 * 3600),
+        });
+        let action = Protection::of(&tasks, None).action.to_string();
+        assert!(
+            action.contains("host alpha") && action.contains("--retention 7d`"),
+            "{action}"
         );
     }
 

@@ -1,6 +1,7 @@
 //! What a sidecar says of itself on `/status.json`: written by the daemon, read by the verbs that ask it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use pitr_cluster::tls::Standing;
 use pitr_coordinator::CoordinatorStatus;
@@ -12,7 +13,9 @@ use pitr_timeline::recovery_window::ArchiveState;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::cluster_findings::ClusterFindings;
 use super::copies::CopyStatus;
+use crate::log::job_reports::JobReports;
 use crate::retention::pinned::PinnedData;
 
 /// One task on this store.
@@ -57,6 +60,9 @@ pub struct TaskStatus {
     /// What can be restored from its archive, as it was read in the last minutes.
     #[serde(flatten)]
     pub archive: ArchiveState,
+    /// When the archive was last read, or that last failed; absent before the first attempt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive_read_at: Option<time::Shown>,
     /// Why the archive cannot be read; absent if it can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_problem: Option<String>,
@@ -84,6 +90,12 @@ pub struct TaskStatus {
     /// Why a snapshot that is due cannot be taken, if this process coordinates the task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_problem: Option<String>,
+    /// Its coordinator and its background jobs, as last read from PD.
+    #[serde(flatten)]
+    pub job_reports: JobReports,
+    /// What PD and the stores say about it, in the process that has asked them.
+    #[serde(skip)]
+    pub cluster: ClusterFindings,
 }
 
 /// Regions of a task on this store.
@@ -270,6 +282,16 @@ impl SidecarStatus {
             Some(task) => Err(format!("task {} is being loaded", task.name)),
             None => Ok(()),
         }
+    }
+
+    /// Returns the age of the oldest reading of an archive; `None` before the first.
+    pub fn archive_age(&self) -> Option<Duration> {
+        let oldest = self
+            .tasks
+            .values()
+            .filter_map(|task| task.archive_read_at.as_ref().map(time::Shown::ts))
+            .min()?;
+        Some(time::lag(time::local_now(), oldest))
     }
 
     /// A line for each task: from when to when its archive can be restored, and who last made sure of it.

@@ -26,6 +26,12 @@ pub(super) fn lines(report: &Report) -> Vec<String> {
                 .iter()
                 .map(|error| output::stored(&format!("  error:       {error}"))),
         );
+        lines.extend(
+            task.job_reports
+                .jobs
+                .iter()
+                .map(|job| output::stored(&format!("  job:         {job}"))),
+        );
         for sidecar in &report.sidecars {
             let page = sidecar.page.as_ref();
             let here = page.and_then(|page| page.tasks.get(&task.name));

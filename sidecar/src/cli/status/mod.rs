@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use pitr_daemon::storage::copy_environment;
 use pitr_failure::{Exit, Failure};
+use pitr_foundation::StorageUrl;
 use pitr_foundation::storage_url::environment;
 use pitr_operations::status::health::LAG_LIMIT;
 use pitr_operations::status::{self, Report, Request, WithoutPd, copies};
@@ -37,6 +38,9 @@ pub struct Args {
     /// Show only this task.
     #[arg(long, value_name = "NAME")]
     task_name: Option<String>,
+    /// Show only the task that writes to this archive.
+    #[arg(short = 's', long, value_name = "URL", conflicts_with = "task_name")]
+    storage: Option<StorageUrl>,
     /// Refresh the status at this interval until interrupted. Default interval: 2s.
     #[arg(long, value_name = "INTERVAL", num_args = 0..=1, default_missing_value = "2s",
         value_parser = crate::cli::args::duration)]
@@ -108,6 +112,7 @@ async fn look(args: &Args) -> Result<(Report, Option<Failure>), Failure> {
         sidecar: args.sidecar.clone(),
         ask_pd: args.pd.is_given(),
         task_name: args.task_name.clone(),
+        storage: args.storage.clone(),
         max_lag: args.max_lag,
         clouds: environment(),
     };

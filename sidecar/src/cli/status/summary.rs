@@ -1,12 +1,14 @@
 //! The default text of `status`: the verdict, its action, and a few lines for each task, however many stores there are.
 
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 use std::time::Duration;
 
+use pitr_failure::Code;
 use pitr_foundation::cluster::task_state::{self, StateOnStore, TaskOnStore, TaskState};
 use pitr_operations::log::status::TaskReport;
 use pitr_operations::status::Report;
-use pitr_operations::status::health::{self, TaskFacts};
+use pitr_operations::status::health::{self, Cause, TaskFacts};
 
 use crate::cli::{estimate, output};
 
@@ -66,7 +68,20 @@ fn facts(task: &TaskReport) -> Vec<String> {
     let mut lines = vec![
         field("lag", format!("{:.1} s", task.lag_seconds)),
         field("stores", count_states(&task.stores)),
+        field("coordinator", task.job_reports.coordinator_line()),
     ];
+    lines.extend(
+        task.job_reports
+            .retention_line()
+            .map(|period| field("retention", period)),
+    );
+    if task.archive_problem.is_none() {
+        let confirmed = match &archive.confirmed_at {
+            Some(at) => format!("the cluster matched the log at {}", at.to_second()),
+            None => "never".to_owned(),
+        };
+        lines.push(field("confirmed", confirmed));
+    }
     if let Some(newest) = archive.snapshots.last() {
         lines.push(field(
             "snapshots",
@@ -127,15 +142,27 @@ fn needs_attention(store: &TaskOnStore) -> bool {
     !is_expected || store.tikv_problem.is_some()
 }
 
+/// Names the part that fails, if one does: TiKV, its sidecar, the coordinator or the log.
+fn describe_state(store: &TaskOnStore) -> String {
+    if store.tikv_problem.is_some() {
+        return "unreachable".to_owned();
+    }
+    match &store.state {
+        StateOnStore::NoSidecar => "without a sidecar".to_owned(),
+        StateOnStore::NotCoordinated => "logged by TiKV itself, without a coordinator".to_owned(),
+        StateOnStore::NotLoaded => "loading".to_owned(),
+        StateOnStore::Known(TaskState::Failing { reason, .. }) => match Code::of_line(reason) {
+            Some(code) => format!("with a failing log ({code}: {})", code.page().title),
+            None => "with a failing log".to_owned(),
+        },
+        state => state.to_string(),
+    }
+}
+
 fn count_states(stores: &[TaskOnStore]) -> String {
     let mut counts = BTreeMap::<_, usize>::new();
     for store in stores {
-        let state = if needs_attention(store) {
-            "not running".to_owned()
-        } else {
-            store.state.to_string()
-        };
-        *counts.entry(state).or_default() += 1;
+        *counts.entry(describe_state(store)).or_default() += 1;
     }
     let counts: Vec<_> = counts
         .iter()
@@ -149,7 +176,9 @@ fn problems(task: &TaskReport, verdict: &str, lag_limit: Duration) -> Vec<String
     let (facts, mut lines) = (TaskFacts::of_report(task), Vec::new());
     let mut causes = health::assess(&facts, lag_limit);
     // Every store may have recorded the same error.
-    causes.dedup_by_key(|cause| std::mem::discriminant(cause));
+    causes.dedup_by(|next, first| {
+        discriminant(next) == discriminant(first) && !matches!(next, Cause::JobOverdue(_))
+    });
     for cause in &causes {
         let action = output::advice(cause.action(&facts));
         let is_action_new = !verdict.contains(&action);

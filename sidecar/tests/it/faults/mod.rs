@@ -150,8 +150,8 @@ static FAULTS: [Fault; 17] = [
         },
         status: ("GC removed history", 22),
         check: "GC removed history",
-        page: "it is paused",
-        health: "",
+        page: "GC removed history",
+        health: "GC removed history",
         alert: (
             "TikvPitrPaused",
             "tikv_log_backup_task_status{task=\"t\"} 1",

@@ -2,6 +2,7 @@
 
 use pitr_format::Ts;
 use pitr_foundation::time::{self, Point, Shown};
+use pitr_operations::log::job_reports::JobReports;
 use pitr_operations::status::sidecar_status::TaskStatus;
 
 use super::duration;
@@ -50,6 +51,12 @@ pub(super) fn draw(out: &mut Html, task: &TaskStatus) {
         );
         row(
             out,
+            "Confirmed by the cluster",
+            archive.confirmed_at.iter().map(Shown::to_second),
+            "never",
+        );
+        row(
+            out,
             "Last check for gaps",
             archive.last_proof.iter().map(|proof| {
                 format!(
@@ -70,7 +77,32 @@ pub(super) fn draw(out: &mut Html, task: &TaskStatus) {
             "none that serve maintains",
         );
     }
+    row(
+        out,
+        "Archive read",
+        task.archive_read_at.iter().map(Shown::to_second),
+        "not yet",
+    );
+    draw_jobs(out, &task.job_reports);
     out.markup("</dl>");
+}
+
+fn draw_jobs(out: &mut Html, reports: &JobReports) {
+    row(out, "Retention", reports.retention_line(), "unknown");
+    out.markup("<dt>Coordinator<dd>")
+        .prose(&reports.coordinator_line());
+    if reports.jobs.is_empty() {
+        return;
+    }
+
+    let overdue = reports.jobs.iter().filter(|job| job.overdue).count();
+    out.markup("<dt>Jobs<dd><details><summary>")
+        .text(&format!("{overdue} of {} overdue", reports.jobs.len()))
+        .markup("</summary>");
+    for job in &reports.jobs {
+        out.prose(&job.to_string()).markup("<br>");
+    }
+    out.markup("</details>");
 }
 
 fn row(

@@ -24,9 +24,10 @@ const HEAD: &str = concat!(
     include_str!("style.css"),
     "</style>"
 );
-const LINKS: &str = "<footer><p><a href=/status.json>status.json</a> <a href=/metrics>metrics</a> \
-    <a href=/healthz?verbose>healthz</a> <a href=/readyz>readyz</a> <a href=/config>config</a> \
-    <a href=/loglevel>loglevel</a> <a href=/log>log</a></p></footer></html>\n";
+/// Relative, because a proxy may serve the page below a path.
+const LINKS: &str = "<footer><p><a href=status.json>status.json</a> <a href=metrics>metrics</a> \
+    <a href=\"healthz?verbose\">healthz</a> <a href=readyz>readyz</a> <a href=config>config</a> \
+    <a href=loglevel>loglevel</a> <a href=log>log</a></p></footer></html>\n";
 
 /// What is shown.
 pub(super) struct Overview<'a> {

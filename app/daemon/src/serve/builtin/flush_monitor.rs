@@ -24,6 +24,8 @@ use crate::serve::OpenStorage;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Flush interval of a TiKV whose configuration cannot be read: its default.
 const DEFAULT_FLUSH_INTERVAL: Duration = Duration::from_secs(180);
+/// How often the configuration of a store is read again.
+const CONFIG_INTERVAL: Duration = Duration::from_secs(300);
 /// How long a TiKV may take to load a task.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the storage is tried while flushes fail.
@@ -41,6 +43,8 @@ pub(super) struct FlushReport {
     pub succeeded: u64,
     /// When the last one did (RFC 3339, UTC), if that was seen.
     pub last_flush: Option<String>,
+    /// The longest flush interval in the configurations of the stores.
+    pub interval: Option<Duration>,
 }
 
 /// Watches the flushes of one task.
@@ -59,6 +63,7 @@ struct WatchedStore {
     flushes: StoreFlushes,
     /// As its configuration says.
     interval: Duration,
+    interval_read_at: Instant,
     /// Since when its metrics have not named the task.
     absent_since: Option<Instant>,
 }
@@ -117,6 +122,7 @@ impl FlushMonitor {
                 None => report.flushing.push(store.id),
             }
         }
+        report.interval = self.stores.values().map(|store| store.interval).max();
         Ok(Some(report))
     }
 
@@ -135,12 +141,23 @@ impl FlushMonitor {
             let watched = WatchedStore {
                 flushes: StoreFlushes::new(counts.clone()),
                 interval: self.flush_interval(address).await,
+                interval_read_at: Instant::now(),
                 absent_since: None,
             };
             self.stores.insert(store.id, watched);
         }
         let watched = self.stores.get_mut(&store.id)?;
-        report.succeeded += watched.flushes.observe(counts);
+        let succeeded = watched.flushes.observe(counts);
+        report.succeeded += succeeded;
+        // Only just after a flush: at any other time, an interval that was shortened would make the next one look late.
+        if succeeded > 0 && watched.interval_read_at.elapsed() >= CONFIG_INTERVAL {
+            let interval = self.flush_interval(address).await;
+            let watched = self.stores.get_mut(&store.id)?;
+            watched.interval = interval;
+            watched.interval_read_at = Instant::now();
+        }
+
+        let watched = self.stores.get_mut(&store.id)?;
         let last = watched.flushes.last_flush().map(str::to_owned);
         report.last_flush = report.last_flush.take().max(last);
         if is_absent {

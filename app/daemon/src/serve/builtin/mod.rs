@@ -27,8 +27,8 @@ use tokio::sync::watch;
 use super::coordination::Coordination;
 use super::coordination::archive_claims::ArchiveClaims;
 use super::jobs::JobRunner;
-use super::reporting::Reports;
 use super::reporting::recovery_windows::RecoveryWindows;
+use super::reporting::{Reports, cluster_watch};
 use super::startup::{connect_to_pd, introduce_coordinator, startup_check};
 use super::{OpenStorage, stopped};
 use crate::config::Config;
@@ -62,6 +62,7 @@ pub(super) async fn serve(
     let periods = Periods::of(config.claim_renewal.get());
     let _check = startup_check::start(config, security, &cluster);
     let _windows = RecoveryWindows::watch(&cluster, open_storage.clone(), &reports);
+    let _cluster_watch = cluster_watch::start(config, &cluster, &reports);
     let claims = ArchiveClaims::new(
         &cluster,
         open_storage.clone(),

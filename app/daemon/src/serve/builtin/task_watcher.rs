@@ -215,6 +215,9 @@ impl TaskWatcher {
     /// Shows which stores flush their log.
     fn show_flushes(&self, task: &Task, report: FlushReport) {
         let (name, board) = (&task.name, &self.reports.board);
+        if let Some(interval) = report.interval {
+            self.reports.metrics.show_flush_interval(interval);
+        }
         if let Some((store, failure)) = report.failures.first_key_value() {
             self.reports
                 .count_failed_flushes(report.failures.len() as u64);

@@ -105,7 +105,13 @@ impl Coordination {
             }),
         };
         let precedence = Precedence::new(config, cluster, daemon);
-        let running = tokio::spawn(stand_for_election(cluster.clone(), options, precedence, reports.clone(), inbox));
+        let running = tokio::spawn(stand_for_election(
+            cluster.clone(),
+            options,
+            precedence,
+            reports.clone(),
+            inbox,
+        ));
         Coordination {
             stop,
             leaving,
@@ -119,7 +125,9 @@ impl Coordination {
         // The checkpoint has passed the last reading of the counters, and no coordinator may follow.
         self.leaving.send_replace(true);
         if timeout(LEAVE_TIMEOUT, self.leaving.closed()).await.is_err() {
-            tracing::warn!("a range delete or an ingest since the last check is detected only by the next coordinator");
+            tracing::warn!(
+                "a range delete or an ingest since the last check is detected only by the next coordinator"
+            );
         }
 
         self.stop.send_replace(true);

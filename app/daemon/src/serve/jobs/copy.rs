@@ -5,11 +5,14 @@ use std::time::Duration;
 use pitr_cluster::tasks::Task;
 use pitr_copy::{Copier, CopyReport, Options, Schedule};
 use pitr_failure::Failure;
+use pitr_format::Ts;
 use pitr_foundation::storage::uri_of_task;
+use pitr_foundation::time;
 use pitr_jobs::{Job, backoff};
 use pitr_operations::status::copies::{self, CopyRecord};
 
 use super::host::TaskHost;
+use super::upkeep::Upkeep;
 use crate::config::{ByteSize, Config, Span};
 use crate::storage;
 
@@ -45,10 +48,11 @@ impl Job<TaskHost> for CopyJob {
     }
 
     async fn run(&mut self, host: &TaskHost) -> Result<(), Failure> {
-        let TaskHost { runner, task } = host;
+        let TaskHost { runner, task, .. } = host;
         let (config, archive) = (runner.config.copy.clone(), uri_of_task(&task.info));
         let Some(url) = config.url else {
             copies::forget(&runner.cluster, &archive).await?;
+            host.results.remove(Upkeep::Copy);
             self.pause = IDLE_PAUSE;
             return Ok(());
         };
@@ -61,9 +65,11 @@ impl Job<TaskHost> for CopyJob {
         runner
             .memory
             .run_continuously(async move |workspace| {
-                let TaskHost { runner, task } = &host;
+                let TaskHost { runner, task, .. } = &host;
                 let series = runner.reports.metrics.copy.show(record);
+                let interval = config.interval.get();
                 let report = async |pass: Result<CopyReport, Failure>| {
+                    note_pass(&host, &pass, interval);
                     let updated = series.update(&pass);
                     if let Err(failure) = copies::record(&runner.cluster, &archive, &updated).await
                     {
@@ -80,7 +86,7 @@ impl Job<TaskHost> for CopyJob {
                     bytes_per_second: config.rate_limit.map_or(0, ByteSize::get),
                 };
                 let schedule = Schedule {
-                    interval: config.interval.get(),
+                    interval,
                     retention: config.retention.map(Span::get),
                 };
                 copies::record(&runner.cluster, &archive, &series.record()).await?;
@@ -103,4 +109,17 @@ impl Job<TaskHost> for CopyJob {
             })
             .await
     }
+}
+
+/// The job never returns, so each of its passes counts as an attempt. The next one starts after `interval`.
+fn note_pass(host: &TaskHost, pass: &Result<CopyReport, Failure>, interval: Duration) {
+    let result = pass
+        .as_ref()
+        .map_err(Clone::clone)
+        .and_then(CopyReport::judge);
+    let now = time::local_now();
+    host.results.finish(Upkeep::Copy, &result, now);
+
+    let next = Ts::compose(now.physical_ms() + interval.as_millis() as u64, 0);
+    host.results.start(Upkeep::Copy, next);
 }

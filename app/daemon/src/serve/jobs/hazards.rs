@@ -59,7 +59,7 @@ impl Job<TaskHost> for VersionCheck {
     }
 
     async fn run(&mut self, host: &TaskHost) -> Result<(), Failure> {
-        let TaskHost { runner, task } = host;
+        let TaskHost { runner, task, .. } = host;
         self.pause = interval(runner);
         let found = hazards::of_task(&runner.cluster, task).await?;
         self.gauge.set(found.len() as i64);
@@ -107,7 +107,7 @@ impl Job<TaskHost> for PlaintextCheck {
     }
 
     async fn run(&mut self, host: &TaskHost) -> Result<(), Failure> {
-        let TaskHost { runner, task } = host;
+        let TaskHost { runner, task, .. } = host;
         self.pause = interval(runner);
         if self.monitor.is_unneeded() {
             return Ok(());

@@ -9,10 +9,12 @@ use pitr_cluster::tasks::Task;
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::members::{self, StoreStatus};
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::storage::{keys_of_task, uri_of_task};
 use pitr_jobs::{Host, Load, SourceCluster, Workspace};
+use pitr_operations::log::job_reports::JobStatus;
 use pitr_operations::snapshot::backup::{Progress, Request, SnapshotReport};
 use pitr_operations::snapshot::due;
 use pitr_operations::snapshot::request::{self, SnapshotDue};
@@ -21,18 +23,41 @@ use pitr_timeline::last_runs::LastRun;
 use pitr_timeline::{ingest_notes, past_log};
 
 use super::JobRunner;
+use super::results::JobResults;
 use crate::storage;
 
 #[derive(Clone)]
 pub(super) struct TaskHost {
     pub runner: JobRunner,
     pub task: Task,
+    pub results: Arc<JobResults>,
+}
+
+impl TaskHost {
+    /// `store_id` is `None` for the jobs of the coordinator. `inherited` has the results of the previous process.
+    pub fn new(
+        runner: JobRunner,
+        task: Task,
+        store_id: Option<u64>,
+        inherited: Vec<JobStatus>,
+    ) -> Self {
+        let results = Arc::new(JobResults::new(store_id, inherited));
+        TaskHost {
+            runner,
+            task,
+            results,
+        }
+    }
 }
 
 #[async_trait]
 impl SourceCluster for TaskHost {
     fn cluster_id(&self) -> u64 {
         self.runner.cluster.pd.cluster_id()
+    }
+
+    fn cluster(&self) -> Option<Cluster> {
+        Some(self.runner.cluster.clone())
     }
 
     async fn now(&self) -> Result<Ts, Failure> {

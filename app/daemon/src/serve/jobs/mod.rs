@@ -10,30 +10,37 @@ mod copy;
 mod hazards;
 mod host;
 mod memory;
+mod missing_retention;
+mod record;
+mod results;
 mod runner;
+mod upkeep;
 
 use std::sync::Arc;
 
 use pitr_archive::sorted::pace::Limits;
+use pitr_authority::process::host_name;
 use pitr_budget::MemoryBudget;
 use pitr_cluster::tasks::Task;
 use pitr_foundation::cluster::Cluster;
 use pitr_jobs::{
-    BrBackups, Completeness, DerivedSnapshots, Flushes, Index, KeyRingJob, LogSorting,
+    Audit, BrBackups, Completeness, DerivedSnapshots, Flushes, Index, KeyRingJob, LogSorting,
     RetentionJob, Snapshots, Summaries, Verifications, VolumeSorting,
 };
 use pitr_operations::log::compact;
+use pitr_operations::log::job_reports::JobSettings;
 use pitr_operations::snapshot::derived_snapshot::growth::MIN_CHANGES;
 
 use super::OpenStorage;
 use super::reporting::Reports;
-use crate::admin::metrics::Upkeep;
 use crate::config::Config;
 use crate::storage;
 use copy::CopyJob;
 use hazards::{PlaintextCheck, VersionCheck};
 use host::{SnapshotReporting, TaskHost};
 use memory::JobMemory;
+use missing_retention::MissingRetention;
+use upkeep::Upkeep;
 
 /// What the jobs of all tasks share. Clones share the memory.
 #[derive(Clone)]
@@ -65,8 +72,9 @@ impl JobRunner {
 
     /// Runs the jobs of a task that this process coordinates, until the future is dropped.
     pub async fn run_for_coordinator(self, task: Task) {
-        let host = TaskHost { runner: self, task };
-        let TaskHost { runner, task } = &host;
+        let previous = record::previous(&self.cluster, &task, None).await;
+        let host = TaskHost::new(self, task, None, previous.jobs);
+        let TaskHost { runner, task, .. } = &host;
         let config = &runner.config;
         let is_protected = config.protects(task);
         let flush_interval = config.log_backup.max_flush_interval.get();
@@ -87,10 +95,29 @@ impl JobRunner {
             ),
             _ => None,
         };
+        let missing_retention =
+            MissingRetention::new(&previous.settings, flush_interval).filter(|_| !is_protected);
+        let settings = match missing_retention {
+            Some(_) => previous.settings,
+            None => JobSettings {
+                host: host_name(),
+                retention_seconds: config
+                    .retention
+                    .filter(|_| is_protected)
+                    .map(|period| period.get().as_secs()),
+            },
+        };
         let br_backups = runner.br_backups().filter(|_| is_protected);
         let verifications =
             (!verify_interval.is_zero()).then(|| Verifications::new(verify_interval));
         let checks_gaps = is_protected && !config.verify_restore_interval.get().is_zero();
+        // A zero `verify-restore-interval` turns off all checks of the archive in `storage.url`.
+        let audit = (checks_gaps || !is_protected).then(|| {
+            Audit::new(
+                config.unlogged_check_interval.get(),
+                !verify_interval.is_zero(),
+            )
+        });
         let key_ring = task.is_encrypted().then(|| KeyRingJob::new(config.source));
         let sorting = runner.sorting(Flushes::of_coordinator(config.source));
         let volume_sorting = (is_protected && config.log_sorting.volumes && sorting.is_none())
@@ -103,32 +130,40 @@ impl JobRunner {
             });
         let _reporting = SnapshotReporting::start(&host);
         tokio::join!(
-            host.repeat(None, Some(snapshots)),
-            host.repeat(Some(Upkeep::Snapshots), derived),
-            host.repeat(Some(Upkeep::Summaries), Some(Summaries::default())),
-            host.repeat(Some(Upkeep::BrBackups), br_backups),
-            host.repeat(Some(Upkeep::Retention), retention),
-            host.repeat(Some(Upkeep::Verification), verifications),
-            host.repeat(None, checks_gaps.then(Completeness::default)),
-            host.repeat(Some(Upkeep::Index), Some(Index::default())),
-            host.repeat(Some(Upkeep::KeyRing), key_ring),
-            host.repeat(Some(Upkeep::Sorting), sorting),
-            host.repeat(Some(Upkeep::Sorting), volume_sorting),
-            // It needs only PD, whose failure has its own alerts.
-            host.repeat(None, Some(VersionCheck::new(runner, task))),
+            host.repeat(Upkeep::ClusterSnapshots, Some(snapshots)),
+            host.repeat(Upkeep::Snapshots, derived),
+            host.repeat(Upkeep::Summaries, Some(Summaries::default())),
+            host.repeat(Upkeep::BrBackups, br_backups),
+            host.repeat(Upkeep::Retention, retention),
+            host.repeat(Upkeep::Retention, missing_retention),
+            host.repeat(Upkeep::Audit, audit),
+            host.repeat(Upkeep::Verification, verifications),
             host.repeat(
-                Some(Upkeep::Plaintext),
-                Some(PlaintextCheck::new(runner, task))
+                Upkeep::Completeness,
+                checks_gaps.then(Completeness::default)
             ),
-            host.repeat(None, CopyJob::new(config, task)),
+            host.repeat(Upkeep::Index, Some(Index::default())),
+            host.repeat(Upkeep::KeyRing, key_ring),
+            host.repeat(Upkeep::Sorting, sorting),
+            host.repeat(Upkeep::Sorting, volume_sorting),
+            host.repeat(Upkeep::Versions, Some(VersionCheck::new(runner, task))),
+            host.repeat(Upkeep::Plaintext, Some(PlaintextCheck::new(runner, task))),
+            host.repeat(Upkeep::Copy, CopyJob::new(config, task)),
+            record::publish(&host, settings),
         );
     }
 
     /// Runs the jobs for the log of one store, until the future is dropped.
     pub async fn run_for_store(self, task: Task, store_id: u64) {
-        let sorting = self.sorting(Flushes::of_store(store_id));
-        let host = TaskHost { runner: self, task };
-        host.repeat(Some(Upkeep::Sorting), sorting).await;
+        let Some(sorting) = self.sorting(Flushes::of_store(store_id)) else {
+            return;
+        };
+        let previous = record::previous(&self.cluster, &task, Some(store_id)).await;
+        let host = TaskHost::new(self, task, Some(store_id), previous.jobs);
+        tokio::join!(
+            host.repeat(Upkeep::Sorting, Some(sorting)),
+            record::publish(&host, JobSettings::default()),
+        );
     }
 
     fn br_backups(&self) -> Option<BrBackups> {

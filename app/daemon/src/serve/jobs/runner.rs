@@ -9,22 +9,28 @@ use pitr_timeline::lineage;
 use tokio::time::{sleep, timeout};
 
 use super::host::TaskHost;
-use crate::admin::metrics::Upkeep;
+use super::upkeep::Upkeep;
 
 /// How often a job that waits reads the clock of PD, at least.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
 impl TaskHost {
     /// Repeats a job until the future is dropped. `None` is a job that is not configured.
-    /// `work` is its label in `tikv_pitr_upkeep_failures`; `None` if its failures show in another metric.
-    pub(super) async fn repeat<J: Job<Self>>(&self, work: Option<Upkeep>, job: Option<J>) {
+    pub(super) async fn repeat<J: Job<Self>>(&self, work: Upkeep, job: Option<J>) {
         let Some(mut job) = job else { return };
         let (task, metrics) = (&self.task, &self.runner.reports.metrics);
-        let metric = work.map(|work| metrics.count_upkeep_failures(&task.name, work));
+        let metric = (!work.has_own_metric())
+            .then(|| metrics.count_upkeep_failures(&task.name, work.label()));
+        self.results.add(work);
+
         let (mut pause, mut failures) = (job.pause(), 0_u32);
         loop {
             self.wait(pause).await;
+            self.results.start(work, time::local_now());
             let result = Box::pin(self.run_once(&mut job)).await;
+            if result.is_err() || !self.waits_for_retry(work) {
+                self.results.finish(work, &result, time::local_now());
+            }
             if let Some(metric) = &metric {
                 metric.count(&result);
             }
@@ -43,6 +49,15 @@ impl TaskHost {
                 J::FAILURE
             );
         }
+    }
+
+    /// The snapshot job also runs between two attempts at a snapshot. Such a run is no success.
+    fn waits_for_retry(&self, work: Upkeep) -> bool {
+        let mut has_failed = false;
+        self.runner.reports.board.task(&self.task.name, |status| {
+            has_failed = status.snapshot_problem.is_some();
+        });
+        work == Upkeep::ClusterSnapshots && has_failed
     }
 
     async fn run_once<J: Job<Self>>(&self, job: &mut J) -> Result<(), Failure> {

@@ -1,6 +1,7 @@
 //! What the status page and the metrics show of the running sidecar.
 
 pub(super) mod checkpoint_blockers;
+pub(super) mod cluster_watch;
 pub(super) mod recovery_windows;
 pub(super) mod region_page;
 pub(super) mod task_reporter;
@@ -20,6 +21,7 @@ use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::TaskState;
 use pitr_foundation::time;
 use pitr_observer::TaskStatus as MetricStatus;
+use pitr_operations::log::job_reports::JobFailure;
 
 use crate::admin::{Board, Metrics};
 use crate::config::Config;
@@ -126,19 +128,9 @@ impl Reports {
     }
 
     fn show_snapshot_problem(&self, task: &str, last: Option<&Failure>) {
-        let problem = last.map(|failure| {
-            let place = match &failure.place[..] {
-                "" => String::new(),
-                place => format!(" ({place})"),
-            };
-            // The next attempt may be long after the cause has gone.
-            format!(
-                "{}: {}{place} (at {})",
-                failure.code,
-                failure.what,
-                time::show(time::local_now()).to_second()
-            )
-        });
+        // It has a time, because the next attempt may be long after the cause has gone.
+        let problem =
+            last.map(|failure| JobFailure::new(failure, time::show(time::local_now())).to_string());
         self.board
             .task(task, |status| status.snapshot_problem = problem);
     }

@@ -11,15 +11,14 @@ use pitr_operations::log::lost_history;
 use pitr_operations::log::status::ArchiveReading;
 use pitr_operations::status::copies;
 use pitr_operations::status::sidecar_status::TaskStatus;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{BackgroundTask, Reports};
+use crate::admin::board::REFRESH_INTERVAL;
 use crate::serve::OpenStorage;
 
 /// How often an archive is read: truncations and checks are rare, and checkpoints are shown without it.
 const READ_INTERVAL: Duration = Duration::from_secs(300);
-/// The interval while somebody requests the status page or `/healthz`, and the longest one while the archive cannot be read.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// The first interval while the latest state cannot be restored. It doubles with each read.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
@@ -103,7 +102,10 @@ impl RecoveryWindows {
                     }
                 }
             }
-            sleep(RETRY_INTERVAL).await;
+            self.reports
+                .board
+                .wait_for_refresh_request(RETRY_INTERVAL)
+                .await;
         }
     }
 
@@ -139,7 +141,10 @@ impl RecoveryWindows {
         if let Ok(read) = &read {
             self.reports.metrics.show_archive(&task.name, &read.facts);
         }
+        // Before the time on the page, so that a reading which is outdated there is due here.
+        let at = Instant::now();
         self.reports.board.task(&task.name, |status| {
+            status.archive_read_at = Some(time::show(time::local_now()));
             status.has_flushed = Some(has_flushed);
             status.copy = copy;
             status.archive_problem = read.as_ref().err().cloned();
@@ -148,7 +153,7 @@ impl RecoveryWindows {
             }
         });
         Some(LastRead {
-            at: Instant::now(),
+            at,
             interval,
             failures,
         })

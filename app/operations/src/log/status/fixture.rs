@@ -50,6 +50,7 @@ pub fn report(lag_seconds: f64, code: Option<&str>) -> Vec<TaskReport> {
         lost_history: false,
         snapshot_problem: None,
         hazards: Vec::new(),
+        job_reports: JobReports::default(),
     };
     vec![task]
 }

@@ -13,6 +13,7 @@ use pitr_timeline::last_runs::LastRun;
 use pitr_timeline::recovery_window::{DamagedSnapshot, Defect};
 
 use super::facts::TaskFacts;
+use crate::log::job_reports::{JobSettings, JobStatus};
 use crate::log::status::StoreError;
 use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
@@ -102,6 +103,10 @@ pub enum Cause<'a> {
     BrBackups(&'a BrWindow),
     /// The last verification failed.
     VerificationFailed(&'a LastRun),
+    /// The log was found to differ from the cluster, at times that are still within it.
+    Difference(&'a str),
+    /// A background job keeps failing, or hangs.
+    JobOverdue(&'a JobStatus),
     /// A snapshot cannot be used.
     DamagedSnapshot(&'a DamagedSnapshot),
     /// Objects are lost that only earlier points in time need.
@@ -156,6 +161,8 @@ impl Cause<'_> {
             Cause::Unproven(_) => ("unproven", Warning),
             Cause::VerificationFailed(_) => ("verification_failed", Warning),
             Cause::DamagedSnapshot(_) | Cause::EarlierLoss => ("earlier_loss", Warning),
+            Cause::Difference(_) => ("difference", Warning),
+            Cause::JobOverdue(_) => ("job_overdue", Warning),
             Cause::OnlyBr => ("only_br", Warning),
             Cause::BrBackups(_) => ("br_backups", Warning),
             Cause::Pinned(_) => ("pinned", Warning),
@@ -202,6 +209,8 @@ impl Cause<'_> {
             Cause::VerificationFailed(_) => "verification",
             Cause::OnlyBr | Cause::BrBackups(_) => "br",
             Cause::Pinned(_) => "pins",
+            Cause::Difference(_) => "audit",
+            Cause::JobOverdue(_) => "jobs",
             _ => return None,
         })
     }
@@ -224,6 +233,12 @@ impl Cause<'_> {
                 "--with-snapshot"
             ]
         ];
+        let settings = task.job_reports.job_settings.as_ref();
+        // Without this flag, the process would delete nothing.
+        let retention = settings
+            .and_then(JobSettings::retention)
+            .map_or(String::new(), |period| format!(" --retention {period}"));
+        let serve = command!["serve", Cluster, "-s {url}{retention}"];
         let with_archive = |advice: &Advice| {
             advice.map_commands(|command| command.with(&Argument::Archive, &format!("-s {url}")))
         };
@@ -235,8 +250,11 @@ impl Cause<'_> {
             Cause::Paused(_) | Cause::Failed(_) => advice!["fix the cause, then run ", resume],
             Cause::WaitsForRestore(_) => "wait for that restore to finish: the log resumes automatically".into(),
             Cause::ClusterDown(_) | Cause::StoresDown(_) => "start the TiKVs; the log continues automatically".into(),
-            Cause::NoCoordinator(_) => advice!["run one ", command!["serve", Cluster, "-s {url}"], " for the whole cluster; if one was running, its log shows why it stopped"],
-            Cause::NoSidecar(_) | Cause::CapturedRemotely(_) => advice!["run ", command!["serve", Cluster, "-s {url}"], ": with `--store-address` next to each store, or once for the whole cluster if TiKV is to write the log"],
+            Cause::NoCoordinator(_) => match settings {
+                Some(JobSettings { host, .. }) => advice!["restart the `serve` that ran on host {host} with all of its settings, such as ", serve, "; its log shows why it stopped"],
+                None => advice!["if a `serve` was running, restart it with the same settings; otherwise run one ", serve, " for the whole cluster"],
+            },
+            Cause::NoSidecar(_) | Cause::CapturedRemotely(_) => advice!["restart the `serve` that has stopped, or run ", serve, ": with `--store-address` next to each store, or once for the whole cluster if TiKV is to write the log"],
             Cause::Failing { is_broken: true, .. } => advice!["if it does not continue within minutes, ", new_log],
             Cause::Failing { reason, .. } => {
                 let action = Advice::parse(reason.splitn(3, "; ").nth(2).unwrap_or("fix the reported cause"));
@@ -265,6 +283,12 @@ impl Cause<'_> {
                  when that follows again",
                 pinned.pin
             ).into(),
+            Cause::Difference(_) => "restore these keys from a time outside that interval, and find out which client wrote them past the log".into(),
+            Cause::JobOverdue(job) => match job.current_failure() {
+                Some(failure) if !failure.action.is_empty() => Advice::parse(&failure.action),
+                Some(_) => "fix the cause; `serve` retries the job".into(),
+                None => "see the log of `serve`, and check the storage; if the job makes no progress, restart `serve`".into(),
+            },
             Cause::OnlyBr => "restore SQL data with `br`, or wait for the next snapshot".into(),
             Cause::BrBackups(br) => br.action.as_ref().map(with_archive).unwrap_or_default(),
             Cause::Unsafe(hazard) => Advice::from(&*hazard.action),
@@ -364,6 +388,12 @@ impl fmt::Display for Cause<'_> {
                 f.write_str("after a DDL statement, only BR restores the latest state exactly")
             }
             Cause::BrBackups(br) => f.write_str(br.problem.as_deref().unwrap_or_default()),
+            Cause::Difference(what) => {
+                write!(f, "the log was found to differ from the cluster: {what}")
+            }
+            Cause::JobOverdue(job) => {
+                write!(f, "the job {} is overdue: {}", job.title(), job.problem())
+            }
             Cause::Pinned(pinned) => pinned.fmt(f),
             Cause::Unsafe(hazard) => f.write_str(&hazard.what),
         }

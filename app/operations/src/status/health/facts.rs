@@ -7,6 +7,7 @@ use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::{self, HeldBy, StateOnStore, TaskOnStore, TaskState};
 use pitr_timeline::recovery_window::{ArchiveState, RecoveryWindow};
 
+use crate::log::job_reports::JobReports;
 use crate::log::status::{StoreError, TaskReport};
 use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
@@ -28,6 +29,8 @@ pub struct TaskFacts<'a> {
     pub(super) next_attempt: Option<&'a str>,
     /// The states that other processes have published.
     pub(super) stores: Vec<TaskOnStore>,
+    /// All stores, with the reason if one cannot be reached.
+    pub(super) tikvs: &'a [TaskOnStore],
     pub(super) has_uncaptured_keys: bool,
     pub(super) lag_seconds: f64,
     pub(super) held_by: Option<&'a HeldBy>,
@@ -39,6 +42,7 @@ pub struct TaskFacts<'a> {
     pub(super) needs_first_snapshot: bool,
     pub(super) snapshot_problem: Option<&'a str>,
     pub(super) pinned: Option<&'a PinnedData>,
+    pub(super) job_reports: &'a JobReports,
 }
 
 impl<'a> TaskFacts<'a> {
@@ -56,6 +60,7 @@ impl<'a> TaskFacts<'a> {
             loading: Duration::ZERO,
             next_attempt: None,
             stores: task.stores.clone(),
+            tikvs: &task.stores,
             has_uncaptured_keys: task.has_unproven_keys == Some(true),
             lag_seconds: task.lag_seconds,
             held_by: task_state::first_blocker(&task.stores),
@@ -67,6 +72,7 @@ impl<'a> TaskFacts<'a> {
                 || (task.needs_full_copy == Some(true) && task.archive.snapshots.is_empty()),
             snapshot_problem: task.snapshot_problem.as_deref(),
             pinned: task.pinned.as_ref(),
+            job_reports: &task.job_reports,
         }
     }
 
@@ -79,19 +85,24 @@ impl<'a> TaskFacts<'a> {
                 && Some(store.store_id) != process.store_id
                 && store.state != StateOnStore::Known(TaskState::Paused)
         });
+        // What PD has of this process's own snapshots is older than what it knows.
+        let leads = process.coordinator.as_ref().is_some_and(|own| own.leads);
+        let published = task.cluster.snapshot_problem.as_deref().filter(|_| !leads);
+        let snapshot_problem = task.snapshot_problem.as_deref().or(published);
         TaskFacts {
             name: &task.name,
             storage: &task.storage,
             is_finished: task.state == TaskState::Finished,
             pause: task.pause.as_ref(),
-            lost_history: false,
-            errors: &[],
+            lost_history: task.cluster.lost_history,
+            errors: &task.cluster.errors,
             hazards: &[],
             own_state: Some(&task.state),
             loading: Duration::from_secs(task.loading_seconds.unwrap_or_default()),
             next_attempt: task.next_attempt.as_deref(),
             stores,
-            has_uncaptured_keys: false,
+            tikvs: &task.cluster.stores,
+            has_uncaptured_keys: task.cluster.has_uncaptured_keys,
             // It is measured only while the task runs.
             lag_seconds: match task.state {
                 TaskState::Running => task.lag_seconds.unwrap_or_default(),
@@ -103,8 +114,9 @@ impl<'a> TaskFacts<'a> {
             window: task.archive.window(),
             archive_problem: task.archive_problem.as_deref(),
             needs_first_snapshot: lacks_snapshot(&task.archive),
-            snapshot_problem: task.snapshot_problem.as_deref(),
+            snapshot_problem,
             pinned: task.pinned.as_ref(),
+            job_reports: &task.job_reports,
         }
     }
 }

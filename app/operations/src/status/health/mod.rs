@@ -10,6 +10,7 @@ use std::time::Duration;
 use pitr_archive::verdict::Grade;
 use pitr_foundation::cluster::task_state::{StateOnStore, TaskOnStore, TaskState};
 
+use crate::log::job_reports::SNAPSHOT_JOB;
 pub use cause::{Cause, Severity};
 pub use facts::TaskFacts;
 
@@ -64,9 +65,15 @@ fn assess_writers<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
         let waiting = select(|store| store.state == StateOnStore::Known(TaskState::Paused));
         causes.extend(waiting.map(Cause::WaitsForRestore));
     }
-    match select(|store| store.tikv_problem.is_some()) {
-        Some(down) if down.len() == task.stores.len() => causes.push(Cause::ClusterDown(down)),
-        down => causes.extend(down.map(Cause::StoresDown)),
+    let down: Vec<_> = task
+        .tikvs
+        .iter()
+        .filter(|store| store.tikv_problem.is_some())
+        .collect();
+    match down.len() {
+        0 => {}
+        count if count == task.tikvs.len() => causes.push(Cause::ClusterDown(down)),
+        _ => causes.push(Cause::StoresDown(down)),
     }
     causes.extend(
         select(|store| store.state == StateOnStore::NotCoordinated).map(Cause::NoCoordinator),
@@ -124,6 +131,7 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
         (_, Some(defect)) => Some(Cause::Refused(defect)),
         (_, None) => window.latest().is_none().then_some(Cause::CheckpointLost),
     });
+    causes.extend(archive.difference.as_deref().map(Cause::Difference));
     causes.extend(archive.failed_verification().map(Cause::VerificationFailed));
     causes.extend(archive.damaged_snapshots.last().map(Cause::DamagedSnapshot));
     causes.extend((window.ended_losses() > 0).then_some(Cause::EarlierLoss));
@@ -135,4 +143,15 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
             .map(Cause::BrBackups),
     );
     causes.extend(task.pinned.map(Cause::Pinned));
+    // Not reached if the archive cannot be read, which makes every job fail.
+    assess_jobs(task, causes);
+}
+
+fn assess_jobs<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
+    for job in &task.job_reports.jobs {
+        let has_own_cause = job.name == SNAPSHOT_JOB && task.snapshot_problem.is_some();
+        if job.overdue && !has_own_cause {
+            causes.push(Cause::JobOverdue(job));
+        }
+    }
 }

@@ -1,0 +1,60 @@
+//! What a `serve` process has to ask PD and the stores about a task, so that it judges the task as `status` does.
+
+use pitr_failure::Failure;
+use pitr_foundation::cluster::members::{self, StoreStatus};
+use pitr_foundation::cluster::task_state::TaskOnStore;
+use pitr_foundation::cluster::{Cluster, reachability};
+use pitr_foundation::ranges;
+
+use crate::log::job_reports::JobReports;
+use crate::log::status::{StateInPd, StoreError, holds_keys};
+
+/// The findings about one task.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ClusterFindings {
+    /// All stores, with the reason if one cannot be reached.
+    pub(super) stores: Vec<TaskOnStore>,
+    pub(super) errors: Vec<StoreError>,
+    pub(super) lost_history: bool,
+    pub(super) has_uncaptured_keys: bool,
+    pub(super) snapshot_problem: Option<String>,
+}
+
+impl ClusterFindings {
+    /// Returns the name, the findings and the jobs of every task.
+    pub async fn read(cluster: &Cluster) -> Result<Vec<(String, Self, JobReports)>, Failure> {
+        // First, because it may take seconds, in which the state in PD would become outdated.
+        let unreachable = reachability::find_unreachable(&cluster.tikv_stores().await?).await;
+        let stores = members::stores(cluster).await?;
+        let coordinators = members::coordinators(&cluster.etcd).await?;
+        let safe_point = cluster.pd.gc_safe_point().await?;
+        let (tasks, _) = cluster.tasks.list().await?;
+
+        let mut found = Vec::new();
+        for task in tasks {
+            let mut on_stores = members::task_on_stores(&stores, &task.name);
+            for store in &mut on_stores {
+                store.tikv_problem = unreachable.get(&store.store_id).cloned();
+            }
+
+            let mut has_uncaptured_keys = false;
+            if stores.iter().any(StoreStatus::omits_r_keys) {
+                let unproven = ranges::unproven(&task.ranges);
+                let now = cluster.now().await?;
+                has_uncaptured_keys = holds_keys(cluster, &unproven, now).await == Some(true);
+            }
+
+            let state = StateInPd::read(cluster, &task, safe_point).await?;
+            let findings = ClusterFindings {
+                stores: on_stores,
+                errors: state.errors,
+                lost_history: state.lost_history,
+                has_uncaptured_keys,
+                snapshot_problem: members::snapshot_problem(&stores, &coordinators, &task.name),
+            };
+            let jobs = JobReports::read(cluster, &task, &stores, &coordinators).await?;
+            found.push((task.name, findings, jobs));
+        }
+        Ok(found)
+    }
+}
