@@ -86,6 +86,7 @@ soak: build
 	PITR_LIFECYCLE_SEEDS=$${PITR_LIFECYCLE_SEEDS:-0..100000} cargo test --locked --release -p pitr-lifecycle --test sequences -- seeds_hold --nocapture
 	scripts/interop build pd minio
 	PITR_ROUNDS=$${PITR_ROUNDS:-20} $(TESTS) interop --peer pd --time-factor 20
+	PITR_INSTALL=1 $(TESTS) interop --only Install
 	PITR_JUICEFS_SEEDS=$${PITR_JUICEFS_SEEDS:-0..200} $(TESTS) interop --only RandomTrees --time-factor 50
 	PITR_FILES=$${PITR_FILES:-10000} $(TESTS) interop --only LargeFolder --time-factor 20
 	PITR_MEMORY=full cargo test --locked --workspace --test it -- memory:: --skip memory::costs --nocapture --test-threads=1

@@ -18,6 +18,8 @@ class Install(unittest.TestCase):
     limit_seconds = 3600
 
     def setUp(self):
+        if not os.environ.get("PITR_INSTALL"):
+            self.skipTest("it compiles every crate again; `make soak` runs it, or set PITR_INSTALL=1")
         folder = tempfile.TemporaryDirectory(prefix="tikv-pitr-install-")
         self.addCleanup(folder.cleanup)
         self.folder = pathlib.Path(folder.name)
