@@ -9,7 +9,7 @@
 mod generations;
 
 use pitr_env::{Clock, back_off};
-use pitr_format::catalog::{self, CATALOG_DIR, CURRENT, Catalog, CatalogError};
+use pitr_format::catalog::{self, ADDITIONS, CATALOG_DIR, CURRENT, Catalog, CatalogError};
 use pitr_storage::{Storage, StorageErrorKind};
 
 pub(crate) use self::generations::contended;
@@ -32,6 +32,31 @@ pub struct StoredCatalog {
 
 /// Reads the catalog in two requests. Fails if its newest generation is known to exist, and neither copy can be read.
 pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<StoredCatalog, ArchiveError> {
+    let mut stored = read_newest(storage, clock).await?;
+    if stored.catalog.lacks_additions() {
+        recover_additions(storage, clock, &mut stored.catalog).await?;
+    }
+    Ok(stored)
+}
+
+/// Restores the members that a released version has dropped. Without an intact copy, the entries for released versions remain.
+async fn recover_additions(
+    storage: &dyn Storage,
+    clock: &dyn Clock,
+    catalog: &mut Catalog,
+) -> Result<(), ArchiveError> {
+    let additions = match read_copy(storage, clock, ADDITIONS).await? {
+        Some(Ok(additions)) => additions,
+        _ => catalog.additions(),
+    };
+    catalog.adopt_additions(&additions);
+    Ok(())
+}
+
+async fn read_newest(
+    storage: &dyn Storage,
+    clock: &dyn Clock,
+) -> Result<StoredCatalog, ArchiveError> {
     let generations = Generations::of(storage);
     for _ in 0..CONTENDED_ATTEMPTS {
         // In this order, because writers use the other one.
@@ -92,11 +117,21 @@ pub async fn update(
 ) -> Result<Catalog, ArchiveError> {
     let generations = Generations::of(storage);
     let _writer = generations.lock(clock).await?;
+    let mut has_written_additions = false;
     for attempt in 0..CONTENDED_ATTEMPTS {
         let stored = read(storage, clock).await?;
         let mut next = stored.catalog.clone();
         change(&mut next);
         next.generation = stored.catalog.generation;
+
+        // Before the commit, which a released version may replace at once. A lost race may have left outdated ones.
+        let additions = next.additions();
+        if next.copy.is_none() && (has_written_additions || additions != stored.catalog.additions())
+        {
+            storage.put(ADDITIONS, additions.encode().into()).await?;
+            has_written_additions = true;
+        }
+
         if next == stored.catalog && stored.bad_copy.is_none() {
             return Ok(next);
         }
@@ -138,7 +173,7 @@ async fn read_copy(
     };
     match Catalog::decode(&bytes) {
         // An older generation in a known form must not stand in for it.
-        Err(error @ CatalogError::Newer) => Err(Damage::new(path, error).into()),
+        Err(CatalogError::Newer) => Err(Damage::newer(path).into()),
         decoded => Ok(Some(decoded.map_err(|error| Damage::new(path, error)))),
     }
 }

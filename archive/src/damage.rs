@@ -4,10 +4,11 @@ use pitr_format::Class;
 use pitr_storage::{StorageError, StorageErrorKind};
 
 const FOREIGN: &str = "another cluster wrote it before `log start --take-over`";
+const NEWER: &str = "a newer version of tikv-pitr wrote it";
 
 /// An object of the archive is missing, cut, or does not hold what its metadata says.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-#[error("damaged archive: {object}: {what}; {}", self.advice())]
+#[error("{} archive: {object}: {what}; {}", self.adjective(), self.advice())]
 pub struct Damage {
     /// Name of the object, relative to the archive.
     pub object: String,
@@ -29,7 +30,28 @@ impl Damage {
         Damage::new(object, FOREIGN)
     }
 
+    /// An intact object has a form that this version cannot read. Released error types have no variant for that.
+    pub(crate) fn newer(object: &str) -> Self {
+        Damage::new(object, NEWER)
+    }
+
+    /// Whether the object is intact, and needs a newer version.
+    pub fn is_newer(&self) -> bool {
+        self.what == NEWER
+    }
+
+    fn adjective(&self) -> &'static str {
+        if self.is_newer() {
+            "unsupported"
+        } else {
+            "damaged"
+        }
+    }
+
     fn advice(&self) -> &'static str {
+        if self.is_newer() {
+            return "upgrade to that version";
+        }
         if self.is_foreign() {
             return "delete this object";
         }

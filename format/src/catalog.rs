@@ -45,7 +45,6 @@ const MAX_UNLOGGED_CHANGES: usize = 256;
 
 const TWIN_SUFFIX: &str = ".twin";
 const HEADER: &[u8] = b"tikv-pitr catalog 1\n";
-const HEADER_WITH_FEATURES: &[u8] = b"tikv-pitr catalog 2\n";
 
 /// Why a catalog cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -98,6 +97,16 @@ pub struct Catalog {
     /// The claim as its coordinator has last recorded it. It stands in for an object that is lost or damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<crate::claim::Claim>,
+    /// Always written, so that its absence shows a released writer.
+    #[serde(default)]
+    findings: Vec<Finding>,
+    /// See [`AuditState`].
+    #[serde(default)]
+    pub audit: AuditState,
+    #[serde(skip)]
+    lacks_additions: bool,
+    #[serde(skip)]
+    unknown: Unknown,
 }
 
 /// What a copy knows about itself.
@@ -222,11 +231,7 @@ impl Catalog {
     /// Reads the stored form.
     pub fn decode(bytes: &[u8]) -> Result<Self, CatalogError> {
         let damaged = |error: &dyn std::fmt::Display| CatalogError::Damaged(error.to_string());
-        let text = match sealed::open(HEADER, bytes) {
-            Err(sealed::SealError::Unknown) => sealed::open(HEADER_WITH_FEATURES, bytes),
-            opened => opened,
-        };
-        let text = text.map_err(|error| match error {
+        let text = sealed::open(HEADER, bytes).map_err(|error| match error {
             sealed::SealError::Damaged => damaged(&error),
             sealed::SealError::Unknown => CatalogError::Newer,
         })?;
@@ -404,14 +409,18 @@ mod tests {
     const TEXT: &str = r#"{"generation":3,"start":{"cluster_id":7,"start_ts":10,"probe":{"task":"t","start_ts":10,"ranges":[{"start":"61","end":"ff"}],"empty":true}},"truncated_to":20,"snapshots":[{"at":20,"folder":"bases/20/","read_until":21,"list_digest":"ab","uses":[]}],"holds":[{"name":"audit","at":25,"made":26}],"gaps":[{"begin":30,"end":null,"ranges":[{"start":"62","end":"63"}],"restore":"r"}],"damage":[{"object":"bases/20/1.sst","what":"wrong","log_until":0}],"closed_at":40,"moved_out":{"claims":[9],"snapshots":["bases/50/"]},"seals":{"from":10,"until":40,"registration":5,"stores":[{"store":1,"counters":{"started":2,"files":3,"bytes":4,"errors":0},"is_down":false,"pending":[{"flush_ts":41,"listed":42,"bytes":9,"is_doubtful":false}]}],"parts":[{"created":30,"digest":"cd","metas":32,"min_ts":11,"max_ts":29,"listed":30}],"recent":[],"uncounted":[{"from":10,"to":12,"reason":"why"}],"losses":[{"store":1,"files":1,"bytes":7,"from":31,"to":33}]},"unlogged":[{"kind":"range_delete","from":34,"to":35}]}"#;
 
     #[test]
-    fn the_stored_form_is_read_and_written_unchanged() {
+    fn the_released_form_is_read_and_only_extended() {
         let stored = sealed::seal(b"tikv-pitr catalog 1\n", TEXT.as_bytes());
         let catalog = Catalog::decode(&stored).unwrap();
         assert_eq!(catalog.holds[0].at, Ts::new(25));
         assert_eq!(catalog.gaps[0].ranges, [("b".into(), "c".into())]);
         assert_eq!(catalog.closed_at(), Some(Ts::new(40)));
         assert!(catalog.is_foreign("bases/50/"));
-        assert_eq!(catalog.encode(), stored);
+        assert!(catalog.lacks_additions());
+
+        let added = r#","findings":[],"audit":{"examined":0,"confirmed":0}}"#;
+        let extended = [&TEXT[..TEXT.len() - 1], added].concat();
+        assert_eq!(catalog.encode(), sealed::seal(HEADER, extended.as_bytes()));
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! The catalog entry for a difference that `verify live` has found between an archive and its cluster.
+//! The catalog entry by which released versions know of a [difference](crate::finding) between an archive and its cluster.
 //!
-//! Released versions cannot read a new [`UnloggedKind`], so it is stored as an ingest, which has the same effect: restores are wrong
+//! They cannot read a new [`UnloggedKind`], so it is stored as an ingest, which has the same effect: restores are wrong
 //! until the next snapshot of the cluster. It is recognized by its start, which is the last TSO of a millisecond.
 
 use crate::Ts;

@@ -21,6 +21,8 @@ pub mod digest;
 #[doc(hidden)]
 pub mod file_digests;
 #[doc(hidden)]
+pub mod finding;
+#[doc(hidden)]
 pub mod frame;
 #[doc(hidden)]
 pub mod frontier;

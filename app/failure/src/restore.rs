@@ -17,6 +17,7 @@ pub fn plan_failure(error: PlanError) -> Failure {
         PlanError::OutsideWindow { .. } => Code::OutsideWindow,
         PlanError::NotProvenEmpty { .. } => Code::NotProvenEmpty,
         PlanError::Unsupported { .. } => Code::UnsupportedArchive,
+        PlanError::Damage(damage) if damage.is_newer() => Code::NewerArchive,
         PlanError::Damage(_) => Code::ArchiveDamaged,
         PlanError::Storage(error) => code_of_storage(error),
         PlanError::TooLittleMemory { .. } => Code::TooLittleMemory,
@@ -48,7 +49,7 @@ pub fn plan_failure(error: PlanError) -> Failure {
                 .effect("nothing was written")
                 .action("set `--temp-dir` to a writable directory with enough free space")
         }
-        PlanError::Damage(_) => failure.action(advice![
+        PlanError::Damage(damage) if !damage.is_newer() => failure.action(advice![
             command!["verify data", Archive],
             " lists all damaged objects, and ",
             NextCommand::archive_repair(),

@@ -81,6 +81,7 @@ impl From<ArchiveError> for Failure {
     fn from(error: ArchiveError) -> Self {
         let code = match &error {
             ArchiveError::NotALog { .. } => Code::NotALog,
+            ArchiveError::Damage(damage) if damage.is_newer() => Code::NewerArchive,
             ArchiveError::Damage(_) => Code::ArchiveDamaged,
             ArchiveError::Storage(error) => code_of_storage(error),
         };

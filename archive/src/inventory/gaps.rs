@@ -12,17 +12,27 @@ use crate::open::{Archive, ArchiveError};
 use crate::snapshots::head::RawRange;
 use crate::verdict::{Cause, Facts, Gap};
 
-/// Returns the facts that opening the archive has already read: the bounds of the log, and the unlogged changes.
+/// Returns the facts that opening the archive has already read: the bounds of the log, the unlogged changes and the findings.
 pub fn of_catalog(archive: &Archive, keys: Vec<EncodedRange>) -> Facts {
     let info = &archive.info;
     let mut facts = Facts::of_log(info.log_min(), info.log_max, info.proven_empty()).for_keys(keys);
-    let changes = &archive.catalog().unlogged;
-    facts.gaps.extend(
-        changes
-            .iter()
-            .filter(|change| change.to > archive.catalog().truncated_to)
-            .map(|change| Gap::of_change(reconsidered(*change, changes))),
-    );
+    let catalog = archive.catalog();
+
+    let named: Vec<_> = catalog.findings().iter().map(Gap::of_finding).collect();
+    // An entry for released versions counts only if its finding, which has the keys, is gone.
+    let is_named =
+        |change: &UnloggedChange| named.iter().any(|gap| gap.cause.change() == Some(*change));
+    let unnamed = catalog.unlogged.iter().filter(|change| !is_named(change));
+    facts.gaps.extend(unnamed.copied().map(Gap::of_change));
+    facts.gaps.extend(named);
+
+    facts.gaps.retain(|gap| gap.up_to > catalog.truncated_to);
+    for gap in &mut facts.gaps {
+        if let Cause::Diverged(change) = &mut gap.cause {
+            *change = reconsidered(*change, &catalog.unlogged);
+            gap.up_to = change.to;
+        }
+    }
     facts
 }
 

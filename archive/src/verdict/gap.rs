@@ -3,6 +3,7 @@
 use std::fmt;
 
 use pitr_format::catalog::UnloggedChange;
+use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::object_name::{CHECKPOINT_DIR, META_DIR};
 use pitr_format::{EncodedRange, Ts, difference, r_keys};
 
@@ -46,6 +47,8 @@ pub enum Cause {
     Diverged(UnloggedChange),
     /// Neither a chain nor a seal proves the log.
     Unsealed,
+    /// A detector of unlogged changes was blind, for this reason.
+    Unmonitored(String),
     /// The writer of the log may not have received the changes ([`r_keys`]).
     Uncaptured,
     /// The snapshot was derived from such a log.
@@ -68,7 +71,10 @@ impl Cause {
     pub fn is_lack_of_proof(&self) -> bool {
         matches!(
             self,
-            Cause::Unsealed | Cause::Uncaptured | Cause::UncapturedInSnapshot
+            Cause::Unsealed
+                | Cause::Unmonitored(_)
+                | Cause::Uncaptured
+                | Cause::UncapturedInSnapshot
         )
     }
 
@@ -85,6 +91,7 @@ impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Cause::Damaged(damage) => return write!(f, "{}: {}", damage.object, damage.what),
+            Cause::Unmonitored(reason) => reason,
             Cause::Missing => "changes are missing from the archive",
             Cause::Corrupt => "a restore or `verify data` found damaged records in the log",
             Cause::Removed => "changes were removed from the log, or were not copied",
@@ -174,6 +181,23 @@ impl Gap {
             Gap::new((change.from, change.to), Cause::Diverged(change))
         } else {
             Gap::new((change.from, change.to), Cause::Unlogged(change))
+        }
+    }
+
+    /// The gap that a finding describes.
+    pub fn of_finding(finding: &Finding) -> Self {
+        let cause = match (&finding.kind, finding.released_entry()) {
+            (_, Some(entry)) => Cause::Diverged(entry),
+            (FindingKind::HistoryLost, _) => Cause::Missing,
+            (FindingKind::Unmonitored, _) => Cause::Unmonitored(finding.detail.clone()),
+            (kind, _) => Cause::Unmonitored(format!(
+                "a newer version of tikv-pitr has recorded a finding of the kind {:?}",
+                String::from(kind.clone())
+            )),
+        };
+        Gap {
+            keys: finding.keys(),
+            ..Gap::new((finding.from, finding.to), cause)
         }
     }
 

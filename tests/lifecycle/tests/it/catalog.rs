@@ -5,12 +5,16 @@ use std::sync::Arc;
 use pitr_archive::catalog::{read, update};
 use pitr_archive::{Archive, Env};
 use pitr_format::Ts;
-use pitr_format::catalog::{CATALOG_DIR, CURRENT, Catalog, GENERATIONS_DIR, HoldEntry, path};
+use pitr_format::catalog::{
+    ADDITIONS, CATALOG_DIR, CURRENT, Catalog, GENERATIONS_DIR, HoldEntry, path,
+};
+use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::object_name::START_PROBE;
 use pitr_foundation::ranges;
 use pitr_lifecycle::steps::{Command, Reader, Time};
 use pitr_lifecycle::storage::{Kill, ModelStorage};
 use pitr_lifecycle::{Setup, Step, World};
+use pitr_storage::Storage;
 use pitr_timeline::Timeline;
 
 async fn add_hold(storage: &ModelStorage, number: u64) {
@@ -288,4 +292,57 @@ fn the_coordinator_records_the_ranges_that_an_archive_without_a_catalog_has_lost
     let timeline = open(&world).unwrap();
     assert_eq!(timeline.ranges(), [ranges::everything()]);
     assert!(!timeline.info().proven_empty());
+}
+
+/// Commits the next generation as a released version does, without the members that it does not know.
+async fn rewrite_as_released(storage: &ModelStorage) {
+    let stored = storage.get(CURRENT).await.unwrap();
+    let (header, rest) = stored.split_at(stored.iter().position(|byte| *byte == b'{').unwrap());
+    let mut document: serde_json::Value = serde_json::from_slice(&rest[..rest.len() - 32]).unwrap();
+    let generation = document["generation"].as_u64().unwrap() + 1;
+    document["generation"] = generation.into();
+    let members = document.as_object_mut().unwrap();
+    members.retain(|name, _| name != "findings" && name != "audit");
+
+    let text = [header, document.to_string().as_bytes()].concat();
+    let sum = pitr_format::sha256::Sha256::digest(&text);
+    let sealed = [&text[..], &sum].concat();
+    for path in [path(generation), CURRENT.to_owned()] {
+        storage.put(&path, sealed.clone().into()).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn findings_survive_a_catalog_that_a_released_version_has_written() {
+    let (storage, clock) = (ModelStorage::default(), Env::default().clock);
+    let times = (Ts::compose(10, 0), Ts::compose(20, 0));
+    let findings = [
+        Finding::new(FindingKind::HistoryLost, times, "lost"),
+        Finding::new(FindingKind::Difference, times, "differs").of_keys(ranges::of_key(b"a")),
+    ];
+    let add = |catalog: &mut Catalog| findings.iter().for_each(|found| catalog.put_finding(found));
+    update(&storage, &*clock, add).await.unwrap();
+
+    rewrite_as_released(&storage).await;
+    assert_eq!(
+        read(&storage, &*clock).await.unwrap().catalog.findings(),
+        findings
+    );
+
+    // The next change has them in the catalog itself again.
+    add_hold(&storage, 1).await;
+    storage.delete(ADDITIONS).await.unwrap();
+    assert_eq!(
+        read(&storage, &*clock).await.unwrap().catalog.findings(),
+        findings
+    );
+
+    // With both gone, the entry for released versions still covers the difference.
+    rewrite_as_released(&storage).await;
+    let catalog = read(&storage, &*clock).await.unwrap().catalog;
+    assert_eq!(catalog.findings(), []);
+    assert_eq!(
+        catalog.unlogged.first().map(|entry| entry.to),
+        Some(times.1)
+    );
 }

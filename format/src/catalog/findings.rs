@@ -1,0 +1,188 @@
+//! The members of the catalog that released versions do not know, and drop when they write it.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Catalog, TsNumber};
+use crate::Ts;
+use crate::finding::{Finding, FindingKind};
+
+/// Findings that are recorded at most.
+const MAX_FINDINGS: usize = 256;
+
+/// How far the snapshots of the cluster were compared with the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AuditState {
+    /// The newest snapshot that was compared, or that cannot be.
+    #[serde(with = "TsNumber")]
+    pub examined: Ts,
+    /// The newest snapshot that equals the previous one plus the log; zero if there is none.
+    #[serde(with = "TsNumber")]
+    pub confirmed: Ts,
+}
+
+impl Catalog {
+    /// Returns the recorded losses and blind intervals, in the order in which they were found.
+    pub fn findings(&self) -> &[Finding] {
+        &self.findings
+    }
+
+    /// Adds a finding, or extends one with the same beginning. If there are too many, the older ones become less precise.
+    pub fn put_finding(&mut self, found: &Finding) {
+        if let Some(entry) = found.released_entry() {
+            self.put_unlogged(entry);
+        }
+
+        // A difference is certain from its end on, so a later end would weaken it.
+        let is_extended = |known: &&mut Finding| {
+            (&known.kind, known.from, known.keys()) == (&found.kind, found.from, found.keys())
+                && (found.kind != FindingKind::Difference || known.to == found.to)
+        };
+        match self.findings.iter_mut().find(is_extended) {
+            Some(known) => known.to = known.to.max(found.to),
+            None => self.findings.push(found.clone()),
+        }
+
+        if self.findings.len() > MAX_FINDINGS {
+            self.merge_oldest_finding();
+        }
+    }
+
+    fn merge_oldest_finding(&mut self) {
+        for position in 0..self.findings.len() {
+            let oldest = self.findings[position].clone();
+            // The released entry of a difference takes its place.
+            if oldest.kind != FindingKind::Difference {
+                let mut later = self.findings[position + 1..].iter_mut();
+                let Some(next) = later.find(|next| next.kind == oldest.kind) else {
+                    continue;
+                };
+                let times = (oldest.from.min(next.from), oldest.to.max(next.to));
+                *next = Finding::new(oldest.kind, times, oldest.detail);
+            }
+            self.findings.remove(position);
+            return;
+        }
+    }
+
+    /// Removes the findings for which `is_retained` is false.
+    pub fn retain_findings(&mut self, is_retained: impl FnMut(&Finding) -> bool) {
+        self.findings.retain(is_retained);
+    }
+
+    /// Returns whether a released version wrote this generation, which then lacks the [additions](Catalog::additions).
+    pub fn lacks_additions(&self) -> bool {
+        self.lacks_additions
+    }
+
+    /// Returns a catalog with only the members that released versions drop.
+    pub fn additions(&self) -> Catalog {
+        let mut additions = Catalog::default();
+        additions.adopt_additions(self);
+        additions
+    }
+
+    /// Replaces its [additions](Catalog::additions) by those of another catalog.
+    pub fn adopt_additions(&mut self, other: &Catalog) {
+        self.findings.clone_from(&other.findings);
+        self.audit = other.audit;
+        self.unknown = other.unknown.clone();
+        self.lacks_additions = false;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::super::{CatalogError, HEADER, HoldEntry};
+    use super::*;
+    use crate::sealed;
+
+    fn at(ms: u64) -> Ts {
+        Ts::compose(ms, 0)
+    }
+
+    fn json_of(catalog: &Catalog) -> Value {
+        serde_json::from_slice(sealed::open(HEADER, &catalog.encode()).unwrap()).unwrap()
+    }
+
+    fn decode(document: &Value) -> Result<Catalog, CatalogError> {
+        Catalog::decode(&sealed::seal(HEADER, document.to_string().as_bytes()))
+    }
+
+    #[test]
+    fn members_of_a_later_version_survive_a_change_at_any_depth() {
+        let mut document = json_of(&Catalog::default());
+        document["policy"] = json!({"monthly": u64::MAX});
+        document["audit"]["period"] = json!(7);
+        document["holds"] = json!([
+            {"name": "a", "at": 1, "made": 1, "until": 5},
+            {"name": "b", "at": 2, "made": 2, "until": 6},
+        ]);
+        document["findings"] = json!([{"kind": "new_kind", "from": 1, "to": 2, "store": 4}]);
+
+        let mut catalog = decode(&document).unwrap();
+        catalog.holds.remove(0);
+        catalog.holds[0].at = Ts::new(3);
+        catalog.holds.push(HoldEntry {
+            name: "c".to_owned(),
+            at: Ts::new(4),
+            made: Ts::new(4),
+        });
+
+        let written = json_of(&catalog);
+        assert_eq!(written["policy"], document["policy"]);
+        assert_eq!(written["audit"]["period"], 7);
+        assert_eq!(written["findings"][0]["kind"], "new_kind");
+        assert_eq!(written["findings"][0]["store"], 4);
+        assert_eq!(
+            written["holds"],
+            json!([
+                {"name": "b", "at": 3, "made": 2, "until": 6},
+                {"name": "c", "at": 4, "made": 4},
+            ])
+        );
+    }
+
+    #[test]
+    fn a_required_feature_that_is_unknown_refuses_the_catalog() {
+        let mut document = json_of(&Catalog::default());
+        document["requires"] = json!([]);
+        assert!(decode(&document).is_ok());
+
+        // The feature may have changed the form of any member.
+        let newer = json!({"requires": ["tiers"], "snapshots": {}});
+        assert_eq!(decode(&newer), Err(CatalogError::Newer));
+    }
+
+    #[test]
+    fn too_many_findings_are_merged_without_losing_a_time() {
+        let mut catalog = Catalog::default();
+        for number in 0..2 * MAX_FINDINGS as u64 {
+            let kind =
+                [FindingKind::HistoryLost, FindingKind::Difference][number as usize % 2].clone();
+            catalog.put_finding(&Finding::new(
+                kind,
+                (at(10 * number + 1), at(10 * number + 5)),
+                "",
+            ));
+        }
+
+        assert_eq!(catalog.findings().len(), MAX_FINDINGS);
+        for number in 0..2 * MAX_FINDINGS as u64 {
+            let time = at(10 * number + 3);
+            let is_covered = if number % 2 == 0 {
+                let mut findings = catalog.findings().iter();
+                findings.any(|found| {
+                    found.kind == FindingKind::HistoryLost
+                        && (found.from..=found.to).contains(&time)
+                })
+            } else {
+                let mut entries = catalog.unlogged.iter();
+                entries.any(|entry| (entry.from..=entry.to).contains(&time))
+            };
+            assert!(is_covered, "{number}");
+        }
+    }
+}

@@ -1,0 +1,61 @@
+"""A downgrade and an upgrade lose no finding, although the released version rewrites the catalog without them."""
+
+import json
+import os
+import shutil
+import tempfile
+import unittest
+
+from harness.parts import Cluster, Sidecar
+from harness.txn_client import TxnClient, new
+from harness.workplace import TARGET, Workplace
+
+
+class ReleasedCatalog(unittest.TestCase):
+    peer = "released"
+
+    def test_a_difference_is_known_to_both_versions_after_a_downgrade(self) -> None:
+        released = os.environ.get("PITR_RELEASED")
+        if not released:
+            self.skipTest("PITR_RELEASED does not name the released tikv-pitr")
+        place = Workplace(tempfile.mkdtemp(prefix="tikv-pitr-interop-"))
+        self.addCleanup(shutil.rmtree, place.folder)
+        self.addCleanup(place.stop_all)
+        if "standby" not in place.run(released, "--help"):
+            self.skipTest("this release has no catalog")
+
+        cluster, url = Cluster(place, "source").start(), f"local://{place.path('archive')}"
+        client, sidecar = TxnClient(cluster.pd), Sidecar(place, cluster, url)
+        sidecar.log_start()
+
+        def log_with(program: object) -> int:
+            sidecar.program = program
+            sidecar.start()
+            client.begin().put_together([b"logged"], [b"%d" % client.now()])
+            at: int = client.now()
+            sidecar.wait_checkpoint(at)
+            sidecar.stop()
+            return at
+
+        early = log_with(released)
+        txn = client.begin()
+        txn.prewrite(b"hidden", b"1", b"hidden", context=new("kvrpcpb.Context", txn_source=1 << 16))
+        txn.commit([b"hidden"])
+        wrong = log_with(TARGET / "tikv-pitr")
+        place.tikv_pitr("verify", "live", "-u", cluster.pd, "-s", url, "--at", wrong, ends=(20,))
+
+        log_with(released)
+        place.run(released, "keep", "downgraded", "-s", url, "--at", early)
+        self.assertNotIn(b'"findings"', place.path("archive/tikv-pitr/catalog/current").read_bytes())
+
+        verify = "verify", "restore", "-s", url, "--at", wrong
+        place.run(released, *verify, ends=(23,))
+        for _ in range(2):
+            place.tikv_pitr(*verify, ends=(23,))
+            other_keys = json.loads(place.tikv_pitr(*verify, "--prefix", "logged", "--json"))
+            self.assertNotIn("warnings", other_keys)
+            log_with(TARGET / "tikv-pitr")
+
+
+if __name__ == "__main__":
+    unittest.main()
