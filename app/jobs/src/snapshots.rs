@@ -5,8 +5,11 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use pitr_archive::inventory::LastCheck;
+use pitr_env::SystemClock;
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_format::catalog::DamagedObject;
 use pitr_foundation::time;
 use pitr_foundation::time::Schedule;
 use pitr_operations::snapshot::{due, request};
@@ -60,6 +63,27 @@ pub struct Snapshots {
     last_run: Timestamp,
     failures: u64,
     is_protected: bool,
+    /// What was recorded when the verdict was last asked.
+    known_losses: RecordedLosses,
+}
+
+/// The losses that readers and checks have recorded. Reading them takes far fewer requests than the verdict.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct RecordedLosses {
+    damage: Vec<DamagedObject>,
+    missing: Vec<(Ts, Ts)>,
+}
+
+impl RecordedLosses {
+    async fn read(host: &impl Host) -> Result<Self, Failure> {
+        let storage = host.open_archive()?;
+        let stored = pitr_archive::catalog::read(storage.as_ref(), &SystemClock::new()).await?;
+        let check = LastCheck::read(&storage).await?.unwrap_or_default();
+        Ok(RecordedLosses {
+            damage: stored.catalog.damage,
+            missing: check.missing(),
+        })
+    }
 }
 
 impl Snapshots {
@@ -77,6 +101,18 @@ impl Snapshots {
             last_run: Timestamp::now(),
             failures: 0,
             is_protected,
+            known_losses: RecordedLosses::default(),
+        }
+    }
+
+    /// Whether a loss was recorded since the last run. An archive that cannot be read is reported by the check of the age.
+    async fn has_new_losses(&mut self, host: &impl Host) -> bool {
+        match RecordedLosses::read(host).await {
+            Ok(losses) if losses != self.known_losses => {
+                self.known_losses = losses;
+                true
+            }
+            _ => false,
         }
     }
 
@@ -120,7 +156,8 @@ impl<H: Host> Job<H> for Snapshots {
         // A protected archive gets a first snapshot whatever the schedule is.
         let any = self.is_protected.then_some(Duration::MAX);
         let regular = self.times.max_age(now).or(any).filter(|_| is_due);
-        let requested = requested_age(host, is_due).await;
+        let has_new_losses = self.has_new_losses(host).await;
+        let requested = requested_age(host, is_due || has_new_losses).await;
         let Some(age) = requested.into_iter().chain(regular).min() else {
             return Ok(());
         };

@@ -155,6 +155,8 @@ impl Assessment {
             .gaps
             .iter()
             .filter(|gap| gap.cause.is_lack_of_proof())
+            // The catalog has these, and may withdraw them.
+            .filter(|gap| !matches!(gap.cause, Cause::Unmonitored(_)))
             .map(times);
         check.unproven = last_proof::joined(
             unproven

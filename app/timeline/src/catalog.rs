@@ -206,6 +206,7 @@ pub fn truncate(catalog: &mut Catalog, until: Ts) {
     catalog
         .unlogged
         .retain(|change| change.to > until || excess.next().is_none());
+    catalog.retain_findings(|finding| finding.to > until);
     catalog.seals.truncate(until);
     if let Some(copy) = &mut catalog.copy {
         copy.missed.retain(|(_, to)| *to > until.get());

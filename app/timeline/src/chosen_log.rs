@@ -260,7 +260,9 @@ is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, 
     /// The state with slices that [`ChosenLog::check`] has found to be complete before, in the same objects, unless it had a `doubt`.
     pub fn with_cached_slices(mut self, slices: Plan, doubt: Option<String>) -> CheckedState {
         // The cached proof replaces what earlier checks have recorded.
-        self.facts.gaps.retain(|gap| gap.cause.change().is_some() || matches!(gap.cause, Cause::Unmonitored(_)));
+        self.facts.gaps.retain(|gap| {
+            gap.cause.change().is_some() || matches!(gap.cause, Cause::Unmonitored(_))
+        });
         let times = (self.begin.at, self.window.restored);
         self.facts
             .gaps

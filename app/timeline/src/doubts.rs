@@ -5,14 +5,27 @@ use pitr_archive::{Archive, strays};
 use pitr_failure::{Advice, NextCommand, advice, command};
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::object_name::REPLICATION_STATE;
-use pitr_format::{Ts, difference, r_keys};
-use pitr_foundation::time;
+use pitr_format::{EncodedRange, Ts, difference, r_keys};
+use pitr_foundation::{ranges, time};
 
 /// What a gap is, and when it was.
 pub fn describe(gap: &Gap) -> String {
     let local = |ts| time::show(ts).local;
     match &gap.cause {
+        Cause::Diverged(change)
+            if difference::is_entry(change) && gap.keys != EncodedRange::ALL =>
+        {
+            let keys = gap.keys.user_keys().unwrap_or_default();
+            format!(
+                "{}, in {}",
+                describe_unlogged(change),
+                ranges::show_all_as_text(&[keys])
+            )
+        }
         Cause::Unlogged(change) | Cause::Diverged(change) => describe_unlogged(change),
+        Cause::Unmonitored(reason) if gap.up_to == Ts::MAX => {
+            format!("{reason}, since {}", local(gap.after))
+        }
         cause @ (Cause::NoSnapshot
         | Cause::OutsideLog
         | Cause::Damaged(_)
@@ -46,6 +59,9 @@ pub fn remedy(gap: &Gap) -> Advice {
         Cause::Imported if gap.up_to == Ts::MAX => {
             "wait until it has ended; `serve` then takes a snapshot".into()
         }
+        Cause::Unmonitored(_) if gap.up_to == Ts::MAX => {
+            "make the status address of each store reachable from `serve`, or set `unlogged-check-interval` to 0 to do without this check".into()
+        }
         _ => advice!["take a snapshot with ", NextCommand::snapshot_create()],
     }
 }
@@ -60,7 +76,7 @@ pub fn describe_unlogged(change: &UnloggedChange) -> String {
     }
     let what = match change.kind {
         _ if difference::is_entry(change) => {
-            "`verify live` found that the archive differs from the cluster, by a change"
+            "the archive was found to differ from the cluster, by a change"
         }
         UnloggedKind::RangeDelete => "a range of keys was deleted, bypassing the log,",
         UnloggedKind::Ingest => "files were ingested, bypassing the log,",

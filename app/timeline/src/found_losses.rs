@@ -1,4 +1,4 @@
-//! Records the losses in the log that a restore finds, so that monitoring stops offering the times that need those objects.
+//! Records the losses in the log that a reader finds, so that monitoring stops offering the times that need those objects.
 
 use pitr_archive::Damage;
 use pitr_archive::inventory::gaps::last_dependent_commit;
@@ -16,8 +16,7 @@ use super::last_proof::{self, LastCheck, Look};
 impl Timeline {
     /// `failure` has another code if a truncation has removed the object.
     fn records(&self, failure: &Failure) -> bool {
-        self.records_log_losses
-            && matches!(failure.code, Code::ArchiveDamaged | Code::ArchiveIncomplete)
+        !self.is_read_only && matches!(failure.code, Code::ArchiveDamaged | Code::ArchiveIncomplete)
     }
 
     /// Records a log file or a meta that is missing or damaged, and ignores other objects.

@@ -22,6 +22,7 @@ pub mod chosen_log;
 pub mod completeness;
 pub mod derivation;
 pub mod doubts;
+pub mod findings;
 #[cfg(test)]
 mod fixture;
 mod found_losses;
@@ -83,10 +84,8 @@ pub struct Timeline {
     pub temp_dir: Option<PathBuf>,
     /// What reads the files of its snapshots.
     pub tables: Tables,
-    /// Damage that is found is not recorded in the catalog.
+    /// Losses that are found are not recorded in the archive.
     pub is_read_only: bool,
-    /// A reader that finds a loss in the log records it for `status`. Restores and their tests set this.
-    pub records_log_losses: bool,
     /// When queries use the key sections of the index.
     pub key_index: KeyIndexLimits,
 }
@@ -122,7 +121,6 @@ impl Timeline {
             temp_dir: None,
             tables: Tables::rocks(),
             is_read_only: false,
-            records_log_losses: false,
             key_index: KeyIndexLimits::default(),
             archive,
         })

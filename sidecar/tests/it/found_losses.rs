@@ -1,4 +1,4 @@
-//! `status` reports a loss in the log as soon as a restore has found it.
+//! `status` reports a loss in the log as soon as a reader has found it.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use pitr_format::object_name::{LOG_SUFFIX, META_INDEX_DIR};
 
 use crate::command::tikv_pitr;
 use crate::encryption::{assert_restores, files_below};
-use crate::system::{Client, Cluster, Sidecar, Storage, load};
+use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
 
 #[test]
 fn a_loss_that_a_restore_finds_is_reported_until_it_is_repaired() {
@@ -83,4 +83,31 @@ fn a_loss_that_a_restore_finds_is_reported_until_it_is_repaired() {
         verify(&["data"]).json();
     }
     assert!(is_offered());
+}
+
+#[test]
+fn a_loss_that_a_query_finds_is_recorded_and_a_snapshot_follows() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    let (client, url) = (Client::of(&cluster), archive.url());
+    cluster.log_start_with(&url, &["--with-snapshot"]).json();
+    let sidecar = Sidecar::start(&cluster);
+    client.write(&load(1));
+    cluster.wait_checkpoint(client.now());
+    sidecar.stop();
+    for file in files_below(&archive.dir().join("v1")) {
+        if file.to_string_lossy().ends_with(LOG_SUFFIX) {
+            fs::remove_file(file).unwrap();
+        }
+    }
+
+    let task = || cluster.log_status()["tasks"][0].clone();
+    assert!(task()["verdict"]["defect"].is_null());
+    assert_eq!(tikv_pitr(&["scan", "-s", &url]).code, 20);
+    assert_eq!(task()["verdict"]["defect"]["grade"], "refused");
+
+    let sidecar = Sidecar::start_with_args(&cluster, "", &["-s", &url]);
+    wait_until("a snapshot ends the gap", || {
+        task()["verdict"]["defect"].is_null()
+    });
+    sidecar.stop();
 }

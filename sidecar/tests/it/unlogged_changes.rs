@@ -138,3 +138,55 @@ fn a_snapshot_is_taken_on_request_although_there_is_one() {
     assert_eq!(create("other").error()["code"], "PITR1302");
     sidecar.stop();
 }
+
+#[test]
+fn a_range_delete_just_before_the_end_of_serve_is_recorded() {
+    let (logged, sidecar) = Logged::start("unlogged-check-interval = \"1h\"\n");
+    logged.delete_range();
+    logged.client.put(b"c1", b"1");
+    logged.cluster.wait_checkpoint(logged.client.now());
+    sidecar.stop();
+
+    let restored = logged.restore(&[]);
+    let output = restored.stdout + &restored.stderr;
+    assert!(output.contains("a range of keys was deleted"), "{output}");
+    assert!(!output.contains("verified:    yes"), "{output}");
+}
+
+#[test]
+fn times_are_unproven_while_the_metrics_of_a_store_cannot_be_read() {
+    let cluster = Cluster::start_with(|config| config.status_addr = None);
+    let (client, archive) = (Client::of(&cluster), Storage::new());
+    cluster.log_start(&archive.url()).json();
+    let sidecar = Sidecar::start_with(&cluster, QUICK_CHECKS);
+    let defect = || cluster.log_status()["tasks"][0]["verdict"]["defect"].to_string();
+    wait_until("the blind detector is reported", || {
+        defect().contains("cannot be read")
+    });
+
+    client.put(b"a1", b"1");
+    cluster.wait_checkpoint(client.now());
+    sidecar.stop();
+    let verified = tikv_pitr(&[
+        "verify",
+        "restore",
+        "--json",
+        "--at",
+        "latest",
+        "-s",
+        &archive.url(),
+    ])
+    .json();
+    assert_eq!(verified["completeness"], "unknown");
+    assert!(
+        verified["warnings"]
+            .to_string()
+            .contains("are not detected"),
+        "{verified}"
+    );
+
+    // Turning the check off ends the interval, so that the next snapshot is exact.
+    let sidecar = Sidecar::start_with(&cluster, "unlogged-check-interval = \"0s\"\n");
+    wait_until("the interval has ended", || defect().contains(" between "));
+    sidecar.stop();
+}

@@ -1,6 +1,5 @@
-//! A log whose history GC has removed continues after the gap, in the same archive. The gap stays visible: no meta covers it,
-//! so `gaps` reports it and no restore leads across. A new snapshot has everything that the cluster holds, so every moment
-//! after it can be restored again.
+//! A log whose history GC has removed continues after the gap, in the same archive. The gap is recorded in the catalog before the
+//! checkpoint passes it, so it is never offered. A new snapshot has all data of the cluster, so later times can be restored again.
 
 use std::time::Duration;
 
@@ -8,10 +7,11 @@ use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_format::finding::{Finding, FindingKind};
 use pitr_foundation::cluster::{Cluster, gc_holds};
 use pitr_foundation::{storage, time};
 use pitr_storage::SharedStorage;
-use pitr_timeline::lineage;
+use pitr_timeline::{catalog, findings, lineage};
 
 use crate::snapshot::request::{read, require_snapshot};
 
@@ -46,9 +46,24 @@ pub async fn skip(
             .unwrap_or_else(|| "cannot set a GC safepoint at PD's current time".to_owned());
         return Err(Failure::new(Code::HistoryGone, what));
     }
-    let reason = format!("GC removed changes after {}", time::line(checkpoint));
-    require_snapshot(cluster, &storage::uri_of_task(&task.info), from, reason).await?;
+    record(archive, checkpoint, from).await?;
+    let uri = storage::uri_of_task(&task.info);
+    require_snapshot(cluster, &uri, from, describe(checkpoint)).await?;
     Ok(from)
+}
+
+/// Records that the log lacks the changes after `checkpoint` and up to `from`.
+pub async fn record(archive: &SharedStorage, checkpoint: Ts, from: Ts) -> Result<(), Failure> {
+    let finding = Finding::new(
+        FindingKind::HistoryLost,
+        (checkpoint, from),
+        describe(checkpoint),
+    );
+    findings::record(&catalog::open(archive).await?, &[finding]).await
+}
+
+fn describe(checkpoint: Ts) -> String {
+    format!("GC removed changes after {}", time::line(checkpoint))
 }
 
 /// What an operator should know of the archives of these tasks.

@@ -49,7 +49,7 @@ impl Interval {
             up_to: gap.up_to.min(until.next()),
             keys: gap.keys.user_keys().into_iter().collect(),
             reason: Some(gap.cause.to_string()),
-            is_uncaptured: gap.cause != Cause::Imported,
+            is_uncaptured: matches!(gap.cause, Cause::Uncaptured | Cause::UncapturedInSnapshot),
             ..Interval::default()
         }
     }

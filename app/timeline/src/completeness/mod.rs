@@ -109,8 +109,11 @@ impl Completeness {
             unproven.push(Interval::of_unproven(&gap, until));
         }
         for (grade, gap) in &findings.findings {
-            let is_of_snapshot = matches!(gap.cause, Cause::UncapturedInSnapshot | Cause::Imported);
-            if *grade == Grade::Unproven && is_of_snapshot {
+            let is_beyond_proof = matches!(
+                gap.cause,
+                Cause::UncapturedInSnapshot | Cause::Imported | Cause::Unmonitored(_)
+            );
+            if *grade == Grade::Unproven && is_beyond_proof {
                 unproven.push(Interval::of_unproven(gap, until));
             }
         }

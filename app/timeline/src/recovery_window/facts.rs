@@ -15,7 +15,7 @@ use crate::base::Snapshot;
 use crate::br::BrWindow;
 use crate::last_proof::{Hole, LastProof, joined};
 use crate::last_runs::{self, Kind, LastRun, Outcome};
-use crate::{Timeline, archive_cost};
+use crate::{Timeline, archive_cost, findings};
 
 /// The state of an archive. Reading it takes no meta, no log file and no SST file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,6 +39,7 @@ impl ArchiveFacts {
         );
         let mut facts = ArchiveFacts::of(timeline, inventory?);
         (facts.state.verifications, facts.state.cost) = (verifications?, cost?);
+        facts.state.confirmed_at = confirmed_at(timeline, &facts.state.verifications);
         facts.state.restore_seconds = restore_seconds(&facts.state, facts.newest_snapshot_bytes);
         facts.state.br = BrWindow::read(timeline, &facts.inventory.facts).await?;
         Ok(facts)
@@ -58,6 +59,7 @@ impl ArchiveFacts {
                 .filter_map(DamagedSnapshot::of)
                 .collect(),
             bypasses: bypasses(facts),
+            difference: findings::newest_difference(timeline.archive().catalog()),
             pins: timeline
                 .archive()
                 .catalog()
@@ -98,6 +100,16 @@ impl Deref for ArchiveFacts {
     fn deref(&self) -> &ArchiveState {
         &self.state
     }
+}
+
+fn confirmed_at(timeline: &Timeline, runs: &[LastRun]) -> Option<time::Shown> {
+    let by_snapshot = timeline.archive().catalog().audit.confirmed;
+    let newest = runs
+        .iter()
+        .filter(|run| run.kind == Kind::Live && run.outcome == Outcome::Passed)
+        .map(|run| run.moment.ts())
+        .fold(by_snapshot, Ts::max);
+    (!newest.is_zero()).then(|| time::show(newest))
 }
 
 /// How long a restore to the end of the log takes that begins with the newest snapshot.

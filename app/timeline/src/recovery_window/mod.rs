@@ -50,6 +50,12 @@ pub struct ArchiveState {
     /// The last `verify restore` and `verify live` that came to a result.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub verifications: Vec<LastRun>,
+    /// The last point in time at which the cluster has confirmed the log: by a snapshot, or by `verify live`. Absent if it never has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed_at: Option<Shown>,
+    /// The keys and times of the newest difference between the log and the cluster; absent if the log has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub difference: Option<String>,
     /// When the snapshots in the archive were taken with which a restore can begin, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<Shown>,

@@ -8,7 +8,7 @@ use pitr_authority::claim::object;
 use pitr_cluster::kv::KvClient;
 use pitr_format::catalog::{Catalog, UnloggedChange, UnloggedKind};
 use pitr_format::ingested::Ingested;
-use pitr_operations::snapshot::request::require_snapshot;
+use pitr_operations::snapshot::request::{SNAPSHOT_DUE, require_snapshot};
 use pitr_proto::backup::Metadata;
 use pitr_timeline::{catalog, ingest_notes};
 use prost::Message;
@@ -17,6 +17,7 @@ use super::scene::{Scene, block_on, connect, open};
 use crate::command::tikv_pitr;
 use crate::gaps::{metas, remove};
 use crate::modelled::flip_bit;
+use crate::pauses::Keys;
 use crate::r_keys::attribute_to_older_sidecar;
 use crate::system::{Client, Cluster, Storage};
 use crate::troubles::run_gc;
@@ -110,6 +111,9 @@ pub fn accept_gap(scene: &mut Scene) {
             "--json",
         ])
         .json();
+    // Before any check has run, and before the checkpoint of the archive has passed the gap.
+    let task = &scene.cluster.log_status()["tasks"][0];
+    assert_eq!(task["verdict"]["defect"]["grade"], "refused", "{task}");
     scene.log_changes();
 }
 
@@ -143,6 +147,15 @@ pub fn find_difference(scene: &mut Scene) {
         .fails_with(20, &["1 of the keys", "tikv-pitr history KEY"]);
     let status = scene.cluster.run(&["status"]).stdout;
     assert!(status.contains("verify live:    failed in "), "{status}");
+    // Missing keys are known to be missing only from the comparison on. Without its request, no snapshot ends that meanwhile.
+    let key = format!("{SNAPSHOT_DUE}{}", scene.archive.url());
+    let (keys, request) = (
+        Keys::of(&scene.cluster),
+        Keys::of(&scene.cluster).get(&key).unwrap(),
+    );
+    keys.delete(&key);
+    scene.log_changes();
+    keys.put(key, request);
 }
 
 /// As `log start --take-over` leaves an archive from which it cannot remove the log of a clone.

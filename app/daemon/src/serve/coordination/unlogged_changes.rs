@@ -17,16 +17,17 @@ use pitr_coordinator::store_counts::{COUNTERS, Counts, Readings, changes};
 use pitr_failure::Failure;
 use pitr_format::catalog::{UnloggedChange, UnloggedKind};
 use pitr_format::{Ts, tidb_keys};
-use pitr_foundation::cluster::{Cluster, store_metrics, tidb};
+use pitr_foundation::cluster::{Cluster, reachability, store_metrics, tidb};
 use pitr_foundation::storage::uri_of_task;
 use pitr_foundation::{ranges, time};
 use pitr_operations::snapshot::request::{self, REPEATED_SNAPSHOT_INTERVAL, SnapshotDue};
 use pitr_proto::metapb::Store;
 use pitr_storage::SharedStorage;
-use pitr_timeline::{base, catalog, doubts};
+use pitr_timeline::{base, catalog, doubts, findings};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
+use super::blind_stores::{BlindStores, Blindness};
 use crate::config::Config;
 use crate::serve::OpenStorage;
 use crate::serve::own_thread::on_own_thread;
@@ -43,14 +44,17 @@ const MAX_EXPLAINED: Duration = Duration::from_secs(600);
 /// The schema of TiDB is read like the counts of a store with this id, which none has.
 const SCHEMA: u64 = 0;
 
-/// `others`, and the check for changes that bypass the log.
-pub(super) fn with_unlogged_changes(cluster: &Cluster, config: &Config, others: Beside) -> Beside {
+/// `others`, and the check for changes that bypass the log. When `leaving` turns true, each check runs once more and drops its receiver.
+pub(super) fn with_unlogged_changes(
+    cluster: &Cluster,
+    config: &Config,
+    leaving: watch::Sender<bool>,
+    others: Beside,
+) -> Beside {
     let interval = config.unlogged_check_interval.get();
-    if interval.is_zero() {
-        return others;
-    }
     let (cluster, open_storage) = (cluster.clone(), storage::opener(config));
     Arc::new(move |coordinated| {
+        let leaving = leaving.subscribe();
         let watcher = Watcher {
             cluster: cluster.clone(),
             open_storage: open_storage.clone(),
@@ -60,11 +64,11 @@ pub(super) fn with_unlogged_changes(cluster: &Cluster, config: &Config, others: 
             known: None,
             stored_at: None,
             imports: None,
-            unread: BTreeSet::new(),
+            blind: BlindStores::default(),
         };
         let others = others(coordinated);
         Box::pin(async move {
-            tokio::join!(watcher.run(), others);
+            tokio::join!(watcher.run(leaving), others);
         })
     })
 }
@@ -105,17 +109,28 @@ struct Watcher {
     known: Option<Readings>,
     stored_at: Option<Instant>,
     imports: Option<Imports>,
-    /// The stores whose metrics could not be read last time.
-    unread: BTreeSet<u64>,
+    blind: BlindStores,
 }
 
 impl Watcher {
-    async fn run(mut self) {
+    async fn run(mut self, mut leaving: watch::Receiver<bool>) {
         let mut is_failing = false;
         loop {
-            if self.hold.wait_for(String::is_empty).await.is_err() {
+            tokio::select! {
+                biased;
+                is_released = async { self.hold.wait_for(String::is_empty).await.is_ok() } => if !is_released { return },
+                () = until_set(&mut leaving) => return,
+            }
+            if self.interval.is_zero() {
+                // The user does without the check, so nothing would ever end an open finding.
+                if let Err(failure) = self.record_blindness(Blindness::Ended).await {
+                    tracing::info!(reason = failure.one_line(), "the catalog cannot be updated");
+                }
                 return;
             }
+
+            // The last check must begin after the last flush.
+            let is_last = *leaving.borrow();
             let checked = self.check().await;
             if let (Err(failure), false) = (&checked, is_failing) {
                 let (task, reason) = (&self.task.name, failure.one_line());
@@ -126,7 +141,13 @@ impl Watcher {
                 );
             }
             is_failing = checked.is_err();
-            sleep(self.interval).await;
+            if is_last {
+                return;
+            }
+            tokio::select! {
+                () = sleep(self.interval) => {}
+                () = until_set(&mut leaving) => {}
+            }
         }
     }
 
@@ -138,7 +159,6 @@ impl Watcher {
             None => self.load(&key).await?,
         };
         let (current, stores) = self.read_stores().await?;
-        self.report_unread(&stores, &current);
         let now = self.cluster.now().await?;
         let is_changed = current
             .iter()
@@ -161,9 +181,12 @@ impl Watcher {
                     .await?;
             }
         }
+        self.check_blindness((&known, &current), &stores, now)
+            .await?;
+
         let mut next = known;
         next.extend(current);
-        next.retain(|store, _| stores.contains(store));
+        next.retain(|id, _| *id == SCHEMA || stores.iter().any(|store| store.id == *id));
         let value = serde_json::to_vec(&next).map_err(Failure::internal)?;
         self.known = Some(next);
         if is_changed
@@ -178,18 +201,55 @@ impl Watcher {
         Ok(())
     }
 
-    fn report_unread(&mut self, stores: &BTreeSet<u64>, read: &Readings) {
-        let is_unread = |store: &u64| *store != SCHEMA && !read.contains_key(store);
-        let unread: BTreeSet<_> = stores.iter().copied().filter(is_unread).collect();
-        for store in unread.difference(&self.unread) {
-            tracing::warn!(
-                task = self.task.name,
-                store,
-                "the metrics of a store cannot be read, so its range deletes and ingested files are not noticed; \
-                 make its status address reachable from here"
-            );
+    async fn check_blindness(
+        &mut self,
+        (known, current): (&Readings, &Readings),
+        stores: &[Store],
+        now: Ts,
+    ) -> Result<(), Failure> {
+        let is_unread = |store: &&Store| !current.contains_key(&store.id);
+        let unread: Vec<_> = stores.iter().filter(is_unread).cloned().collect();
+        let down = reachability::find_unreachable(&unread).await;
+        let unread: BTreeSet<_> = unread.iter().map(|store| store.id).collect();
+        let running = unread
+            .iter()
+            .copied()
+            .filter(|store| !down.contains_key(store))
+            .collect();
+
+        // The state advances only once the archive has the change.
+        let mut blind = self.blind.clone();
+        if let Some(change) = blind.update((known, current), (&unread, &running), now) {
+            self.record_blindness(change).await?;
         }
-        self.unread = unread;
+        self.blind = blind;
+        Ok(())
+    }
+
+    async fn record_blindness(&self, change: Blindness) -> Result<(), Failure> {
+        let storage = (self.open_storage)(&self.task.info)?;
+        let (task, now) = (self.task.name.clone(), self.cluster.now().await?);
+        on_own_thread(async move || {
+            let archive = catalog::open(&storage).await?;
+            let is_open = findings::unmonitored(archive.catalog()).next().is_some();
+            match change {
+                Blindness::Began(finding) => {
+                    tracing::warn!(
+                        task,
+                        "{}; make its status address reachable from here",
+                        finding.detail
+                    );
+                    archive_identity::check_presence(&storage).await?;
+                    // An earlier coordinator may have recorded it.
+                    let new = (!is_open).then_some(finding);
+                    findings::record(&archive, new.as_slice()).await
+                }
+                _ if !is_open => Ok(()),
+                Blindness::Ended => findings::end_unmonitored(&archive, Some(now)).await,
+                Blindness::Withdrawn => findings::end_unmonitored(&archive, None).await,
+            }
+        })
+        .await
     }
 
     /// What the last coordinator has read. Follows the imports from then on.
@@ -210,20 +270,15 @@ impl Watcher {
         Ok(self.known.insert(readings.unwrap_or_default()).clone())
     }
 
-    /// The counts of the stores that answer, and the ids of all.
-    async fn read_stores(&self) -> Result<(Readings, BTreeSet<u64>), Failure> {
+    /// The counts of the stores that answer, and all stores.
+    async fn read_stores(&self) -> Result<(Readings, Vec<Store>), Failure> {
         let (stores, at) = (self.cluster.tikv_stores().await?, self.cluster.now().await?);
-        let ids = stores
-            .iter()
-            .map(|store| store.id)
-            .chain([SCHEMA])
-            .collect();
         let metrics = &self.cluster.metrics;
         let read = |store: Store| async move {
             let page = metrics.read(&status_address(&store).await).await;
             Some((store.id, (at.get(), Counts::read(&page.ok()?))))
         };
-        let reads = futures::stream::iter(stores)
+        let reads = futures::stream::iter(stores.clone())
             .map(read)
             .buffer_unordered(store_metrics::CONCURRENCY);
         let mut readings: Vec<_> = reads.collect().await;
@@ -237,8 +292,13 @@ impl Watcher {
             let counts = changed_at.map(Counts::of_schema);
             readings.push(counts.map(|counts| (SCHEMA, (at.get(), counts))));
         }
-        Ok((readings.into_iter().flatten().collect(), ids))
+        Ok((readings.into_iter().flatten().collect(), stores))
     }
+}
+
+async fn until_set(flag: &mut watch::Receiver<bool>) {
+    // Without its sender, the coordinator is ending anyway.
+    let _ = flag.wait_for(|is_set| *is_set).await;
 }
 
 /// Records changes that no log contains, and requires a snapshot after them. Those from before the archive do not concern it.
