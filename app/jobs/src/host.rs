@@ -9,6 +9,7 @@ use pitr_archive::sorted::SortedReport;
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
 use pitr_foundation::ranges::RawRange;
 use pitr_operations::snapshot::backup::SnapshotReport;
 use pitr_operations::snapshot::request::SnapshotDue;
@@ -22,6 +23,11 @@ use pitr_timeline::last_runs::LastRun;
 pub trait SourceCluster: Sync {
     /// The ID of the cluster.
     fn cluster_id(&self) -> u64;
+
+    /// The connection for reading its data; `None` if the cluster is only simulated.
+    fn cluster(&self) -> Option<Cluster> {
+        None
+    }
 
     /// PD's current time.
     async fn now(&self) -> Result<Ts, Failure>;

@@ -3,6 +3,7 @@
 //! A [`Job`] reaches the cluster and the process only through a [`Host`], so that the life-cycle test runs the same code as the daemon.
 //! The job of the second copy is `pitr_copy::Copier::follow`.
 
+mod audit;
 mod br_backups;
 mod completeness;
 mod derived_snapshots;
@@ -19,6 +20,7 @@ mod volume_sorting;
 
 use std::time::Duration;
 
+pub use audit::Audit;
 pub use br_backups::BrBackups;
 pub use completeness::Completeness;
 pub use derived_snapshots::DerivedSnapshots;

@@ -118,7 +118,12 @@ impl ArchiveArgs {
             ..LogSource::at(timeline, When::given(point))
         };
         let shown = Arc::new(Progress::default());
-        let verifying = verification::run(source, temp_dir, live, shown.clone());
+        let verifying = verification::run(
+            source,
+            temp_dir,
+            live.map(verification::Live::Requested),
+            shown.clone(),
+        );
         progress::restoring(verifying, &shown).await
     }
 }

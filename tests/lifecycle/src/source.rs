@@ -8,6 +8,7 @@ use pitr_format::object_name::{LOG_SUFFIX, META_DIR, SNAPSHOT_HEAD};
 use pitr_format::{EncodedRange, KvRecord, Ts, r_keys};
 use pitr_foundation::ranges;
 use pitr_operations::verification::difference;
+use pitr_operations::verification::differing_keys::{Comparison, DifferingRange};
 use pitr_storage::SharedStorage;
 use pitr_timeline::{LogSource, When, catalog, ingest_notes, snapshot_folders};
 
@@ -328,7 +329,12 @@ impl World {
         }
         let recording = async {
             let source = LogSource::at(self.timeline(self.shared()).await?, When::at(compared));
-            difference::record(&source.open().await?, now).await
+            // The oracle does not distinguish the keys of a lost transaction from the others.
+            let everywhere = DifferingRange {
+                last: vec![0xFF; 8].into(),
+                ..DifferingRange::of_key(b"", Comparison::OtherValue, None)
+            };
+            difference::record(&source.open().await?, now, &[everywhere]).await
         };
         match recording.await {
             Ok(true) => {

@@ -1,67 +1,99 @@
-//! Makes a difference between an archive and its cluster known to all readers, and requests the snapshot that ends it.
+//! Makes a difference between an archive and its running cluster known to all readers, and requests the snapshot that ends it.
 
-use pitr_archive::verdict::{Cause, Gap};
+use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
 use pitr_failure::Failure;
-use pitr_format::{Ts, difference};
+use pitr_format::Ts;
+use pitr_format::finding::{Finding, FindingKind};
 use pitr_foundation::cluster::Cluster;
 use pitr_timeline::last_runs::{self, Kind, Outcome};
-use pitr_timeline::{CheckedState, Timeline, catalog, lineage};
+use pitr_timeline::{CheckedState, Timeline, findings, lineage};
 
+use super::differing_keys::DifferingRange;
 use crate::snapshot::request::require_snapshot;
 
-/// Reports that `state` differs from `cluster`. Fails if the archive has another history than that cluster.
-pub(super) async fn report(cluster: &Cluster, state: &CheckedState) -> Result<(), Failure> {
+const DETAIL: &str = "`verify live` found that the archive differs from the cluster";
+
+/// Reports that `state` differs from `cluster`. Returns false if a known change explains that, and fails if the archive has another
+/// history than that cluster.
+pub(super) async fn report(
+    cluster: &Cluster,
+    state: &CheckedState,
+    differing: &[DifferingRange],
+) -> Result<bool, Failure> {
     lineage::check_cluster(cluster, &state.storage).await?;
     let now = cluster.now().await?;
-    let recorded = record(state, now).await;
+    let recorded = record(state, now, differing).await;
     // The snapshot is also needed if this process cannot write to the archive.
     if recorded != Ok(false) {
-        let reason = "`verify live` found that the archive differs from the cluster".to_owned();
-        require_snapshot(cluster, &state.slices.uri, now, reason).await?;
+        require_snapshot(cluster, &state.slices.uri, now, DETAIL.to_owned()).await?;
     }
-    recorded.map(drop)
+    recorded
 }
 
-/// Records in the catalog that `state` differed from what the cluster showed of it at `now`. Returns false, and records nothing, if a
-/// known change explains that.
-pub async fn record(state: &CheckedState, now: Ts) -> Result<bool, Failure> {
+/// Records in the catalog that `state` differed from what the cluster showed of it at `now`. Returns false, and records nothing, if
+/// known changes explain that.
+pub async fn record(
+    state: &CheckedState,
+    now: Ts,
+    differing: &[DifferingRange],
+) -> Result<bool, Failure> {
     let Some(origin) = state.verdict().and_then(|verdict| verdict.origin) else {
         return Ok(false);
     };
+    let compared = state.restored;
     let timeline = Timeline::open(state.storage.clone(), state.env.clone()).await?;
-    let facts = timeline
-        .inventory(Some(state.restored))
-        .await?
-        .facts
-        .for_keys(state.slices.ranges.clone());
-    // Range deletes and ingests also change what the cluster shows of earlier times.
-    let is_explanation = |gap: &Gap| match gap.cause {
-        Cause::Unlogged(_) | Cause::Imported => true,
-        Cause::Diverged(_) => gap.up_to <= state.restored,
-        _ => false,
-    };
-    if facts.from_origin(origin, now).gaps().any(is_explanation) {
+    let facts = timeline.inventory(Some(compared)).await?.facts;
+
+    let runs = last_runs::read(&state.storage).await?;
+    let equal_at = runs
+        .iter()
+        .filter(|run| run.kind == Kind::Live && run.outcome == Outcome::Passed)
+        .map(|run| run.moment.ts())
+        .filter(|at| *at <= compared)
+        .fold(origin.based_on, Ts::max);
+
+    let mut found = Vec::new();
+    for range in differing {
+        // A range delete also removes the keys from earlier times, so the archive may be right until the comparison. The second
+        // interval does the same for an ingest, so that no snapshot from before it ends the difference.
+        let intervals = if range.is_only_in_archive {
+            vec![(equal_at, now)]
+        } else {
+            vec![(equal_at, compared), (compared, now)]
+        };
+        for times in intervals.into_iter().filter(|(from, to)| from < to) {
+            found
+                .push(Finding::new(FindingKind::Difference, times, DETAIL).of_keys(range.bounds()));
+        }
+    }
+    found.retain(|finding| !is_explained(&facts, origin, finding, (compared, now)));
+    if found.is_empty() {
         return Ok(false);
     }
-    let runs = last_runs::read(&state.storage).await?;
-    let passed = runs
-        .iter()
-        .filter(|run| run.kind == Kind::Live && run.outcome == Outcome::Passed);
-    let equal_at = passed
-        .map(|run| run.moment.ts())
-        .filter(|at| *at <= state.restored)
-        .fold(origin.based_on, Ts::max);
-    // The second entry covers an unnoticed range delete or ingest after the compared time.
-    let entries = [
-        difference::entry(equal_at, state.restored),
-        difference::entry(state.restored, now),
-    ];
-    catalog::record(timeline.archive(), |catalog| {
-        entries
-            .iter()
-            .flatten()
-            .for_each(|entry| catalog.put_unlogged(*entry))
-    })
-    .await?;
+
+    findings::record(timeline.archive(), &found).await?;
     Ok(true)
+}
+
+/// Returns whether a recorded change accounts for a difference at the time `compared`, in data that was read until `read_until`.
+pub(super) fn is_explained(
+    facts: &Facts,
+    origin: Origin,
+    finding: &Finding,
+    (compared, read_until): (Ts, Ts),
+) -> bool {
+    let keys = finding.keys();
+    let is_explanation = |gap: &Gap| match gap.cause {
+        // Range deletes and ingests also change what the cluster shows of earlier times.
+        Cause::Unlogged(_) | Cause::Imported => true,
+        Cause::Diverged(_) => {
+            gap.up_to <= compared && gap.keys.intersect(&keys).as_ref() == Some(&keys)
+        }
+        _ => false,
+    };
+    let facts = facts.clone().for_keys(vec![keys.clone()]);
+    facts
+        .from_origin(origin, read_until)
+        .gaps()
+        .any(is_explanation)
 }

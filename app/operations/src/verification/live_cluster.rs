@@ -1,6 +1,7 @@
 //! Compares what a running cluster shows at a moment with what the archive has: by a digest, and where that differs, key by key.
 
 use std::cmp::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
@@ -9,11 +10,11 @@ use pitr_failure::Failure;
 use pitr_format::digest::QuickDigest;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, scan};
-use pitr_foundation::ranges::RawRange;
 use pitr_restore_worker::Env;
 use pitr_restore_worker::browse::{BrowseError, keys_at};
 use pitr_restore_worker::engine::rocks::RocksEngine;
 
+use super::differing_keys::{Collector, Comparison, DifferingKeys};
 use crate::past::scan::read_engine;
 
 /// A partition with more regions than this has small ones, whose scans mostly wait for answers.
@@ -21,33 +22,55 @@ const REGIONS_PER_SCAN: usize = 128;
 /// For each partition.
 const SCANS_AT_A_TIME: usize = 8;
 
+/// The running cluster with which an archive is compared.
+#[derive(Clone, Copy)]
+pub enum Live<'a> {
+    /// For a user, who wants to know soon whether a restore equals it.
+    Requested(&'a Cluster),
+    /// For the audit of the log, which reads this many bytes a second, and ignores what TiDB does past every log.
+    Audited(&'a Cluster, u64),
+}
+
+impl<'a> Live<'a> {
+    pub(super) fn cluster(self) -> &'a Cluster {
+        let (Live::Requested(cluster) | Live::Audited(cluster, _)) = self;
+        cluster
+    }
+
+    pub(super) fn is_audit(self) -> bool {
+        matches!(self, Live::Audited(..))
+    }
+}
+
 /// See the module.
 pub(super) struct LiveCluster {
     cluster: Cluster,
     client: KvClient,
     at: Ts,
+    /// The rate of an audit, and the lock that its partitions take turns to wait under.
+    audit_rate: Option<tokio::sync::Mutex<u64>>,
 }
-
-/// Keys whose values differ, or that only one side has.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RangeDifference {
-    /// They lie in it.
-    pub range: RawRange,
-    /// How many there are.
-    pub keys: u64,
-    /// The first of them.
-    pub first_key: Bytes,
-}
-
-/// The first key that differs, and how many do.
-type Found = Option<(Bytes, u64)>;
 
 impl LiveCluster {
-    pub fn new(cluster: &Cluster, at: Ts) -> Self {
+    pub fn new(live: Live<'_>, at: Ts) -> Self {
+        let audit_rate = match live {
+            Live::Requested(_) => None,
+            Live::Audited(_, rate) => Some(rate.into()),
+        };
         LiveCluster {
-            cluster: cluster.clone(),
-            client: cluster.kv(),
+            cluster: live.cluster().clone(),
+            client: live.cluster().kv(),
             at,
+            audit_rate,
+        }
+    }
+
+    /// Waits until an audit may read so many more bytes.
+    pub async fn pace(&self, env: &Env, bytes: u64) {
+        if let Some(rate) = &self.audit_rate {
+            let rate = rate.lock().await;
+            let pause = Duration::from_secs_f64(bytes as f64 / (*rate).max(1) as f64);
+            env.clock.sleep(pause).await;
         }
     }
 
@@ -76,12 +99,15 @@ impl LiveCluster {
         engine: &RocksEngine,
         env: &Env,
         range: &EncodedRange,
-    ) -> Result<Option<RangeDifference>, Failure> {
-        let Some(keys) = range.user_keys() else {
-            return Ok(None);
+    ) -> Result<DifferingKeys, Failure> {
+        let Some((first, end)) = range.user_keys() else {
+            return Ok(DifferingKeys::default());
         };
-        let mut scan = self.client.scan(keys.0.clone(), keys.1.clone(), self.at);
-        let (mut found, mut start, mut is_end) = (Found::None, range.start.clone(), false);
+        let has_tidb = self.audit_rate.is_some() && self.client.tidb_schema().await?.is_some();
+        let mut collector = Collector::new(has_tidb);
+
+        let mut scan = self.client.scan(first, end, self.at);
+        let (mut start, mut is_end) = (range.start.clone(), false);
         while !is_end {
             let page = scan.next_page().await?;
             is_end = page.is_none();
@@ -95,19 +121,11 @@ impl LiveCluster {
                 self.at,
                 EncodedRange::new(start, end.clone()),
             );
-            let differing =
-                read_engine(env, move || compare_page(&engine, &part, at, &page)).await?;
-            if let Some((key, count)) = differing {
-                let (_, keys) = found.get_or_insert((key, 0));
-                *keys += count;
-            }
+            let comparing = move || compare_page(&engine, &part, at, &page, collector);
+            collector = read_engine(env, comparing).await?;
             start = end;
         }
-        Ok(found.map(|(first_key, count)| RangeDifference {
-            range: keys,
-            keys: count,
-            first_key,
-        }))
+        Ok(collector.finish())
     }
 }
 
@@ -117,12 +135,8 @@ fn compare_page(
     range: &EncodedRange,
     at: Ts,
     page: &[(Bytes, Bytes)],
-) -> Result<Found, BrowseError> {
-    let mut found = Found::None;
-    let mut differs = |key: &[u8]| {
-        let (_, count) = found.get_or_insert((Bytes::copy_from_slice(key), 0));
-        *count += 1;
-    };
+    mut collector: Collector,
+) -> Result<Collector, BrowseError> {
     let mut page = page.iter().peekable();
     for key in keys_at(engine, range, [at]) {
         let key = key?;
@@ -131,14 +145,18 @@ fn compare_page(
             continue;
         };
         while let Some((only_there, _)) = page.next_if(|(other, _)| other[..] < key.user_key[..]) {
-            differs(only_there);
+            collector.add(only_there, Comparison::OnlyInCluster, None);
         }
+
         let same_key =
             page.next_if(|(other, _)| other.as_ref().cmp(&key.user_key) == Ordering::Equal);
-        if same_key.is_none_or(|(_, other)| *other != value) {
-            differs(&key.user_key);
-        }
+        let comparison = match same_key {
+            Some((_, other)) if *other == value => Comparison::Equal,
+            Some(_) => Comparison::OtherValue,
+            None => Comparison::OnlyInArchive,
+        };
+        collector.add(&key.user_key, comparison, None);
     }
-    page.for_each(|(only_there, _)| differs(only_there));
-    Ok(found)
+    page.for_each(|(only_there, _)| collector.add(only_there, Comparison::OnlyInCluster, None));
+    Ok(collector)
 }

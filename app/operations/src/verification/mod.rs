@@ -9,10 +9,13 @@
 //! └─ last_runs::keep            leaves the result in the archive, for `status`, the metrics and the admin page
 //! ```
 
+pub mod audit;
 pub mod data;
 pub mod difference;
+pub mod differing_keys;
 mod live_cluster;
 mod partition_checks;
+mod replayed_state;
 mod scratch_restore;
 pub mod snapshots;
 
@@ -21,6 +24,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use pitr_archive::Archive;
 use pitr_format::Ts;
 use pitr_restore_worker::Progress;
@@ -28,9 +32,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use uuid::Uuid;
 
+use differing_keys::DifferingKeys;
+pub use live_cluster::Live;
 use pitr_failure::{Advice, Code, Exit, Failure, advice, command};
 use pitr_foundation::cluster::{Cluster, gc_holds};
-use pitr_foundation::ranges::{self, RawRange};
 use pitr_foundation::time;
 use pitr_timeline::completeness::Verdict;
 use pitr_timeline::last_runs::{Kind, LastRun};
@@ -70,14 +75,13 @@ pub struct Verified {
 pub async fn run(
     mut source: LogSource,
     temp_dir: PathBuf,
-    live: Option<&Cluster>,
+    live: Option<Live<'_>>,
     progress: Arc<Progress>,
 ) -> Result<Verified, Failure> {
     let began = Instant::now();
-    if let Some(cluster) = live {
-        refuse_other_cluster(source.timeline.archive(), cluster.pd.cluster_id())?;
+    if let Some(live) = live {
+        refuse_other_cluster(source.timeline.archive(), live.cluster().pd.cluster_id())?;
     }
-    source.timeline.records_log_losses = true;
     let mut plan = match source.open().await {
         // A gap is a result, which is recorded with its time.
         Err(refusal) if matches!(refusal.exit(), Exit::Gap | Exit::Damage) => {
@@ -87,24 +91,29 @@ pub async fn run(
         opened => opened?,
     };
     let (restored, mut read) = (plan.restored, ReadAmounts::of(&plan));
+    let differing = Mutex::default();
     let checked = loop {
-        match check(&plan, temp_dir.clone(), live, progress.clone()).await {
+        match check(&plan, temp_dir.clone(), live, &differing, progress.clone()).await {
             Ok(verified) => break Ok(verified),
             Err(failure) if failure.code == Code::ClusterDiffers => {
                 // An external snapshot, or the log alone, may differ although the archive is right.
-                if let (Some(cluster), Begin::Newest) = (live, &source.policy.begin)
-                    && let Err(error) = difference::report(cluster, &plan).await
-                {
-                    // The difference says nothing about the archive, so no failed verification is recorded either.
-                    if lineage::is_other_history(&error) {
-                        return Err(failure
-                            .effect(format!("nothing was recorded in the archive, because {}", error.what))
-                            .action(advice!["if this cluster is a clone or was rolled back, test the archive with ", command!["verify restore", Archive]]));
+                if let (Some(live), Begin::Newest) = (live, &source.policy.begin) {
+                    let differing = differing.lock().clone();
+                    match difference::report(live.cluster(), &plan, differing.ranges()).await {
+                        // A recorded change is followed by a snapshot, which the audit then uses.
+                        Ok(false) if live.is_audit() => return Err(failure),
+                        Ok(_) => {}
+                        // The difference says nothing about the archive, so no failed verification is recorded either.
+                        Err(error) if lineage::is_other_history(&error) => {
+                            return Err(failure
+                                .effect(format!("nothing was recorded in the archive, because {}", error.what))
+                                .action(advice!["if this cluster is a clone or was rolled back, test the archive with ", command!["verify restore", Archive]]));
+                        }
+                        Err(error) => tracing::warn!(
+                            reason = error.one_line(),
+                            "the difference is not recorded in the archive, so restores will not report it"
+                        ),
                     }
-                    tracing::warn!(
-                        reason = error.one_line(),
-                        "the difference is not recorded in the archive, so restores will not report it"
-                    );
                 }
                 break Err(failure);
             }
@@ -148,7 +157,8 @@ fn refuse_other_cluster(archive: &Archive, cluster_id: u64) -> Result<(), Failur
 async fn check(
     plan: &CheckedState,
     temp_dir: PathBuf,
-    live: Option<&Cluster>,
+    live: Option<Live<'_>>,
+    differing: &Mutex<DifferingKeys>,
     progress: Arc<Progress>,
 ) -> Result<Verified, Failure> {
     if let Err(missing) = plan.refuse_gaps() {
@@ -159,11 +169,12 @@ async fn check(
         state: plan,
         temp_dir: &temp_dir,
         live,
+        differing,
         progress: &progress,
     };
     let running = Box::pin(restore.run());
     let report = match live {
-        Some(cluster) => while_gc_is_held(cluster, plan.restored, running).await??,
+        Some(live) => while_gc_is_held(live.cluster(), plan.restored, running).await??,
         None => running.await?,
     };
     if live.is_none()
@@ -177,7 +188,7 @@ async fn check(
             ]));
     }
     // `verify restore` may have drawn a time before the first write, which is no failure.
-    if live.is_some() && report.expected_scan.count() == 0 {
+    if live.is_some_and(|live| !live.is_audit()) && report.expected_scan.count() == 0 {
         return Err(plan
             .nothing_to_read()
             .effect("nothing was verified")
@@ -264,11 +275,6 @@ fn choose(stretches: &[(Ts, Ts)], number: u128) -> Option<Ts> {
         left -= length(stretch);
     }
     None
-}
-
-/// Keys as failures name them.
-fn shown(range: &RawRange) -> String {
-    ranges::show_all_as_text(std::slice::from_ref(range))
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::digest::QuickDigest;
 use pitr_format::{Class, EncodedRange, Ts};
 use pitr_foundation::plural::counted;
+use pitr_foundation::ranges;
 use pitr_restore_worker::Env;
 use pitr_restore_worker::browse::BrowseError;
 use pitr_restore_worker::digest::quick_digest;
@@ -13,26 +14,31 @@ use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::restore::{Ledger, MemoryLedger, Partition, RestoredPartition};
 use pitr_restore_worker::target::TargetError;
 
-use super::live_cluster::{LiveCluster, RangeDifference};
-use super::shown;
+use super::differing_keys::{DifferingKeys, DifferingRange};
+use super::live_cluster::LiveCluster;
 use crate::past::{remove_keys, scan::read_engine};
 
-/// Ranges that differ from the cluster, of which the first are reported.
-const MAX_DIFFERENCES: usize = 100;
-
 /// See the module.
-pub(super) struct PartitionChecks {
+pub(super) struct PartitionChecks<'a> {
     ledger: MemoryLedger,
     engine: RocksEngine,
     at: Ts,
     env: Env,
     live: Option<LiveCluster>,
     failure: Mutex<Option<Failure>>,
-    differences: Mutex<Vec<RangeDifference>>,
+    differing: &'a Mutex<DifferingKeys>,
 }
 
-impl PartitionChecks {
-    pub fn new(engine: RocksEngine, at: Ts, env: Env, live: Option<LiveCluster>) -> Self {
+impl<'a> PartitionChecks<'a> {
+    /// `differing` receives the keys in which the `live` cluster differs.
+    pub fn new(
+        engine: RocksEngine,
+        at: Ts,
+        env: Env,
+        live: Option<LiveCluster>,
+        differing: &'a Mutex<DifferingKeys>,
+    ) -> Self {
+        *differing.lock() = DifferingKeys::default();
         PartitionChecks {
             ledger: MemoryLedger::default(),
             engine,
@@ -40,7 +46,7 @@ impl PartitionChecks {
             env,
             live,
             failure: Mutex::new(None),
-            differences: Mutex::new(Vec::new()),
+            differing,
         }
     }
 
@@ -51,20 +57,20 @@ impl PartitionChecks {
 
     /// Fails if the cluster differs.
     pub fn judge(&self, uri: &str) -> Result<(), Failure> {
-        let mut differences = self.differences.lock();
-        differences.sort_by(|a, b| a.range.cmp(&b.range));
-        let Some(first) = differences.first() else {
+        let differing = self.differing.lock();
+        let Some(first) = differing.ranges().first() else {
             return Ok(());
         };
-        let more = match differences.len() - 1 {
-            0 => String::new(),
-            more => format!(", and in {}", counted(more, "more range")),
-        };
+        let bounds: Vec<_> = differing
+            .ranges()
+            .iter()
+            .map(DifferingRange::bounds)
+            .collect();
         let what = format!(
-            "the cluster differs from the archive: {} of the keys in {} differ, the first is {}{more}",
-            first.keys,
-            shown(&first.range),
-            format_args!("hex:{}", hex::encode_upper(&first.first_key)),
+            "the cluster differs from the archive: {} of the keys in {} differ, the first is hex:{}",
+            differing.count(),
+            ranges::show_all_as_text(&bounds),
+            hex::encode_upper(&first.first),
         );
         Err(Failure::new(Code::ClusterDiffers, what).at(uri))
     }
@@ -88,14 +94,12 @@ impl PartitionChecks {
                     command!["diagnose", Cluster]
                 ]));
         }
-        if let Some(live) = &self.live
-            && live.digest(&restored.ranges).await? != seen
-        {
-            for range in &restored.ranges {
-                let difference = live.compare(&self.engine, &self.env, range).await?;
-                let mut differences = self.differences.lock();
-                if differences.len() < MAX_DIFFERENCES {
-                    differences.extend(difference);
+        if let Some(live) = &self.live {
+            live.pace(&self.env, restored.report.written_bytes).await;
+            if live.digest(&restored.ranges).await? != seen {
+                for range in &restored.ranges {
+                    let found = live.compare(&self.engine, &self.env, range).await?;
+                    self.differing.lock().extend(found);
                 }
             }
         }
@@ -125,7 +129,7 @@ fn digest(
 }
 
 #[async_trait]
-impl Ledger for PartitionChecks {
+impl Ledger for PartitionChecks<'_> {
     async fn begin(&self, proposed: Vec<Partition>) -> Result<Vec<Partition>, TargetError> {
         self.ledger.begin(proposed).await
     }

@@ -3,16 +3,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use pitr_archive::scratch::Scratch;
 use pitr_failure::{Code, Failure, advice, code_of, command};
 use pitr_format::Class;
-use pitr_foundation::cluster::Cluster;
 use pitr_restore_worker::engine::rocks::RocksEngine;
 use pitr_restore_worker::restore::{FetchingEngine, KnownFiles, unsummarized};
 use pitr_restore_worker::{Progress, Report};
 use pitr_timeline::{CheckedState, Writing, summary};
 
-use super::live_cluster::LiveCluster;
+use super::differing_keys::DifferingKeys;
+use super::live_cluster::{Live, LiveCluster};
 use super::partition_checks::PartitionChecks;
 
 /// Files of regions up to about this size are ingested unchanged. TiKV splits at 384 MiB by default.
@@ -27,7 +28,9 @@ pub(super) struct ScratchRestore<'a> {
     pub state: &'a CheckedState,
     pub temp_dir: &'a Path,
     /// A cluster that must show the same data.
-    pub live: Option<&'a Cluster>,
+    pub live: Option<Live<'a>>,
+    /// Receives the keys in which it does not.
+    pub differing: &'a Mutex<DifferingKeys>,
     pub progress: &'a Arc<Progress>,
 }
 
@@ -94,10 +97,14 @@ impl ScratchRestore<'_> {
             options(),
             scratch.path().to_owned(),
         );
-        let live = self
-            .live
-            .map(|cluster| LiveCluster::new(cluster, state.restored));
-        let checks = PartitionChecks::new(engine, state.restored, state.env.clone(), live);
+        let live = self.live.map(|live| LiveCluster::new(live, state.restored));
+        let checks = PartitionChecks::new(
+            engine,
+            state.restored,
+            state.env.clone(),
+            live,
+            self.differing,
+        );
         let writing = Writing {
             ledger: Some(&checks),
             known_files: Some(known),

@@ -1,0 +1,155 @@
+//! Has the cluster confirm the log: by each of its snapshots, or by a slow `verify live` if it takes none.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pitr_archive::verdict::Grade;
+use pitr_env::SystemClock;
+use pitr_failure::{Code, Failure};
+use pitr_format::Ts;
+use pitr_format::catalog::Catalog;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::time;
+use pitr_operations::verification::audit::{self, Outcome};
+use pitr_operations::verification::{self, Live};
+use pitr_storage::SharedStorage;
+use pitr_timeline::LogSource;
+use pitr_timeline::last_runs::{self, Kind};
+
+use crate::{CHECK_INTERVAL, Host, Job, Load, Workspace};
+
+/// The cluster is read if none of its snapshots is younger. This is longer than the longest default `snapshot-interval`.
+const LIVE_PERIOD: Duration = Duration::from_secs(8 * 24 * 3600);
+/// The bytes a second at which it is read then.
+const LIVE_RATE: u64 = 32 << 20;
+/// The least time that the coordinator gets to record a range delete or an ingest during a snapshot.
+const MIN_SETTLING_TIME: Duration = Duration::from_secs(300);
+
+/// The audit of the log.
+pub struct Audit {
+    settling_time: Duration,
+    may_read_cluster: bool,
+}
+
+impl Audit {
+    /// `unlogged_check_interval` is the time between two checks for range deletes and ingests.
+    pub fn new(unlogged_check_interval: Duration, may_read_cluster: bool) -> Self {
+        Audit {
+            settling_time: MIN_SETTLING_TIME.max(2 * unlogged_check_interval),
+            may_read_cluster,
+        }
+    }
+}
+
+impl<H: Host> Job<H> for Audit {
+    const FAILURE: &'static str = "the log was not compared with the cluster";
+
+    fn pause(&self) -> Duration {
+        CHECK_INTERVAL
+    }
+
+    async fn run(&mut self, host: &H) -> Result<(), Failure> {
+        let storage = host.open_archive()?;
+        let stored = pitr_archive::catalog::read(storage.as_ref(), &SystemClock::new()).await?;
+        let now = host.now().await?;
+
+        let settled = now.earlier(self.settling_time.as_millis() as u64);
+        if audit::newest_pending(&stored.catalog, settled).is_some() {
+            let (archive, task) = (storage.clone(), host.task_name().to_owned());
+            let auditing = move |workspace| audit_snapshots(archive, task, settled, workspace);
+            host.execute(Load::Data, auditing).await?;
+        }
+
+        if let Some(cluster) = host.cluster().filter(|_| self.may_read_cluster)
+            && is_live_due(&storage, &stored.catalog, now).await?
+        {
+            let archive = storage.clone();
+            let verifying = move |workspace| verify_live(archive, cluster, workspace);
+            let verified = host.execute(Load::Data, verifying).await;
+            host.report_verifications(last_runs::read(&storage).await?);
+            verified?;
+        }
+        Ok(())
+    }
+}
+
+async fn audit_snapshots(
+    storage: SharedStorage,
+    task: String,
+    settled: Ts,
+    workspace: Workspace,
+) -> Result<(), Failure> {
+    loop {
+        let timeline = workspace.timeline(storage.clone()).await?;
+        let Some((at, outcome)) = audit::run(&timeline, settled, &workspace.temp_dir).await? else {
+            return Ok(());
+        };
+
+        let snapshot = time::line(at);
+        match outcome {
+            Outcome::Confirmed => tracing::info!(task, snapshot, "a snapshot confirms the log"),
+            Outcome::NotCompared(reason) => {
+                tracing::info!(
+                    task,
+                    snapshot,
+                    reason,
+                    "a snapshot was not compared with the log"
+                )
+            }
+            Outcome::Differs(findings) => {
+                let reason = findings.first().map(|finding| finding.detail.as_str());
+                tracing::error!(task, reason, "the log lacks changes of the cluster");
+            }
+        }
+    }
+}
+
+async fn is_live_due(storage: &SharedStorage, catalog: &Catalog, now: Ts) -> Result<bool, Failure> {
+    let Some(start) = &catalog.start else {
+        return Ok(false);
+    };
+    // A derived snapshot has no such time.
+    let snapshots = catalog.snapshots.iter().map(|entry| entry.read_until);
+    let is_old = |last: Ts| time::lag(now, last) >= LIVE_PERIOD;
+    if !is_old(snapshots.fold(start.start_ts, Ts::max)) {
+        return Ok(false);
+    }
+
+    let runs = last_runs::read(storage).await?;
+    let mut live = runs.iter().filter(|run| run.kind == Kind::Live);
+    Ok(live.all(|run| is_old(run.moment.ts())))
+}
+
+async fn verify_live(
+    storage: SharedStorage,
+    cluster: Cluster,
+    workspace: Workspace,
+) -> Result<(), Failure> {
+    let timeline = workspace.timeline(storage).await?;
+    // A known defect would explain any difference, and has its own alert.
+    if timeline
+        .inventory(Some(Ts::MAX))
+        .await?
+        .facts
+        .present()
+        .grade
+        >= Grade::Inexact
+    {
+        return Ok(());
+    }
+
+    let (source, live) = (
+        LogSource::whole(timeline),
+        Live::Audited(&cluster, LIVE_RATE),
+    );
+    match verification::run(source, workspace.temp_dir, Some(live), Arc::default()).await {
+        Err(failure) if failure.code == Code::ClusterDiffers => {
+            tracing::error!(
+                reason = failure.one_line(),
+                "the log lacks changes of the cluster"
+            );
+            Ok(())
+        }
+        verified => verified.map(drop),
+    }
+}

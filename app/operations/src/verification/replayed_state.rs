@@ -1,0 +1,189 @@
+//! Reads the state at the time of a snapshot from a given origin, and compares two such states.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::Arc;
+
+use pitr_archive::Env;
+use pitr_archive::verdict::Origin;
+use pitr_budget::MemoryBudget;
+use pitr_failure::{Code, Failure};
+use pitr_format::digest::ScanDigest;
+use pitr_format::{Ts, tidb_keys};
+use pitr_foundation::{ranges, time};
+use pitr_restore_worker::restore::{MIN_MEMORY, Versions};
+use pitr_timeline::no_target::NoTarget;
+use pitr_timeline::{Begin, CheckedState, LogSource, Policy, Timeline, When, Writing};
+
+use super::differing_keys::{Collector, Comparison, DifferingKeys};
+use crate::past::scan::{Entry, Scan};
+use crate::past::{Access, Options, PastData};
+
+/// The disk space for each of the two states while they are compared key by key.
+const CACHE_BYTES: u64 = 128 << 20;
+
+fn source(timeline: Timeline, origin: Origin, at: Ts) -> LogSource {
+    let begin = if origin.is_snapshot {
+        Begin::Preferred(origin.at)
+    } else {
+        Begin::LogOnly
+    };
+    let policy = Policy {
+        begin,
+        accept_destroyed: true,
+        ..Policy::default()
+    };
+    LogSource {
+        policy,
+        ..LogSource::at(timeline, When::at(at))
+    }
+}
+
+/// A reader falls back to another snapshot if the preferred one is gone, which would compare a snapshot with itself.
+fn require_origin(state: &CheckedState, origin: Origin) -> Result<(), Failure> {
+    let used = state.base.as_ref().map(|base| base.ts);
+    if used == origin.is_snapshot.then_some(origin.at) {
+        return Ok(());
+    }
+    let what = format!("no restore can continue from {}", time::line(origin.at));
+    Err(Failure::new(Code::ArchiveIncomplete, what).at(&state.slices.uri))
+}
+
+/// Returns the digest of what a restore from `origin` to `at` shows.
+pub(super) async fn digest(
+    timeline: &Timeline,
+    origin: Origin,
+    at: Ts,
+    temp_dir: &Path,
+) -> Result<ScanDigest, Failure> {
+    let state = source(timeline.clone(), origin, at).open().await?;
+    require_origin(&state, origin)?;
+
+    let writing = Writing {
+        needs_scan_digest: false,
+        ..Writing::default()
+    };
+    let options = state.worker_options(temp_dir.to_owned());
+    let outcome = state
+        .write_to(&NoTarget, writing, options, Arc::default())
+        .await?;
+    Ok(outcome.report.expected_scan)
+}
+
+/// Finds the keys in which `previous` plus the log differs from `snapshot`.
+pub(super) async fn compare_keys(
+    timeline: &Timeline,
+    [previous, snapshot]: [Origin; 2],
+    temp_dir: &Path,
+) -> Result<DifferingKeys, Failure> {
+    let (at, keys) = (snapshot.at, timeline.ranges());
+    let archive = open_state(timeline, previous, at, temp_dir).await?;
+    let cluster = open_state(timeline, snapshot, at, temp_dir).await?;
+
+    let comparing = async {
+        // A log of single tables lacks the schema, and cannot show whether the cluster has one.
+        let schema = tidb_keys::schema_version();
+        let has_tidb = !ranges::overlap(keys, &ranges::of_key(&schema))
+            || cluster.get(&schema, at).await?.is_some();
+
+        let mut collector = Collector::new(has_tidb);
+        let mut sides = [&archive, &cluster].map(|data| Cursor::new(data.scan(keys, at)));
+        while compare_next(&mut sides, &mut collector).await? {}
+        Ok(collector.finish())
+    };
+    archive.while_read(cluster.while_read(comparing)).await
+}
+
+/// Each state gets half of the memory, because both are read at once.
+async fn open_state(
+    timeline: &Timeline,
+    origin: Origin,
+    at: Ts,
+    temp_dir: &Path,
+) -> Result<PastData, Failure> {
+    let env = timeline.archive().env();
+    let budget = MemoryBudget::new(MIN_MEMORY.max(env.budget.limit() / 2));
+    let mut own = Timeline::open(
+        timeline.storage().clone(),
+        Env {
+            budget,
+            ..env.clone()
+        },
+    )
+    .await?;
+    own.temp_dir = Some(temp_dir.to_owned());
+    own.tables = timeline.tables.clone();
+
+    let options = Options {
+        temp_dir: temp_dir.to_owned(),
+        cache_bytes: CACHE_BYTES,
+        index_dir: None,
+        access: Access::Scan,
+    };
+    let data = PastData::open(source(own, origin, at), Versions::Newest, options).await?;
+    require_origin(data.plan(), origin)?;
+    Ok(data)
+}
+
+/// Compares the smallest key that is left. Returns false if there is none.
+async fn compare_next(
+    [archive, cluster]: &mut [Cursor<'_>; 2],
+    collector: &mut Collector,
+) -> Result<bool, Failure> {
+    let order = match (archive.peek().await?, cluster.peek().await?) {
+        (None, None) => return Ok(false),
+        (Some(_), None) => Ordering::Less,
+        (None, Some(_)) => Ordering::Greater,
+        (Some(logged), Some(real)) => logged.cmp(real),
+    };
+    let logged = archive.entries.pop_front_if(|_| order.is_le());
+    let real = cluster.entries.pop_front_if(|_| order.is_ge());
+
+    let version = |entry: Option<Entry<1>>| {
+        let Entry {
+            key,
+            found: [found],
+        } = entry?;
+        Some((key, found?))
+    };
+    match (version(logged), version(real)) {
+        (Some((key, logged)), Some((_, real))) if logged.value == real.value => {
+            collector.add(&key, Comparison::Equal, None)
+        }
+        (Some((key, logged)), Some((_, real))) => {
+            let committed = logged.committed.max(real.committed);
+            collector.add(&key, Comparison::OtherValue, Some(committed))
+        }
+        (Some((key, _)), None) => collector.add(&key, Comparison::OnlyInArchive, None),
+        (None, Some((key, real))) => {
+            collector.add(&key, Comparison::OnlyInCluster, Some(real.committed))
+        }
+        (None, None) => {}
+    }
+    Ok(true)
+}
+
+/// Reads a scan one key at a time.
+struct Cursor<'a> {
+    scan: Scan<'a, 1>,
+    entries: VecDeque<Entry<1>>,
+}
+
+impl<'a> Cursor<'a> {
+    fn new(scan: Scan<'a, 1>) -> Self {
+        Cursor {
+            scan,
+            entries: VecDeque::new(),
+        }
+    }
+
+    async fn peek(&mut self) -> Result<Option<&[u8]>, Failure> {
+        while self.entries.is_empty()
+            && let Some(entries) = self.scan.next().await?
+        {
+            self.entries = entries.into();
+        }
+        Ok(self.entries.front().map(|entry| &entry.key[..]))
+    }
+}

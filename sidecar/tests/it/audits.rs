@@ -1,0 +1,173 @@
+//! The cluster audits the log. The change stream omits transactions with a source of 256 or more, so these tests hide their writes that way.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use pitr_cluster::kv::KvClient;
+use pitr_format::Ts;
+use serde_json::Value;
+
+use crate::command::{Ran, tikv_pitr};
+use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
+
+const MINUTE_MS: u64 = 60 * 1000;
+const HIDDEN_SOURCE: u64 = 1 << 16;
+
+/// A protected cluster with the keys `a0` to `a9` and `z`, whose clock can be advanced.
+struct Protected {
+    sidecar: Sidecar,
+    client: Client,
+    hidden: Client,
+    cluster: Cluster,
+    archive: Storage,
+    delay_ms: Arc<AtomicU64>,
+}
+
+impl Protected {
+    fn start(settings: &str) -> Self {
+        let delay_ms = Arc::new(AtomicU64::new(100 * 24 * 60 * MINUTE_MS));
+        let cluster = Cluster::start_with(|config| config.clock_delay_ms = delay_ms.clone());
+        let (client, mut hidden) = (Client::of(&cluster), Client::of(&cluster));
+        hidden.txn_source = HIDDEN_SOURCE;
+        for number in 0..10 {
+            client.put(
+                format!("a{number}").as_bytes(),
+                format!("{number}-old").as_bytes(),
+            );
+        }
+        client.put(b"z", b"z");
+
+        let archive = Storage::new();
+        cluster
+            .log_start_with(&archive.url(), &["--with-snapshot"])
+            .json();
+        Protected {
+            sidecar: Sidecar::start_with_args(&cluster, settings, &["-s", &archive.url()]),
+            client,
+            hidden,
+            cluster,
+            archive,
+            delay_ms,
+        }
+    }
+
+    fn task(&self) -> Value {
+        self.cluster.log_status()["tasks"][0].clone()
+    }
+
+    /// Takes a snapshot, and returns its time.
+    fn snapshot(&self) -> u64 {
+        let taken = self.cluster.run(&["snapshot", "create", "--json"]).json();
+        taken["at"]["tso"].as_u64().unwrap()
+    }
+
+    /// Lets time pass until the status of the task has a property.
+    fn wait_for(&self, what: &str, holds: impl Fn(&Value) -> bool) {
+        wait_until(what, || {
+            self.delay_ms.fetch_sub(11 * MINUTE_MS, Ordering::Relaxed);
+            self.cluster.wait_checkpoint(self.client.now());
+            holds(&self.task())
+        });
+    }
+
+    fn verify(&self, at: Ts, flags: &[&str]) -> Ran {
+        let (at, url) = (at.to_string(), self.archive.url());
+        tikv_pitr(
+            &[
+                &["verify", "restore", "--json", "--at", &at, "-s", &url],
+                flags,
+            ]
+            .concat(),
+        )
+    }
+}
+
+#[test]
+fn a_snapshot_confirms_a_complete_log_and_exposes_one_that_lacks_transactions() {
+    let scene = Protected::start("");
+    scene.client.put(b"logged", b"1");
+    scene.client.delete(b"a9");
+    let sound = scene.snapshot();
+    scene.wait_for("the log is confirmed", |task| {
+        task["confirmed_at"]["tso"] == sound
+    });
+    assert!(scene.task()["difference"].is_null());
+
+    // A checksum that is linear misses the swap.
+    scene.hidden.put(b"a0", b"1-old");
+    scene.hidden.put(b"a1", b"0-old");
+    scene.hidden.put(b"a5-new", b"new");
+    scene.hidden.delete(b"a7");
+    let lost = scene.client.now();
+    let exposing = scene.snapshot();
+    scene.wait_for("the difference is found", |task| {
+        task["difference"].is_string()
+    });
+
+    let task = scene.task();
+    assert!(
+        task["difference"].to_string().contains("in 4 keys"),
+        "{task}"
+    );
+    assert_eq!(task["confirmed_at"]["tso"], sound);
+    scene
+        .verify(lost, &[])
+        .fails_with(23, &["differ from the cluster"]);
+    for (at, flags) in [
+        (lost, &["--prefix", "z"][..]),
+        (Ts::new(sound), &[]),
+        (Ts::new(exposing + 1), &[]),
+    ] {
+        let verified = scene.verify(at, flags).json();
+        assert!(verified["warnings"].is_null(), "{verified}");
+    }
+    scene.sidecar.stop();
+}
+
+#[test]
+fn without_snapshots_of_the_cluster_its_keys_are_compared_within_eight_days() {
+    let scene = Protected::start("snapshot-interval = \"0s\"\n");
+    scene.hidden.put(b"a3", b"hidden");
+    // In steps, because a checkpoint that lags by two days pauses the task.
+    for _ in 0..8 {
+        scene
+            .delay_ms
+            .fetch_sub(24 * 60 * MINUTE_MS, Ordering::Relaxed);
+        scene.cluster.wait_checkpoint(scene.client.now());
+    }
+
+    scene.wait_for("the difference is found", |task| {
+        task["difference"].is_string()
+    });
+    assert!(scene.task()["difference"].to_string().contains("a3"));
+    wait_until("a snapshot ends it", || {
+        scene.task()["snapshots"][1].is_object()
+    });
+    scene.sidecar.stop();
+}
+
+#[test]
+fn a_range_delete_after_the_compared_time_leaves_that_time_restorable() {
+    let scene = Protected::start("unlogged-check-interval = \"0s\"\n");
+    scene.client.put(b"logged", b"1");
+    let before = scene.client.now();
+    scene.cluster.wait_checkpoint(scene.client.now());
+    let delete = |pd| async move { KvClient::new(pd).delete_range("a".into(), "b".into()).await };
+    scene.client.ask(delete).unwrap();
+
+    let (at, url) = (before.to_string(), scene.archive.url());
+    let live = scene
+        .cluster
+        .run(&["verify", "live", "--at", &at, "-s", &url]);
+    live.fails_with(20, &["10 of the keys"]);
+
+    let verified = scene.verify(before, &[]).json();
+    assert_eq!(verified["keys"], 12);
+    assert!(
+        verified["warnings"]
+            .to_string()
+            .contains("differ from the cluster"),
+        "{verified}"
+    );
+    scene.sidecar.stop();
+}
