@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use pitr_foundation::time::Shown;
+use pitr_operations::log::job_reports::JobStatus;
 use pitr_operations::status::health::{self, Cause, TaskFacts};
-use pitr_operations::status::sidecar_status::SidecarStatus;
+use pitr_operations::status::sidecar_status::{SidecarStatus, TaskStatus};
 use prometheus::{IntGaugeVec, Registry};
 
 use super::registration::gauges;
@@ -12,6 +14,12 @@ use super::registration::gauges;
 pub(super) struct HealthMetrics {
     protected: IntGaugeVec,
     pinned: IntGaugeVec,
+    archive_read: IntGaugeVec,
+    confirmed: IntGaugeVec,
+    difference: IntGaugeVec,
+    job_overdue: IntGaugeVec,
+    job_success: IntGaugeVec,
+    job_failure: IntGaugeVec,
 }
 
 impl HealthMetrics {
@@ -29,29 +37,128 @@ impl HealthMetrics {
                 "Size of the data that pins retain outside the retention period, with the earliest pin.",
                 &["task", "pin"],
             )?,
+            archive_read: gauges(
+                registry,
+                "tikv_pitr_archive_read_ts",
+                "When this process last read the archive of a task; 0 if it has not.",
+                &["task"],
+            )?,
+            confirmed: gauges(
+                registry,
+                "tikv_pitr_last_confirmed_ts",
+                "Last point in time at which the cluster confirmed the log of a task; 0 if it never has.",
+                &["task"],
+            )?,
+            difference: gauges(
+                registry,
+                "tikv_pitr_log_difference",
+                "1 while the log of a task contains times at which it differs from the cluster, with the newest difference.",
+                &["task", "difference"],
+            )?,
+            job_overdue: gauges(
+                registry,
+                "tikv_pitr_upkeep_overdue",
+                "1 if a background job keeps failing or hangs, with the cause.",
+                &["task", "work", "store", "cause"],
+            )?,
+            job_success: gauges(
+                registry,
+                "tikv_pitr_upkeep_last_success_ts",
+                "When a background job last succeeded; 0 if it never has.",
+                &["task", "work", "store"],
+            )?,
+            job_failure: gauges(
+                registry,
+                "tikv_pitr_upkeep_last_failure_ts",
+                "When a background job last failed; 0 if it never has.",
+                &["task", "work", "store"],
+            )?,
         })
     }
 
     pub fn show(&self, process: &SidecarStatus, lag_limit: Duration) {
-        self.protected.reset();
-        self.pinned.reset();
+        for gauges in [
+            &self.protected,
+            &self.pinned,
+            &self.archive_read,
+            &self.confirmed,
+            &self.difference,
+            &self.job_overdue,
+            &self.job_success,
+            &self.job_failure,
+        ] {
+            gauges.reset();
+        }
+
         for task in process.tasks.values() {
-            let facts = TaskFacts::of_process(process, task);
-            let causes = health::assess(&facts, lag_limit);
-            let labels = [
-                task.name.as_str(),
-                causes.first().map_or("none", Cause::name),
-            ];
-            self.protected
-                .with_label_values(&labels)
-                .set(causes.iter().all(Cause::is_warning).into());
-            let (pin, bytes) = task
-                .pinned
-                .as_ref()
-                .map_or(("", 0), |data| (&data.pin, data.bytes));
-            self.pinned
-                .with_label_values(&[task.name.as_str(), pin])
-                .set(bytes as i64);
+            self.show_protection(process, task, lag_limit);
+            self.show_archive(task);
+            for job in &task.job_reports.jobs {
+                self.show_job(&task.name, job);
+            }
         }
     }
+
+    fn show_protection(&self, process: &SidecarStatus, task: &TaskStatus, lag_limit: Duration) {
+        let facts = TaskFacts::of_process(process, task);
+        let causes = health::assess(&facts, lag_limit);
+        let mut cause = causes.first().map_or("none", Cause::name);
+        let mut is_protected = causes.iter().all(Cause::is_warning);
+
+        // Without PD the facts are outdated, and `/healthz` fails.
+        if is_protected && !process.waiting_for.is_empty() {
+            cause = "unknown";
+            is_protected = false;
+        }
+        self.protected
+            .with_label_values(&[task.name.as_str(), cause])
+            .set(is_protected.into());
+    }
+
+    fn show_archive(&self, task: &TaskStatus) {
+        let name = task.name.as_str();
+        let (pin, bytes) = task
+            .pinned
+            .as_ref()
+            .map_or(("", 0), |data| (&data.pin, data.bytes));
+        self.pinned
+            .with_label_values(&[name, pin])
+            .set(bytes as i64);
+
+        self.archive_read
+            .with_label_values(&[name])
+            .set(tso(task.archive_read_at.as_ref()));
+        self.confirmed
+            .with_label_values(&[name])
+            .set(tso(task.archive.confirmed_at.as_ref()));
+
+        let difference = task.archive.difference.as_deref();
+        self.difference
+            .with_label_values(&[name, difference.unwrap_or_default()])
+            .set(difference.is_some().into());
+    }
+
+    fn show_job(&self, task: &str, job: &JobStatus) {
+        let store = job.store_id.map_or(String::new(), |id| id.to_string());
+        let (work, store) = (job.name.as_str(), store.as_str());
+        let cause = match job.current_failure() {
+            _ if !job.overdue => "none",
+            Some(failure) => failure.code.as_str(),
+            None => "hanging",
+        };
+
+        self.job_overdue
+            .with_label_values(&[task, work, store, cause])
+            .set(job.overdue.into());
+        self.job_success
+            .with_label_values(&[task, work, store])
+            .set(tso(job.last_success.as_ref()));
+        self.job_failure
+            .with_label_values(&[task, work, store])
+            .set(tso(job.last_failure.as_ref().map(|failure| &failure.at)));
+    }
+}
+
+fn tso(at: Option<&Shown>) -> i64 {
+    at.map_or(0, |at| at.tso as i64)
 }

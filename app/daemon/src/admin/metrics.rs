@@ -343,8 +343,8 @@ impl Metrics {
     }
 
     /// Shows how often in a row `work` failed, until the result is dropped because another process does it.
-    pub fn count_upkeep_failures(&self, task: &str, work: Upkeep) -> UpkeepFailures {
-        let labels = [task, work.label()];
+    pub fn count_upkeep_failures(&self, task: &str, work: &str) -> UpkeepFailures {
+        let labels = [task, work];
         self.upkeep_failures.with_label_values(&labels).set(0);
         UpkeepFailures {
             gauges: self.upkeep_failures.clone(),
@@ -544,45 +544,6 @@ impl CertificateMetrics {
         self.ends.set(standing.not_after);
         self.reloads.set(standing.reloads as i64);
         self.unusable.set(i64::from(standing.complaint.is_some()));
-    }
-}
-
-/// Work that keeps an archive quick to restore.
-#[derive(Clone, Copy, Debug)]
-pub enum Upkeep {
-    /// The index of its metas.
-    Index,
-    /// Snapshots that are made of the archive.
-    Snapshots,
-    /// The summaries of snapshots.
-    Summaries,
-    /// Sorted parts of the log.
-    Sorting,
-    /// Deletion of what is outside the retention period.
-    Retention,
-    /// Test restores.
-    Verification,
-    /// The wrapping keys in the key ring.
-    KeyRing,
-    /// The search for plaintext in an encrypted archive.
-    Plaintext,
-    /// The listing of the full backups of BR.
-    BrBackups,
-}
-
-impl Upkeep {
-    fn label(self) -> &'static str {
-        match self {
-            Upkeep::Index => "index",
-            Upkeep::Snapshots => "snapshots",
-            Upkeep::Summaries => "summaries",
-            Upkeep::Sorting => "sorting",
-            Upkeep::Retention => "retention",
-            Upkeep::Verification => "verification",
-            Upkeep::KeyRing => "key_ring",
-            Upkeep::Plaintext => "plaintext",
-            Upkeep::BrBackups => "br_backups",
-        }
     }
 }
 
