@@ -39,11 +39,10 @@ impl SingleWriter {
 
     /// Writers of older versions leave no ID, and show only by their checkpoint.
     async fn has_successor(&self) -> Result<bool, StorageError> {
-        let writer = if_exists(self.storage.get(EMBEDDED_WRITER).await)?;
-        let writer = writer.and_then(|stored| decode_writer(&stored));
-
-        let checkpoint = if_exists(self.storage.get(&checkpoint_path(super::STORE_ID)).await)?;
-        let checkpoint = checkpoint.and_then(|stored| checkpoint_ts::decode(&stored).ok());
+        let writer = if_exists(self.storage.get(EMBEDDED_WRITER).await)?
+            .and_then(|stored| decode_writer(&stored));
+        let checkpoint = if_exists(self.storage.get(&checkpoint_path(super::STORE_ID)).await)?
+            .and_then(|stored| checkpoint_ts::decode(&stored).ok());
 
         Ok(writer.is_some_and(|id| id != self.id) || checkpoint > Some(self.resolved))
     }
