@@ -33,7 +33,7 @@ def served():
     for name in re.findall(r'"(tikv_\w+)"', code(SIDECAR.with_name("copy_metrics.rs"))):
         found[name] = {"copy"}
     standby = code(SIDECAR.with_name("standby_metrics.rs"))
-    for name in re.findall(r'\(\s*"(?:tikv_pitr_standby_)?(\w+)",\s*"[^"]*\."', standby):
+    for name in re.findall(r'\(\s*(?:&registry,\s*)?"(?:tikv_pitr_standby_)?(\w+)",\s*"[^"]*\."', standby):
         found[f"tikv_pitr_standby_{name}"] = {"phase"} & {name}
     return found
 
