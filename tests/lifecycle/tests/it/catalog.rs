@@ -314,7 +314,7 @@ async fn rewrite_as_released(storage: &ModelStorage) {
 
 #[tokio::test]
 async fn findings_survive_a_catalog_that_a_released_version_has_written() {
-    let (storage, clock) = (ModelStorage::default(), Env::default().clock);
+    let (storage, clock) = (ModelStorage::new(), Env::default().clock);
     let times = (Ts::compose(10, 0), Ts::compose(20, 0));
     let findings = [
         Finding::new(FindingKind::HistoryLost, times, "lost"),
