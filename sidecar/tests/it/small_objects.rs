@@ -24,8 +24,8 @@ enum Outcome {
     Ignored,
 }
 
-/// The objects, by a part of their path. Of several that match, the last one is used.
-const OBJECTS: [(&str, Outcome); 14] = [
+/// The objects. A folder stands for the last object in it.
+const OBJECTS: [(&str, Outcome); 15] = [
     ("backupmeta", Outcome::Restored),
     ("backup.lock", Outcome::Ignored),
     ("v1_stream_trancate_safepoint.txt", Outcome::Restored),
@@ -34,6 +34,7 @@ const OBJECTS: [(&str, Outcome); 14] = [
     ("tikv-pitr/claim/", Outcome::Replaced(is_claim)),
     ("tikv-pitr/catalog/current", Outcome::Replaced(is_catalog)),
     ("tikv-pitr/catalog/generations/", Outcome::Ignored),
+    ("tikv-pitr/catalog-additions", Outcome::Ignored),
     ("tikv-pitr/holds/audit.json", Outcome::Ignored),
     ("tikv-pitr/last-proof.json", Outcome::Ignored),
     ("tikv-pitr/last-verify-restore.json", Outcome::Ignored),
