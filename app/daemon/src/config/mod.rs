@@ -543,11 +543,8 @@ impl Config {
             }
             let uri = |url: &StorageUrl| url.location().map(Location::uri).ok();
             if self.storage.url.as_ref().and_then(uri) == uri(url) {
-                return Err(ConfigError::Value {
-                    key: "br-backups",
-                    value: url.clone().into(),
-                    rule: "the location of the full backups, which is not that of the log",
-                });
+                let rule = "the location of the full backups, which is not that of the log";
+                return refuse("br-backups", String::from(url.clone()), rule);
             }
         }
         let Some(period) = self.retention else {
