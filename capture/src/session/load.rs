@@ -83,7 +83,7 @@ pub(super) async fn load(context: &Arc<Context>, task: &Task) -> Result<Session,
     }
     let authority = open_archive(context, task, registered).await?;
     source.check_archive(&authority.archive(), stored).await?;
-    match authority.check_history().await {
+    match authority.check_and_repair_history().await {
         Err(error) if error.is_other_history() => {
             return Err(NotLoaded::Ended(End::Broken {
                 code: FORK_CODE,
