@@ -545,7 +545,7 @@ fn was_read_from_sorted_part(refusal: &Failure, before: &ModelStorage) -> bool {
 }
 
 /// The lease of a lock runs by the clock of the machine, so the time that passes until its end is written into it.
-fn expire_locks(storage: &ModelStorage) {
+pub(crate) fn expire_locks(storage: &ModelStorage) {
     let mut contents = storage.contents();
     let locks = contents
         .objects

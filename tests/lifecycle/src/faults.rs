@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pitr_format::catalog::CATALOG_DIR;
+use pitr_format::catalog::{ADDITIONS, CATALOG_DIR};
 use pitr_format::meta_index::key_section::Directory;
-use pitr_format::object_name::{META_INDEX_DIR, checkpoint_path};
+use pitr_format::object_name::{LOG_SUFFIX, META_INDEX_DIR, checkpoint_path};
 use pitr_timeline::catalog;
 
 use crate::World;
@@ -40,7 +40,20 @@ impl World {
             return;
         };
         let path = paths[usize::from(object) % paths.len()].clone();
-        let (object, place) = (&contents.objects[&path], usize::from(place));
+        drop(contents);
+        self.harm(&path, harm, place);
+    }
+
+    /// Its only reader is a version that finds the catalog written by a released one.
+    pub(crate) fn damage_additions(&mut self, harm: Harm) {
+        if self.storage.contents().objects.contains_key(ADDITIONS) {
+            self.harm(ADDITIONS, harm, 40);
+        }
+    }
+
+    fn harm(&mut self, path: &str, harm: Harm, place: u16) {
+        let mut contents = self.storage.contents();
+        let (object, place) = (&contents.objects[path], usize::from(place));
         let mut bytes = object.bytes.to_vec();
         let position = place % bytes.len().max(1);
         let wrong = match harm {
@@ -56,7 +69,7 @@ impl World {
                 Some(bytes.into())
             }
         };
-        contents.harm(&path, wrong);
+        contents.harm(path, wrong);
         (self.was_harmed, self.target.may_refuse) = (true, true);
         self.has_silent_damage |= harm != Harm::Lost;
     }
@@ -88,11 +101,22 @@ impl World {
     }
 
     pub(crate) fn lose_checkpoint(&mut self) {
-        let (path, mut contents) = (checkpoint_path(1), self.storage.contents());
-        if contents.objects.contains_key(&path) {
-            contents.harm(&path, None);
-            (self.was_harmed, self.target.may_refuse) = (true, true);
+        self.lose_newest(|path| path == checkpoint_path(1));
+    }
+
+    pub(crate) async fn lose_log_file(&mut self) {
+        if self.catch_up().await {
+            self.lose_newest(|path| path.ends_with(LOG_SUFFIX));
         }
+    }
+
+    /// Returns whether there was such an object.
+    pub(crate) fn lose_newest(&mut self, is_wanted: impl Fn(&str) -> bool) -> bool {
+        let Some(path) = self.storage.contents().newest(is_wanted) else {
+            return false;
+        };
+        self.harm(&path, Harm::Lost, 0);
+        true
     }
 
     /// Lets the coordinator adopt what the catalog does not know yet. Returns whether it knows everything.

@@ -82,7 +82,32 @@ impl Sequence {
         if seed % 3 == 1 {
             add_summaries(rng, &mut steps);
         }
+        if matches!(seed % 16, 3 | 4 | 15) {
+            add_detectors(rng, &mut steps);
+        }
         Sequence { setup, steps }
+    }
+}
+
+/// Audits, a finding that a released version drops from the catalog, and a loss that only the check of the latest state can report.
+fn add_detectors(rng: &mut StdRng, steps: &mut Vec<Step>) {
+    steps.insert(rng.random_range(0..=steps.len()), Step::AuditJob);
+    if rng.random() {
+        steps.extend([Step::FindDifference, Step::ReleasedCoordinator]);
+        if rng.random() {
+            let harm = pick(rng, [Harm::Lost, Harm::Cut, Harm::Changed, Harm::Outdated]);
+            steps.push(Step::DamageAdditions(harm));
+        }
+        steps.push(Step::Read(Reader::Restore, Time::End));
+    }
+    steps.extend([
+        Step::Snapshot,
+        Step::Write(rng.random()),
+        Step::Flush,
+        Step::AuditJob,
+    ]);
+    if rng.random() {
+        steps.extend([Step::LoseLogFile, Step::LatestCheckJob]);
     }
 }
 
@@ -376,7 +401,7 @@ fn unlogged_episode(rng: &mut StdRng) -> Vec<Step> {
     steps
 }
 
-fn pick<T: Copy, const N: usize>(rng: &mut StdRng, choices: [T; N]) -> T {
+pub(crate) fn pick<T: Copy, const N: usize>(rng: &mut StdRng, choices: [T; N]) -> T {
     choices[rng.random_range(0..N)]
 }
 

@@ -11,14 +11,15 @@ use pitr_encryption::Keys;
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_foundation::ranges::{self, RawRange};
-use pitr_jobs::{Host, Job, Load, Snapshots, SourceCluster, Workspace};
+use pitr_jobs::{Audit, Completeness, Host, Job, Load, Snapshots, SourceCluster, Workspace};
 use pitr_operations::snapshot::backup::SnapshotReport;
 use pitr_operations::snapshot::due;
 use pitr_operations::snapshot::request::SnapshotDue;
 use pitr_restore_worker::sst::Tables;
 use pitr_storage::SharedStorage;
-use pitr_timeline::Timeline;
 use pitr_timeline::last_runs::LastRun;
+use pitr_timeline::recovery_window::ArchiveFacts;
+use pitr_timeline::{Timeline, catalog};
 use tokio::task::{LocalSet, spawn_local};
 
 use crate::oracle::Quality;
@@ -31,20 +32,25 @@ pub(crate) struct ModelHost {
     archive: SharedStorage,
     keys: Keys,
     ranges: [RawRange; 1],
-    now: Ts,
+    pub now: Ts,
     checkpoint: Option<Ts>,
     process: Arc<Process>,
     temp_dir: PathBuf,
     tables: Tables,
     /// The end of the unlogged change for which PD has a request.
-    requested_after: Option<Ts>,
+    pub requested_after: Option<Ts>,
     /// The stores take the snapshot when the job has returned.
-    is_snapshot_requested: AtomicBool,
+    pub is_snapshot_requested: AtomicBool,
 }
 
 impl ModelHost {
     /// Runs a job once. Dropping the future kills it.
     pub async fn run(&self, mut job: impl Job<Self>) -> Result<(), Failure> {
+        self.run_again(&mut job).await
+    }
+
+    /// The same for a job that remembers its earlier runs.
+    pub async fn run_again(&self, job: &mut impl Job<Self>) -> Result<(), Failure> {
         LocalSet::new().run_until(Box::pin(job.run(self))).await
     }
 
@@ -52,7 +58,7 @@ impl ModelHost {
     pub async fn run_until_idle(&self, mut job: impl Job<Self>) -> Result<(), Failure> {
         let idle_pause = job.pause();
         loop {
-            LocalSet::new().run_until(Box::pin(job.run(self))).await?;
+            self.run_again(&mut job).await?;
             if job.pause() >= idle_pause {
                 return Ok(());
             }
@@ -118,6 +124,62 @@ impl World {
             self.resume_snapshot().await;
         } else if is_requested {
             self.snapshot(false).await;
+        }
+        Ok(())
+    }
+
+    /// In a sequence, every change that bypasses the log is recorded when it occurs. So the audit must find nothing new.
+    pub(crate) async fn run_audit_job(&mut self) -> Result<(), Violation> {
+        self.now_ms += 10 * 60_000;
+        let findings = async || {
+            let archive = catalog::open(&self.shared()).await?;
+            Ok::<_, Failure>(archive.catalog().findings().to_vec())
+        };
+        let auditing = async {
+            let known = findings().await?;
+            self.host().run(Audit::new(Duration::ZERO, false)).await?;
+
+            let mut found = findings().await?;
+            found.retain(|finding| !known.contains(finding));
+            Ok::<_, Failure>(found)
+        };
+
+        match auditing.await {
+            Ok(found) if found.is_empty() => Ok(()),
+            Ok(found) => Invariant::NoFalseAlarm.violated(format!("the audit finds {found:?}")),
+            Err(failure) => self.check_failure(&failure),
+        }
+    }
+
+    /// `status` reads no meta and lists no log file, so it depends on this job to hear of a loss.
+    pub(crate) async fn run_latest_check_job(&self) -> Result<(), Violation> {
+        // The first run checks the whole archive, at a time when that was intact.
+        let intact = self.storage.fork();
+        intact.contents().repair();
+        let earlier = ModelHost {
+            archive: self.keys.open(intact),
+            ..self.host()
+        };
+
+        let checking = async {
+            let mut job = Completeness::default();
+            earlier.run_again(&mut job).await?;
+            self.host().run_again(&mut job).await?;
+
+            let timeline = self.timeline(self.shared()).await?;
+            Ok::<_, Failure>(ArchiveFacts::read(&timeline).await?.window())
+        };
+        let window = match checking.await {
+            Ok(window) => window,
+            Err(failure) => return self.check_failure(&failure),
+        };
+
+        let offered = window.restorable().last().map(|stretch| stretch.to.ts());
+        if let Some(at) = offered.filter(|_| offered == window.latest() && !self.has_silent_damage)
+            && let Err(failure) = self.probe(at).await?
+        {
+            return Invariant::RestorableIsRestored
+                .violated(format!("{at} is called restorable: {failure}"));
         }
         Ok(())
     }

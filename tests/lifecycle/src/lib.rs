@@ -4,7 +4,7 @@
 //! in memory. Only a cluster, as the target of some restores, runs in real time. The [`model`] has the keys by time, and
 //! `oracle.rs` decides which times must be exact. See [`Invariant`] for what must hold.
 //!
-//! A new command gets a [`Step`]. A new kind of object is damaged like all others without being named here.
+//! A new command gets a [`Step`]. A new kind of object is damaged like all others without being named here. A new job also joins the [`year`].
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod answers;
@@ -35,6 +35,7 @@ mod tikv_log;
 mod worker;
 mod world;
 mod writer;
+pub mod year;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -66,6 +67,14 @@ pub enum Invariant {
     CopyOnlyAdds,
     /// A standby equals the source at its position unless it reports a doubt, stays within its delay, and catches up with an intact archive.
     StandbyEqualsSource,
+    /// Soon after the last fault, the latest time is restored exactly again, without a command.
+    ProtectionReturns,
+    /// Soon after the last fault, the archive and its copy have nothing that their retention period does not need.
+    RetentionConverges,
+    /// Soon after the last fault, no job fails, small objects are intact again, and the snapshots confirm the log.
+    JobsConverge,
+    /// The catalog has every loss that no object shows: lost history at once, and a hidden commit after the next snapshot.
+    LossesAreRecorded,
 }
 
 /// An invariant that does not hold.
@@ -101,6 +110,14 @@ pub enum Bug {
     TargetLosesIdentity,
     /// The read of a lost object is never answered.
     ReadWaitsForever,
+    /// The log continues after history that GC has removed, without a record of the gap.
+    LostHistoryIsNotRecorded,
+    /// Retention gives up if any pin has changed while it read a snapshot.
+    MovedPinStopsRetention,
+    /// The read of a damaged claim fails.
+    DamagedClaimIsFatal,
+    /// No snapshot is compared with the log.
+    NoAudit,
 }
 
 /// Runs a sequence, and then checks that the archive recovers from all that happened to it. After a violation, the archive and its copy

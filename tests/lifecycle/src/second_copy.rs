@@ -214,7 +214,7 @@ impl World {
     }
 
     /// Without any key.
-    fn copier(&self) -> Copier {
+    pub(crate) fn copier(&self) -> Copier {
         Copier::new(
             self.storage.clone(),
             self.second_copy.clone(),

@@ -243,6 +243,16 @@ pub enum Step {
     ResumeSnapshot,
     /// The snapshot job of `serve`.
     SnapshotJob,
+    /// The job that compares the snapshots of the cluster with the log, once the newest one is old enough.
+    AuditJob,
+    /// The job that looks for gaps, between two checks of the whole archive. Then the latest time that `status` offers is restored.
+    LatestCheckJob,
+    /// A released version writes the catalog, without the members that it does not know.
+    ReleasedCoordinator,
+    /// The object with the copy of those members is harmed.
+    DamageAdditions(Harm),
+    /// The newest log file is lost.
+    LoseLogFile,
     /// An upgraded sidecar records that the log lacks a key that begins with `r`.
     FindUncapturedKey,
     /// The log misses a transaction, and `verify live` finds the difference after the next flush.

@@ -10,11 +10,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use pitr_format::catalog::CATALOG_DIR;
+use pitr_format::catalog::{self, CATALOG_DIR, CURRENT};
+use pitr_format::claim::CLAIM_DIR;
 use pitr_format::object_name::{META_DIR, MetaName};
 use pitr_storage::{
     ObjectInfo, ObjectVersion, Payload, Result, Storage, StorageError, StorageErrorKind,
 };
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 use tokio::sync::Notify;
 
 /// Versions are never used twice, because caches of the process outlive a storage.
@@ -38,6 +41,8 @@ pub enum Kill {
     AfterChanges(u8),
     /// After so many reads of a part of an object: a restore reads records so.
     AfterRangeReads(u8),
+    /// At the first read of a file of a snapshot.
+    AtSnapshotFile,
 }
 
 /// What a storage holds.
@@ -71,6 +76,8 @@ pub struct Contents {
     pub drops_catalog: bool,
     /// The read of a lost object is never answered.
     pub hangs_on_lost: bool,
+    /// The read of a damaged claim fails.
+    pub refuses_damaged_claim: bool,
     /// If set, the objects after each change.
     pub states: Option<Vec<BTreeMap<String, Object>>>,
 }
@@ -97,6 +104,52 @@ impl Contents {
             .values()
             .for_each(|object| hasher.write_u64(object.version));
         hasher.finish()
+    }
+
+    /// The path of the wanted object that was written last.
+    pub fn newest(&self, is_wanted: impl Fn(&str) -> bool) -> Option<String> {
+        let wanted = self.objects.iter().filter(|(path, _)| is_wanted(path));
+        let (path, _) = wanted.max_by_key(|(_, object)| object.version)?;
+        Some(path.clone())
+    }
+
+    /// Commits the next generation of an intact catalog as a released version does, without the members that it does not know.
+    pub fn rewrite_catalog_as_released(&mut self) {
+        let Some((header, mut document)) = self.catalog() else {
+            return;
+        };
+        let generation = document["generation"].as_u64().unwrap() + 1;
+        // A process was killed between the two copies.
+        if self.objects.contains_key(&catalog::path(generation)) {
+            return;
+        }
+
+        document["generation"] = generation.into();
+        let members = document.as_object_mut().unwrap();
+        members.retain(|name, _| !["findings", "audit", "claim"].contains(&name.as_str()));
+
+        let mut bytes = [&header[..], document.to_string().as_bytes()].concat();
+        bytes.extend(Sha256::digest(&bytes));
+        for path in [&catalog::path(generation), CURRENT] {
+            self.set(path, bytes.clone().into());
+        }
+    }
+
+    /// Whether a released version was the last to write the catalog.
+    pub fn has_catalog_of_released(&self) -> bool {
+        self.catalog()
+            .is_some_and(|(_, document)| document.get("findings").is_none())
+    }
+
+    /// The header and the document of the catalog, unless it is missing or harmed.
+    fn catalog(&self) -> Option<(Bytes, Value)> {
+        if self.harmed.keys().any(|path| path.starts_with(CATALOG_DIR)) {
+            return None;
+        }
+        let stored = &self.objects.get(CURRENT)?.bytes;
+        let start = stored.iter().position(|byte| *byte == b'{')?;
+        let text = &stored[start..stored.len() - Sha256::output_size()];
+        Some((stored.slice(..start), serde_json::from_slice(text).unwrap()))
     }
 
     fn record_state(&mut self) {
@@ -206,9 +259,13 @@ impl ModelStorage {
             _ => false,
         };
         if is_killed {
-            self.killed.notify_waiters();
-            self.revived.notified().await;
+            self.die().await;
         }
+    }
+
+    async fn die(&self) {
+        self.killed.notify_waiters();
+        self.revived.notified().await;
     }
 
     async fn write(&self, path: &str, data: Payload, is_new: bool) -> Result<()> {
@@ -251,8 +308,17 @@ impl Storage for ModelStorage {
 
     async fn get(&self, path: &str) -> Result<Bytes> {
         self.receive().await;
+        if path.ends_with(".sst") && matches!(self.contents().kill, Some(Kill::AtSnapshotFile)) {
+            self.die().await;
+        }
         let (found, hangs) = {
             let contents = self.contents();
+            if contents.refuses_damaged_claim
+                && path.starts_with(CLAIM_DIR)
+                && contents.harmed.contains_key(path)
+            {
+                return Err(self.error(StorageErrorKind::PermissionDenied, "read", path));
+            }
             let stored = contents
                 .objects
                 .get(path)

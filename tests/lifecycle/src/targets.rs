@@ -250,9 +250,7 @@ impl World {
             };
             let stops_at_ingest = reads > Some(LAST_INTERRUPTED_READ);
             let restored = if let Some(cluster) = &self.target.cluster {
-                // The attempts of one restore may differ in this.
-                let has_worker = !attempt.request.is_part
-                    && !(self.times.len() + self.target.unfinished.len()).is_multiple_of(3);
+                let has_worker = !attempt.request.is_part && self.offers_worker();
                 options.workers = has_worker.then(|| cluster.worker.source(world.shared()));
                 let restored = cluster
                     .restore(source, options, killed, stops_at_ingest)
@@ -268,6 +266,11 @@ impl World {
             world.storage.contents().kill = None;
             restored
         })
+    }
+
+    /// Whether the next restore into a cluster has a worker. The attempts of one restore may differ in this.
+    pub(crate) fn offers_worker(&self) -> bool {
+        !(self.times.len() + self.target.unfinished.len()).is_multiple_of(3)
     }
 
     fn world_of(&self, request: Request) -> &World {

@@ -43,7 +43,7 @@ pub(crate) const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Noon of 2025-01-01 in UTC.
 const START_MS: u64 = 1_735_732_800_000;
 /// No step waits for so long on purpose.
-const HANG: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const HANG: Duration = Duration::from_secs(24 * 60 * 60);
 const HANG_IN_REAL_TIME: Duration = Duration::from_secs(200);
 /// See the module.
 pub struct World {
@@ -108,7 +108,7 @@ pub struct World {
     pub(crate) tables: Tables,
     pub(crate) is_written_by_tikv: bool,
     dir: TempDir,
-    runtime: Rc<Runtime>,
+    pub(crate) runtime: Rc<Runtime>,
 }
 
 impl Drop for World {
@@ -214,6 +214,7 @@ impl World {
         }
         contents.drops_catalog = bug == Some(Bug::NoCatalog);
         contents.hangs_on_lost = bug == Some(Bug::ReadWaitsForever);
+        contents.refuses_damaged_claim = bug == Some(Bug::DamagedClaimIsFatal);
         if setup.is_begun_by_released || contents.drops_catalog {
             contents
                 .objects
@@ -355,6 +356,8 @@ impl World {
             | Step::BeginSnapshot
             | Step::ResumeSnapshot
             | Step::SnapshotJob
+            | Step::AuditJob
+            | Step::LatestCheckJob
             | Step::FindUncapturedKey
             | Step::FindDifference
             | Step::SaveDisks
@@ -414,6 +417,11 @@ impl World {
             Step::BeginSnapshot => self.begin_snapshot().await,
             Step::ResumeSnapshot => self.resume_snapshot().await,
             Step::SnapshotJob => return Box::pin(self.run_snapshot_job()).await,
+            Step::AuditJob => return Box::pin(self.run_audit_job()).await,
+            Step::LatestCheckJob => return Box::pin(self.run_latest_check_job()).await,
+            Step::ReleasedCoordinator => self.storage.contents().rewrite_catalog_as_released(),
+            Step::LoseLogFile => self.lose_log_file().await,
+            Step::DamageAdditions(harm) => self.damage_additions(harm),
             Step::FindUncapturedKey => self.find_uncaptured_key().await,
             Step::FindDifference => return Box::pin(self.find_difference()).await,
             Step::SaveDisks => self.save_disks(),
@@ -433,7 +441,7 @@ impl World {
     }
 }
 
-async fn in_time(
+pub(crate) async fn in_time(
     what: String,
     limit: Duration,
     work: LocalBoxFuture<'_, Result<(), Violation>>,

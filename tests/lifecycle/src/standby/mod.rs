@@ -30,7 +30,10 @@ const INTERVAL: Duration = Duration::from_secs(20);
 pub struct ModelStandby {
     pub(crate) cluster: ModelCluster,
     /// The source during each command. Without the archive, a standby cannot know that its history was discarded since.
-    histories: Vec<Model>,
+    pub(crate) histories: Vec<Model>,
+    /// The follower pins its position in the archive.
+    pub(crate) pins: bool,
+    pub(crate) compare_interval: Duration,
     /// The promotions that have succeeded.
     pub promotions: u64,
     /// The time of the last one.
@@ -44,6 +47,8 @@ impl ModelStandby {
         ModelStandby {
             cluster: ModelCluster::new(tables),
             histories: Vec::new(),
+            pins: false,
+            compare_interval: Duration::from_secs(86_400),
             promotions: 0,
             promoted_at: Ts::ZERO,
             follower_time: Duration::ZERO,
@@ -186,7 +191,7 @@ impl World {
     }
 
     /// Returns whether it ran until it was stopped.
-    async fn run_follower(
+    pub(crate) async fn run_follower(
         &mut self,
         delay: Option<Duration>,
         kill: Option<u8>,
@@ -195,9 +200,9 @@ impl World {
         let options = FollowOptions {
             delay,
             interval: INTERVAL,
-            compare_interval: Duration::from_secs(86_400),
+            compare_interval: self.standby.compare_interval,
             gc_life_time: Duration::from_secs(4),
-            pins: false,
+            pins: self.standby.pins,
             load: LoadOptions {
                 accept_tidb: true,
                 ..LoadOptions::default()

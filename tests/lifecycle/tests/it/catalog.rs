@@ -294,24 +294,6 @@ fn the_coordinator_records_the_ranges_that_an_archive_without_a_catalog_has_lost
     assert!(!timeline.info().proven_empty());
 }
 
-/// Commits the next generation as a released version does, without the members that it does not know.
-async fn rewrite_as_released(storage: &ModelStorage) {
-    let stored = storage.get(CURRENT).await.unwrap();
-    let (header, rest) = stored.split_at(stored.iter().position(|byte| *byte == b'{').unwrap());
-    let mut document: serde_json::Value = serde_json::from_slice(&rest[..rest.len() - 32]).unwrap();
-    let generation = document["generation"].as_u64().unwrap() + 1;
-    document["generation"] = generation.into();
-    let members = document.as_object_mut().unwrap();
-    members.retain(|name, _| name != "findings" && name != "audit");
-
-    let text = [header, document.to_string().as_bytes()].concat();
-    let sum = pitr_format::sha256::Sha256::digest(&text);
-    let sealed = [&text[..], &sum].concat();
-    for path in [path(generation), CURRENT.to_owned()] {
-        storage.put(&path, sealed.clone().into()).await.unwrap();
-    }
-}
-
 #[tokio::test]
 async fn findings_survive_a_catalog_that_a_released_version_has_written() {
     let (storage, clock) = (ModelStorage::new(), Env::default().clock);
@@ -323,7 +305,7 @@ async fn findings_survive_a_catalog_that_a_released_version_has_written() {
     let add = |catalog: &mut Catalog| findings.iter().for_each(|found| catalog.put_finding(found));
     update(&storage, &*clock, add).await.unwrap();
 
-    rewrite_as_released(&storage).await;
+    storage.contents().rewrite_catalog_as_released();
     assert_eq!(
         read(&storage, &*clock).await.unwrap().catalog.findings(),
         findings
@@ -338,7 +320,7 @@ async fn findings_survive_a_catalog_that_a_released_version_has_written() {
     );
 
     // With both gone, the entry for released versions still covers the difference.
-    rewrite_as_released(&storage).await;
+    storage.contents().rewrite_catalog_as_released();
     let catalog = read(&storage, &*clock).await.unwrap().catalog;
     assert_eq!(catalog.findings(), []);
     assert_eq!(

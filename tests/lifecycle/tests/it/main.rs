@@ -10,3 +10,4 @@ mod sorted_parts;
 mod standbys;
 mod take_overs;
 mod verdicts;
+mod years;

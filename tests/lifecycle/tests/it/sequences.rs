@@ -14,7 +14,7 @@ const PROGRESS_INTERVAL: usize = 1000;
 const SHRINK_LIMIT: Duration = Duration::from_secs(600);
 const MAX_FAILURES: usize = 200;
 
-fn parse_seeds(text: &str) -> Range<u64> {
+pub fn parse_seeds(text: &str) -> Range<u64> {
     match text.split_once("..") {
         Some((first, end)) => first.parse().unwrap()..end.parse().unwrap(),
         None => text.parse().map(|seed| seed..seed + 1).unwrap(),

@@ -1,0 +1,99 @@
+//! What the faults of a year have cost, and by when the product must know it. It asks the product nothing.
+
+use std::time::Duration;
+
+use pitr_format::Ts;
+
+use super::{HOUR, LONG_STEP, later};
+use crate::oracle::Interval;
+
+/// The kind of a [`Loss`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lost {
+    /// GC has removed the commits before they were logged.
+    History,
+    /// The change stream has omitted a commit of this key, at the end of the interval.
+    Commit(&'static str),
+    LogFile,
+    /// A file of the snapshot at the end of the interval.
+    SnapshotFile,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Loss {
+    pub what: Lost,
+    /// The product may give up the times from its start, until a snapshot follows its end.
+    pub times: Interval,
+    /// A turn of the jobs at this time must find it; [`Ts::MAX`] while nothing can.
+    pub deadline: Ts,
+}
+
+#[derive(Default)]
+pub(super) struct Losses(pub Vec<Loss>);
+
+impl Losses {
+    pub fn add(&mut self, what: Lost, times: Interval, now: Ts) {
+        let deadline = match what {
+            Lost::History => Ts::ZERO,
+            Lost::Commit(_) => Ts::MAX,
+            // A snapshot may follow at once. The loss then concerns only older times, which are checked twice a day.
+            Lost::LogFile | Lost::SnapshotFile => later(now, LONG_STEP),
+        };
+        self.0.push(Loss {
+            what,
+            times,
+            deadline,
+        });
+    }
+
+    /// Returns whether the snapshot is the first one that has a hidden commit.
+    pub fn reveal_by_snapshot(&mut self, at: Ts) -> bool {
+        let has_hidden = self.hidden_keys().next().is_some();
+        for loss in self.0.iter_mut().filter(|loss| loss.deadline == Ts::MAX) {
+            loss.deadline = later(at, HOUR);
+        }
+        has_hidden
+    }
+
+    /// Extends the deadlines that have not passed by the time for which no job runs.
+    pub fn postpone(&mut self, last_turn: Ts, outage: Duration) {
+        for loss in &mut self.0 {
+            if last_turn < loss.deadline && loss.deadline != Ts::MAX {
+                loss.deadline = later(loss.deadline, outage + HOUR);
+            }
+        }
+    }
+
+    /// The keys of the hidden commits that no snapshot has yet.
+    pub fn hidden_keys(&self) -> impl Iterator<Item = &'static str> {
+        self.0.iter().filter_map(|loss| match loss.what {
+            Lost::Commit(key) if loss.deadline == Ts::MAX => Some(key),
+            _ => None,
+        })
+    }
+
+    /// The losses that a restore of `at` may run into, because the jobs did not have to find them by their last turn.
+    pub fn undetected(&self, at: Ts, last_turn: Ts) -> impl Iterator<Item = Lost> {
+        self.0
+            .iter()
+            .filter(move |loss| last_turn < loss.deadline && loss.times.after < at)
+            .map(|loss| loss.what)
+    }
+
+    /// Whether `at` need not be restorable. `snapshots` are the intact ones of the cluster.
+    pub fn has_cost(&self, at: Ts, snapshots: &[Ts]) -> bool {
+        let newest = snapshots.iter().rfind(|snapshot| **snapshot <= at);
+        self.0.iter().any(|loss| {
+            // An older snapshot and the log replace a lost one.
+            loss.what != Lost::SnapshotFile
+                && loss.times.after < at
+                && newest < Some(&loss.times.up_to)
+        })
+    }
+
+    pub fn is_of_snapshot(&self, at: Ts) -> bool {
+        self.0
+            .iter()
+            .any(|loss| loss.what == Lost::SnapshotFile && loss.times.up_to == at)
+    }
+}

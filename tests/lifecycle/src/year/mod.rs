@@ -1,0 +1,239 @@
+//! A cluster that nobody attends to. Sequences check that nothing wrong happens; a year also checks that the right things do.
+//!
+//! No command runs. In each round, time passes, clients write, a fault may strike, the log is flushed, and the jobs of `serve`, a standby
+//! and a second copy have their turn. Rounds are half a day apart, and half an hour after a fault.
+
+mod faults;
+mod losses;
+mod offers;
+mod plan;
+mod progress;
+mod report;
+mod serve;
+mod size;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use pitr_copy::Copier;
+use pitr_format::Ts;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use self::losses::Losses;
+pub use self::plan::{Fault, SmallObject, Year};
+pub use self::report::YearReport;
+use self::serve::Serve;
+use self::size::Writes;
+use crate::steps::{Request, RequestedTime, Sealing, Step, Time};
+use crate::world::{HANG, in_time};
+use crate::{Bug, Violation, World};
+
+const HOUR: Duration = Duration::from_secs(3600);
+const DAY: Duration = Duration::from_secs(24 * 3600);
+const SNAPSHOT_INTERVAL: Duration = DAY;
+/// The time between two rounds.
+const LONG_STEP: Duration = Duration::from_secs(12 * 3600);
+const SHORT_STEP: Duration = Duration::from_secs(30 * 60);
+/// How long after the last fault the cluster may be unprotected.
+const PROTECTION_LIMIT: Duration = Duration::from_secs(2 * 3600);
+/// How long after the last fault jobs may fail, the standby and the copy may lag, and the archive may be too large.
+const SETTLING_LIMIT: Duration = Duration::from_secs(2 * 24 * 3600);
+
+/// The state of a year, beside that of its [`World`].
+struct Run<'a> {
+    year: &'a Year,
+    world: &'a mut World,
+    rng: StdRng,
+    /// The faults that have not struck yet.
+    faults: VecDeque<(u16, Fault)>,
+    /// The end of the last fault, or the snapshot that could reveal it.
+    last_fault: Ts,
+    standby_down_until: Ts,
+    deletions_denied_until: Ts,
+    losses: Losses,
+    serve: Serve,
+    /// The request for a snapshot that PD has.
+    snapshot_due_after: Option<Ts>,
+    /// The next retention is killed after so many changes.
+    retention_kill: Option<u8>,
+    copier: Copier,
+    /// When the jobs last had their turn.
+    last_turn: Ts,
+    /// The fault after which the cluster has not been protected yet.
+    unprotected_since: Option<Ts>,
+    writes: Writes,
+    report: YearReport,
+}
+
+impl Year {
+    /// Runs until its days have passed and the last fault has settled.
+    pub fn run(&self, bug: Option<Bug>) -> Result<YearReport, Violation> {
+        let mut world = World::with_bug(self.setup, bug);
+        let runtime = world.runtime.clone();
+        let mut run = runtime.block_on(async { Run::new(self, &mut world) });
+
+        while run.day() < self.days || !run.faults.is_empty() || !run.is_settled() {
+            let step = run.next_step();
+            runtime.block_on(run.pass(step));
+
+            let round = format!("day {}, at {}", run.day(), run.now());
+            runtime.block_on(in_time(round, HANG, Box::pin(run.round())))?;
+        }
+
+        let mut report = run.report;
+        if self.setup.has_target_cluster {
+            report.restores_by_workers = restore_with_worker(&mut world)?;
+        }
+        Ok(report)
+    }
+}
+
+/// Restores the latest time into a cluster. Returns whether a worker took part, as a count.
+fn restore_with_worker(world: &mut World) -> Result<u64, Violation> {
+    while !world.offers_worker() {
+        world.tick();
+    }
+    world.run(&[Step::Restore(Request {
+        time: RequestedTime::At(Time::End),
+        is_part: false,
+        is_other_archive: false,
+    })])?;
+    Ok(world.counts.get_mut().steps["RestoreWorker"].0)
+}
+
+impl<'a> Run<'a> {
+    fn new(year: &'a Year, world: &'a mut World) -> Self {
+        world.standby.pins = true;
+        // A comparison opens RocksDB, which takes longer than the rest of a day.
+        world.standby.compare_interval = 5 * DAY;
+
+        let start = world.start;
+        Run {
+            year,
+            rng: StdRng::seed_from_u64(year.seed),
+            faults: year.faults.iter().copied().collect(),
+            last_fault: start,
+            standby_down_until: start,
+            deletions_denied_until: start,
+            losses: Losses::default(),
+            serve: Serve::start(year, start),
+            snapshot_due_after: None,
+            retention_kill: None,
+            copier: world.copier(),
+            last_turn: start,
+            unprotected_since: None,
+            writes: Writes::default(),
+            report: YearReport::default(),
+            world,
+        }
+    }
+
+    async fn round(&mut self) -> Result<(), Violation> {
+        self.report.rounds += 1;
+        self.write();
+        self.world.storage.contents().denies_deletions = self.now() < self.deletions_denied_until;
+
+        if let Some(fault) = self.due_fault() {
+            Box::pin(self.strike(fault)).await?;
+            // Before the coordinator repairs anything.
+            self.check_offers(self.world.storage.clone()).await?;
+        }
+
+        // Without a claim, nobody may write the log.
+        if Box::pin(self.renew_claim()).await.is_ok() {
+            self.flush().await;
+        }
+        let offers = self.check_offers(self.world.storage.clone()).await?;
+        self.check_protection(&offers)?;
+        self.check_window(&offers, "the archive")?;
+
+        Box::pin(self.run_jobs()).await?;
+        self.last_turn = self.now();
+        if self.year.has_copy {
+            Box::pin(self.copy()).await?;
+        }
+
+        Box::pin(self.check_findings()).await?;
+        self.check_repairs()?;
+        self.check_size()?;
+        self.world.check_ciphertext()
+    }
+
+    fn write(&mut self) {
+        for _ in 0..self.rng.random_range(1..4) {
+            self.world.write(self.rng.random());
+        }
+        if self.rng.random_bool(0.1) {
+            self.world.begin_transaction(self.rng.random());
+        }
+    }
+
+    async fn flush(&mut self) {
+        Box::pin(self.world.flush(Sealing::AtOnce)).await;
+    }
+
+    fn due_fault(&mut self) -> Option<Fault> {
+        let (day, _) = self.faults.front()?;
+        if *day > self.day() {
+            return None;
+        }
+        self.faults.pop_front().map(|(_, fault)| fault)
+    }
+
+    fn next_step(&self) -> Duration {
+        if self.since(self.last_fault) < PROTECTION_LIMIT {
+            SHORT_STEP
+        } else {
+            LONG_STEP
+        }
+    }
+
+    /// Moves the clock of PD, and that of the processes.
+    async fn pass(&mut self, time: Duration) {
+        self.world.now_ms += time.as_millis() as u64;
+        tokio::time::advance(time).await;
+    }
+
+    /// Whether all faults ended so long ago that nothing may show of them, apart from the times that they have cost.
+    fn is_settled(&self) -> bool {
+        let end = self
+            .last_fault
+            .max(self.standby_down_until)
+            .max(self.deletions_denied_until);
+        self.since(end) >= SETTLING_LIMIT
+    }
+
+    fn retention(&self) -> Duration {
+        DAY * self.year.retention_days.into()
+    }
+
+    fn now(&self) -> Ts {
+        Ts::compose(self.world.now_ms, 0)
+    }
+
+    fn day(&self) -> u16 {
+        (self.since(self.world.start).as_secs() / DAY.as_secs()) as u16
+    }
+
+    fn since(&self, time: Ts) -> Duration {
+        Duration::from_millis(self.world.now_ms.saturating_sub(time.physical_ms()))
+    }
+
+    /// The snapshots of the cluster that have lost no file, ascending.
+    fn intact_snapshots(&self) -> Vec<Ts> {
+        let bases = self.world.model.oracle.bases.iter();
+        bases
+            .filter(|base| base.folder.is_some() && !self.losses.is_of_snapshot(base.at))
+            .map(|base| base.at)
+            .collect()
+    }
+}
+
+fn later(time: Ts, by: Duration) -> Ts {
+    Ts::compose(time.physical_ms() + by.as_millis() as u64, 0)
+}
+
+fn earlier(time: Ts, by: Duration) -> Ts {
+    time.earlier(by.as_millis() as u64)
+}

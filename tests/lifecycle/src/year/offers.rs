@@ -1,0 +1,166 @@
+//! Compares what `status` offers with what can be restored, and with what the faults have left.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use futures::future::LocalBoxFuture;
+use pitr_failure::Failure;
+use pitr_format::Ts;
+use pitr_timeline::Begin;
+use pitr_timeline::recovery_window::ArchiveFacts;
+use rand::seq::IndexedRandom;
+
+use super::losses::Lost;
+use super::{Run, earlier};
+use crate::answers::{Data, require_cause, text_of};
+use crate::model::State;
+use crate::oracle::Selection;
+use crate::storage::ModelStorage;
+use crate::{Invariant, Violation};
+
+/// What `status` says of an archive.
+#[derive(Debug, Default)]
+pub(super) struct Offers {
+    stretches: Vec<RangeInclusive<Ts>>,
+    /// The last time that is offered, if `status` knows no defect of it, and its restore is exact and right.
+    pub exact_end: Option<Ts>,
+    /// Why the archive cannot be read, or its newest state is not exact.
+    pub defect: Option<String>,
+}
+
+impl Offers {
+    fn contains(&self, at: &Ts) -> bool {
+        self.stretches.iter().any(|stretch| stretch.contains(at))
+    }
+}
+
+impl Run<'_> {
+    /// Restores some of the offered times: the last, a random one, and each that a loss concerns.
+    pub(super) fn check_offers(
+        &mut self,
+        storage: Arc<ModelStorage>,
+    ) -> LocalBoxFuture<'_, Result<Offers, Violation>> {
+        Box::pin(async move {
+            let mut offers = match self.read_offers(&storage).await {
+                Ok(offers) => offers,
+                Err(failure) => {
+                    require_cause(&failure)?;
+                    return Ok(Offers {
+                        defect: Some(failure.to_string()),
+                        ..Offers::default()
+                    });
+                }
+            };
+
+            let edges: Vec<_> = offers
+                .stretches
+                .iter()
+                .flat_map(|stretch| [*stretch.start(), *stretch.end()])
+                .collect();
+            let mut inner = self.world.times.clone();
+            inner.retain(|at| offers.contains(at));
+
+            let mut samples = BTreeSet::from_iter(edges.last().copied());
+            let candidates = [&edges, &inner][self.report.rounds as usize % 2];
+            samples.extend(candidates.choose(&mut self.rng));
+            let lost = self.losses.0.iter().map(|loss| loss.times.up_to);
+            samples.extend(lost.filter(|at| offers.contains(at)));
+
+            for at in samples {
+                let is_exact = self.check_restore(&storage, at).await?;
+                if is_exact && offers.defect.is_none() && Some(&at) == edges.last() {
+                    offers.exact_end = Some(at);
+                }
+            }
+            Ok(offers)
+        })
+    }
+
+    async fn read_offers(&self, storage: &ModelStorage) -> Result<Offers, Failure> {
+        let timeline = self.world.timeline(storage.fork()).await?;
+        let window = ArchiveFacts::read(&timeline).await?.window();
+        let stretches = window.restorable().into_iter();
+        Ok(Offers {
+            stretches: stretches.map(|it| it.from.ts()..=it.to.ts()).collect(),
+            exact_end: None,
+            defect: window.defect().map(|defect| defect.cause.clone()),
+        })
+    }
+
+    /// Returns whether the restore is exact and right. It leaves no trace, so only the jobs can find a loss.
+    async fn check_restore(&mut self, storage: &ModelStorage, at: Ts) -> Result<bool, Violation> {
+        self.report.restores += 1;
+        let world = &*self.world;
+        let question = world.question(storage, Some(at), Selection::All);
+        let answer = match world
+            .restore(storage.fork(), &question, Begin::Newest)
+            .await
+        {
+            Ok(answer) => answer,
+            Err(failure) => {
+                let mut undetected = self.losses.undetected(at, self.last_turn);
+                if undetected.any(|lost| matches!(lost, Lost::LogFile | Lost::SnapshotFile)) {
+                    return require_cause(&failure).map(|()| false);
+                }
+                return Invariant::RestorableIsRestored
+                    .violated(format!("{} offers {at}: {failure}", self.name_of(storage)));
+            }
+        };
+
+        let Data::Pairs(found) = &answer.data else {
+            panic!("a restore into a map returns its keys");
+        };
+        // A warning says that the time may be wrong, but a hidden commit is certain to be missing from its time on.
+        if answer.at != at || answer.is_inexact || !self.is_right(found, at) {
+            return Invariant::RestorableIsRestored.violated(format!(
+                "{} offers {at}, which has {} instead of {}: {:?}",
+                self.name_of(storage),
+                text_of(found.clone()),
+                text_of(world.model.at(at)),
+                answer.warnings
+            ));
+        }
+        Ok(answer.warnings.is_empty() && *found == world.model.at(at))
+    }
+
+    fn name_of(&self, storage: &ModelStorage) -> &'static str {
+        if std::ptr::eq(storage, &*self.world.second_copy) {
+            "the copy"
+        } else {
+            "the archive"
+        }
+    }
+
+    /// Whether `found` is the state at that time, apart from hidden commits that the audit did not have to find yet.
+    pub(super) fn is_right(&self, found: &State, at: Ts) -> bool {
+        let truth = self.world.model.at(at);
+        let is_excused = |key: &[u8]| {
+            let mut undetected = self.losses.undetected(at, self.last_turn);
+            undetected.any(|lost| matches!(lost, Lost::Commit(hidden) if hidden.as_bytes() == key))
+        };
+        let mut keys = found.keys().chain(truth.keys());
+        keys.all(|key| found.get(key) == truth.get(key) || is_excused(key))
+    }
+
+    /// Every time within the retention period must be offered, unless a fault has cost it.
+    pub(super) fn check_window(&self, offers: &Offers, name: &str) -> Result<(), Violation> {
+        let oracle = &self.world.model.oracle;
+        let (Some(first), Some(end)) = (oracle.bases.first(), oracle.log_end) else {
+            return Ok(());
+        };
+        let retained = earlier(end, self.retention()).max(first.at)..=end;
+        let snapshots = self.intact_snapshots();
+
+        let is_withheld = |at: &&Ts| {
+            retained.contains(*at)
+                && !offers.contains(at)
+                && !self.losses.has_cost(**at, &snapshots)
+        };
+        match self.world.times.iter().find(is_withheld) {
+            Some(at) => Invariant::NothingPromisedIsDeleted
+                .violated(format!("{name} does not offer {at}: {offers:?}")),
+            None => Ok(()),
+        }
+    }
+}

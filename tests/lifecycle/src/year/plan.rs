@@ -1,0 +1,151 @@
+//! The settings and the faults of a year.
+
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use crate::generate::pick;
+use crate::steps::Setup;
+
+/// What is deployed, and what happens to it.
+#[derive(Clone, Debug)]
+pub struct Year {
+    /// Decides what clients write, and which times are restored.
+    pub seed: u64,
+    /// How the archive begins. With a target cluster, the last state is restored into that, with a worker.
+    pub setup: Setup,
+    /// The least duration.
+    pub days: u16,
+    /// The retention period of the archive and of its copy.
+    pub retention_days: u8,
+    /// A standby follows, and pins its position.
+    pub has_standby: bool,
+    /// There is a second copy.
+    pub has_copy: bool,
+    /// Snapshots are also derived from the archive.
+    pub derives_snapshots: bool,
+    /// Each with its day, ascending. Those of one day strike in consecutive rounds.
+    pub faults: Vec<(u16, Fault)>,
+}
+
+/// Something that goes wrong, and ends by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// `serve` is down for so many hours.
+    Outage(u8),
+    /// The same, and GC passes the checkpoint meanwhile.
+    GcDuringOutage(u8),
+    /// The change stream omits a commit. The number selects its key, and whether that is deleted.
+    HiddenCommit(u8),
+    /// The log file of the last flush is lost.
+    LostLogFile,
+    /// The newest snapshot of the cluster loses a file.
+    LostSnapshotFile,
+    /// An object is cut short.
+    Cut(SmallObject),
+    /// An object is lost.
+    Lost(SmallObject),
+    /// A released version writes the catalog.
+    ReleasedCoordinator,
+    /// `serve` is killed after so many changes of the next retention.
+    KilledRetention(u8),
+    /// The storage denies deletions for so many days.
+    DeniedDeletions(u8),
+    /// The follower of the standby is down for so many days.
+    StandbyOutage(u8),
+}
+
+/// An object that can be written again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SmallObject {
+    /// The newest version of the claim.
+    Claim,
+    /// `backupmeta` of the log.
+    Head,
+    /// The checkpoint of the store.
+    Checkpoint,
+    /// One of the two copies of the catalog.
+    Catalog,
+    /// The members of the catalog that released versions drop.
+    CatalogAdditions,
+    /// The record of the start of the log.
+    StartProbe,
+    /// The truncate safepoint.
+    Safepoint,
+}
+
+impl Year {
+    /// The same seed gives the same year. TiKV writes the log of the odd ones.
+    pub fn of_seed(seed: u64) -> Self {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let mut year = Year {
+            seed,
+            setup: Setup {
+                has_older_data: rng.random(),
+                is_begun_by_released: false,
+                is_written_by_tikv: seed % 2 == 1,
+                has_target_cluster: true,
+                is_encrypted: rng.random_bool(0.2),
+            },
+            days: 365,
+            retention_days: pick(rng, [2, 3, 7]),
+            has_standby: rng.random_bool(0.75),
+            has_copy: rng.random_bool(0.75),
+            derives_snapshots: rng.random_bool(0.25),
+            faults: Vec::new(),
+        };
+
+        let mut day = rng.random_range(3..10);
+        while day < year.days {
+            let faults = burst(rng);
+            let lasts = faults.iter().map(|fault| fault.days()).max();
+            year.faults.extend(faults.iter().map(|fault| (day, *fault)));
+            day += lasts.unwrap_or_default() + rng.random_range(5..14);
+        }
+        year
+    }
+}
+
+impl Fault {
+    fn days(self) -> u16 {
+        match self {
+            Fault::Outage(hours) | Fault::GcDuringOutage(hours) => u16::from(hours).div_ceil(24),
+            Fault::DeniedDeletions(days) | Fault::StandbyOutage(days) => days.into(),
+            _ => 0,
+        }
+    }
+}
+
+/// Faults that follow each other at once. A hidden commit never meets another loss: the audit cannot replay a log with a gap.
+fn burst(rng: &mut StdRng) -> Vec<Fault> {
+    let hides_commits = rng.random_bool(0.25);
+    let fault = |rng: &mut StdRng| match rng.random_range(0..16) {
+        0..7 if hides_commits => Fault::HiddenCommit(rng.random()),
+        0..3 => Fault::GcDuringOutage(rng.random_range(1..30)),
+        3..5 => Fault::LostLogFile,
+        5..7 => Fault::LostSnapshotFile,
+        7 => Fault::Cut(SmallObject::Claim),
+        8..10 => Fault::Cut(small_object(rng)),
+        10 => Fault::Lost(small_object(rng)),
+        11 => Fault::Outage(rng.random_range(1..30)),
+        12 => Fault::ReleasedCoordinator,
+        13 => Fault::KilledRetention(rng.random_range(1..14)),
+        14 => Fault::DeniedDeletions(rng.random_range(1..5)),
+        _ => Fault::StandbyOutage(rng.random_range(1..10)),
+    };
+    (0..rng.random_range(1..4)).map(|_| fault(rng)).collect()
+}
+
+fn small_object(rng: &mut StdRng) -> SmallObject {
+    pick(
+        rng,
+        [
+            SmallObject::Claim,
+            SmallObject::Head,
+            SmallObject::Checkpoint,
+            SmallObject::Catalog,
+            SmallObject::CatalogAdditions,
+            SmallObject::StartProbe,
+            SmallObject::Safepoint,
+        ],
+    )
+}

@@ -1,0 +1,87 @@
+//! Bounds an archive by the data that was written since the snapshot that the start of its retention period needs.
+
+use std::collections::HashMap;
+
+use pitr_format::Ts;
+use pitr_format::object_name::{LOG_SUFFIX, META_DIR};
+use pitr_format::sorted_part::SORTED_DIR;
+use pitr_timeline::snapshot_folders::folder_of;
+
+use super::{LONG_STEP, PROTECTION_LIMIT, Run, earlier};
+use crate::storage::ModelStorage;
+use crate::{Invariant, Violation};
+
+/// For the catalog, the claim, seals, the index and all other objects that are no data. They must not grow with the age of an archive.
+const OVERHEAD_BYTES: usize = 48 << 10;
+
+/// When each object with data was first seen in the archive, and its size.
+#[derive(Default)]
+pub(super) struct Writes(HashMap<String, (Ts, usize)>);
+
+impl Writes {
+    fn add_new(&mut self, storage: &ModelStorage, now: Ts) {
+        for (path, object) in &storage.contents().objects {
+            let is_data = path.ends_with(LOG_SUFFIX)
+                || path.starts_with(META_DIR)
+                || path.starts_with(SORTED_DIR)
+                || folder_of(path).is_some();
+            if is_data {
+                let first = (now, object.bytes.len());
+                self.0.entry(path.clone()).or_insert(first);
+            }
+        }
+    }
+
+    fn bytes_since(&self, time: Ts) -> usize {
+        let writes = self.0.values().filter(|(at, _)| *at >= time);
+        writes.map(|(_, bytes)| bytes).sum()
+    }
+
+    fn is_older(&self, path: &str, time: Ts) -> bool {
+        self.0.get(path).is_some_and(|(at, _)| *at < time)
+    }
+}
+
+impl Run<'_> {
+    pub(super) fn check_size(&mut self) -> Result<(), Violation> {
+        self.writes.add_new(&self.world.storage, self.now());
+
+        // The job runs once an hour.
+        let start = earlier(self.now(), self.retention() + PROTECTION_LIMIT);
+        let needed = self.intact_snapshots().into_iter().rfind(|at| *at <= start);
+        // The flush before a snapshot may have the values of later commits.
+        let oldest = needed.map_or(Ts::ZERO, |at| earlier(at, LONG_STEP + PROTECTION_LIMIT));
+        let bound = self.writes.bytes_since(oldest) + OVERHEAD_BYTES;
+
+        for (name, storage) in [
+            ("the archive", &self.world.storage),
+            ("the copy", &self.world.second_copy),
+        ] {
+            let objects = &storage.contents().objects;
+            let size: usize = objects.values().map(|object| object.bytes.len()).sum();
+            let share = size as f64 / bound as f64;
+            self.report.largest_size = share.max(self.report.largest_size);
+            if !self.is_settled() {
+                continue;
+            }
+
+            self.report.largest_settled_size = share.max(self.report.largest_settled_size);
+            if let Some(path) = objects
+                .keys()
+                .find(|path| self.writes.is_older(path, oldest))
+            {
+                return Invariant::RetentionConverges.violated(format!(
+                    "{name} still has {path}, but needs only {needed:?}"
+                ));
+            }
+            if size > bound {
+                let sizes = objects.iter().map(|(path, it)| (path, it.bytes.len()));
+                return Invariant::RetentionConverges.violated(format!(
+                    "{name} has {size} bytes, and its bound is {bound}: {:?}",
+                    Vec::from_iter(sizes)
+                ));
+            }
+        }
+        Ok(())
+    }
+}

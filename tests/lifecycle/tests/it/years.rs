@@ -1,0 +1,113 @@
+//! Runs a few unattended days, and with `PITR_LIFECYCLE_YEARS=FIRST..END,SEED` whole years.
+
+use std::panic::catch_unwind;
+use std::time::Instant;
+
+use pitr_lifecycle::year::{Fault, SmallObject, Year, YearReport};
+use pitr_lifecycle::{Bug, Invariant, Setup};
+
+use crate::sequences::parse_seeds;
+
+fn days(is_written_by_tikv: bool, faults: &[(u16, Fault)]) -> Year {
+    Year {
+        seed: 1,
+        setup: Setup {
+            has_older_data: true,
+            is_written_by_tikv,
+            ..Setup::default()
+        },
+        days: 5,
+        retention_days: 2,
+        has_standby: false,
+        has_copy: false,
+        derives_snapshots: false,
+        faults: faults.to_vec(),
+    }
+}
+
+#[test]
+fn protection_and_retention_return_without_a_command() {
+    let faults = [
+        (2, Fault::GcDuringOutage(4)),
+        (2, Fault::Cut(SmallObject::Claim)),
+        (2, Fault::ReleasedCoordinator),
+        (5, Fault::HiddenCommit(0)),
+        (5, Fault::Lost(SmallObject::Head)),
+        (9, Fault::LostLogFile),
+        (9, Fault::KilledRetention(6)),
+    ];
+    for is_written_by_tikv in [false, true] {
+        let year = Year {
+            has_standby: true,
+            has_copy: true,
+            ..days(is_written_by_tikv, &faults)
+        };
+
+        let report = year.run(None).unwrap();
+        println!("{report}");
+        assert!(report.pins_moved_in_rehearsals > 0);
+    }
+}
+
+fn assert_found(year: &Year, bug: Bug, invariant: Invariant) {
+    let violation = year.run(Some(bug)).unwrap_err();
+    assert_eq!(violation.invariant, invariant, "{}", violation.what);
+}
+
+#[test]
+fn a_year_finds_lost_history_that_is_not_recorded() {
+    for is_written_by_tikv in [false, true] {
+        let year = days(is_written_by_tikv, &[(1, Fault::GcDuringOutage(4))]);
+        let bug = Bug::LostHistoryIsNotRecorded;
+        assert_found(&year, bug, Invariant::RestorableIsRestored);
+    }
+}
+
+#[test]
+fn a_year_finds_a_retention_that_yields_to_every_moved_pin() {
+    let year = Year {
+        has_standby: true,
+        ..days(false, &[])
+    };
+    let bug = Bug::MovedPinStopsRetention;
+    assert_found(&year, bug, Invariant::RetentionConverges);
+}
+
+#[test]
+fn a_year_finds_a_damaged_claim_that_stops_the_log() {
+    let year = days(false, &[(1, Fault::Cut(SmallObject::Claim))]);
+    let bug = Bug::DamagedClaimIsFatal;
+    assert_found(&year, bug, Invariant::NothingPromisedIsDeleted);
+}
+
+#[test]
+fn a_year_finds_a_hidden_commit_that_is_not_audited() {
+    let year = days(false, &[(1, Fault::HiddenCommit(0))]);
+    assert_found(&year, Bug::NoAudit, Invariant::LossesAreRecorded);
+}
+
+#[test]
+fn whole_years_hold() {
+    let Ok(list) = std::env::var("PITR_LIFECYCLE_YEARS") else {
+        return;
+    };
+
+    let (mut total, mut failed) = (YearReport::default(), Vec::new());
+    for seed in list.split(',').flat_map(parse_seeds) {
+        let (year, started) = (Year::of_seed(seed), Instant::now());
+        match catch_unwind(|| year.run(None)) {
+            Ok(Ok(report)) => {
+                println!("year {seed}, in {:.0?}: {report}", started.elapsed());
+                total.add(report);
+                continue;
+            }
+            Ok(Err(found)) => println!("year {seed}: {:?}: {}", found.invariant, found.what),
+            Err(_) => println!("year {seed}: panicked"),
+        }
+        println!("{year:?}\n");
+        failed.push(seed);
+    }
+
+    println!("all years that held: {total}");
+    assert_eq!(failed, [0; 0]);
+}
