@@ -1,4 +1,4 @@
-//! Has the cluster confirm the log: by each of its snapshots, or by a slow `verify live` if it takes none.
+//! Has the cluster confirm the log: by each of its snapshots, or by a slow `verify live` if none does.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use pitr_timeline::last_runs::{self, Kind};
 
 use crate::{CHECK_INTERVAL, Host, Job, Load, Workspace};
 
-/// The cluster is read if none of its snapshots is younger. This is longer than the longest default `snapshot-interval`.
+/// The cluster is read if no snapshot has confirmed the log for so long. This is longer than the longest default `snapshot-interval`.
 const LIVE_PERIOD: Duration = Duration::from_secs(8 * 24 * 3600);
 /// The bytes a second at which it is read then.
 const LIVE_RATE: u64 = 32 << 20;
@@ -50,18 +50,18 @@ impl<H: Host> Job<H> for Audit {
 
     async fn run(&mut self, host: &H) -> Result<(), Failure> {
         let storage = host.open_archive()?;
-        let stored = pitr_archive::catalog::read(storage.as_ref(), &SystemClock::new()).await?;
+        let catalog = read_catalog(&storage).await?;
         let now = host.now().await?;
 
         let settled = now.earlier(self.settling_time.as_millis() as u64);
-        if audit::newest_pending(&stored.catalog, settled).is_some() {
+        if audit::newest_pending(&catalog, settled).is_some() {
             let (archive, task) = (storage.clone(), host.task_name().to_owned());
             let auditing = move |workspace| audit_snapshots(archive, task, settled, workspace);
             host.execute(Load::Data, auditing).await?;
         }
 
         if let Some(cluster) = host.cluster().filter(|_| self.may_read_cluster)
-            && is_live_due(&storage, &stored.catalog, now).await?
+            && is_live_due(&storage, now).await?
         {
             let archive = storage.clone();
             let verifying = move |workspace| verify_live(archive, cluster, workspace);
@@ -71,6 +71,11 @@ impl<H: Host> Job<H> for Audit {
         }
         Ok(())
     }
+}
+
+async fn read_catalog(storage: &SharedStorage) -> Result<Catalog, Failure> {
+    let stored = pitr_archive::catalog::read(storage.as_ref(), &SystemClock::new()).await?;
+    Ok(stored.catalog)
 }
 
 async fn audit_snapshots(
@@ -104,14 +109,14 @@ async fn audit_snapshots(
     }
 }
 
-async fn is_live_due(storage: &SharedStorage, catalog: &Catalog, now: Ts) -> Result<bool, Failure> {
+async fn is_live_due(storage: &SharedStorage, now: Ts) -> Result<bool, Failure> {
+    let catalog = read_catalog(storage).await?;
     let Some(start) = &catalog.start else {
         return Ok(false);
     };
-    // A derived snapshot has no such time.
-    let snapshots = catalog.snapshots.iter().map(|entry| entry.read_until);
     let is_old = |last: Ts| time::lag(now, last) >= LIVE_PERIOD;
-    if !is_old(snapshots.fold(start.start_ts, Ts::max)) {
+    let is_pending = audit::newest_pending(&catalog, Ts::MAX).is_some();
+    if is_pending || !is_old(catalog.audit.confirmed.max(start.start_ts)) {
         return Ok(false);
     }
 

@@ -5,7 +5,7 @@ use pitr_archive::encryption::stored_key_rings;
 use pitr_archive::open::truncated_to;
 use pitr_archive::{Archive, Damage};
 use pitr_failure::Failure;
-use pitr_format::catalog::CATALOG_DIR;
+use pitr_format::catalog::{ADDITIONS, CATALOG_DIR, Catalog};
 use pitr_format::object_name::{START_PROBE, TRUNCATE_SAFEPOINT};
 use pitr_format::{Ts, start_probe, truncate_safepoint, ts};
 use pitr_foundation::time;
@@ -55,6 +55,14 @@ pub async fn rewrite_objects(archive: &Archive) -> Result<Vec<String>, Failure> 
             .all(|other| other.generation <= ring.generation)
         {
             wrong.push((ring.path(), ring.encode()));
+        }
+    }
+    // An intact object may be newer than this catalog.
+    let additions = catalog.additions();
+    if catalog.copy.is_none() && additions != Catalog::default() {
+        let found = read_optional(storage, ADDITIONS).await?;
+        if found.is_none_or(|bytes| Catalog::decode(&bytes).is_err()) {
+            wrong.push((ADDITIONS.to_owned(), additions.encode()));
         }
     }
     let mut warnings = Vec::new();

@@ -366,6 +366,7 @@ impl Args {
                 accept_destroyed: self.accept_destroyed,
             });
         }
+        timeline.is_read_only = self.dry_run;
         let source = LogSource {
             timeline,
             when: When { point, now },

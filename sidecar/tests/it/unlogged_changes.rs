@@ -185,8 +185,8 @@ fn times_are_unproven_while_the_metrics_of_a_store_cannot_be_read() {
         "{verified}"
     );
 
-    // Turning the check off ends the interval, so that the next snapshot is exact.
+    // Turning the check off ends the interval, and a snapshot follows.
     let sidecar = Sidecar::start_with(&cluster, "unlogged-check-interval = \"0s\"\n");
-    wait_until("the interval has ended", || defect().contains(" between "));
+    wait_until("the interval has ended", || !defect().contains(", since "));
     sidecar.stop();
 }

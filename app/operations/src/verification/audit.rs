@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use pitr_archive::inventory::Inventory;
-use pitr_archive::verdict::{Cause, Facts, Origin};
+use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
 use pitr_failure::{Exit, Failure};
 use pitr_format::Ts;
 use pitr_format::catalog::{Catalog, SnapshotEntry, UnloggedKind};
@@ -130,15 +130,18 @@ async fn compare(
     // The comparison may have taken hours, in which a change can have been recorded or the log truncated.
     let current =
         Timeline::open(timeline.storage().clone(), timeline.archive().env().clone()).await?;
-    let mut facts = current.inventory(Some(snapshot.at)).await?.facts;
-    // The effects of a schema change that no log has were already ignored.
-    facts.gaps.retain(|gap| {
-        !matches!(gap.cause, Cause::Unlogged(change) if change.kind == UnloggedKind::SchemaChange)
+    let facts = current.inventory(Some(snapshot.at)).await?.facts;
+    let mut findings = findings_of(&differing, origins, &facts);
+    findings.retain(|finding| {
+        let mut facts = facts.clone();
+        facts.gaps.retain(|gap| may_explain(gap, finding, snapshot));
+        !is_explained(
+            &facts,
+            previous,
+            finding,
+            (snapshot.at, snapshot.read_until),
+        )
     });
-
-    let mut findings = findings_of(&differing, origins, facts.log_start);
-    let times = (snapshot.at, snapshot.read_until);
-    findings.retain(|finding| !is_explained(&facts, previous, finding, times));
     Ok(if findings.is_empty() {
         Outcome::NotCompared("it differs by changes that are already recorded".to_owned())
     } else {
@@ -146,11 +149,21 @@ async fn compare(
     })
 }
 
+fn may_explain(gap: &Gap, finding: &Finding, snapshot: Origin) -> bool {
+    match gap.cause {
+        // Its effects that no log has were already ignored.
+        Cause::Unlogged(change) if change.kind == UnloggedKind::SchemaChange => false,
+        // The log lacked a commit before this change was made.
+        Cause::Unlogged(_) => gap.after < finding.to || finding.to >= snapshot.at,
+        _ => true,
+    }
+}
+
 /// Restores are certainly wrong from the first commit that the log lacks, and may be wrong before.
 fn findings_of(
     differing: &DifferingKeys,
     [previous, snapshot]: [Origin; 2],
-    log_start: Ts,
+    facts: &Facts,
 ) -> Vec<Finding> {
     let from = previous.based_on;
     let detail = format!(
@@ -159,12 +172,23 @@ fn findings_of(
         counted(differing.count(), "key")
     );
 
+    let verdict = facts.from_origin(snapshot, snapshot.read_until);
+    let was_blind = verdict
+        .gaps()
+        .any(|gap| matches!(gap.cause, Cause::Unmonitored(_)));
+
     let mut findings = Vec::new();
     for range in differing.ranges() {
         let is_dated = from < range.first_commit && range.first_commit < snapshot.at;
         // A finding that ends before the start of the log is dropped, although a derived snapshot has inherited the loss.
         let to = if is_dated {
-            range.first_commit.max(log_start.next()).min(snapshot.at)
+            range
+                .first_commit
+                .max(facts.log_start.next())
+                .min(snapshot.at)
+        } else if was_blind && range.is_only_in_archive {
+            // A range delete may have removed the keys from the snapshot instead, so this one ends nothing.
+            snapshot.read_until
         } else {
             snapshot.at
         };

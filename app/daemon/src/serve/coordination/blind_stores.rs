@@ -31,6 +31,11 @@ pub(super) struct BlindStores {
 }
 
 impl BlindStores {
+    /// Notes that the next readings are attributed to an import, so that they show nothing of a blind interval.
+    pub fn discard_readings(&mut self) {
+        self.has_missed_changes = true;
+    }
+
     /// Takes the `current` readings after the `known` ones. `unread` are the other stores, and `running` those of them that accept
     /// connections.
     pub fn update(
@@ -51,6 +56,8 @@ impl BlindStores {
             .iter()
             .filter_map(|store| Some((*self.since.get(store)?, *store)))
             .min();
+        let is_removed = |store: &u64| !unread.contains(store) && !current.contains_key(store);
+        self.has_missed_changes |= self.since.keys().any(is_removed);
         self.since.retain(|store, _| unread.contains(store));
         for store in running {
             let last_read = known.get(store).map_or(now, |(at, _)| Ts::new(*at));
@@ -58,6 +65,10 @@ impl BlindStores {
         }
 
         if self.since.is_empty() {
+            // The finding of an earlier coordinator may concern a store that is down now.
+            if self.is_recorded.is_none() && !unread.is_empty() {
+                return None;
+            }
             let has_missed_changes = std::mem::take(&mut self.has_missed_changes);
             return match self.is_recorded.replace(false) {
                 Some(false) => None,
@@ -88,6 +99,19 @@ mod tests {
     fn reading(at: u64, started: u64) -> Readings {
         let page = format!("process_start_time_seconds {started}\n");
         Readings::from([(1, (at, Counts::read(page.as_bytes())))])
+    }
+
+    #[test]
+    fn a_store_that_is_never_read_again_withdraws_nothing() {
+        let (known, none, one) = (reading(10, 1), BTreeSet::new(), BTreeSet::from([1]));
+        let mut stores = BlindStores::default();
+        let mut update = |unread, running| {
+            stores.update((&known, &Readings::new()), (unread, running), Ts::new(50))
+        };
+        assert_eq!(update(&one, &none), None);
+        assert_eq!(update(&one, &one), None);
+        assert!(matches!(update(&one, &one), Some(Blindness::Began(_))));
+        assert_eq!(update(&none, &none), Some(Blindness::Ended));
     }
 
     #[test]

@@ -181,6 +181,9 @@ impl Watcher {
                     .await?;
             }
         }
+        if is_changed && is_explained {
+            self.blind.discard_readings();
+        }
         self.check_blindness((&known, &current), &stores, now)
             .await?;
 
@@ -229,6 +232,7 @@ impl Watcher {
     async fn record_blindness(&self, change: Blindness) -> Result<(), Failure> {
         let storage = (self.open_storage)(&self.task.info)?;
         let (task, now) = (self.task.name.clone(), self.cluster.now().await?);
+        let (cluster, uri) = (self.cluster.clone(), uri_of_task(&self.task.info));
         on_own_thread(async move || {
             let archive = catalog::open(&storage).await?;
             let is_open = findings::unmonitored(archive.catalog()).next().is_some();
@@ -245,7 +249,12 @@ impl Watcher {
                     findings::record(&archive, new.as_slice()).await
                 }
                 _ if !is_open => Ok(()),
-                Blindness::Ended => findings::end_unmonitored(&archive, Some(now)).await,
+                Blindness::Ended => {
+                    let reason =
+                        "range deletes and ingested files could not be detected for a while";
+                    request::require_snapshot(&cluster, &uri, now, reason.to_owned()).await?;
+                    findings::end_unmonitored(&archive, Some(now)).await
+                }
                 Blindness::Withdrawn => findings::end_unmonitored(&archive, None).await,
             }
         })
