@@ -22,7 +22,7 @@ impl World {
             return;
         }
         let spared = self.unprovable_objects(harm == Harm::Lost);
-        let mut contents = self.storage.contents();
+        let contents = self.storage.contents();
         // The catalog has two copies, so it survives any one fault.
         let is_catalog_harmed = contents
             .harmed

@@ -303,11 +303,11 @@ async fn findings_survive_a_catalog_that_a_released_version_has_written() {
         Finding::new(FindingKind::Difference, times, "differs").of_keys(ranges::of_key(b"a")),
     ];
     let add = |catalog: &mut Catalog| findings.iter().for_each(|found| catalog.put_finding(found));
-    update(&storage, &*clock, add).await.unwrap();
+    update(&*storage, &*clock, add).await.unwrap();
 
     storage.contents().rewrite_catalog_as_released();
     assert_eq!(
-        read(&storage, &*clock).await.unwrap().catalog.findings(),
+        read(&*storage, &*clock).await.unwrap().catalog.findings(),
         findings
     );
 
@@ -315,13 +315,13 @@ async fn findings_survive_a_catalog_that_a_released_version_has_written() {
     add_hold(&storage, 1).await;
     storage.delete(ADDITIONS).await.unwrap();
     assert_eq!(
-        read(&storage, &*clock).await.unwrap().catalog.findings(),
+        read(&*storage, &*clock).await.unwrap().catalog.findings(),
         findings
     );
 
     // With both gone, the entry for released versions still covers the difference.
     storage.contents().rewrite_catalog_as_released();
-    let catalog = read(&storage, &*clock).await.unwrap().catalog;
+    let catalog = read(&*storage, &*clock).await.unwrap().catalog;
     assert_eq!(catalog.findings(), []);
     assert_eq!(
         catalog.unlogged.first().map(|entry| entry.to),
