@@ -1,14 +1,15 @@
 //! Suggests a log for a cluster that has just received its data.
 
-use pitr_foundation::cluster::{Cluster, members};
+use pitr_foundation::cluster::members;
 
+use super::args::PdArgs;
 use super::output;
 
-/// `state` is `restored` or `promoted`. `cluster` is `None` if it does not answer.
-pub(super) async fn print(state: &str, cluster: Option<&Cluster>) {
-    let stores = match cluster {
-        Some(cluster) => members::stores(cluster).await.unwrap_or_default(),
-        None => Vec::new(),
+/// `state` is `restored` or `promoted`.
+pub(super) async fn print(state: &str, pd: &PdArgs) {
+    let stores = match pd.connect().await {
+        Ok(cluster) => members::stores(&cluster).await.unwrap_or_default(),
+        Err(_) => Vec::new(),
     };
     let has_sidecars = stores
         .iter()

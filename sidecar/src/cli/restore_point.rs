@@ -306,8 +306,7 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
         print(&args, &restored, report)?;
     }
     if restored.problem.is_none() && args.volume.is_none() {
-        let target = args.pd.connect().await.ok();
-        super::protection_advice::print("restored", target.as_ref()).await;
+        super::protection_advice::print("restored", &args.pd).await;
     }
     restore_display::end(restored)
 }

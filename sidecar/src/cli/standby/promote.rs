@@ -126,7 +126,7 @@ pub(super) async fn run(args: Args) -> Outcome {
             "to check that the bucket has the contents of all files, run `tikv-pitr volumes check --volume {volume} -s {url} --at {at}`"
         ));
     }
-    crate::cli::protection_advice::print("promoted", Some(&*standby.cluster)).await;
+    crate::cli::protection_advice::print("promoted", &args.writer.pd).await;
     promoted.judge().map(|()| Exit::Ok)
 }
 
