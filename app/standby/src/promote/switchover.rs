@@ -154,10 +154,17 @@ pub(super) async fn require_writer(
 
 /// Ends the wait early if it cannot succeed, because the clients are stopped meanwhile.
 async fn wait_for_stopped_log(origin: &dyn SourceCluster, state: &State) -> Failure {
+    let mut was_stopped = false;
     loop {
         sleep(MIN_IDLE).await;
+
         // If the source does not answer, the timeout decides.
-        if let Ok(Some(reason)) = origin.why_log_is_stopped(&state.log.keys()).await {
+        let answer = origin.why_log_is_stopped(&state.log.keys()).await;
+        let reason = answer.ok().flatten();
+
+        // A single finding may be a restart, or a change of the coordinator.
+        let is_repeated = std::mem::replace(&mut was_stopped, reason.is_some());
+        if let Some(reason) = reason.filter(|_| is_repeated) {
             return refusal(
                 format!("the log of the source does not advance: {reason}"),
                 advice![
