@@ -94,7 +94,10 @@ impl HealthMetrics {
             self.show_protection(process, task, lag_limit);
             self.show_archive(task);
             for job in &task.job_reports.jobs {
-                self.show_job(&task.name, job);
+                // Each sidecar exports its own, or the series would grow with the square of the number of stores.
+                if job.store_id.is_none() || job.store_id == process.store_id {
+                    self.show_job(&task.name, job);
+                }
             }
         }
     }

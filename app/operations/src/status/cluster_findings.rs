@@ -21,6 +21,11 @@ pub struct ClusterFindings {
 }
 
 impl ClusterFindings {
+    /// Returns how many stores were asked.
+    pub fn store_count(&self) -> usize {
+        self.stores.len()
+    }
+
     /// Returns the name, the findings and the jobs of every task.
     pub async fn read(cluster: &Cluster) -> Result<Vec<(String, Self, JobReports)>, Failure> {
         // First, because it may take seconds, in which the state in PD would become outdated.

@@ -12,6 +12,9 @@ use crate::config::Config;
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Each reading opens a connection to every store.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
+/// A process that does not coordinate waits one interval for each this many stores. Otherwise the load on PD and the stores would grow
+/// with the square of their number.
+const STORES_PER_INTERVAL: usize = 30;
 
 /// Asks the cluster until the result is dropped.
 pub(in crate::serve) fn start(
@@ -25,6 +28,7 @@ pub(in crate::serve) fn start(
 }
 
 async fn watch(cluster: Cluster, reports: Reports, interval: Duration) {
+    let mut stores = 0;
     loop {
         if reports.board.snapshot().tasks.is_empty() {
             sleep(MIN_INTERVAL).await;
@@ -34,6 +38,7 @@ async fn watch(cluster: Cluster, reports: Reports, interval: Duration) {
         match ClusterFindings::read(&cluster).await {
             Ok(found) => {
                 for (task, findings, jobs) in found {
+                    stores = findings.store_count();
                     reports.board.task(&task, |status| {
                         status.cluster = findings;
                         status.job_reports = jobs;
@@ -43,6 +48,28 @@ async fn watch(cluster: Cluster, reports: Reports, interval: Duration) {
             // The page says by itself that PD does not answer.
             Err(failure) => tracing::debug!(reason = failure.one_line(), "cannot ask the cluster"),
         }
-        sleep(interval).await;
+
+        for _ in 0..intervals_between_readings(stores) {
+            sleep(interval).await;
+            let coordinator = reports.board.snapshot().coordinator;
+            if coordinator.is_some_and(|own| own.leads) {
+                break;
+            }
+        }
+    }
+}
+
+fn intervals_between_readings(stores: usize) -> usize {
+    stores.div_ceil(STORES_PER_INTERVAL).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_larger_cluster_is_asked_less_often() {
+        let intervals = [0, 30, 31, 300].map(intervals_between_readings);
+        assert_eq!(intervals, [1, 1, 2, 10]);
     }
 }
