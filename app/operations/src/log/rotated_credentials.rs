@@ -75,16 +75,18 @@ async fn is_rotation(
     if registered != asked {
         return Ok(false);
     }
-    Ok(match (old, new) {
-        (Credentials::Absent, _) | (_, Credentials::Absent) => false,
-        // The log would stop when the new ones expire.
-        (Credentials::Permanent, Credentials::Temporary) => {
-            let storage = open_task(&task.info, &request.clouds)?;
-            let read = archive::info(storage.as_ref()).await;
-            read.is_err_and(|failure| failure.code == Code::StorageDenied)
-        }
-        _ => true,
-    })
+    if old == Credentials::Absent || new == Credentials::Absent {
+        return Ok(false);
+    }
+
+    // Working credentials stay if the new ones would expire, or if a running log had to be stopped, which no upgrade may do.
+    let would_expire = (old, new) == (Credentials::Permanent, Credentials::Temporary);
+    if !would_expire && request.source != Source::Builtin {
+        return Ok(true);
+    }
+    let storage = open_task(&task.info, &request.clouds)?;
+    let read = archive::info(storage.as_ref()).await;
+    Ok(read.is_err_and(|failure| failure.code == Code::StorageDenied))
 }
 
 /// Returns the storage without its credentials, and their kind.
