@@ -152,6 +152,15 @@ fn show_as_text(range: &RawRange) -> String {
     {
         return format!("the JuiceFS volume {path:?}");
     }
+    if let Some(last) = end.strip_suffix(&[0])
+        && let (Some(first), Some(last)) = (text(start), text(&end.slice_ref(last)))
+    {
+        return if first == last {
+            format!("the key {first}")
+        } else {
+            format!("[{first}, {last}]")
+        };
+    }
     match (text(start), text(end)) {
         (Some(prefix), _) if prefix_range(start) == *range => format!("prefix {prefix}"),
         (Some(start), Some(end)) => format!("[{start}, {end})"),

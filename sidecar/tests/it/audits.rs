@@ -70,15 +70,9 @@ impl Protected {
         });
     }
 
-    fn verify(&self, at: Ts, flags: &[&str]) -> Ran {
+    fn verify(&self, at: Ts) -> Ran {
         let (at, url) = (at.to_string(), self.archive.url());
-        tikv_pitr(
-            &[
-                &["verify", "restore", "--json", "--at", &at, "-s", &url],
-                flags,
-            ]
-            .concat(),
-        )
+        tikv_pitr(&["verify", "restore", "--json", "--at", &at, "-s", &url])
     }
 }
 
@@ -111,15 +105,22 @@ fn a_snapshot_confirms_a_complete_log_and_exposes_one_that_lacks_transactions() 
     );
     assert_eq!(task["confirmed_at"]["tso"], sound);
     scene
-        .verify(lost, &[])
+        .verify(lost)
         .fails_with(23, &["differ from the cluster"]);
-    for (at, flags) in [
-        (lost, &["--prefix", "z"][..]),
-        (Ts::new(sound), &[]),
-        (Ts::new(exposing + 1), &[]),
-    ] {
-        let verified = scene.verify(at, flags).json();
+    for at in [sound, exposing + 1] {
+        let verified = scene.verify(Ts::new(at)).json();
         assert!(verified["warnings"].is_null(), "{verified}");
+    }
+
+    let (at, url) = (lost.to_string(), scene.archive.url());
+    for (prefix, is_affected) in [("a", true), ("z", false)] {
+        let scanned = tikv_pitr(&["scan", "--prefix", prefix, "--at", &at, "-s", &url]);
+        assert_eq!(
+            scanned.stderr.contains("differ"),
+            is_affected,
+            "{prefix}: {}",
+            scanned.stderr
+        );
     }
     scene.sidecar.stop();
 }
@@ -161,7 +162,7 @@ fn a_range_delete_after_the_compared_time_leaves_that_time_restorable() {
         .run(&["verify", "live", "--at", &at, "-s", &url]);
     live.fails_with(20, &["10 of the keys"]);
 
-    let verified = scene.verify(before, &[]).json();
+    let verified = scene.verify(before).json();
     assert_eq!(verified["keys"], 12);
     assert!(
         verified["warnings"]

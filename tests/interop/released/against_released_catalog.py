@@ -1,6 +1,5 @@
 """A downgrade and an upgrade lose no finding, although the released version rewrites the catalog without them."""
 
-import json
 import os
 import shutil
 import tempfile
@@ -52,8 +51,7 @@ class ReleasedCatalog(unittest.TestCase):
         place.run(released, *verify, ends=(23,))
         for _ in range(2):
             place.tikv_pitr(*verify, ends=(23,))
-            other_keys = json.loads(place.tikv_pitr(*verify, "--prefix", "logged", "--json"))
-            self.assertNotIn("warnings", other_keys)
+            self.assertIn('in the key "hidden"', sidecar.log_status()["tasks"][0]["difference"])
             log_with(TARGET / "tikv-pitr")
 
 
