@@ -472,7 +472,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_held_after_the_plan_was_made_keeps_all_of_it() {
-        let storage = log(true).await;
+        let storage = log(false).await;
         let before = plan(&storage, at(2, 0)).await;
         let opened = open(&storage).await;
         holds::keep_log(opened.archive(), "audit", at(1, 5))
