@@ -52,7 +52,7 @@ class Outages(Scraped):
     def expect_recovery(self) -> None:
         text = self.expect("protected: yes\n", "Protected$", 1, set())
         self.assertNotIn("refused", text)
-        self.assertLessEqual(len(text.splitlines()), 12, text)
+        self.assertLessEqual(len(text.splitlines()), 15, text)
 
     def test_all_agree_and_recover(self) -> None:
         mode, minio, self.admin = self.start_cluster(), Minio(self.place).start(), f"127.0.0.1:{free_port()}"

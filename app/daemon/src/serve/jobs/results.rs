@@ -1,7 +1,6 @@
 //! The results of the jobs that this process runs for a task, and the rule by which one is overdue.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use pitr_failure::Failure;
@@ -13,8 +12,6 @@ use super::upkeep::Upkeep;
 
 /// A job is overdue after this many failures in a row. Fewer may be a short outage.
 const MAX_FAILURES: u32 = 3;
-/// A job that has failed is also overdue after this time, because its retries may be hours apart.
-const FAILURE_GRACE: Duration = Duration::from_secs(600);
 
 pub(super) struct JobResults {
     /// `None` for the jobs of the coordinator.
@@ -79,14 +76,10 @@ impl JobResults {
     /// Returns the state of all jobs.
     pub fn statuses(&self, now: Ts) -> Vec<JobStatus> {
         let judge = |(work, job): (&Upkeep, &JobStatus)| {
-            let limit = match job.failures {
-                0 => work.time_limit(),
-                _ => FAILURE_GRACE,
-            };
             let is_late = job
                 .due_since
                 .as_ref()
-                .is_some_and(|since| time::lag(now, since.ts()) > limit);
+                .is_some_and(|since| time::lag(now, since.ts()) > work.time_limit());
             JobStatus {
                 overdue: is_late || job.failures >= MAX_FAILURES,
                 ..job.clone()
@@ -121,16 +114,15 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_job_is_overdue_after_retries_or_after_a_while_and_until_it_succeeds() {
+    fn a_failing_job_is_overdue_after_two_retries_and_until_it_succeeds() {
         let denied = Err(Failure::new(Code::StorageDenied, "cannot delete"));
         let results = started(Vec::new(), 0);
         results.finish(WORK, &denied, minute(0));
-        assert_eq!(problem(&results, 10), None);
-        assert!(problem(&results, 11).unwrap().contains("cannot delete"));
-
         results.finish(WORK, &denied, minute(1));
+        assert_eq!(problem(&results, 60), None);
+
         results.finish(WORK, &denied, minute(2));
-        assert!(problem(&results, 2).is_some());
+        assert!(problem(&results, 2).unwrap().contains("cannot delete"));
 
         results.finish(WORK, &Ok(()), minute(3));
         let job = results.statuses(minute(10_000)).remove(0);

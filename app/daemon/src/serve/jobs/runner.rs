@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pitr_failure::Failure;
 use pitr_foundation::time;
-use pitr_jobs::{Host, Job, SourceCluster};
+use pitr_jobs::{Host, Job, SourceCluster, backoff};
 use pitr_timeline::lineage;
 use tokio::time::{sleep, timeout};
 
@@ -13,6 +13,9 @@ use super::upkeep::Upkeep;
 
 /// How often a job that waits reads the clock of PD, at least.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
+/// Doubled for each failure, this limits the pause before a retry. A job that runs rarely then recovers soon after a short outage, and
+/// is reported soon if the fault stays.
+const RETRY_BASE: Duration = Duration::from_secs(90);
 
 impl TaskHost {
     /// Repeats a job until the future is dropped. `None` is a job that is not configured.
@@ -39,7 +42,9 @@ impl TaskHost {
                 continue;
             };
             failures = failures.saturating_add(1);
-            pause = job.pause_after_failures(failures);
+            pause = job
+                .pause_after_failures(failures)
+                .min(backoff(RETRY_BASE, failures));
             tracing::warn!(
                 task = task.name,
                 reason = failure.one_line(),
