@@ -43,7 +43,15 @@ pub async fn lost_end(archive: &Archive) -> Result<Option<Ts>, ArchiveError> {
 /// what the latest time is.
 pub fn with_claimed_end(archive: &Archive) -> Option<Archive> {
     let claimed = claimed_end(archive);
-    let is_usable = archive.info.log_max.is_none() && claimed > archive.info.log_min();
+    // A process that records its claim in the catalog also gives it a checksum.
+    let has_checksum = archive
+        .claim()
+        .zip(archive.catalog().claim.as_ref())
+        .is_some_and(|(own, recorded)| {
+            own.number == recorded.number && own.holder == recorded.holder
+        });
+    let is_usable =
+        has_checksum && archive.info.log_max.is_none() && claimed > archive.info.log_min();
     is_usable.then(|| archive.assuming(archive.catalog().clone(), claimed))
 }
 

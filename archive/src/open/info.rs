@@ -83,9 +83,10 @@ impl ArchiveInfo {
         let (stored_meta, catalog) = root.head().await?;
         let claim = claim::of(stored_claim, &catalog);
 
-        let claimed = claim.as_ref().map_or(Ts::ZERO, |claim| claim.checkpoint);
         let started = stored_meta.as_ref().map_or(Ts::ZERO, |meta| meta.start_ts);
-        let reached = claimed.max(started).max(catalog.seals.until);
+        let reached = claim.as_ref().map_or(Ts::ZERO, |claim| {
+            claim.checkpoint.max(started).max(catalog.seals.until)
+        });
         let mut log_max = None;
         for (path, ts) in checkpoints {
             // The name of a copy's checkpoint repeats its value.

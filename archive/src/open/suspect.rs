@@ -15,8 +15,11 @@ const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(24 * 60 * 60);
 /// Names that are listed to find one meta.
 const LISTED_NAMES: usize = 16;
 
-/// Whether a checkpoint lies far in the future, and nothing else in the archive comes near it. The clock alone may be wrong.
-/// `reached` is a time that other objects show. A checkpoint that is not in the future takes no request.
+/// Whether a checkpoint lies far in the future, and nothing else in the archive comes near it. A checkpoint that is not in the future
+/// takes no request.
+///
+/// `reached` is how far the log has come by its claim. It is zero without one, and then every checkpoint is possible: the clock may be
+/// wrong, and an engine may have its own time scale.
 pub async fn is_impossible_checkpoint(
     storage: &dyn Storage,
     clock: &dyn Clock,
@@ -25,7 +28,7 @@ pub async fn is_impossible_checkpoint(
 ) -> Result<bool, StorageError> {
     let now = clock.wall().duration_since(UNIX_EPOCH).unwrap_or_default();
     let near = checkpoint.earlier(MAX_CLOCK_OFFSET.as_millis() as u64);
-    if u128::from(near.physical_ms()) <= now.as_millis() || near <= reached {
+    if reached.is_zero() || near <= reached || u128::from(near.physical_ms()) <= now.as_millis() {
         return Ok(false);
     }
 

@@ -74,7 +74,7 @@ pub(crate) async fn checked(
     task: &Task,
 ) -> Result<StoredCheckpoints, AuthorityError> {
     // In this order: what stands in the archive stood in PD before.
-    let mut stored = StoredCheckpoints::read(storage).await?;
+    let mut stored = StoredCheckpoints::read(storage, Ts::new(task.info.start_ts)).await?;
     let uri = storage.uri();
     let kept = read(tasks, &uri).await?;
     let known = kept.map_or(Ts::ZERO, |kept| Ts::new(kept.checkpoint));
@@ -268,7 +268,7 @@ async fn own_checkpoint(tasks: &TaskRegistry, task: &Task) -> Result<Option<Ts>,
 
 /// The largest checkpoint in an archive; zero without any. Fails if the archive is closed.
 pub async fn checkpoint(storage: &SharedStorage) -> Result<Ts, AuthorityError> {
-    Ok(StoredCheckpoints::read(storage).await?.reached())
+    Ok(StoredCheckpoints::read(storage, Ts::ZERO).await?.reached())
 }
 
 /// Zero if there is none, or if the bytes are none.

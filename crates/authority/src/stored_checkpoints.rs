@@ -29,17 +29,15 @@ struct StoredCheckpoint {
 }
 
 impl StoredCheckpoints {
-    /// Reads all of them. Fails if the archive is closed.
-    pub(crate) async fn read(storage: &SharedStorage) -> Result<Self, AuthorityError> {
+    /// Reads all of them. `start` is that of the running task, or zero. Fails if the archive is closed.
+    pub(crate) async fn read(storage: &SharedStorage, start: Ts) -> Result<Self, AuthorityError> {
         let clock = SystemClock::new();
-        let (claimed, closed_at) = match object::read(storage).await? {
-            Some(standing) => {
-                let claim = standing.claim;
-                (claim.checkpoint, claim.closed.then_some(claim.checkpoint))
-            }
+        let claim = object::read(storage).await?.map(|standing| standing.claim);
+        let closed_at = match &claim {
+            Some(claim) => claim.closed.then_some(claim.checkpoint),
             None => {
                 let stored = catalog::read(storage.as_ref(), &clock).await?;
-                (Ts::ZERO, stored.catalog.closed_at())
+                stored.catalog.closed_at()
             }
         };
         if let Some(reached) = closed_at {
@@ -47,6 +45,8 @@ impl StoredCheckpoints {
             return Err(AuthorityError::Closed { uri, reached });
         }
 
+        let claimed = claim.as_ref().map_or(Ts::ZERO, |claim| claim.checkpoint);
+        let dated = claim.map_or(Ts::ZERO, |claim| claim.checkpoint.max(start));
         let mut listed = storage.list(object_name::CHECKPOINT_DIR).await?;
         listed.retain(|object| object.path.ends_with(object_name::CHECKPOINT_SUFFIX));
         let mut objects = Vec::new();
@@ -62,9 +62,7 @@ impl StoredCheckpoints {
                 Err(error) => return Err(error.into()),
             };
             let ts = match checkpoint_ts::decode(&bytes) {
-                Ok(ts)
-                    if is_impossible_checkpoint(storage.as_ref(), &clock, ts, claimed).await? =>
-                {
+                Ok(ts) if is_impossible_checkpoint(storage.as_ref(), &clock, ts, dated).await? => {
                     None
                 }
                 decoded => decoded.ok(),

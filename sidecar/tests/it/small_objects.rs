@@ -67,8 +67,9 @@ const HARMS: [Harm; 4] = [Harm::Lost, Harm::Emptied, Harm::Cut, Harm::Flipped];
 
 impl Harm {
     fn inflict(self, file: &Path) {
-        // The reports that this archive has no reason for are only damaged.
-        let mut bytes = fs::read(file).unwrap_or_else(|_| b"{\"at\":1}".to_vec());
+        // An object that this archive lacks, or that is still empty, is made up.
+        let stored = fs::read(file).ok().filter(|bytes| bytes.len() > 1);
+        let mut bytes = stored.unwrap_or_else(|| b"{\"at\":123}".to_vec());
         let length = bytes.len();
         match self {
             Harm::Lost => return fs::remove_file(file).unwrap_or_default(),

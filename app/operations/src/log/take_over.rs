@@ -89,6 +89,10 @@ pub async fn settle(
     if !object::change(storage, Some(&left), &next).await? {
         return Err(still_renewed(&uri, &left.claim));
     }
+    // The next coordinator records its own claim, so a failure only matters if the object is lost before then.
+    if let Err(error) = object::record(storage, &next).await {
+        tracing::warn!(%error, "cannot record the claim in the catalog");
+    }
     Ok(moved.map(|(metas, proved)| {
         format!(
             "another cluster had written to the archive: its metas ({metas}) were moved to {MOVED_OUT_DIR}, and the \
