@@ -27,6 +27,9 @@ pub fn of_catalog(archive: &Archive, keys: Vec<EncodedRange>) -> Facts {
     facts.gaps.extend(named);
 
     facts.gaps.retain(|gap| gap.up_to > catalog.truncated_to);
+    let missing = facts.gaps.iter().filter(|gap| gap.cause == Cause::Missing);
+    facts.lost_history = missing.cloned().collect();
+
     for gap in &mut facts.gaps {
         if let Cause::Diverged(change) = &mut gap.cause {
             *change = reconsidered(*change, &catalog.unlogged);
@@ -110,7 +113,9 @@ pub fn add_recorded(facts: &mut Facts, missing: Vec<(Ts, Ts)>) {
 pub fn add_proof(facts: &mut Facts, proof: &Proof) {
     let found = &proof.objects;
     facts.gaps.retain_mut(|gap| {
-        if matches!(gap.cause, Cause::Missing | Cause::Unsealed) {
+        if matches!(gap.cause, Cause::Missing | Cause::Unsealed)
+            && !facts.lost_history.contains(gap)
+        {
             gap.after = gap.after.max(found.until);
             return gap.after < gap.up_to;
         }

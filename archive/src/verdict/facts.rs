@@ -28,6 +28,8 @@ pub struct Facts {
     pub gaps: Vec<Gap>,
     /// Whether the notes of restores and other tools were read, and there are none.
     pub(crate) has_no_notes: bool,
+    /// Those of the gaps whose changes were never logged. No proof ends them, because TiKV's own log looks complete without them.
+    pub(crate) lost_history: Vec<Gap>,
     /// The keys to which all answers refer; all keys if empty.
     pub keys: Vec<EncodedRange>,
 }
