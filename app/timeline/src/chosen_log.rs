@@ -60,10 +60,6 @@ impl ChosenLog {
             && checkpoint::lost_end(timeline.archive()).await?.is_some();
         if is_extended {
             timeline.archive = checkpoint::with_proven_end(timeline.archive()).await?;
-        } else if RequestedTime::of(when.point.as_ref()) == RequestedTime::Absolute
-            && let Some(claimed) = checkpoint::with_claimed_end(timeline.archive())
-        {
-            timeline.archive = claimed;
         }
         let timeline = &timeline;
         let (archive, logged) = (timeline.archive(), timeline.ranges());

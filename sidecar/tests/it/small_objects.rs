@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use pitr_format::catalog::{CURRENT, Catalog};
+use pitr_format::object_name::CHECKPOINT_DIR;
 use pitr_format::{Ts, backup_meta, checkpoint_ts, claim};
 
 use crate::command::tikv_pitr;
@@ -29,7 +30,7 @@ const OBJECTS: [(&str, Outcome); 15] = [
     ("backupmeta", Outcome::Restored),
     ("backup.lock", Outcome::Ignored),
     ("v1_stream_trancate_safepoint.txt", Outcome::Restored),
-    ("v1/global_checkpoint/", Outcome::Replaced(is_checkpoint)),
+    (CHECKPOINT_DIR, Outcome::Replaced(is_checkpoint)),
     ("tikv-pitr/start.json", Outcome::Restored),
     ("tikv-pitr/claim/", Outcome::Replaced(is_claim)),
     ("tikv-pitr/catalog/current", Outcome::Replaced(is_catalog)),
@@ -111,15 +112,10 @@ fn logged(cluster: &Cluster, archive: &Storage) -> String {
     cluster
         .run(&["snapshot", "create", "-s", &url, "--json"])
         .json();
-    let at = log(cluster, "second");
-    wait_until("the claim has the checkpoint", || {
-        let bytes = fs::read(file_of(archive, claim::CLAIM_DIR)).unwrap_or_default();
-        claim::decode(&bytes).is_ok_and(|claim| claim.checkpoint >= at)
-    });
+    let at = log(cluster, "second").to_string();
     wait_until("the catalog has the claim", || has_recorded_claim(archive));
     sidecar.stop();
 
-    let at = at.to_string();
     for command in [
         &["log", "truncate", "--until", &at, "--yes"][..],
         &["keep", "audit", "--at", &at],
@@ -134,15 +130,23 @@ fn logged(cluster: &Cluster, archive: &Storage) -> String {
 fn no_small_object_stops_a_reader_or_the_log() {
     let (cluster, archive) = (Cluster::start(), Storage::new());
     let at = logged(&cluster, &archive);
-    let scan = |archive: &Storage| tikv_pitr(&["scan", "--at", &at, "-s", &archive.url()]);
-    let expected = scan(&archive).stdout;
+    let scan = |archive: &Storage, flags: &[&str]| {
+        tikv_pitr(&[&["scan", "--at", &at, "-s", &archive.url()], flags].concat())
+    };
+    let expected = scan(&archive, &[]).stdout;
     assert_eq!(expected.lines().count(), 2, "{expected}");
 
     for (object, _) in OBJECTS {
         for harm in HARMS {
             let harmed = image_of(&archive);
             harm.inflict(&file_of(&harmed, object));
-            let read = scan(&harmed);
+            let read = if object == CHECKPOINT_DIR {
+                // Without its only checkpoint, the end of the log is unknown, which a reader has to accept.
+                assert_ne!(scan(&harmed, &[]).code, 0, "{harm:?}");
+                scan(&harmed, &["--accept-gaps"])
+            } else {
+                scan(&harmed, &[])
+            };
             assert_eq!(
                 (read.code, &read.stdout),
                 (0, &expected),
