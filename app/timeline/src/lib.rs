@@ -103,7 +103,7 @@ pub struct Choice {
 impl Timeline {
     /// Opens an archive.
     pub async fn open(storage: SharedStorage, env: Env) -> Result<Self, Failure> {
-        Timeline::of(Archive::open(storage, env).await?).await
+        Timeline::of(Box::pin(Archive::open(storage, env)).await?).await
     }
 
     /// See [`Archive::ignore_sorted_parts`].
@@ -149,7 +149,8 @@ impl Timeline {
 
     /// Loads the input of the verdict for all keys of the log. With a `time`, it answers only for that and for the latest one.
     pub async fn inventory(&self, time: Option<Ts>) -> Result<Inventory, Failure> {
-        Ok(Inventory::load(&self.archive, &self.query(&self.ranges, time)).await?)
+        let query = self.query(&self.ranges, time);
+        Ok(Box::pin(Inventory::load(&self.archive, &query)).await?)
     }
 
     /// What the inventory of these keys is loaded with.

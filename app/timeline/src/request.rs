@@ -188,7 +188,14 @@ impl LogSource {
 
     /// The first half of [`LogSource::open`], which reads no metadata of the log.
     pub async fn choose(&self) -> Result<ChosenLog, Failure> {
-        ChosenLog::of(&self.timeline, &self.when, &self.keys, &self.policy).await
+        // Every reader contains this future, and an unoptimized build has several copies of it on the stack.
+        Box::pin(ChosenLog::of(
+            &self.timeline,
+            &self.when,
+            &self.keys,
+            &self.policy,
+        ))
+        .await
     }
 
     /// After `failed` could not be read: the same state from other objects, if its snapshot was damaged and the archive has another

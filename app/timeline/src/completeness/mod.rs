@@ -3,12 +3,13 @@
 mod interval;
 mod refusal;
 
-use pitr_archive::coverage::Proof;
+use pitr_archive::coverage::{Coverage, Proof, Stretch};
 use pitr_archive::inventory::gaps::of_stretch;
 use pitr_archive::verdict::{self, Cause, Facts, Gap, Grade, Origin};
 use pitr_archive::{Archive, Damage, strays};
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_format::finding::FindingKind;
 use pitr_format::object_name::BACKUP_META;
 use pitr_foundation::time;
 use schemars::JsonSchema;
@@ -82,6 +83,7 @@ impl Completeness {
         findings: verdict::Verdict,
     ) -> Result<Self, Failure> {
         let mut coverage = proof.objects;
+        add_lost_history(&mut coverage, archive);
         let until = coverage.until;
         let is_listed =
             |gap: &Gap| facts.concerns(&gap.keys) && gap.effect(&first, until) > Grade::Exact;
@@ -221,6 +223,24 @@ impl Completeness {
             why += &format!(". A meta is probably lost: no meta refers to the log file {log}");
         }
         Some(why)
+    }
+}
+
+/// Adds the holes that only the catalog knows. TiKV's own log looks complete after it has skipped lost history.
+fn add_lost_history(coverage: &mut Coverage, archive: &Archive) {
+    for finding in archive.catalog().findings() {
+        let from = finding.from.max(coverage.start.unwrap_or_default());
+        let to = finding.to.min(coverage.until);
+        let is_known = |hole: &Stretch| hole.from < to && from < hole.to;
+
+        if finding.kind == FindingKind::HistoryLost
+            && from < to
+            && !coverage.holes.iter().any(is_known)
+        {
+            let range = finding.keys();
+            let position = coverage.holes.partition_point(|hole| hole.from <= from);
+            coverage.holes.insert(position, Stretch { range, from, to });
+        }
     }
 }
 
