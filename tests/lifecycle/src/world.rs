@@ -370,38 +370,42 @@ impl World {
                 if self.log_state != LogState::Running => {}
             Step::Write(number) => self.write(number),
             Step::BeginLongTransaction(number) => self.begin_transaction(number),
-            Step::Flush => self.flush(Sealing::AtOnce).await,
-            Step::FlushSealed(sealing) => self.flush(sealing).await,
-            Step::DeleteRange => self.delete_range().await,
+            Step::Flush => Box::pin(self.flush(Sealing::AtOnce)).await,
+            Step::FlushSealed(sealing) => Box::pin(self.flush(sealing)).await,
+            Step::DeleteRange => Box::pin(self.delete_range()).await,
             Step::Restart => {
                 self.writer = None;
                 self.tikv.restart(self.now_ms);
             }
-            Step::Snapshot => self.snapshot(false).await,
-            Step::SnapshotDuringBypass => self.snapshot(true).await,
-            Step::SnapshotElsewhere => self.snapshot_elsewhere().await,
-            Step::Bypass => self.bypass().await,
+            Step::Snapshot => Box::pin(self.snapshot(false)).await,
+            Step::SnapshotDuringBypass => Box::pin(self.snapshot(true)).await,
+            Step::SnapshotElsewhere => Box::pin(self.snapshot_elsewhere()).await,
+            Step::Bypass => Box::pin(self.bypass()).await,
             Step::Minutes(minutes) => self.now_ms += u64::from(minutes) * 60_000,
             Step::Days(days) => self.now_ms += u64::from(days) * DAY_MS,
-            Step::Run(command) => return self.run_command(command).await,
+            Step::Run(command) => return Box::pin(self.run_command(command)).await,
             Step::Interrupt(command, changes) => {
-                return self.interrupt_command(command, changes).await;
+                return Box::pin(self.interrupt_command(command, changes)).await;
             }
-            Step::RunWithLag(command) => return self.run_command_with_lag(command).await,
+            Step::RunWithLag(command) => return Box::pin(self.run_command_with_lag(command)).await,
             Step::ReleasedKeep(name, time) => self.keep_as_released(name, time),
             Step::Gaps => return self.check_gaps().await,
             Step::Read(reader, time) => return self.check_reader(reader, time).await,
-            Step::ReadWithLag(time) => return self.check_reader_with_lag(time).await,
+            Step::ReadWithLag(time) => return Box::pin(self.check_reader_with_lag(time)).await,
             Step::Restore(request) => return Box::pin(self.restore_target(request, None)).await,
             Step::InterruptRestore(request, reads) => {
                 return Box::pin(self.restore_target(request, Some(reads))).await;
             }
-            Step::ChangeTarget(change) => self.change_target(change).await,
-            Step::BeginCopy => self.begin_copy().await,
-            Step::TakeOver => return self.take_over(None, false).await,
-            Step::TwoTakeOvers => return self.take_over(None, true).await,
-            Step::InterruptTakeOver(changes) => return self.take_over(Some(changes), false).await,
-            Step::Damage(harm, kind, object, place) => self.damage(harm, kind, object, place).await,
+            Step::ChangeTarget(change) => Box::pin(self.change_target(change)).await,
+            Step::BeginCopy => Box::pin(self.begin_copy()).await,
+            Step::TakeOver => return Box::pin(self.take_over(None, false)).await,
+            Step::TwoTakeOvers => return Box::pin(self.take_over(None, true)).await,
+            Step::InterruptTakeOver(changes) => {
+                return Box::pin(self.take_over(Some(changes), false)).await;
+            }
+            Step::Damage(harm, kind, object, place) => {
+                Box::pin(self.damage(harm, kind, object, place)).await
+            }
             Step::DamageIndex(place) => self.damage_index(place),
             Step::DamageCache(place) => self.damage_cache(place),
             Step::Repair => self.repair(),
@@ -414,15 +418,15 @@ impl World {
             Step::UseSecondKey => return Box::pin(self.use_second_key(true)).await,
             Step::UseUnsharedKey => return Box::pin(self.use_second_key(false)).await,
             Step::SwitchKey => self.switch_key(),
-            Step::BeginSnapshot => self.begin_snapshot().await,
-            Step::ResumeSnapshot => self.resume_snapshot().await,
+            Step::BeginSnapshot => Box::pin(self.begin_snapshot()).await,
+            Step::ResumeSnapshot => Box::pin(self.resume_snapshot()).await,
             Step::SnapshotJob => return Box::pin(self.run_snapshot_job()).await,
             Step::AuditJob => return Box::pin(self.run_audit_job()).await,
             Step::LatestCheckJob => return Box::pin(self.run_latest_check_job()).await,
             Step::ReleasedCoordinator => self.storage.contents().rewrite_catalog_as_released(),
-            Step::LoseLogFile => self.lose_log_file().await,
+            Step::LoseLogFile => Box::pin(self.lose_log_file()).await,
             Step::DamageAdditions(harm) => self.damage_additions(harm),
-            Step::FindUncapturedKey => self.find_uncaptured_key().await,
+            Step::FindUncapturedKey => Box::pin(self.find_uncaptured_key()).await,
             Step::FindDifference => return Box::pin(self.find_difference()).await,
             Step::SaveDisks => self.save_disks(),
             Step::RollBack => self.roll_back(),

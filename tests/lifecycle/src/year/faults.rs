@@ -21,9 +21,9 @@ const HIDDEN_KEYS: [&str; 3] = ["h1", "n1", "y1"];
 impl Run<'_> {
     pub(super) async fn strike(&mut self, fault: Fault) -> Result<(), Violation> {
         match fault {
-            Fault::Outage(hours) => self.outage(hours).await,
+            Fault::Outage(hours) => self.outage(hours),
             Fault::GcDuringOutage(hours) => {
-                self.outage(hours).await;
+                self.outage(hours);
                 self.skip_lost_history().await?;
             }
             Fault::HiddenCommit(number) => self.hide_commit(number),
@@ -53,9 +53,9 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn outage(&mut self, hours: u8) {
+    fn outage(&mut self, hours: u8) {
         let outage = HOUR * hours.into();
-        self.pass(outage).await;
+        self.world.now_ms += outage.as_millis() as u64;
         self.write();
 
         self.losses.postpone(self.last_turn, outage);

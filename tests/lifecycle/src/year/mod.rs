@@ -1,7 +1,7 @@
 //! A cluster that nobody attends to. Sequences check that nothing wrong happens; a year also checks that the right things do.
 //!
 //! No command runs. In each round, time passes, clients write, a fault may strike, the log is flushed, and the jobs of `serve`, a standby
-//! and a second copy have their turn. Rounds are half a day apart, and half an hour after a fault.
+//! and a second copy have their turn. Rounds are a day apart, and closer after a fault.
 
 mod faults;
 mod losses;
@@ -32,7 +32,7 @@ use crate::{Bug, Violation, World};
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const SNAPSHOT_INTERVAL: Duration = DAY;
-/// The time between two rounds.
+/// The times between two rounds until a fault has settled.
 const LONG_STEP: Duration = Duration::from_secs(12 * 3600);
 const SHORT_STEP: Duration = Duration::from_secs(30 * 60);
 /// How long after the last fault the cluster may be unprotected.
@@ -184,6 +184,8 @@ impl<'a> Run<'a> {
     fn next_step(&self) -> Duration {
         if self.since(self.last_fault) < PROTECTION_LIMIT {
             SHORT_STEP
+        } else if self.is_settled() {
+            DAY
         } else {
             LONG_STEP
         }

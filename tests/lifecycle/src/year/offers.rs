@@ -12,7 +12,7 @@ use pitr_timeline::recovery_window::ArchiveFacts;
 use rand::seq::IndexedRandom;
 
 use super::losses::Lost;
-use super::{Run, earlier};
+use super::{PROTECTION_LIMIT, Run, earlier};
 use crate::answers::{Data, require_cause, text_of};
 use crate::model::State;
 use crate::oracle::Selection;
@@ -73,8 +73,35 @@ impl Run<'_> {
                     offers.exact_end = Some(at);
                 }
             }
+            self.check_lost_history(&storage).await?;
             Ok(offers)
         })
+    }
+
+    /// A user may ask for a time that `status` does not offer. Recent lost history must then be refused.
+    async fn check_lost_history(&self, storage: &ModelStorage) -> Result<(), Violation> {
+        let mut losses = self.losses.0.iter();
+        let Some(loss) = losses.rfind(|loss| loss.what == Lost::History) else {
+            return Ok(());
+        };
+        let at = loss.times.up_to;
+        if self.since(at) >= PROTECTION_LIMIT {
+            return Ok(());
+        }
+
+        let question = self.world.question(storage, Some(at), Selection::All);
+        match self
+            .world
+            .restore(storage.fork(), &question, Begin::Newest)
+            .await
+        {
+            Ok(answer) => Invariant::RightOrRefused.violated(format!(
+                "{} restores {at}, although {loss:?}: {:?}",
+                self.name_of(storage),
+                answer.warnings
+            )),
+            Err(failure) => require_cause(&failure),
+        }
     }
 
     async fn read_offers(&self, storage: &ModelStorage) -> Result<Offers, Failure> {

@@ -31,8 +31,8 @@ fn protection_and_retention_return_without_a_command() {
         (2, Fault::GcDuringOutage(4)),
         (2, Fault::Cut(SmallObject::Claim)),
         (2, Fault::ReleasedCoordinator),
-        (5, Fault::HiddenCommit(0)),
         (5, Fault::Lost(SmallObject::Head)),
+        (5, Fault::HiddenCommit(0)),
         (9, Fault::LostLogFile),
         (9, Fault::KilledRetention(6)),
     ];
