@@ -64,7 +64,7 @@ impl Answer {
         self.warnings.iter().any(|warning| warning.contains(text))
     }
 
-    fn warns_of_unlogged_change(&self) -> bool {
+    pub fn warns_of_unlogged_change(&self) -> bool {
         self.warns_of(UNLOGGED_WARNING)
     }
 

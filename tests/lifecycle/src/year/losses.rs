@@ -91,6 +91,12 @@ impl Losses {
         })
     }
 
+    /// Whether a commit of this key was ever hidden.
+    pub fn has_hidden(&self, key: &[u8]) -> bool {
+        let mut kinds = self.0.iter().map(|loss| loss.what);
+        kinds.any(|what| matches!(what, Lost::Commit(hidden) if hidden.as_bytes() == key))
+    }
+
     pub fn is_of_snapshot(&self, at: Ts) -> bool {
         self.0
             .iter()

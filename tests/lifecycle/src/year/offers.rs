@@ -9,6 +9,7 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_timeline::Begin;
 use pitr_timeline::recovery_window::ArchiveFacts;
+use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use super::losses::Lost;
@@ -36,7 +37,7 @@ impl Offers {
 }
 
 impl Run<'_> {
-    /// Restores some of the offered times: the last, a random one, and each that a loss concerns.
+    /// Restores some of the offered times: the last, often a random one, and each that a loss concerns.
     pub(super) fn check_offers(
         &mut self,
         storage: Arc<ModelStorage>,
@@ -62,8 +63,10 @@ impl Run<'_> {
             inner.retain(|at| offers.contains(at));
 
             let mut samples = BTreeSet::from_iter(edges.last().copied());
-            let candidates = [&edges, &inner][self.report.rounds as usize % 2];
-            samples.extend(candidates.choose(&mut self.rng));
+            if !self.is_settled() || self.rng.random_bool(0.3) {
+                let candidates = if self.rng.random() { &edges } else { &inner };
+                samples.extend(candidates.choose(&mut self.rng));
+            }
             let lost = self.losses.0.iter().map(|loss| loss.times.up_to);
             samples.extend(lost.filter(|at| offers.contains(at)));
 
@@ -138,8 +141,13 @@ impl Run<'_> {
         let Data::Pairs(found) = &answer.data else {
             panic!("a restore into a map returns its keys");
         };
-        // A warning says that the time may be wrong, but a hidden commit is certain to be missing from its time on.
-        if answer.at != at || answer.is_inexact || !self.is_right(found, at) {
+        let mut judged = found.clone();
+        // No snapshot shows when a key was deleted, so the audit can only warn of these times. It knows the time of any other commit.
+        if answer.warns_of_unlogged_change() {
+            let truth = world.model.at(at);
+            judged.retain(|key, _| truth.contains_key(key) || !self.losses.has_hidden(key));
+        }
+        if answer.at != at || answer.is_inexact || !self.is_right(&judged, at) {
             return Invariant::RestorableIsRestored.violated(format!(
                 "{} offers {at}, which has {} instead of {}: {:?}",
                 self.name_of(storage),

@@ -74,7 +74,7 @@ pub enum SmallObject {
 }
 
 impl Year {
-    /// The same seed gives the same year. TiKV writes the log of the odd ones.
+    /// The same seed gives the same year. Eight consecutive seeds have all combinations of writer, standby and copy.
     pub fn of_seed(seed: u64) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed);
         let mut year = Year {
@@ -88,8 +88,8 @@ impl Year {
             },
             days: 365,
             retention_days: pick(rng, [2, 3, 7]),
-            has_standby: rng.random_bool(0.75),
-            has_copy: rng.random_bool(0.75),
+            has_standby: seed % 4 < 2,
+            has_copy: seed % 8 < 4,
             derives_snapshots: rng.random_bool(0.25),
             faults: Vec::new(),
         };
