@@ -106,12 +106,7 @@ fn examine(hazard: &Hazard, compare: impl Fn(&str, Grade, Vec<Answer>)) {
     let copy = Storage::new();
     scene.run(&["archive", "copy", "--to", &copy.url()]);
     for (name, grade, point) in probes {
-        let mut readers = consumers::readers(&url, point);
-        if hazard.remedy == Remedy::Repair {
-            // Without a checkpoint nothing is offered, but a given time is restored correctly if the claim has been renewed since.
-            readers.retain(|answer| answer.grades != [Exact]);
-        }
-        compare(name, grade, readers);
+        compare(name, grade, consumers::readers(&url, point));
         compare(name, grade, listings.answers(point));
         compare(
             &format!("{name}, in the copy"),
