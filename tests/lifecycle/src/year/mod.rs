@@ -51,6 +51,8 @@ struct Run<'a> {
     last_fault: Ts,
     standby_down_until: Ts,
     deletions_denied_until: Ts,
+    /// How often deletions have been denied.
+    denials: usize,
     losses: Losses,
     serve: Serve,
     /// The request for a snapshot that PD has.
@@ -116,6 +118,7 @@ impl<'a> Run<'a> {
             last_fault: start,
             standby_down_until: start,
             deletions_denied_until: start,
+            denials: 0,
             losses: Losses::default(),
             serve: Serve::start(year, start),
             snapshot_due_after: None,

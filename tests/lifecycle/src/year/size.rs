@@ -57,8 +57,8 @@ impl Run<'_> {
         // The flush before a snapshot may have the values of later commits.
         let oldest = needed.map_or(Ts::ZERO, |at| earlier(at, LONG_STEP + PROTECTION_LIMIT));
         let bound = self.writes.bytes_since(oldest) + OVERHEAD_BYTES;
-        let had_denials = self.deletions_denied_until > self.world.start;
-        let max_backlog = if had_denials { MAX_OLD_GENERATIONS } else { 0 };
+        // The next attempt may meet the next denial.
+        let max_backlog = self.denials * MAX_OLD_GENERATIONS;
 
         for (name, storage) in [
             ("the archive", &self.world.storage),
