@@ -10,8 +10,13 @@ use crate::open::{Archive, ArchiveError, ArchiveInfo};
 /// Returns a time that the log has reached although no checkpoint covers it. This takes no request if the checkpoint is in order.
 pub async fn lost_end(archive: &Archive) -> Result<Option<Ts>, ArchiveError> {
     let (info, catalog) = (&archive.info, archive.catalog());
+    // A copy has the claim of its source, which is ahead of it.
+    let is_original = catalog.copy.is_none() && archive.unconfirmed_checkpoint().is_none();
     let limit = archive.closed_at().unwrap_or(Ts::MAX);
-    let claimed = claimed_end(archive);
+    let claimed = match archive.claim() {
+        Some(claim) if is_original => claim.checkpoint.min(limit),
+        _ => Ts::ZERO,
+    };
     let end = info.log_max.unwrap_or(info.log_min());
     if info.backup_meta.is_none() || (info.log_max.is_some() && claimed <= end) {
         return Ok(None);
@@ -21,7 +26,7 @@ pub async fn lost_end(archive: &Archive) -> Result<Option<Ts>, ArchiveError> {
         .min(Some(limit))
         .unwrap_or_default();
     let reached = match info.log_max {
-        // The claim of an older version has no checksum, so it does not count by itself.
+        // The claim has no checksum, so it does not count by itself.
         Some(_) => newest.min(claimed),
         None if catalog.seals.has_changes_after(end) => {
             newest.max(claimed).max(catalog.seals.until.min(limit))
@@ -37,33 +42,6 @@ pub async fn lost_end(archive: &Archive) -> Result<Option<Ts>, ArchiveError> {
     // A running log may have written a checkpoint since the archive was opened.
     let now = ArchiveInfo::read(archive.storage().as_ref(), archive.env().clock.as_ref()).await?;
     Ok((now.log_max <= info.log_max).then_some(reached))
-}
-
-/// Returns an archive that has no valid checkpoint with the one in its claim. The log may reach further, so this does not answer
-/// what the latest time is.
-pub fn with_claimed_end(archive: &Archive) -> Option<Archive> {
-    let claimed = claimed_end(archive);
-    // A process that records its claim in the catalog also gives it a checksum.
-    let has_checksum = archive
-        .claim()
-        .zip(archive.catalog().claim.as_ref())
-        .is_some_and(|(own, recorded)| {
-            own.number == recorded.number && own.holder == recorded.holder
-        });
-    let is_usable =
-        has_checksum && archive.info.log_max.is_none() && claimed > archive.info.log_min();
-    is_usable.then(|| archive.assuming(archive.catalog().clone(), claimed))
-}
-
-/// The checkpoint that the archive had reached when its claim was renewed; zero if that is unknown.
-fn claimed_end(archive: &Archive) -> Ts {
-    // A copy has the claim of its source, which is ahead of it.
-    let is_original =
-        archive.catalog().copy.is_none() && archive.unconfirmed_checkpoint().is_none();
-    match archive.claim() {
-        Some(claim) if is_original => claim.checkpoint.min(archive.closed_at().unwrap_or(Ts::MAX)),
-        _ => Ts::ZERO,
-    }
 }
 
 /// Returns the archive with its checkpoint raised as far as chains or seals prove the log.

@@ -265,7 +265,10 @@ impl Root<'_> {
             return Ok((Some(meta), found));
         }
 
-        let probed = self.start_probe().await?.map(|probe| probe.start_ts);
+        let probed = match self.start_probe().await {
+            Err(ArchiveError::Damage(_)) => None,
+            read => read?.map(|probe| probe.start_ts),
+        };
         let is_new_log = meta.start_ts != start.start_ts && probed == Some(meta.start_ts);
         if !is_new_log && is_garbled_head(&meta, start) {
             return Ok((None, found));
