@@ -36,12 +36,15 @@ SECTIONS = {
         ),
         Metric(
             "tikv_pitr_upkeep_overdue", "gauge", "0 or 1", ("task", "work", "store", "cause"),
-            "1 if a background job is [overdue](guides/monitor.md#background-jobs). `work` is as above, `cluster_snapshots` or `copy`. `store` is set for a job "
-            "of a store's sidecar. `cause` is an error code, `hanging` or `none`",
+            "1 if a background job is [overdue](guides/monitor.md#background-jobs). `work` is as above, `cluster_snapshots` or `copy`. `store` is set for a "
+            "job of a store's sidecar. `cause` is an error code, `hanging` or `none`",
         ),
         Metric("tikv_pitr_upkeep_last_success_ts", "gauge", "TSO", ("task", "work", "store"), "when the job last did its work, or found none; 0 if never"),
         Metric("tikv_pitr_upkeep_last_failure_ts", "gauge", "TSO", ("task", "work", "store"), "when the job last failed; 0 if never"),
-        Metric("tikv_pitr_archive_read_ts", "gauge", "TSO", ("task",), "when the process last read the archive, which is the age of its findings about it; 0 if never"),
+        Metric(
+            "tikv_pitr_archive_read_ts", "gauge", "TSO", ("task",),
+            "when the process last read the archive, which is the age of its findings about it; 0 if never",
+        ),
         Metric(
             "tikv_pitr_last_confirmed_ts", "gauge", "TSO", ("task",),
             "last point in time at which the audit or `verify live` found the log equal to the cluster; 0 if never",
@@ -142,7 +145,10 @@ SECTIONS = {
         Metric("tikv_pitr_refused_events", "counter", "events", (), "events that had to wait for buffer space"),
     ],
     "Flush": [
-        Metric("tikv_pitr_flush_interval_seconds", "gauge", "seconds", (), "maximum time between flushes: `log-backup.max-flush-interval`, of TiKV if it writes the log"),
+        Metric(
+            "tikv_pitr_flush_interval_seconds", "gauge", "seconds", (),
+            "maximum time between flushes: `log-backup.max-flush-interval`, of TiKV if it writes the log",
+        ),
         Metric("tikv_log_backup_flush_duration_sec", "histogram", "seconds", ("stage",), "duration of each flush stage: `generate_metadata`, `save_files`"),
         Metric("tikv_log_backup_flush_file_size", "histogram", "bytes", (), "size of each log file"),
         Metric("tikv_log_backup_upload_file_size_bytes", "counter", "bytes", ("type",), "bytes uploaded: `log`, `metadata`"),
