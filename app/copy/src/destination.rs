@@ -8,9 +8,10 @@ use pitr_archive::lineage::{self, History, Lineage, Witness};
 use pitr_archive::open::StandingClaim;
 use pitr_archive::{Archive, ArchiveError};
 use pitr_failure::{Code, Failure, NextCommand, advice};
-use pitr_format::catalog::{Catalog, CopyState, LogStart, UnloggedChange};
+use pitr_format::Ts;
+use pitr_format::catalog::{Catalog, CopyState, LogStart, SnapshotEntry, UnloggedChange};
 use pitr_format::claim::{self, Claim};
-use pitr_format::finding::Finding;
+use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::ingested::Ingested;
 use pitr_format::key_ring::KeyRing;
 use pitr_format::object_name::{
@@ -138,9 +139,13 @@ pub(crate) fn adopt_gaps(catalog: &mut Catalog, other: &Catalog, notes: &[Ingest
         }
         catalog.gaps.push(note);
     }
-    for finding in other.findings() {
-        if !finding.is_open() && finding.to > catalog.truncated_to {
-            catalog.put_finding(finding);
+    for finding in other.findings().iter().filter(|found| !found.is_open()) {
+        let mut finding = finding.clone();
+        if is_inherited(&finding, other, catalog.truncated_to) {
+            finding.to = finding.to.max(catalog.truncated_to.next());
+        }
+        if finding.to > catalog.truncated_to {
+            catalog.put_finding(&finding);
         }
     }
     for change in &other.unlogged {
@@ -151,6 +156,14 @@ pub(crate) fn adopt_gaps(catalog: &mut Catalog, other: &Catalog, notes: &[Ingest
             catalog.put_unlogged(*change);
         }
     }
+}
+
+/// Returns whether a difference reaches a log that begins at `start`, by a snapshot that was derived before it was found.
+fn is_inherited(finding: &Finding, source: &Catalog, start: Ts) -> bool {
+    let ends_it = |entry: &SnapshotEntry| {
+        !entry.read_until.is_zero() && (finding.to..=start).contains(&entry.at)
+    };
+    finding.kind == FindingKind::Difference && !source.snapshots.iter().any(ends_it)
 }
 
 /// The source may still end or withdraw these findings, so the copy has exactly those that are open there.
@@ -393,4 +406,31 @@ async fn copy_claim(transfer: &Transfer, source: &Archive) -> Result<(), Failure
             Write::New,
         )
         .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_truncated_copy_adopts_a_difference_unless_a_snapshot_of_the_cluster_has_ended_it() {
+        let at = |ms| Ts::compose(ms, 0);
+        let mut source = Catalog::default();
+        source.put_finding(&Finding::new(FindingKind::Difference, (at(10), at(20)), ""));
+        for (time, read_until) in [(10, 11), (30, 0), (40, 41)] {
+            source.put_snapshot(SnapshotEntry {
+                at: at(time),
+                folder: time.to_string(),
+                read_until: at(read_until),
+                ..SnapshotEntry::default()
+            });
+        }
+
+        for (start, end) in [(10, Some(at(20))), (30, Some(at(30).next())), (40, None)] {
+            let mut copy = Catalog::default();
+            copy.truncated_to = at(start);
+            adopt_gaps(&mut copy, &source, &[]);
+            assert_eq!(copy.findings().first().map(|found| found.to), end);
+        }
+    }
 }

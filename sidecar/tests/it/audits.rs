@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use pitr_cluster::kv::KvClient;
 use pitr_format::Ts;
+use pitr_format::catalog::CATALOG_DIR;
 use serde_json::Value;
 
 use crate::command::{Ran, tikv_pitr};
@@ -123,6 +124,11 @@ fn a_snapshot_confirms_a_complete_log_and_exposes_one_that_lacks_transactions() 
         );
     }
     scene.sidecar.stop();
+
+    // A catalog that is rebuilt has the finding again.
+    std::fs::remove_dir_all(scene.archive.dir().join(CATALOG_DIR)).unwrap();
+    tikv_pitr(&["verify", "data", "-s", &url]);
+    tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]).fails_with(23, &["differ"]);
 }
 
 #[test]
