@@ -43,7 +43,7 @@ class Outages(Scraped):
         while True:
             (code, text), page, shown, firing = self.status(), self.headline(), self.panel("Protected"), set(self.firing())
             has_alerts = alerts <= firing if alerts else not firing & OUTAGE_ALERTS
-            if re.match(status, text) and code == (21 if alerts else 0) and re.match(headline, page) and shown == panel and has_alerts:
+            if re.match(status, text) and code == (0 if panel == 1 else 21) and re.match(headline, page) and shown == panel and has_alerts:
                 print(f"{page}; {sorted(firing)}\n{text}", flush=True)
                 return text
             self.assertLess(time.monotonic(), deadline, f"{page}; {shown}; {firing}\n{text}")
@@ -86,7 +86,8 @@ class Outages(Scraped):
         for log, elsewhere in logs.items():
             log.rename(elsewhere)
         self.place.tikv_pitr("gaps", "-s", url, ends=(20,))
-        self.expect("protected: no, .*cannot be restored", "Not protected.*cannot be restored", 0, {"Hole", "NotRestorable"})
+        # A snapshot follows at once, so only earlier times stay lost.
+        self.expect("protected: yes; .*earlier points in time", "Protected, but .*earlier points in time", 1, {"Hole"})
         for log, elsewhere in logs.items():
             elsewhere.rename(log)
         self.place.tikv_pitr("gaps", "-s", url)
