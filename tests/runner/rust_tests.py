@@ -37,7 +37,7 @@ class Doctests(Job):
 
 
 def doctests() -> Job:
-    return Doctests([Test("workspace", "doctests")], [*CARGO, "--doc"], ROOT, estimated_seconds=30)
+    return Doctests([Test("workspace", "doctests")], [*CARGO, "--doc"], ROOT, estimated_seconds=30, limit_seconds=900)
 
 
 def test_programs() -> list[tuple[str, pathlib.Path]]:

@@ -103,12 +103,15 @@ fn what_is_damaged_or_was_interrupted_is_no_snapshot() {
     let client = Client::of(&source);
     let first = write(&source, &client, 0);
     let made = make(&url, first).json();
+    // Otherwise it could replace the snapshot with one of the cluster.
+    sidecar.stop();
     // As if the process had been killed before its last step.
     let folder = archive.dir().join("bases").join(first.to_string());
     fs::remove_file(folder.join("backupmeta")).unwrap();
     let again = make(&url, first).json();
     assert_eq!(again["scan_digest"], made["scan_digest"]);
 
+    let sidecar = Sidecar::start(&source);
     let second = write(&source, &client, 1);
     sidecar.stop();
     for file in log_files(&archive.dir().join("v1")) {

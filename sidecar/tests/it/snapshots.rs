@@ -252,12 +252,13 @@ fn one_command_protects_a_cluster_that_holds_data_and_finishes_what_was_interrup
         (&taken.into(), &false.into())
     );
 
+    // Otherwise it could finish the snapshot first.
+    sidecar.stop();
     // As a process leaves it that was killed before the end.
     std::fs::remove_file(archive.dir().join(format!("bases/{taken}/backupmeta"))).unwrap();
     let finished = source.log_start_with(&url, &["--with-base"]).json();
     assert_eq!(finished["base"]["at"]["tso"], taken);
     assert_eq!(finished["base"]["resumed"], true);
-    sidecar.stop();
     source
         .log_start_with(&url, &["--with-base", "--prefix", "a"])
         .fails_with(11, &["PITR1301"]);

@@ -389,7 +389,7 @@ fn after_a_range_delete_the_standby_reloads_from_the_next_snapshot() {
 
 #[test]
 fn a_gap_is_never_crossed_and_a_snapshot_leads_past_it() {
-    let sites = Sites::start();
+    let mut sites = Sites::start();
     let follower = sites.follow(&[]);
     sites.wait_for(sites.write(2));
     drop(follower);
@@ -400,6 +400,10 @@ fn a_gap_is_never_crossed_and_a_snapshot_leads_past_it() {
         std::fs::remove_file(meta).unwrap();
     }
     let after = sites.write(4);
+    // A coordinator would take a snapshot as soon as a reader has recorded the loss.
+    sites.sidecar.stop();
+    sites.sidecar = Sidecar::start_with(&sites.source, "coordinator = false");
+    sites.sidecar.wait_status("\"has_flushed\":true");
     sites.promote(&[]).fails_with(11, &["PITR1808", "missing"]);
     sites
         .promote(&["--at", &lost.to_string()])
@@ -408,6 +412,8 @@ fn a_gap_is_never_crossed_and_a_snapshot_leads_past_it() {
 
     let _follower = sites.follow(&[]);
     sites.source.run(&["snapshot", "create", "--json"]).json();
+    sites.sidecar.stop();
+    sites.sidecar = Sidecar::start(&sites.source);
     sites.wait_for(after);
     assert_eq!(sites.status()["reloads"], 1);
     sites.promote(&[]).fails_with(11, &["names no time"]);

@@ -191,6 +191,11 @@ fn status_reports_the_loss_of_the_only_snapshot_and_a_new_one_follows() {
     cluster.log_start_with(&url, &["--with-base"]).json();
     let sidecar = Sidecar::start(&cluster);
     cluster.wait_checkpoint(client.now());
+    // A coordinator could replace the snapshot before `status` reports its loss.
+    sidecar.stop();
+    let sidecar = Sidecar::start_with(&cluster, "coordinator = false");
+    sidecar.wait_status("\"has_flushed\":true");
+    wait_until("all is well", || cluster.run(&["status"]).code == 0);
     cluster.run(&["status", "--json"]).json();
     let snapshot = fs::read_dir(archive.dir().join("bases")).unwrap().next();
     fs::remove_file(snapshot.unwrap().unwrap().path().join("backupmeta")).unwrap();
