@@ -14,7 +14,7 @@ use pitr_storage::{SharedStorage, StorageErrorKind};
 use crate::claim::object;
 use crate::error::AuthorityError;
 
-/// How far an archive says that it reaches.
+/// The checkpoints that an archive records.
 pub(crate) struct StoredCheckpoints {
     /// The checkpoint in the claim. A TiKV that writes its log itself begins again with a smaller one when it is set back.
     claimed: Ts,
@@ -97,7 +97,7 @@ impl StoredCheckpoints {
 
         let published = tasks.storage_checkpoints(&task.name).await?;
         for object in &mut self.objects {
-            // A store writes the object before it tells PD, so the object may have either value.
+            // A store writes the object before it reports to PD, so the object may have either value.
             let records = [published_in(&published, &object.path), Some(known)];
             let is_garbled = |ts: Ts| {
                 let mut records = records.iter().flatten();
@@ -140,7 +140,7 @@ impl StoredCheckpoints {
     }
 }
 
-/// What the store of this object has last told PD.
+/// The checkpoint that the store of this object last reported to PD.
 fn published_in(published: &[(u64, Ts)], path: &str) -> Option<Ts> {
     published
         .iter()
