@@ -75,6 +75,7 @@ def run_modes(arguments: list[str], real_tikv: bool) -> None:
             for process in reversed(place.processes):
                 end(process, signal.SIGKILL)
             print(run.tally.summary(run.client.journal.read()), flush=True)
+            print(f"audits that confirmed the log: {len(run.deployment.confirmations)}", flush=True)
         say(f"chaos passed: {settings}")
         if not args.keep:
             shutil.rmtree(place.folder)

@@ -25,6 +25,7 @@ class Deployment:
         self.product = Product(place, self.source.pd, self.storage, settings)
         self.offers, self.copy_offers = Offers(), Offers()
         self.status: dict[str, Any] = {}
+        self.confirmations: set[int] = set()
 
     def start_cluster(self) -> None:
         self.storage.start()
@@ -79,6 +80,11 @@ class Deployment:
         if not (status := self.product.status()):
             return False
         self.status = status
+        for task in status["tasks"]:
+            if task.get("difference"):
+                raise Failure(f"the audit reports a difference from the cluster: {task['difference']}")
+            if confirmed := task.get("confirmed_at"):
+                self.confirmations.add(confirmed["tso"])
         for first, last in self.window():
             self.offers.add(first, last)
         for copy in status.get("copies", []):
