@@ -141,7 +141,8 @@ pub(crate) fn adopt_gaps(catalog: &mut Catalog, other: &Catalog, notes: &[Ingest
     }
     for finding in other.findings().iter().filter(|found| !found.is_open()) {
         let mut finding = finding.clone();
-        if is_inherited(&finding, other, catalog.truncated_to) {
+        // A copy may lack the snapshot that has ended it, so only its source can show that.
+        if catalog.copy.is_some() && is_inherited(&finding, other, catalog.truncated_to) {
             finding.to = finding.to.max(catalog.truncated_to.next());
         }
         if finding.to > catalog.truncated_to {
@@ -428,6 +429,7 @@ mod tests {
 
         for (start, end) in [(10, Some(at(20))), (30, Some(at(30).next())), (40, None)] {
             let mut copy = Catalog::default();
+            copy.copy = Some(CopyState::default());
             copy.truncated_to = at(start);
             adopt_gaps(&mut copy, &source, &[]);
             assert_eq!(copy.findings().first().map(|found| found.to), end);
