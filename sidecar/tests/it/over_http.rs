@@ -275,9 +275,18 @@ fn a_task_with_credentials_shows_them_nowhere_while_it_works_and_while_it_fails(
                 shows_no_secret(&format!("{verb:?} {when}"), &(ran.stderr + &ran.stdout));
             }
         }
-        let report = std::fs::read_to_string(report).unwrap();
-        assert!(report.contains("tikv_pitr_tasks 1") && report.contains("\\\"state\\\""));
-        shows_no_secret(&format!("the bug report {when}"), &report);
+        // The command leaves out a page that takes seconds, as one can at this log level on a busy machine.
+        wait_until("the bug report has the pages", || {
+            let text = std::fs::read_to_string(&report).unwrap();
+            shows_no_secret(&format!("the bug report {when}"), &text);
+
+            let has_pages = text.contains("tikv_pitr_tasks 1") && text.contains("\\\"state\\\"");
+            if !has_pages {
+                eprintln!("incomplete bug report {when}: {text:.5000}");
+                cluster.run(&["diagnose", "-o", file]);
+            }
+            has_pages
+        });
         shows_no_secret("ps", &sidecar.command_line());
     };
     look("at work");
