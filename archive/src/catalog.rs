@@ -33,13 +33,14 @@ pub struct StoredCatalog {
 /// Reads the catalog in two requests. Fails if its newest generation is known to exist, and neither copy can be read.
 pub async fn read(storage: &dyn Storage, clock: &dyn Clock) -> Result<StoredCatalog, ArchiveError> {
     let mut stored = read_newest(storage, clock).await?;
-    if stored.catalog.lacks_additions() {
+    if stored.catalog.lacks_additions() || stored.catalog.generation == 0 {
         recover_additions(storage, clock, &mut stored.catalog).await?;
     }
     Ok(stored)
 }
 
-/// Restores the members that a released version has dropped. Without an intact copy, the entries for released versions remain.
+/// Restores the members that a released version has dropped, or that were lost with the catalog. Without an intact copy, the entries
+/// for released versions remain.
 async fn recover_additions(
     storage: &dyn Storage,
     clock: &dyn Clock,

@@ -12,9 +12,8 @@ use pitr_archive::truncation::{Truncation, delete};
 use pitr_archive::{Archive, Env, coverage};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_format::catalog::{ADDITIONS, Catalog, LogStart, SnapshotEntry, digest};
+use pitr_format::catalog::{Catalog, LogStart, SnapshotEntry, digest};
 use pitr_format::cipher::DataKey;
-use pitr_format::finding::Finding;
 use pitr_format::object_name::snapshot_file;
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::start_probe::StartProbe;
@@ -45,7 +44,6 @@ pub async fn record(archive: &Archive, change: impl Fn(&mut Catalog)) -> Result<
         start_ts: meta.start_ts,
         probe: info.start_probe.clone(),
     });
-    let surviving = surviving_findings(archive).await?;
     let identity = |start: &LogStart| (start.cluster_id, start.start_ts);
     let apply = |catalog: &mut Catalog| {
         let recorded = catalog.start.as_ref().map(identity);
@@ -58,8 +56,10 @@ pub async fn record(archive: &Archive, change: impl Fn(&mut Catalog)) -> Result<
         }
         if catalog.start.is_none() {
             catalog.truncated_to = catalog.truncated_to.max(info.truncate_safepoint);
-            for finding in &surviving {
-                catalog.put_finding(finding);
+            // Findings outlast a lost catalog, but the entries by which released versions know of them do not.
+            catalog.retain_findings(|finding| finding.to > info.log_min());
+            for finding in catalog.findings().to_vec() {
+                catalog.put_finding(&finding);
             }
         }
         if catalog
@@ -73,19 +73,6 @@ pub async fn record(archive: &Archive, change: impl Fn(&mut Catalog)) -> Result<
     };
     let (storage, clock) = (archive.storage().as_ref(), archive.env().clock.as_ref());
     Ok(pitr_archive::catalog::update(storage, clock, apply).await?)
-}
-
-/// The findings about this log that have outlasted its catalog.
-async fn surviving_findings(archive: &Archive) -> Result<Vec<Finding>, Failure> {
-    if archive.catalog().start.is_some() {
-        return Ok(Vec::new());
-    }
-
-    let stored = read_optional(archive.storage(), ADDITIONS).await?;
-    let additions = stored.and_then(|bytes| Catalog::decode(&bytes).ok());
-    let mut findings = additions.unwrap_or_default().findings().to_vec();
-    findings.retain(|finding| finding.to > archive.info.log_min());
-    Ok(findings)
 }
 
 /// [`record`] for a reader, which needs no right to write.

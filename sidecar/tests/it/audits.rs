@@ -125,8 +125,9 @@ fn a_snapshot_confirms_a_complete_log_and_exposes_one_that_lacks_transactions() 
     }
     scene.sidecar.stop();
 
-    // A catalog that is rebuilt has the finding again.
+    // The finding outlasts the catalog, and the one that is rebuilt has it again.
     std::fs::remove_dir_all(scene.archive.dir().join(CATALOG_DIR)).unwrap();
+    tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]).fails_with(23, &["differ"]);
     tikv_pitr(&["verify", "data", "-s", &url]);
     tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]).fails_with(23, &["differ"]);
 }
