@@ -24,7 +24,6 @@ use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_restore_worker::{Env, Progress, RestoreError, RestoreOptions};
 
-use super::completeness::Interval;
 use super::meanwhile::Watch;
 use super::plan::RestorePlan;
 use super::recovery_window::DamagedSnapshot;
@@ -198,19 +197,20 @@ impl CheckedState {
     pub fn missing_changes(&self) -> Option<Failure> {
         let origin = self.origin.as_ref()?;
         let is_accepted = |gap: &Gap| {
-            origin.accept_destroyed
-                && gap
-                    .cause
-                    .change()
-                    .is_some_and(|change| change.kind == UnloggedKind::RangeDelete)
+            let kind = gap.cause.change().map(|change| change.kind);
+            origin.accept_destroyed && kind == Some(UnloggedKind::RangeDelete)
         };
-        let findings = &origin.verdict.findings;
-        let unlogged = findings
-            .iter()
-            .find(|(grade, gap)| *grade == Grade::Inexact && !is_accepted(gap));
-        let what = match unlogged {
-            Some((_, gap)) => Some(doubts::describe(gap)),
-            None => self.lost_r_keys().and_then(|lost| lost.reason.clone()),
+
+        let recorded = &origin.timeline.archive().catalog().unlogged;
+        // The records of a volume are read under its new name, but the verdict covers only its old keys.
+        let had_r_keys = self.volume.is_some()
+            || self.volumes.has_r_keys()
+            || recorded.iter().any(r_keys::is_loss);
+
+        let mut inexact = origin.verdict.inexact_gaps(had_r_keys);
+        let what = match inexact.find(|gap| !is_accepted(gap)) {
+            Some(gap) if gap.cause.is_uncaptured() => Some(gap.cause.to_string()),
+            other => other.map(doubts::describe),
         };
         let missing =
             what.map(|what| Failure::new(Code::RestoredAroundGaps, what).at(&self.slices.uri));
@@ -221,23 +221,10 @@ impl CheckedState {
     /// restore that is resumed, shared, or fetched by the stores.
     pub async fn find_r_keys(&self, target: &Cluster) -> Result<(), Failure> {
         let keys = ranges::unproven(&self.target_keys());
-        if self.uncaptured().is_some() && !scan::is_empty(target, &keys, self.restored).await? {
+        if self.needs_all_records() && !scan::is_empty(target, &keys, self.restored).await? {
             self.volumes.note_r_key();
         }
         Ok(())
-    }
-
-    fn uncaptured(&self) -> Option<&Interval> {
-        self.log.as_ref()?.completeness.uncaptured()
-    }
-
-    /// Most clusters have no keys that begin with `r`, so without evidence of one their omission is only a warning.
-    fn lost_r_keys(&self) -> Option<&Interval> {
-        let uncaptured = self.uncaptured()?;
-        let recorded = &self.origin.as_ref()?.timeline.archive().catalog().unlogged;
-        let had_r_keys = self.volumes.has_r_keys() || recorded.iter().any(r_keys::is_loss);
-        // The records of a volume are read under its new name, but the report covers only its old keys.
-        (self.volume.is_some() || had_r_keys).then_some(uncaptured)
     }
 
     /// The JuiceFS volumes among the records that were read so far.
@@ -255,7 +242,8 @@ impl CheckedState {
 
     /// Whether its verdict depends on keys that no summary describes, so that a verification has to read all records.
     pub fn needs_all_records(&self) -> bool {
-        self.uncaptured().is_some()
+        let log = self.log.as_ref();
+        log.is_some_and(|log| log.completeness.uncaptured().is_some())
     }
 
     /// Whether its snapshot was found to be damaged before.

@@ -61,6 +61,15 @@ impl Verdict {
     pub fn gaps(&self) -> impl Iterator<Item = &Gap> {
         self.findings.iter().map(|(_, gap)| gap)
     }
+
+    /// Returns the gaps that make the restore inexact. Most clusters have no keys that begin with `r`, so
+    /// [their omission](Cause::is_uncaptured) counts only if the reader has evidence of one.
+    pub fn inexact_gaps(&self, had_r_keys: bool) -> impl Iterator<Item = &Gap> {
+        self.findings.iter().filter_map(move |(grade, gap)| {
+            let has_lost_r_keys = had_r_keys && gap.cause.is_uncaptured();
+            (*grade == Grade::Inexact || has_lost_r_keys).then_some(gap)
+        })
+    }
 }
 
 /// Consecutive points in time with the same answer.

@@ -69,13 +69,12 @@ impl Cause {
 
     /// Returns whether the log may be complete, but has no proof.
     pub fn is_lack_of_proof(&self) -> bool {
-        matches!(
-            self,
-            Cause::Unsealed
-                | Cause::Unmonitored(_)
-                | Cause::Uncaptured
-                | Cause::UncapturedInSnapshot
-        )
+        self.is_uncaptured() || matches!(self, Cause::Unsealed | Cause::Unmonitored(_))
+    }
+
+    /// Returns whether changes to keys that begin with `r` may be missing.
+    pub fn is_uncaptured(&self) -> bool {
+        matches!(self, Cause::Uncaptured | Cause::UncapturedInSnapshot)
     }
 
     /// Returns the catalog entry of a change whose keys are not known.

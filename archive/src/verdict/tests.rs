@@ -132,6 +132,31 @@ fn each_cause_affects_the_times_that_depend_on_it() {
 }
 
 #[test]
+fn uncaptured_keys_make_a_restore_inexact_only_if_the_cluster_had_some() {
+    let uncaptured = gap(2, 3, Cause::Uncaptured);
+    let gaps = [uncaptured.clone(), gap(3, 4, Cause::Unsealed), delete(5, 6)];
+    let mut facts = archive(&[(1, 1), (8, 8)], &gaps);
+    let inexact = |facts: &Facts, time, had_r_keys| -> Vec<Gap> {
+        let verdict = facts.at(ts(time));
+        verdict.inexact_gaps(had_r_keys).cloned().collect()
+    };
+
+    assert!(inexact(&facts, 2, true).is_empty());
+    assert!(inexact(&facts, 4, false).is_empty());
+    assert_eq!(inexact(&facts, 4, true), gaps[..1]);
+    assert_eq!(inexact(&facts, 7, false), [delete(5, 6)]);
+    assert_eq!(inexact(&facts, 7, true), [delete(5, 6), uncaptured]);
+    assert!(inexact(&facts, 9, true).is_empty());
+
+    facts.snapshots[1].may_lack_r_keys = true;
+    assert!(inexact(&facts, 9, false).is_empty());
+    assert_eq!(
+        inexact(&facts, 9, true)[0].cause,
+        Cause::UncapturedInSnapshot
+    );
+}
+
+#[test]
 fn the_newest_of_the_best_origins_is_chosen() {
     let facts = archive(&[(1, 1), (2, 2), (4, 8)], &[delete(5, 7)]);
     assert_eq!(

@@ -6,7 +6,7 @@ use std::fmt;
 use pitr_archive::Archive;
 use pitr_archive::coverage::{Coverage, MissingMetas, Stretch};
 use pitr_archive::open::{MetaWalk, meta_paths};
-use pitr_archive::verdict::{Cause, Gap};
+use pitr_archive::verdict::Gap;
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::object_name::MetaName;
@@ -49,7 +49,7 @@ impl Interval {
             up_to: gap.up_to.min(until.next()),
             keys: gap.keys.user_keys().into_iter().collect(),
             reason: Some(gap.cause.to_string()),
-            is_uncaptured: matches!(gap.cause, Cause::Uncaptured | Cause::UncapturedInSnapshot),
+            is_uncaptured: gap.cause.is_uncaptured(),
             ..Interval::default()
         }
     }
