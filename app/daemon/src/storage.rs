@@ -12,7 +12,6 @@ use pitr_foundation::StorageUrl;
 use pitr_foundation::storage::keys_of_task;
 use pitr_foundation::storage_url::environment;
 use pitr_proto::backup::StreamBackupTaskInfo;
-use pitr_restore::store_access::StoreAccess;
 use pitr_restore_worker::base::Base;
 use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{SharedStorage, StorageError};
@@ -38,13 +37,8 @@ pub async fn open_base(
     let mut home = None;
     if let Some(root) = path.strip_suffix(&snapshot_folders::of_whole(base.ts)) {
         let opening = async {
-            Ok::<_, Failure>(
-                Archive::open(
-                    StorageUrl::from(format!("{root}{query}")).open_existing()?,
-                    log.archive().env().clone(),
-                )
-                .await?,
-            )
+            let storage = StorageUrl::from(format!("{root}{query}")).open_existing()?;
+            Ok::<_, Failure>(Archive::open(storage, log.archive().env().clone()).await?)
         };
         // The credentials may be limited to the snapshot.
         match opening.await {
@@ -59,32 +53,14 @@ pub async fn open_base(
     Ok(base)
 }
 
-/// How the stores of a target reach the snapshot at this URL; `None` if its files have to be sent to them.
-pub async fn snapshot_access(url: &StorageUrl, key: Option<&DataKey>) -> Option<StoreAccess> {
-    let access = async {
-        let (backend, clouds) = url.for_stores().await?;
-        StoreAccess::new(backend, &clouds, key)
-    };
-    let access: Result<_, Failure> = access.await;
-    access
-        .inspect_err(|failure| {
-            let why = failure.one_line();
-            tracing::warn!(why, "the files of the snapshot are sent to the stores");
-        })
-        .ok()
-}
-
 /// Opens the storage that a task names, with the keys that it names.
 pub fn open_task(info: &StreamBackupTaskInfo) -> Result<SharedStorage, StorageError> {
     let keys = Keys {
         clouds: environment(),
         ..Keys::default()
     };
-    Ok(with_keys(
-        pitr_foundation::storage::open_task(info, &keys.clouds)?,
-        info,
-        &keys,
-    ))
+    let archive = pitr_foundation::storage::open_task(info, &keys.clouds)?;
+    Ok(with_keys(archive, info, &keys))
 }
 
 /// [`open_task`] with the settings of `serve`. The environment is read each time: files that it names may be there by
@@ -92,11 +68,8 @@ pub fn open_task(info: &StreamBackupTaskInfo) -> Result<SharedStorage, StorageEr
 pub fn opener(config: &Config) -> OpenStorage {
     let config = config.clone();
     Arc::new(move |info| {
-        Ok(with_keys(
-            open_for_serve(info, &config.storage)?,
-            info,
-            &keys_of(&config),
-        ))
+        let archive = open_for_serve(info, &config.storage)?;
+        Ok(with_keys(archive, info, &keys_of(&config)))
     })
 }
 
@@ -196,23 +169,9 @@ pub fn copy_environment() -> CloudAccess {
     CloudAccess::from_variables(&variable)
 }
 
-/// Opens the second copy for writing.
-pub fn open_copy(url: &StorageUrl) -> Result<SharedStorage, Failure> {
-    Ok(copy_environment().open(url.location()?)?)
-}
-
-/// Opens a second copy that exists, for reading.
-pub fn open_existing_copy(url: &StorageUrl) -> Result<SharedStorage, Failure> {
-    Ok(copy_environment().open_existing(url.location()?)?)
-}
-
 /// Opens the timeline of an archive, with the cache of this machine for its proofs.
-pub async fn timeline(
-    storage: SharedStorage,
-    env: Env,
-    temp_dir: PathBuf,
-) -> Result<Timeline, Failure> {
-    let mut timeline = Timeline::open(storage, env).await?;
+pub async fn timeline(url: &StorageUrl, env: Env, temp_dir: PathBuf) -> Result<Timeline, Failure> {
+    let mut timeline = Timeline::open(url.open_existing()?, env).await?;
     timeline.completeness_cache = cache_file(&timeline.info().uri);
     timeline.temp_dir = Some(temp_dir);
     Ok(timeline)

@@ -1,10 +1,11 @@
-//! A storage as the user has specified it: its URL, parsed once, and the credentials of the environment, read once.
+//! A storage as the user has specified it: its URL, parsed once, the credentials of the environment, read once, and its keys.
 
 use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use pitr_cluster::tasks::Task;
+use pitr_encryption::Keys;
 use pitr_format::place::is_same_place;
 use pitr_proto::backup::StorageBackend;
 use pitr_storage::cloud::CloudAccess;
@@ -17,7 +18,10 @@ use serde::{Deserialize, Serialize};
 /// line, which would print its secrets.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
-pub struct StorageUrl(Arc<Parsed>);
+pub struct StorageUrl {
+    parsed: Arc<Parsed>,
+    keys: Arc<Keys>,
+}
 
 struct Parsed {
     text: String,
@@ -26,24 +30,32 @@ struct Parsed {
 }
 
 impl StorageUrl {
+    /// The same storage, which is opened with these encryption keys.
+    #[must_use]
+    pub fn with_keys(mut self, keys: Keys) -> Self {
+        self.keys = Arc::new(keys);
+        self
+    }
+
     /// The URL as it was given.
     pub fn with_credentials(&self) -> &str {
-        &self.0.text
+        &self.parsed.text
     }
 
     /// Where the storage is, with the options of the URL.
     pub fn location(&self) -> Result<&Location, StorageError> {
-        self.0.location.as_ref().map_err(StorageError::clone)
+        self.parsed.location.as_ref().map_err(StorageError::clone)
     }
 
     /// Opens the storage for writing. A directory is created by the first write.
     pub fn open(&self) -> Result<SharedStorage, StorageError> {
-        self.clouds().open(self.location()?)
+        Ok(self.keys.open(self.clouds().open(self.location()?)?))
     }
 
     /// Opens a storage that must exist.
     pub fn open_existing(&self) -> Result<SharedStorage, StorageError> {
-        self.clouds().open_existing(self.location()?)
+        let storage = self.clouds().open_existing(self.location()?)?;
+        Ok(self.keys.open(storage))
     }
 
     /// Returns the storage as the stores need it, with the region of its bucket, and how this process reaches it.
@@ -75,7 +87,7 @@ impl StorageUrl {
     }
 
     fn clouds(&self) -> &CloudAccess {
-        self.0.clouds.get_or_init(environment)
+        self.parsed.clouds.get_or_init(environment)
     }
 }
 
@@ -88,11 +100,13 @@ pub fn environment() -> CloudAccess {
 
 impl From<String> for StorageUrl {
     fn from(text: String) -> Self {
-        StorageUrl(Arc::new(Parsed {
+        let parsed = Arc::new(Parsed {
             location: Location::parse(&text),
             text,
             clouds: OnceLock::new(),
-        }))
+        });
+        let keys = Arc::default();
+        StorageUrl { parsed, keys }
     }
 }
 
@@ -105,7 +119,7 @@ impl From<StorageUrl> for String {
 
 impl PartialEq for StorageUrl {
     fn eq(&self, other: &Self) -> bool {
-        self.0.text == other.0.text
+        self.parsed.text == other.parsed.text
     }
 }
 

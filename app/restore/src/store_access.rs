@@ -9,6 +9,7 @@ use pitr_cluster::import::{ImportClient, ImportError};
 use pitr_failure::{Code, Failure, chain};
 use pitr_format::cipher::DataKey;
 use pitr_format::{Cf, EncodedRange, Ts};
+use pitr_foundation::StorageUrl;
 use pitr_foundation::cluster::Cluster;
 use pitr_proto::backup::{CipherInfo, StorageBackend};
 use pitr_proto::import_sstpb::{DownloadRequest, RewriteRule, SstMeta};
@@ -61,6 +62,17 @@ impl StoreAccess {
             backend,
             cipher: cipher.map(DataKey::info),
         })
+    }
+
+    /// How the stores reach the snapshot at this URL; `None` if its files have to be sent to them.
+    pub async fn of_url(url: &StorageUrl, key: Option<&DataKey>) -> Option<Self> {
+        let reached = url.for_stores().await.map_err(Failure::from);
+        let access = reached.and_then(|(backend, clouds)| StoreAccess::new(backend, &clouds, key));
+        if let Err(failure) = &access {
+            let why = failure.one_line();
+            tracing::warn!(why, "the files of the snapshot are sent to the stores");
+        }
+        access.ok()
     }
 
     /// The same for the files of one snapshot. An archive may have some from before it was encrypted.

@@ -53,11 +53,8 @@ pub struct Args {
 /// Runs the verb. Given again after it was ended, it goes on.
 pub async fn run(args: Args) -> Outcome {
     let point = optional_point(args.at.as_deref())?;
-    let archive = Archive::open(
-        args.keys.open_existing(&args.storage.storage)?,
-        args.room.env(),
-    )
-    .await?;
+    let url = args.keys.attach_to(&args.storage.storage)?;
+    let archive = Archive::open(url.open_existing()?, args.room.env()).await?;
     let at = match &point {
         Some(point) => Some(checkpoint_or(&archive, Some(point), time::local_now())?),
         None => None,

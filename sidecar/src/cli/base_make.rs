@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use pitr_daemon::storage;
 use pitr_failure::Exit;
+use pitr_foundation::StorageUrl;
 use pitr_operations::snapshot::derived_snapshot::{self, MadeSnapshot};
 use pitr_restore_worker::Progress;
-use pitr_storage::SharedStorage;
 use pitr_timeline::{LogSource, When};
 
 use super::args::{OutputArgs, StorageArgs, optional_point};
@@ -39,25 +39,20 @@ pub struct Args {
 
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
-    make(
-        args.keys.open_existing(&args.storage.storage)?,
-        args.at.as_deref(),
-        &args.room,
-        args.output,
-    )
-    .await
+    let archive = args.keys.attach_to(&args.storage.storage)?;
+    make(&archive, args.at.as_deref(), &args.room, args.output).await
 }
 
 /// Creates a snapshot from an archive, and prints the result.
 pub(super) async fn make(
-    storage: SharedStorage,
+    archive: &StorageUrl,
     at: Option<&str>,
     room: &RoomArgs,
     format: OutputArgs,
 ) -> Outcome {
     let point = optional_point(at)?;
     let temp_dir = room.temp_dir();
-    let timeline = storage::timeline(storage, room.env(), temp_dir.clone()).await?;
+    let timeline = storage::timeline(archive, room.env(), temp_dir.clone()).await?;
     let source = LogSource::at(timeline, When::given(point));
     let shown = Arc::new(Progress::default());
     let making = derived_snapshot::make(source, temp_dir, shown.clone());

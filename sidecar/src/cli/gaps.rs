@@ -39,8 +39,7 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let point = optional_point(args.at.as_deref())?;
     let url = &args.storage.storage;
-    let timeline =
-        storage::timeline(url.open_existing()?, Env::default(), std::env::temp_dir()).await?;
+    let timeline = storage::timeline(url, Env::default(), std::env::temp_dir()).await?;
     let bar = progress::spinner("reading metadata");
     let found = assessment::find_gaps(&timeline, &When::given(point)).await;
     bar.finish_and_clear();

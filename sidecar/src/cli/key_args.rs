@@ -9,7 +9,6 @@ use pitr_failure::Failure;
 use pitr_format::cipher::DataKey;
 use pitr_foundation::StorageUrl;
 use pitr_foundation::storage_url::environment;
-use pitr_storage::SharedStorage;
 
 /// Replaces `--master-key` if no key is specified.
 const MASTER_KEY_VARIABLE: &str = "TIKV_PITR_MASTER_KEY";
@@ -74,9 +73,9 @@ impl KeyArgs {
         Ok(or_environment(self.clone().into_config()).load(environment())?)
     }
 
-    /// Opens an existing archive with these keys.
-    pub fn open_existing(&self, url: &StorageUrl) -> Result<SharedStorage, Failure> {
-        Ok(self.read()?.open(url.open_existing()?))
+    /// The archive at `url` with these keys.
+    pub fn attach_to(&self, url: &StorageUrl) -> Result<StorageUrl, Failure> {
+        Ok(url.clone().with_keys(self.read()?))
     }
 }
 

@@ -43,8 +43,8 @@ pub struct Args {
 
 /// Runs the verb. Given again after it was ended, it sorts the rest.
 pub async fn run(args: Args) -> Outcome {
-    let storage = args.keys.open_existing(&args.storage.storage)?;
-    let archive = Archive::open(storage, args.room.env()).await?;
+    let url = args.keys.attach_to(&args.storage.storage)?;
+    let archive = Archive::open(url.open_existing()?, args.room.env()).await?;
     let limits = Limits {
         cpu_percent: args.cpu_limit.map_or(0, Percent::get),
         bytes_per_second: args.ratelimit.unwrap_or_default(),

@@ -50,8 +50,8 @@ pub struct Args {
 /// Runs the verb. Given again after it was ended, it goes on.
 pub async fn run(args: Args) -> Outcome {
     let until = args.until.as_deref().map(retention_point).transpose()?;
-    let archive = args.keys.open_existing(&args.storage.storage)?;
-    let timeline = storage::timeline(archive, args.room.env(), args.room.temp_dir()).await?;
+    let archive = args.keys.attach_to(&args.storage.storage)?;
+    let timeline = storage::timeline(&archive, args.room.env(), args.room.temp_dir()).await?;
     // Not from now: a log that was stopped would lose one more day each night.
     let end = timeline.info().log_max.unwrap_or_else(local_now);
     let keep = match args.keep_daily {

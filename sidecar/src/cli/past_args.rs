@@ -74,8 +74,8 @@ impl PastArgs {
     /// The log up to a moment; up to its end if `None`.
     pub async fn source(&self, at: Option<Point>) -> Result<LogSource, Failure> {
         let env = Env::system(MemoryBudget::new(self.memory.get()));
-        let storage = self.keys.open_existing(&self.storage.storage)?;
-        let timeline = storage::timeline(storage, env, self.options().temp_dir).await?;
+        let archive = self.keys.attach_to(&self.storage.storage)?;
+        let timeline = storage::timeline(&archive, env, self.options().temp_dir).await?;
         let base = match &self.base {
             Some(url) => {
                 Some(storage::open_base(url, self.snapshot_keys.read()?.as_ref(), &timeline).await?)

@@ -9,25 +9,23 @@ use pitr_daemon::config::ByteSize;
 use pitr_daemon::storage;
 use pitr_failure::restore::interrupted;
 use pitr_failure::{Code, Exit, Failure};
-use pitr_format::cipher::DataKey;
 use pitr_foundation::StorageUrl;
 use pitr_foundation::cluster::now_or_local;
 use pitr_foundation::cluster::raw_keys::RawKeys;
 use pitr_foundation::storage_url::environment;
 use pitr_foundation::time::{self, Point};
+use pitr_restore::delegation::Delegation;
 use pitr_restore::directory::{self, RestoredDirectory};
 use pitr_restore::estimate::Estimate;
 use pitr_restore::proof::Method;
 use pitr_restore::report::{PlanReport, RestoreReport};
 use pitr_restore::staging::Staging;
-use pitr_restore::store_access::StoreAccess;
 use pitr_restore::volume_removal::RemovalPlan;
-use pitr_restore::workers::WorkerSource;
 use pitr_restore::{Job, Options, Preview, Restored, Source, StopSignal, TargetCluster, preview};
 use pitr_restore_worker::restore::Versions;
 use pitr_restore_worker::{Env, Progress};
 use pitr_timeline::plan::RestorePlan;
-use pitr_timeline::{Begin, KeySelection, LogSource, Policy, VolumeRename, When, base};
+use pitr_timeline::{Begin, KeySelection, LogSource, Policy, VolumeRename, When};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -162,7 +160,7 @@ pub(super) struct WriteArgs {
     /// Send snapshot files to the stores. By default, the stores download them if they can reach the storage at the same URL, using the
     /// credentials of this process.
     #[arg(long, hide_short_help = true)]
-    send_snapshot: bool,
+    pub(super) send_snapshot: bool,
     /// Versions of each key to restore. With `all`, the target can also be read at earlier times.
     #[arg(long, value_enum, default_value_t = VersionsArg::Newest, hide_short_help = true)]
     versions: VersionsArg,
@@ -195,18 +193,6 @@ impl WriteArgs {
             },
             ..defaults
         }
-    }
-
-    /// How the stores reach the snapshot at this URL; `None` if its files have to be sent to them.
-    pub(super) async fn snapshot_access(
-        &self,
-        url: &StorageUrl,
-        key: Option<&DataKey>,
-    ) -> Option<StoreAccess> {
-        if self.send_snapshot {
-            return None;
-        }
-        storage::snapshot_access(url, key).await
     }
 }
 
@@ -326,8 +312,8 @@ impl Args {
             ..self.write.options(self.temp_dir.as_ref())
         };
         let env = Env::system(MemoryBudget::new(self.memory.get()));
-        let archive = self.keys.open_existing(&self.storage.storage)?;
-        let mut timeline = storage::timeline(archive, env, options.temp_dir.clone()).await?;
+        let archive = self.keys.attach_to(&self.storage.storage)?;
+        let mut timeline = storage::timeline(&archive, env, options.temp_dir.clone()).await?;
         let now = match point {
             Some(Point::Ago(_)) => now_or_local(&self.pd.endpoints(), &self.pd.security()?).await,
             _ => time::local_now(),
@@ -339,32 +325,6 @@ impl Args {
             base = Some(storage::open_base(url, key.as_ref(), &timeline).await?);
         }
 
-        if self.volume.is_none() && !self.dry_run && self.to.is_none() {
-            options.snapshot_access = match &self.base {
-                Some(url) => self.write.snapshot_access(url, key.as_ref()).await,
-                // Without the key, the restore either needs none or reports why there is none.
-                None => match base::data_key(timeline.archive()).await {
-                    Ok(key) => {
-                        self.write
-                            .snapshot_access(&self.storage.storage, key.as_ref())
-                            .await
-                    }
-                    Err(_) => None,
-                },
-            };
-        }
-        if !self.no_workers && self.base.is_none() {
-            let archive = if self.write.send_snapshot {
-                storage::snapshot_access(&self.storage.storage, None).await
-            } else {
-                options.snapshot_access.clone()
-            };
-            options.workers = archive.map(|archive| WorkerSource {
-                archive,
-                accept_gaps: self.accept_gaps,
-                accept_destroyed: self.accept_destroyed,
-            });
-        }
         timeline.is_read_only = self.dry_run;
         let source = LogSource {
             timeline,
@@ -378,7 +338,21 @@ impl Args {
                 accept_destroyed: self.accept_destroyed,
             },
         };
+
+        if !self.dry_run && self.to.is_none() {
+            let snapshot = self.base.as_ref().map(|url| (url, key.as_ref()));
+            self.delegation()
+                .apply(&mut options, &source, &archive, snapshot)
+                .await;
+        }
         Ok((source, options))
+    }
+
+    fn delegation(&self) -> Delegation {
+        Delegation {
+            to_stores: !self.write.send_snapshot,
+            to_workers: !self.no_workers,
+        }
     }
 
     /// The storage of `--staging`, which must not be one that the restore reads.
@@ -422,6 +396,7 @@ fn abort_interrupted(args: &Args) -> Failure {
 
 async fn show_plan(args: &Args) -> Outcome {
     let (source, options) = args.source().await?;
+    let uses_workers = args.delegation().uses_workers(&source);
     let Preview { plan, refusal } = preview(source, &options).await?;
     if let Some(log) = &plan.log
         && let Some(note) = log.raw_keys.as_ref().and_then(RawKeys::note)
@@ -451,7 +426,7 @@ async fn show_plan(args: &Args) -> Outcome {
         };
         let mut estimate =
             Estimate::of(&plan, options.versions, &options.temp_dir, target.as_ref()).await;
-        if args.no_workers || args.base.is_some() || args.volume.is_some() {
+        if !uses_workers {
             estimate.workers.clear();
         }
         let text = format!(

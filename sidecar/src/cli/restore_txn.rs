@@ -86,7 +86,10 @@ impl Args {
         let url = &self.storage.storage;
         let (storage, key) = (url.open_existing()?, self.keys.read()?);
         let base = base::open_alone(&storage, key.as_ref()).await?;
-        Ok((base, self.write.snapshot_access(url, key.as_ref()).await))
+        if self.write.send_snapshot {
+            return Ok((base, None));
+        }
+        Ok((base, StoreAccess::of_url(url, key.as_ref()).await))
     }
 }
 

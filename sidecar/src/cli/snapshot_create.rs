@@ -63,13 +63,9 @@ pub struct Args {
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
     if let Some(url) = args.storage.as_ref().filter(|_| args.from_archive) {
-        return Box::pin(base_make::make(
-            args.keys.open_existing(url)?,
-            args.at.as_deref(),
-            &args.room,
-            args.output,
-        ))
-        .await;
+        let archive = args.keys.attach_to(url)?;
+        let making = base_make::make(&archive, args.at.as_deref(), &args.room, args.output);
+        return Box::pin(making).await;
     }
     let cluster = args.pd.connect().await?;
     let task = choose_task(&cluster, &args).await?;

@@ -81,7 +81,7 @@ impl Entry {
 
 /// Runs the command.
 pub async fn run(args: Args) -> Outcome {
-    let archive = args.storage.storage.open_existing()?;
+    let archive = &args.storage.storage;
     let timeline = storage::timeline(archive, Env::default(), std::env::temp_dir()).await?;
     let inventory = timeline.inventory(None).await?;
     let snapshots = inventory.snapshots.iter();

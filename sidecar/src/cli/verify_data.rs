@@ -82,10 +82,9 @@ impl From<&Damage> for Problem {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let (storage, snapshot_key) = (
-        args.keys.open_existing(&args.storage.storage)?,
-        args.snapshot_keys.read()?,
-    );
+    let url = args.keys.attach_to(&args.storage.storage)?;
+    let storage = url.open_existing()?;
+    let snapshot_key = args.snapshot_keys.read()?;
     let bar = progress::bytes();
     let temp_dir = std::env::temp_dir();
     let checking = data::check_with_key(

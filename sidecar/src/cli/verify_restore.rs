@@ -101,8 +101,8 @@ impl RoomArgs {
 
 impl ArchiveArgs {
     async fn open(&self) -> Result<Timeline, Failure> {
-        let storage = self.keys.open_existing(&self.storage.storage)?;
-        storage::timeline(storage, self.room.env(), self.room.temp_dir()).await
+        let archive = self.keys.attach_to(&self.storage.storage)?;
+        storage::timeline(&archive, self.room.env(), self.room.temp_dir()).await
     }
 
     async fn verify(

@@ -131,12 +131,8 @@ async fn list(args: Args) -> Outcome {
 }
 
 async fn of_archive(url: &StorageUrl, args: &Args) -> Result<Vec<Volume>, Failure> {
-    let timeline = storage::timeline(
-        args.keys.open_existing(url)?,
-        Env::default(),
-        std::env::temp_dir(),
-    )
-    .await?;
+    let archive = args.keys.attach_to(url)?;
+    let timeline = storage::timeline(&archive, Env::default(), std::env::temp_dir()).await?;
     let facts = ArchiveFacts::read(&timeline).await?;
     let log_only = facts
         .recoverable

@@ -70,8 +70,8 @@ pub enum Line {
 
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
-    let storage = args.storage.storage.open_existing()?;
-    let storage = args.crypter.read()?.open(storage);
+    let url = args.crypter.attach_to(&args.storage.storage)?;
+    let storage = url.open_existing()?;
     let bar = progress::counter("metas read");
     let mut printer = Printer::new(args.output.json, bar.clone(), |out, record| {
         // The metas are all read by now.

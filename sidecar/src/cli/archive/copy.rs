@@ -106,10 +106,8 @@ impl Args {
 
     /// The copier, and the URL of its copy without credentials.
     fn open(&self) -> Result<(Copier, String), Failure> {
-        let (source, copy) = (
-            self.storage.storage.open_existing()?,
-            storage::open_copy(&self.to)?,
-        );
+        let source = self.storage.storage.open_existing()?;
+        let copy = storage::copy_environment().open(self.to.location()?)?;
         let uri = copy.uri();
         Ok((
             Copier::new(source, copy, self.limits.options()).with_cache(storage::cache_file(&uri)),

@@ -55,8 +55,8 @@ pub struct Args {
 /// Runs the verb.
 pub async fn run(args: Args) -> Outcome {
     let keys = keys(&args).map_err(|error| Failure::from_error(Code::BadArguments, &error))?;
-    let storage = args.storage.storage.open_existing()?;
-    let storage = args.crypter.read()?.open(storage);
+    let url = args.crypter.attach_to(&args.storage.storage)?;
+    let storage = url.open_existing()?;
     let span = args.window.resolve(&storage).await?;
     let (text, searched) = match keys {
         // Records of other keys tell what was in a folder with this text in its name.

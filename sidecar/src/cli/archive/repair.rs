@@ -42,7 +42,7 @@ pub struct Args {
 pub(super) async fn run(args: Args) -> Outcome {
     let request = Request {
         archive: args.storage.storage.open_existing()?,
-        from: storage::open_existing_copy(&args.from)?,
+        from: storage::copy_environment().open_existing(args.from.location()?)?,
         options: args.limits.options(),
         is_dry_run: args.dry_run,
     };

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use pitr_archive::Archive;
 use pitr_daemon::admin::standby_metrics;
-use pitr_daemon::storage;
 use pitr_failure::{Exit, Failure};
+use pitr_restore::store_access::StoreAccess;
 use pitr_standby::status::StandbyStatus;
 use pitr_standby::{FollowOptions, LoadOptions};
 use pitr_timeline::base;
@@ -75,7 +75,7 @@ pub(super) async fn run(args: Args) -> Outcome {
         let snapshot_access = if args.send_snapshot {
             None
         } else {
-            storage::snapshot_access(&args.storage.storage, key.as_ref()).await
+            StoreAccess::of_url(&args.storage.storage, key.as_ref()).await
         };
         let load = LoadOptions {
             snapshot_access,

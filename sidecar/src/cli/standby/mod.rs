@@ -73,7 +73,7 @@ impl WriterArgs {
     }
 
     fn open(&self, url: &StorageUrl) -> Result<Source, Failure> {
-        let storage = self.keys.open_existing(url)?;
+        let storage = self.keys.attach_to(url)?.open_existing()?;
         Ok(Source {
             completeness_cache: storage::cache_file(&storage.uri()),
             storage,

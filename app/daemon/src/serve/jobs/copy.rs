@@ -93,7 +93,7 @@ impl Job<TaskHost> for CopyJob {
                 loop {
                     let opened = async {
                         host.check_owner().await?;
-                        let copy = storage::open_copy(&url)?;
+                        let copy = storage::copy_environment().open(url.location()?)?;
                         let cache = storage::cache_file(&copy.uri());
                         Ok(
                             Copier::new((runner.open_storage)(&task.info)?, copy, options.clone())
