@@ -76,8 +76,9 @@ pub(crate) async fn advance(
     if target < reached || (Some(target) == copied && !rechecks) {
         return Ok(Vec::new());
     }
+    // Seals are dropped by the truncation point of the catalog, not by the safepoint.
     let mut seals = pair.source.catalog().seals.for_copy(
-        pair.source.info.truncate_safepoint,
+        pair.source.catalog().truncated_to,
         &copy.catalog().seals,
         reached,
     );

@@ -22,6 +22,7 @@ use pitr_format::{backup_meta, start_probe, truncate_safepoint};
 use pitr_foundation::storage::is_inside;
 use pitr_foundation::time;
 use pitr_timeline::archive::refuse_lost_ranges;
+use pitr_timeline::truncation_point;
 
 use crate::forks;
 use crate::transfer::{Transfer, Write};
@@ -62,11 +63,11 @@ pub(crate) async fn prepare(
         if !may_begin {
             return Err(Failure::new(Code::NoBackupMeta, "the copy has disappeared").at(to).action("check that its storage is mounted; to begin a new copy, start this process again"));
         }
+        let truncated_to = Box::pin(truncation_point::for_new_catalog(&source)).await?;
         // First, so that an interrupted copy is recognized.
         let begin = |catalog: &mut Catalog| {
             if catalog.generation == 0 {
-                (catalog.start, catalog.truncated_to) =
-                    (Some(start.clone()), source.info.truncate_safepoint);
+                (catalog.start, catalog.truncated_to) = (Some(start.clone()), truncated_to);
                 catalog.copy = Some(CopyState {
                     source: from.clone(),
                     ..CopyState::default()

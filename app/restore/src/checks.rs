@@ -11,7 +11,7 @@ use pitr_failure::{Code, Failure};
 use pitr_format::write_cf::WriteType;
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, reachability};
-use pitr_foundation::time;
+use pitr_timeline::time_gate::Limit;
 use tokio::time::sleep;
 
 use super::identity::Subject;
@@ -90,17 +90,10 @@ fn not_source(cluster: &Cluster, source_cluster: Option<u64>) -> Result<(), Fail
 
 /// Refuses to import a time that the clock of the target has not passed. Restores and the requests to workers all ask here.
 pub(crate) async fn ahead_of(cluster: &Cluster, restored: Ts) -> Result<(), Failure> {
-    let now = cluster.now().await?;
-    if now <= restored {
-        return Err(refused(Code::TargetClockBehind, "the target's clock is behind the restored time")
-            .at(format!(
-                "PD's current time is {}, the restored time is {}",
-                time::line(now),
-                time::line(restored)
-            ))
-            .action("correct the clock of the target's PD, or raise its TSO; timestamps ahead of it can abort TiKV"));
-    }
-    Ok(())
+    let limit = Limit::TargetClock(cluster.now().await?);
+    limit
+        .check(restored)
+        .map_err(|failure| failure.effect("nothing was written"))
 }
 
 /// Refuses a target in which transactions left anything, whether a read shows it or not.

@@ -6,6 +6,7 @@ use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time;
+use pitr_timeline::time_gate::Limit;
 use tokio::time::sleep;
 
 use crate::cluster::{Change, StandbyCluster};
@@ -124,19 +125,20 @@ pub(crate) async fn allow_writes(seat: &Seat<'_>, commit_ts: Ts) -> Result<Durat
 
 /// Makes PD return later timestamps than `ts`. Otherwise clients would not see the data, and reading it could abort a TiKV.
 async fn pass(cluster: &dyn StandbyCluster, ts: Ts) -> Result<Duration, Failure> {
+    let has_passed = |now| Limit::TargetClock(now).allows(ts);
     let mut now = cluster.now().await?;
-    if now <= ts && time::lag(ts, now) <= MAX_CLOCK_WAIT {
+    if !has_passed(now) && time::lag(ts, now) <= MAX_CLOCK_WAIT {
         sleep(time::lag(ts, now) + 2 * TSO_INTERVAL).await;
         now = cluster.now().await?;
     }
-    if now > ts {
+    if has_passed(now) {
         return Ok(Duration::ZERO);
     }
     let raised = cluster
         .raise_clock(Ts::compose(ts.physical_ms() + 1, 0))
         .await;
     let behind = time::lag(ts, now);
-    if cluster.now().await? > ts {
+    if has_passed(cluster.now().await?) {
         return Ok(behind);
     }
     let what = format!(

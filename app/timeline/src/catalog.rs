@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pitr_archive::encryption::stored_key_rings;
-use pitr_archive::truncation::{Truncation, delete};
+use pitr_archive::truncation::delete;
 use pitr_archive::{Archive, Env, coverage};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use super::archive::refuse_lost_ranges;
 use super::snapshot_folders::{self, folder_of, list_path};
-use super::{base, holds};
+use super::{base, holds, truncation_point};
 
 /// The newest unlogged changes before the start of the log remain. A flush of their time may outlast the truncation, and a copy that lags
 /// must not take it without them.
@@ -44,6 +44,11 @@ pub async fn record(archive: &Archive, change: impl Fn(&mut Catalog)) -> Result<
         start_ts: meta.start_ts,
         probe: info.start_probe.clone(),
     });
+    let truncated_to = if archive.catalog().start.is_some() {
+        archive.catalog().truncated_to
+    } else {
+        Box::pin(truncation_point::for_new_catalog(archive)).await?
+    };
     let identity = |start: &LogStart| (start.cluster_id, start.start_ts);
     let apply = |catalog: &mut Catalog| {
         let recorded = catalog.start.as_ref().map(identity);
@@ -55,9 +60,10 @@ pub async fn record(archive: &Archive, change: impl Fn(&mut Catalog)) -> Result<
             *catalog = Catalog::default();
         }
         if catalog.start.is_none() {
-            catalog.truncated_to = catalog.truncated_to.max(info.truncate_safepoint);
+            catalog.truncated_to = catalog.truncated_to.max(truncated_to);
             // Findings outlast a lost catalog, but the entries by which released versions know of them do not.
-            catalog.retain_findings(|finding| finding.to > info.log_min());
+            let started = start.as_ref().map_or(Ts::ZERO, |start| start.start_ts);
+            catalog.retain_findings(|finding| finding.to > started.max(truncated_to));
             for finding in catalog.findings().to_vec() {
                 catalog.put_finding(&finding);
             }
@@ -115,11 +121,8 @@ pub async fn reconcile_with(
             snapshots.extend(describe_snapshot(storage, folder).await?);
         }
     }
-    // The safepoint has no checksum. It counts for good once the log and the snapshots before it are really gone.
     let safepoint = archive.info.truncate_safepoint;
-    let is_truncated = safepoint > known.truncated_to
-        && Some(safepoint) <= archive.info.log_max
-        && !has_objects_before(archive, finished, safepoint).await?;
+    let is_truncated = truncation_point::is_confirmed(archive, finished).await?;
     record(archive, |catalog| {
         for hold in held.iter().filter_map(|(_, hold)| hold.as_ref().ok()) {
             if catalog.holds.iter().all(|known| known.name != hold.name) {
@@ -137,31 +140,6 @@ pub async fn reconcile_with(
         truncate(catalog, if is_truncated { safepoint } else { Ts::ZERO });
     })
     .await
-}
-
-/// Whether a snapshot or a flush exists that a truncation to `until` removes.
-pub(super) async fn has_objects_before(
-    archive: &Archive,
-    finished: &[(Ts, String)],
-    until: Ts,
-) -> Result<bool, Failure> {
-    let known = &archive.catalog().snapshots;
-    let is_used = |folder: &String| {
-        known
-            .iter()
-            .any(|entry| entry.at >= until && entry.uses.contains(folder))
-    };
-    // Its list may be lost.
-    for entry in known
-        .iter()
-        .filter(|entry| entry.at < until && !is_used(&entry.folder))
-    {
-        if !archive.storage().list(&entry.folder).await?.is_empty() {
-            return Ok(true);
-        }
-    }
-    Ok(finished.iter().any(|(at, _)| *at < until)
-        || !Truncation::plan(archive, until).await?.metas.is_empty())
 }
 
 /// What the coordinator of a running task does: [`reconcile`], and it records the `ranges` of the task if the archive has lost them.

@@ -44,6 +44,8 @@ mod rounded;
 pub mod running;
 pub mod snapshot_folders;
 pub mod summary;
+pub mod time_gate;
+pub mod truncation_point;
 pub mod volumes_read;
 
 use std::path::PathBuf;

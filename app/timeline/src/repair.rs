@@ -1,5 +1,6 @@
 //! Writes the small objects of an archive again from its [catalog](super::catalog), after they were lost or damaged.
 
+use jiff::Timestamp;
 use pitr_archive::coverage::{self, Coverage, ProofScope};
 use pitr_archive::encryption::stored_key_rings;
 use pitr_archive::open::truncated_to;
@@ -10,8 +11,10 @@ use pitr_format::object_name::{START_PROBE, TRUNCATE_SAFEPOINT};
 use pitr_format::{Ts, start_probe, truncate_safepoint, ts};
 use pitr_foundation::time;
 
-use super::catalog::{has_objects_before, read_optional, reconcile, record_if_writable};
-use super::{base, holds};
+use super::catalog::{read_optional, reconcile, record_if_writable};
+use super::snapshot_folders::is_referring;
+use super::truncation_point::has_objects_before;
+use super::{base, holds, references, running};
 
 /// Finds the objects that the catalog stands in for, and writes them again where that is possible: older versions depend on them.
 /// Returns a warning for each.
@@ -97,13 +100,45 @@ pub async fn rewrite_objects(archive: &Archive) -> Result<Vec<String>, Failure> 
         }
     }
     wrong.extend(holds::damaged(archive).await?);
+
+    let mut written = Vec::new();
     for (path, bytes) in wrong {
-        let outcome = outcome(storage.put(&path, bytes.into()).await.is_ok());
+        let is_written = storage.put(&path, bytes.into()).await.is_ok();
+        written.push((path, is_written));
+    }
+    if catalog.copy.is_none() {
+        written.extend(holds::rewrite_missing(archive).await?);
+        written.extend(rewrite_guards(archive).await?);
+    }
+    running::expire_damaged(storage, Timestamp::now()).await?;
+
+    for (path, is_written) in written {
+        let outcome = outcome(is_written);
         warnings.push(format!(
             "{path} was missing or damaged. The catalog has its content; {outcome}"
         ));
     }
     Ok(warnings)
+}
+
+/// Writes the missing [guards](references) of snapshots. Retention removes one whose snapshot was deleted meanwhile.
+async fn rewrite_guards(archive: &Archive) -> Result<Vec<(String, bool)>, Failure> {
+    let storage = archive.storage();
+    let mut snapshots: Vec<_> = archive.catalog().snapshots.iter().collect();
+    snapshots.retain(|entry| entry.list_digest.is_some() && is_referring(&entry.folder));
+    if snapshots.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let guarded = references::guarded(storage).await?;
+    let mut missing = Vec::new();
+    for entry in snapshots {
+        if !guarded.contains(&entry.at) {
+            let is_written = references::guard(storage, entry.at).await.is_ok();
+            missing.push((references::path_of_guard(entry.at), is_written));
+        }
+    }
+    Ok(missing)
 }
 
 fn outcome(is_repaired: bool) -> &'static str {
@@ -167,4 +202,100 @@ pub async fn close_filled_gaps(archive: Archive) -> Result<Archive, Failure> {
     })
     .await;
     Ok(Archive::open(archive.storage().clone(), archive.env().clone()).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_format::catalog::SnapshotEntry;
+    use pitr_format::ingested::Ingested;
+    use pitr_format::key_ring::KeyRing;
+    use pitr_storage::SharedStorage;
+
+    use super::*;
+    use crate::catalog::{open, record};
+    use crate::{fixture, snapshot_folders};
+
+    const AT: Ts = Ts::compose(5_000_000, 0);
+    const PIN: &str = "tikv-pitr/holds/audit.json";
+
+    async fn pinned() -> SharedStorage {
+        let storage = fixture::log(AT, true, Default::default()).await;
+        let archive = open(&storage).await.unwrap();
+        holds::keep_log(&archive, "audit", AT).await.unwrap();
+        storage
+    }
+
+    async fn rewrite(storage: &SharedStorage) -> Vec<String> {
+        let archive = open(storage).await.unwrap();
+        rewrite_objects(&archive).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn pins_notes_and_key_rings_come_back_after_each_harm() {
+        let storage = pinned().await;
+        let note = Ingested {
+            begin: AT,
+            end: Some(AT.next()),
+            ranges: Vec::new(),
+            restore: "r".to_owned(),
+        };
+        let ring = KeyRing {
+            generation: 1,
+            method: "aes256-ctr".to_owned(),
+            key_id: "00".to_owned(),
+            wrapped: Vec::new(),
+            retired: Vec::new(),
+        };
+        let add = |catalog: &mut Catalog| {
+            catalog.put_gap(&note);
+            catalog.put_key_ring(&ring);
+        };
+        record(&open(&storage).await.unwrap(), add).await.unwrap();
+        assert_eq!(rewrite(&storage).await.len(), 2);
+
+        for path in [PIN.to_owned(), note.path(), ring.path()] {
+            let intact = storage.get(&path).await.unwrap().to_vec();
+            // The last digit of the pinned time.
+            let mut flipped = intact.clone();
+            flipped[r#"{"at":"#.len() + AT.to_string().len() - 1] ^= 1;
+            let cut = intact[..intact.len() / 2].to_vec();
+
+            for damaged in [None, Some(Vec::new()), Some(cut), Some(flipped)] {
+                match damaged {
+                    Some(bytes) => storage.put(&path, bytes.into()).await.unwrap(),
+                    None => storage.delete(&path).await.unwrap(),
+                }
+                assert_eq!(rewrite(&storage).await.len(), 1, "{path}");
+                assert_eq!(storage.get(&path).await.unwrap(), intact, "{path}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_pin_that_is_released_during_a_repair_does_not_come_back() {
+        let storage = pinned().await;
+        let outdated = open(&storage).await.unwrap();
+        holds::release(&outdated, "audit").await.unwrap();
+
+        assert!(rewrite_objects(&outdated).await.unwrap().is_empty());
+        assert_eq!(storage.head(PIN).await.unwrap(), None);
+    }
+
+    #[tokio::test]
+    async fn the_lost_guard_of_a_referring_snapshot_comes_back() {
+        let storage = pinned().await;
+        let add = |catalog: &mut Catalog| {
+            catalog.put_snapshot(SnapshotEntry {
+                at: AT,
+                folder: snapshot_folders::of_referring(AT),
+                list_digest: Some("00".to_owned()),
+                ..SnapshotEntry::default()
+            });
+        };
+        record(&open(&storage).await.unwrap(), add).await.unwrap();
+
+        assert_eq!(rewrite(&storage).await.len(), 1);
+        assert_eq!(references::guarded(&storage).await, Ok(vec![AT]));
+        assert!(rewrite(&storage).await.is_empty());
+    }
 }

@@ -97,6 +97,19 @@ pub async fn examine(
     }
 }
 
+/// Returns the intervals in which the log is missing, damaged or unproven, if the truncate safepoint is disregarded. That has no checksum,
+/// so this proof begins at the truncation point of the catalog.
+pub async fn lacking_without_safepoint(archive: &Archive) -> Result<Vec<(Ts, Ts)>, ArchiveError> {
+    let mut archive = archive.clone();
+    archive.info.truncate_safepoint = archive.catalog().truncated_to;
+    let scope = ProofScope::up_to(archive.info.log_max.unwrap_or_default());
+    let proof = Box::pin(look_twice(&archive, &scope, None)).await?.objects;
+
+    let stretches = proof.holes.iter().chain(&proof.unproven);
+    let times = stretches.map(|stretch| (stretch.from, stretch.to));
+    Ok(times.chain(proof.damage_times).collect())
+}
+
 /// Looks at what the index has. What is not proven by that may have been missing there alone.
 pub(crate) async fn look_twice(
     archive: &Archive,

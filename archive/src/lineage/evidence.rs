@@ -434,22 +434,15 @@ async fn is_complete_before_safepoint(
     archive: &Archive,
     (from, to): (Ts, Ts),
 ) -> Result<bool, ArchiveError> {
-    let mut archive = archive.clone();
-    archive.info.truncate_safepoint = archive.catalog().truncated_to;
-    if to <= archive.info.log_min() {
+    let head = archive.info.backup_meta.as_ref();
+    let started = head.map_or(Ts::ZERO, |head| head.start_ts);
+    if to <= started.max(archive.catalog().truncated_to) {
         return Ok(false);
     }
-    let scope = ProofScope::up_to(archive.info.log_max.unwrap_or_default());
-    let proof = Box::pin(coverage::look_twice(&archive, &scope, None))
+
+    Ok(coverage::lacking_without_safepoint(archive)
         .await?
-        .objects;
-    let open = proof
-        .holes
-        .iter()
-        .chain(&proof.unproven)
-        .map(|stretch| (stretch.from, stretch.to));
-    Ok(open
-        .chain(proof.damage_times)
+        .into_iter()
         .all(|(after, up_to)| to <= after || up_to <= from))
 }
 

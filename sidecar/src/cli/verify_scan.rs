@@ -2,11 +2,12 @@
 //! the same have the same digest: that is how a restore is compared with its source.
 
 use bytes::Bytes;
-use pitr_failure::{Code, Exit, Failure};
+use pitr_failure::{Exit, Failure};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, scan};
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time::{self, Point};
+use pitr_timeline::time_gate::Limit;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -105,12 +106,6 @@ async fn region_ends(cluster: &Cluster, ranges: &[RawRange]) -> Result<Vec<Bytes
 pub(super) async fn resolve_in_cluster(cluster: &Cluster, point: Point) -> Result<Ts, Failure> {
     let now = cluster.now().await?;
     let at = point.resolve(now, Some(now))?;
-    if at > now {
-        // A read ahead of PD's clock can abort a TiKV.
-        let what = format!("{} is in the future", time::line(at));
-        return Err(
-            Failure::new(Code::BadTime, what).at(format!("the time in PD is {}", time::line(now)))
-        );
-    }
+    Limit::Clock(now).check(at)?;
     Ok(at)
 }

@@ -7,6 +7,7 @@ use pitr_format::ingested::Ingested;
 use pitr_foundation::ranges::prefix_range;
 use pitr_lifecycle::{Step, World};
 
+use crate::command::tikv_pitr;
 use crate::modelled::{CATALOG, Modelled, flip_bit};
 use crate::system::{Storage, copy_dir};
 
@@ -127,12 +128,34 @@ fn a_damaged_safepoint_does_not_remove_the_snapshot_that_it_hides() {
             assert!((checked.stdout + &checked.stderr).contains("is damaged: delete it"));
             fs::remove_file(archive.path(SAFEPOINT)).unwrap();
         } else {
+            // The new catalog must not have adopted the wrong value.
             fs::write(archive.path(SAFEPOINT), right).unwrap();
-            let checked = archive.run(&["verify", "data"]);
-            assert!((checked.stdout + &checked.stderr).contains("delete `tikv-pitr/catalog/`"));
-            fs::remove_dir_all(archive.path(CATALOG)).unwrap();
         }
         archive.assert_restores(archive.world.checkpoint);
+    }
+}
+
+#[test]
+fn a_new_copy_does_not_adopt_a_safepoint_that_is_too_late() {
+    for (is_truncated, has_catalog) in [(false, true), (true, true), (true, false)] {
+        let ((archive, early), copy) = (with_two_snapshots(), Storage::new());
+        let end = archive.world.checkpoint;
+        if is_truncated {
+            keep_daily(&archive, "1");
+        }
+        if !has_catalog {
+            fs::remove_dir_all(archive.path(CATALOG)).unwrap();
+        }
+        fs::write(archive.path(SAFEPOINT), end.prev().to_string()).unwrap();
+
+        archive
+            .run(&["archive", "copy", "--to", &copy.url()])
+            .json();
+
+        let oldest = if is_truncated { end } else { early };
+        let (url, at) = (copy.url(), oldest.to_string());
+        let verified = tikv_pitr(&["verify", "restore", "--json", "-s", &url, "--at", &at]).json();
+        assert_eq!(verified["scan_digest"], archive.digest(oldest));
     }
 }
 

@@ -35,6 +35,7 @@ use pitr_storage::cloud::{CloudAccess, with_write_checksums};
 use pitr_storage::{Location, SharedStorage};
 use pitr_timeline::archive::{self, Found};
 use pitr_timeline::catalog;
+use pitr_timeline::time_gate::Limit;
 
 use super::notes::Note;
 use super::status::{holds_keys, note_of_no_keys};
@@ -441,12 +442,12 @@ fn resolve_start(start: Option<&Point>, now: Ts) -> Result<Ts, Failure> {
         return Ok(now);
     };
     let ts = point.resolve(now, Some(now))?;
-    if ts > now || ts.is_zero() {
-        let what = format!("start-ts {} is not in the past", time::line(ts));
-        return Err(Failure::new(Code::BadTime, what)
-            .at(format!("PD's current time is {}", time::line(now)))
-            .action("omit `--start-ts` to start now"));
-    }
+    let checked = if ts.is_zero() {
+        Err(Failure::new(Code::BadTime, "start-ts is zero"))
+    } else {
+        Limit::Clock(now).check(ts)
+    };
+    checked.map_err(|failure| failure.action("omit `--start-ts` to start now"))?;
     Ok(ts)
 }
 

@@ -28,6 +28,7 @@ use pitr_timeline::holds::Hold;
 use pitr_timeline::references::References;
 use pitr_timeline::running::require_deletions;
 use pitr_timeline::snapshot_folders::{self, finished, folder_of};
+use pitr_timeline::time_gate::Limit;
 use pitr_timeline::{Timeline, holds};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -105,13 +106,9 @@ impl Retention {
         let end = info.backup_meta.as_ref().and(info.log_max).ok_or_else(|| {
             Failure::new(Code::NoCheckpoint, "the archive has no checkpoint").at(&info.uri)
         })?;
-        if let Keep::Since(ts) | Keep::Period(ts) = keep
-            && ts > end
-        {
-            let what = format!("{} is after the end of the log", time::line(ts));
-            return Err(Failure::new(Code::OutsideWindow, what)
-                .at(format!("{}, which ends at {}", info.uri, time::line(end)))
-                .effect("nothing was removed"));
+        if let Keep::Since(ts) | Keep::Period(ts) = keep {
+            let checked = Limit::Checkpoint(info).check(ts);
+            checked.map_err(|failure| failure.effect("nothing was removed"))?;
         }
         let assessed = assessment::assess(&timeline, end, Content::AsLastRead).await?;
         let facts = assessed.archive.inventory.facts;

@@ -6,6 +6,7 @@
 mod listing;
 mod window;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use self::listing::{Folder, Kind};
 pub use self::window::{BrExclusion, BrPeriod, BrWindow};
 use crate::holds;
+use crate::time_gate::Limit;
 
 /// Begins the name of the pin.
 pub const PIN_PREFIX: &str = "br-full-backup-";
@@ -38,6 +40,9 @@ struct Listing {
     /// The start of the retention period.
     retained_from: u64,
     folders: Vec<Folder>,
+    /// The times of the unconfirmed backups, also of those that cannot be listed or read at present.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    unconfirmed: BTreeSet<u64>,
 }
 
 impl Listing {
@@ -63,7 +68,8 @@ impl Listing {
         for folder in &self.folders {
             if let Kind::Full { cluster_id, at } = folder.kind
                 && Some(cluster_id) == own
-                && (archive.info.log_min().get()..=self.listed_at).contains(&at)
+                && at >= archive.info.log_min().get()
+                && Limit::Clock(Ts::new(self.listed_at)).allows(Ts::new(at))
             {
                 usable.push((Ts::new(at), folder));
             }
@@ -72,18 +78,34 @@ impl Listing {
         usable
     }
 
-    /// Records when the backups of the next listing have appeared.
-    fn date(&self, folders: &mut [Folder], update: &Update) {
+    /// Records when the backups of the next listing have appeared, and which are unconfirmed. Returns the times of those.
+    fn date(&self, folders: &mut [Folder], now: Ts, is_first: bool) -> BTreeSet<u64> {
+        let mut unconfirmed = self.unconfirmed.clone();
+        unconfirmed.extend(self.folders.iter().filter_map(Folder::unconfirmed_time));
+
         for folder in folders {
+            let before = self.folders.iter().find(|known| known.path == folder.path);
+            let was_unconfirmed = before.is_some_and(|known| known.is_unconfirmed);
+
             let Kind::Full { at, .. } = folder.kind else {
+                // Its time is not known, so it may be one of the interruption.
+                let is_new = before.is_none() && folder.kind == Kind::Unreadable;
+                folder.is_unconfirmed = was_unconfirmed || (is_first && is_new);
                 continue;
             };
-            (folder.finished_by, folder.is_unconfirmed) =
-                match self.folders.iter().find(|known| known.kind == folder.kind) {
-                    Some(known) => (known.finished_by, known.is_unconfirmed),
-                    None => (update.now.get(), update.is_first && at > self.listed_at),
-                };
+            match self.folders.iter().find(|known| known.kind == folder.kind) {
+                Some(known) => folder.finished_by = known.finished_by,
+                None => {
+                    folder.finished_by = now.get();
+                    let is_new = at > self.listed_at;
+                    if (is_new && is_first) || (!is_new && was_unconfirmed) {
+                        unconfirmed.insert(at);
+                    }
+                }
+            }
+            folder.is_unconfirmed = unconfirmed.contains(&at);
         }
+        unconfirmed
     }
 
     /// Returns the start of the log that BR needs. A backup whose time is unknown may need all of it.
@@ -141,9 +163,11 @@ pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
         }
         folders => folders?,
     };
-    if let Some(cached) = cached {
-        cached.date(&mut folders, &update);
-    }
+    let mut unconfirmed = match cached {
+        Some(cached) => cached.date(&mut folders, update.now, update.is_first),
+        None => BTreeSet::new(),
+    };
+    unconfirmed.retain(|at| *at >= archive.info.log_min().get());
     let had_older_sidecars = match &previous {
         Some(previous) if update.is_first => {
             has_older_writer(archive, Ts::new(previous.listed_at)).await?
@@ -165,6 +189,7 @@ pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
             time::start_of_period(checkpoint, time::local_now(), period).get()
         }),
         folders,
+        unconfirmed,
     };
     holds::move_pin(archive, PIN_PREFIX, listing.needed_from(archive)).await?;
     Ok(archive
@@ -235,6 +260,42 @@ fn pin(archive: &Archive) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const AT: u64 = 150;
+    const FULL: Kind = Kind::Full {
+        cluster_id: 7,
+        at: AT,
+    };
+
+    /// Lists one folder in each of these states, the first time after an interruption from 100 to 200.
+    fn is_unconfirmed_after(states: &[Option<Kind>]) -> bool {
+        let mut listing = Listing {
+            listed_at: 100,
+            ..Listing::default()
+        };
+        for (now, state) in (200..).zip(states) {
+            let folder = state.map(|kind| Folder::new("a/", None, kind));
+            let mut folders = Vec::from_iter(folder);
+            listing.unconfirmed = listing.date(&mut folders, Ts::new(now), now == 200);
+            listing.folders = folders;
+            listing.listed_at = now;
+        }
+        listing.folders[0].is_unconfirmed
+    }
+
+    #[test]
+    fn a_backup_stays_unconfirmed_while_it_cannot_be_read_or_listed() {
+        let (full, unreadable) = (Some(FULL), Some(Kind::Unreadable));
+        let unfinished = Some(Kind::Unfinished);
+        for between in [full, unreadable, unfinished, None] {
+            let states = [full, between, between, full, full];
+            assert!(is_unconfirmed_after(&states), "{between:?}");
+        }
+        assert!(is_unconfirmed_after(&[unreadable, unreadable, full, full]));
+
+        // It was still running after the interruption.
+        assert!(!is_unconfirmed_after(&[unfinished, unreadable, full]));
+    }
 
     #[test]
     fn the_archive_may_be_below_the_backups_but_not_the_same_location() {
