@@ -24,12 +24,14 @@ use crate::serve::OpenStorage;
 /// Begins the variables with the credentials of the second copy, as in `TIKV_PITR_COPY_AWS_ACCESS_KEY_ID`.
 const COPY_PREFIX: &str = "TIKV_PITR_COPY_";
 
-/// Opens the snapshot of `--snapshot`, unless it belongs to another history than the log.
+/// Opens the snapshot of `--snapshot`, unless it belongs to another history than the log. Also returns the doubt about that which
+/// `accept_gaps` has overridden.
 pub async fn open_base(
     url: &StorageUrl,
     key: Option<&DataKey>,
     log: &Timeline,
-) -> Result<Base, Failure> {
+    accept_gaps: bool,
+) -> Result<(Base, Option<String>), Failure> {
     let base = base::open_alone(&url.open_existing()?, key).await?;
     let url = url.with_credentials();
     let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));
@@ -49,8 +51,8 @@ pub async fn open_base(
             ),
         }
     }
-    lineage::check_snapshot(&base, home.as_ref(), log.archive()).await?;
-    Ok(base)
+    let doubt = lineage::check_snapshot(&base, home.as_ref(), log.archive(), accept_gaps).await?;
+    Ok((base, doubt))
 }
 
 /// Opens the storage that a task names, with the keys that it names.

@@ -264,7 +264,7 @@ pub(crate) async fn changes(
     let policy = Policy {
         begin: Begin::After(at),
         accept_gaps: true,
-        accept_destroyed: false,
+        ..Policy::default()
     };
     let mut may_divide = begun.is_none();
     while to > at {

@@ -37,6 +37,8 @@ pub enum Warning {
     Rounded(String),
     /// A newer snapshot is damaged, so more of the log is read.
     AvoidedSnapshot(DamagedSnapshot),
+    /// The given snapshot may have another history than the log, which the policy accepts.
+    DoubtfulSnapshot(String),
     /// Only the changes since this time are read.
     ChangesOnly(Ts),
     /// Changes are missing, which the policy accepts.
@@ -80,7 +82,9 @@ impl fmt::Display for Warning {
                 "only the changes since {} were restored. Data that was written before is missing, and applications may not start.",
                 time::show(*from).local
             ),
-            Warning::AcceptedGaps(what) => write!(f, "the result may be wrong: {what}"),
+            Warning::AcceptedGaps(what) | Warning::DoubtfulSnapshot(what) => {
+                write!(f, "the result may be wrong: {what}")
+            }
         }
     }
 }
@@ -189,11 +193,19 @@ impl CheckedState {
 
     /// Whether the verdict proves that it equals the cluster.
     pub fn is_exact(&self) -> bool {
-        self.verdict()
-            .is_none_or(|verdict| verdict.grade == Grade::Exact)
+        let is_proven = |verdict: &Verdict| verdict.grade == Grade::Exact;
+        self.verdict().is_none_or(is_proven) && self.snapshot_doubt().is_none()
     }
 
-    /// What the restored data lacks for certain: a gap that was accepted, or a change past the log that was not.
+    /// Why its snapshot may have another history than its log.
+    pub fn snapshot_doubt(&self) -> Option<String> {
+        self.warnings().iter().find_map(|warning| match warning {
+            Warning::DoubtfulSnapshot(what) => Some(what.clone()),
+            _ => None,
+        })
+    }
+
+    /// Why the restored data is not verified: a gap or a doubtful snapshot that was accepted, or a change past the log that was not.
     pub fn missing_changes(&self) -> Option<Failure> {
         let origin = self.origin.as_ref()?;
         let is_accepted = |gap: &Gap| {
@@ -212,8 +224,9 @@ impl CheckedState {
             Some(gap) if gap.cause.is_uncaptured() => Some(gap.cause.to_string()),
             other => other.map(doubts::describe),
         };
-        let missing =
-            what.map(|what| Failure::new(Code::RestoredAroundGaps, what).at(&self.slices.uri));
+        let missing = what
+            .or_else(|| self.snapshot_doubt())
+            .map(|what| Failure::new(Code::RestoredAroundGaps, what).at(&self.slices.uri));
         self.refuse_gaps().err().or(missing)
     }
 

@@ -55,7 +55,10 @@ impl ChosenLog {
         policy: &Policy,
     ) -> Result<Self, Failure> {
         let mut timeline = timeline.clone();
-        let is_extended = policy.accept_gaps
+        // A fixed time needs only the proof of the log up to it, whereas other times depend on where the log really ends.
+        let is_absolute = RequestedTime::of(when.point.as_ref()) == RequestedTime::Absolute;
+        let has_bad_checkpoint = !timeline.archive().info.bad_checkpoints.is_empty();
+        let is_extended = (policy.accept_gaps || (is_absolute && has_bad_checkpoint))
             && !matches!(policy.begin, Begin::After(_))
             && checkpoint::lost_end(timeline.archive()).await?.is_some();
         if is_extended {
@@ -110,6 +113,7 @@ impl ChosenLog {
         let warnings = [
             rounded.map(Warning::Rounded),
             start.avoided.map(Warning::AvoidedSnapshot),
+            policy.snapshot_doubt.clone().map(Warning::DoubtfulSnapshot),
             changes_only.then(|| Warning::ChangesOnly(archive.info.log_min())),
 is_extended.then(|| Warning::StaleCheckpoint("the newest checkpoint is missing, so the log is read as far as its metadata proves it. Later changes may be lost".into())),
             stale.flatten().map(Warning::StaleCheckpoint),

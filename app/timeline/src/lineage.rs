@@ -8,7 +8,7 @@ use pitr_authority::history;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_format::object_name::SNAPSHOT_HEAD;
+use pitr_format::claim::Claim;
 use pitr_format::place::is_same_place;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::storage::url_of_task;
@@ -109,21 +109,24 @@ async fn check_copy(
 }
 
 /// Fails if the log does not continue a snapshot. `home` is the archive that contains the snapshot, if any.
+///
+/// Other PD addresses suggest a clone, but do not prove one. With `accept_gaps`, that doubt is returned instead of a failure.
 pub async fn check_snapshot(
     base: &Base,
     home: Option<&Archive>,
     log: &Archive,
-) -> Result<(), Failure> {
+    accept_gaps: bool,
+) -> Result<Option<String>, Failure> {
     let (at, folder) = (base.ts, snapshot_folders::of_whole(base.ts));
     if log.catalog().is_foreign(&folder) {
         let what = "a take-over has removed the snapshot, because a clone of the cluster wrote it";
         return Err(other_history(what, at, log));
     }
     if log.catalog().snapshot(&folder).is_some() {
-        return Ok(());
+        return Ok(None);
     }
     let Some(home) = home else {
-        return check_snapshot_origin(base, None, log).await;
+        return check_snapshot_origin(base, None, log, accept_gaps).await;
     };
 
     let mut recorded = evidence::record(home, at, None).await?;
@@ -137,8 +140,8 @@ pub async fn check_snapshot(
             "nothing shows that the snapshot and the log have the same history".to_owned()
         }
         // A cluster may have had several logs, but a clone starts a log of its own too.
-        Lineage::Other => return check_snapshot_origin(base, Some(home), log).await,
-        _ => return Ok(()),
+        Lineage::Other => return check_snapshot_origin(base, Some(home), log, accept_gaps).await,
+        _ => return Ok(None),
     };
     Err(other_history(what, at, log))
 }
@@ -148,10 +151,11 @@ async fn check_snapshot_origin(
     base: &Base,
     home: Option<&Archive>,
     log: &Archive,
-) -> Result<(), Failure> {
+    accept_gaps: bool,
+) -> Result<Option<String>, Failure> {
     // That has an error of its own when the restore is planned.
     if History::of(log).cluster_id != Some(base.cluster_id) {
-        return Ok(());
+        return Ok(None);
     }
 
     let head = Head::read(&base.storage, &base.folder).await?;
@@ -162,10 +166,10 @@ async fn check_snapshot_origin(
             snapshot = base.storage.uri(),
             "cannot tell whether the snapshot was taken of a clone of the logged cluster"
         );
-        return Ok(());
+        return Ok(None);
     };
-    if claim.is_of_pd(&origin) {
-        return Ok(());
+    if claim.is_of_pd(&origin) || had_addresses(log, claim, &origin, base.ts).await {
+        return Ok(None);
     }
 
     let what = format!(
@@ -173,10 +177,36 @@ async fn check_snapshot_origin(
         origin.join(","),
         claim.pd.join(",")
     );
-    Err(other_history(what, base.ts, log).action(format!(
-        "omit `--snapshot`, or specify a snapshot of the logged cluster. If that cluster has only moved to other addresses, set `pd` in \
-         the snapshot's `{SNAPSHOT_HEAD}` to the new ones"
-    )))
+    if accept_gaps {
+        return Ok(Some(what));
+    }
+    Err(other_history(what, base.ts, log).action(
+        "omit `--snapshot`, or specify a snapshot of the logged cluster. If that cluster has only moved to other addresses, add \
+         `--accept-gaps`: the snapshot is then used, but the result is not verified",
+    ))
+}
+
+/// Returns whether a snapshot in the archive shows that the logged cluster had one of these PD addresses at or after `since`. An earlier
+/// one shows nothing, because the cluster may have handed the log over to its clone, and still be running.
+async fn had_addresses(log: &Archive, claim: &Claim, addresses: &[String], since: Ts) -> bool {
+    let catalog = log.catalog();
+    for entry in &catalog.snapshots {
+        if entry.at < since || catalog.is_foreign(&entry.folder) {
+            continue;
+        }
+        let Ok(Some(head)) = Head::read(log.storage(), &entry.folder).await else {
+            continue;
+        };
+
+        let earlier = Claim {
+            pd: head.pd,
+            ..claim.clone()
+        };
+        if earlier.is_of_pd(addresses) {
+            return true;
+        }
+    }
+    false
 }
 
 fn other_history(what: impl Into<String>, snapshot: Ts, log: &Archive) -> Failure {

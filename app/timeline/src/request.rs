@@ -150,6 +150,8 @@ pub struct Policy {
     pub accept_gaps: bool,
     /// Read although the files of a destroyed JuiceFS volume come back among those of its successor.
     pub accept_destroyed: bool,
+    /// Why the given snapshot may have another history than the log, if the user has accepted that.
+    pub snapshot_doubt: Option<String>,
 }
 
 /// A timeline with the arguments of [`Timeline::at`].

@@ -34,7 +34,7 @@ pub(super) struct PastArgs {
     /// Use no snapshot, and show only data written after the log started, even if older data existed.
     #[arg(long, conflicts_with = "base", hide_short_help = true)]
     log_only: bool,
-    /// Continue even if changes are missing from the archive.
+    /// Continue even if changes are missing from the archive, or `--snapshot` may be that of a clone.
     #[arg(long, hide_short_help = true)]
     accept_gaps: bool,
     /// Continue even if a JuiceFS volume was destroyed and formatted again in that period. Files of both volumes appear.
@@ -76,17 +76,21 @@ impl PastArgs {
         let env = Env::system(MemoryBudget::new(self.memory.get()));
         let archive = self.keys.attach_to(&self.storage.storage)?;
         let timeline = storage::timeline(&archive, env, self.options().temp_dir).await?;
-        let base = match &self.base {
+        let (base, snapshot_doubt) = match &self.base {
             Some(url) => {
-                Some(storage::open_base(url, self.snapshot_keys.read()?.as_ref(), &timeline).await?)
+                let key = self.snapshot_keys.read()?;
+                let (base, doubt) =
+                    storage::open_base(url, key.as_ref(), &timeline, self.accept_gaps).await?;
+                (Some(base), doubt)
             }
-            None => None,
+            None => (None, None),
         };
         Ok(LogSource {
             policy: Policy {
                 begin: Begin::of(base, self.log_only),
                 accept_gaps: self.accept_gaps,
                 accept_destroyed: self.accept_destroyed,
+                snapshot_doubt,
             },
             ..LogSource::at(timeline, When::given(at))
         })

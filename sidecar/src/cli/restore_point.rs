@@ -81,7 +81,7 @@ pub struct Args {
         hide_short_help = true
     )]
     base: Option<StorageUrl>,
-    /// Restore even if changes are missing from the archive. The exit code is then 23.
+    /// Restore even if changes are missing from the archive, or `--snapshot` may be that of a clone. The exit code is then 23.
     #[arg(long, hide_short_help = true)]
     accept_gaps: bool,
     /// Restore even if a JuiceFS volume was destroyed and formatted again in that period. Files of both volumes are restored.
@@ -257,6 +257,7 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
     };
     if let Some(directory) = &args.to {
         let progress = Arc::new(Progress::default());
+        let may_be_clone = source.policy.snapshot_doubt.is_some();
         let restoring = directory::restore(source, directory, &options, progress.clone());
         let restored = tokio::select! {
             restored = progress::restoring(restoring, &progress) => restored?,
@@ -264,7 +265,7 @@ async fn restore(args: Args, stop: StopSignal) -> Outcome {
                 return Err(interrupted(progress.target_touched(), progress.ingested_amount().1));
             }
         };
-        return print_directory(&args, restored);
+        return print_directory(&args, restored, may_be_clone);
     }
     let began = Instant::now();
     let restored = loop {
@@ -319,10 +320,12 @@ impl Args {
             _ => time::local_now(),
         };
         let mut key = None;
-        let mut base = None;
+        let (mut base, mut snapshot_doubt) = (None, None);
         if let Some(url) = &self.base {
             key = self.snapshot_keys.read()?;
-            base = Some(storage::open_base(url, key.as_ref(), &timeline).await?);
+            let (opened, doubt) =
+                storage::open_base(url, key.as_ref(), &timeline, self.accept_gaps).await?;
+            (base, snapshot_doubt) = (Some(opened), doubt);
         }
 
         timeline.is_read_only = self.dry_run;
@@ -336,6 +339,7 @@ impl Args {
                 begin: Begin::of(base, self.log_only),
                 accept_gaps: self.accept_gaps,
                 accept_destroyed: self.accept_destroyed,
+                snapshot_doubt,
             },
         };
 
@@ -498,6 +502,7 @@ fn estimate_text(estimate: &Estimate) -> String {
 }
 
 const IN_DOUBT: &str = "against the archive, whose completeness is unknown: see the warning";
+const MAY_BE_CLONE: &str = "no, the snapshot may be that of a clone";
 
 /// The result of a restore. `--verbose` adds the scan digest.
 pub(super) fn result_text(
@@ -519,10 +524,11 @@ pub(super) fn with_method(answer: &str, is_verified: bool, method: Method) -> St
     }
 }
 
-fn print_directory(args: &Args, restored: RestoredDirectory) -> Outcome {
+fn print_directory(args: &Args, restored: RestoredDirectory, may_be_clone: bool) -> Outcome {
     let verified = match (restored.verified, restored.has_doubts) {
         (true, false) => "yes",
         (true, true) => IN_DOUBT,
+        (false, _) if may_be_clone => MAY_BE_CLONE,
         (false, _) => "no, changes are missing from the archive",
     };
     let digest = args.output.verbose.then_some(restored.scan_digest.as_str());
@@ -544,6 +550,7 @@ fn print(args: &Args, restored: &Restored, report: RestoreReport) -> Result<(), 
         (true, true) => "yes, but only the changes; older data is missing",
         (true, false) if !restored.plan.is_exact() => IN_DOUBT,
         (true, false) => "yes",
+        (false, _) if restored.plan.snapshot_doubt().is_some() => MAY_BE_CLONE,
         (false, _) if restored.plan.missing_changes().is_some() => {
             "no, changes are missing from the archive"
         }

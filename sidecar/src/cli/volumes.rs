@@ -144,6 +144,7 @@ async fn of_archive(url: &StorageUrl, args: &Args) -> Result<Vec<Volume>, Failur
             begin: Begin::of(None, log_only),
             accept_gaps: args.accept_gaps,
             accept_destroyed: args.accept_destroyed,
+            snapshot_doubt: None,
         },
         ..LogSource::whole(timeline)
     };

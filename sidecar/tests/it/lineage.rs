@@ -41,9 +41,13 @@ pub fn roll_back(storage: &Storage, image: &Storage) {
 }
 
 pub fn set_terms(storage: &Storage, terms: &Value) {
+    set_in_claim(storage, "terms", terms);
+}
+
+fn set_in_claim(storage: &Storage, member: &str, value: &Value) {
     for file in files_below(&storage.dir().join(CLAIM_DIR)) {
         let mut claim: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
-        claim["terms"] = terms.clone();
+        claim[member] = value.clone();
         claim.as_object_mut().unwrap().remove("sha256");
         fs::write(file, claim.to_string()).unwrap();
     }
@@ -152,12 +156,34 @@ fn the_snapshot_of_a_clone_is_not_combined_with_the_log_of_its_original() {
             .json();
         snapshot
     });
-    log(&cluster, "newer");
+    cluster.run(&["snapshot", "create", "--json"]).json();
+    let newer = log(&cluster, "newer");
 
     let url = archive.url();
     let scan = |snapshot: &Storage| tikv_pitr(&["scan", "-s", &url, "--snapshot", &snapshot.url()]);
     assert!(scan(&own).stdout.contains("newer"));
     scan(&foreign).fails_with(11, &["PITR1412", "clone"]);
+
+    // After PD has moved, the archive's own snapshot still shows where it was.
+    set_in_claim(&archive, "pd", &json!(["http://moved.invalid:2379"]));
+    assert!(scan(&own).stdout.contains("newer"));
+    scan(&foreign).fails_with(11, &["PITR1412", "clone"]);
+
+    // Without that evidence, the user decides.
+    fs::remove_dir_all(archive.dir().join(SNAPSHOTS_DIR)).unwrap();
+    let (target, base) = (Cluster::start(), own.url());
+    let restore = ["restore", "point", "-s", &url, "--snapshot", &base];
+    target
+        .run(&restore)
+        .fails_with(11, &["PITR1412", "--accept-gaps"]);
+    let accepted = target.run(&[&restore[..], &["--accept-gaps"]].concat());
+    accepted.fails_with(23, &["clone"]);
+    assert!(
+        accepted.stdout.contains("verified:    no"),
+        "{}",
+        accepted.stdout
+    );
+    assert_eq!(target.scan_digest(newer), cluster.scan_digest(newer));
 }
 
 #[test]
