@@ -14,8 +14,6 @@ const RETAINED: u64 = 4;
 const WINDOW: u64 = 2 * RETAINED;
 /// Old objects that one update deletes at most.
 const MAX_DELETIONS: usize = 16;
-/// After a failure to reduce a backlog, the next attempt is this many generations later.
-const DELETION_RETRY: u64 = 1_000;
 /// Generations whose names differ only in this many digits are listed together.
 const BLOCK_DIGITS: usize = 2;
 /// How long an update waits for the others of this process.
@@ -34,8 +32,8 @@ struct Shared {
 #[derive(Clone, Copy, Default)]
 struct Backlog {
     newest: u64,
-    /// The generation from which deletions are attempted again.
-    retry_at: u64,
+    /// The oldest generation, if the last attempt to delete it has failed.
+    undeleted: Option<u64>,
 }
 
 impl Shared {
@@ -120,25 +118,19 @@ impl<'a> Generations<'a> {
 
     /// Deletes generations that are too old now that `newest` is committed, oldest first. A failure only leaves objects behind.
     pub async fn delete_old(&self, listed: Vec<String>, newest: u64) {
-        if self
-            .shared
-            .backlog()
-            .is_some_and(|backlog| newest < backlog.retry_at)
-        {
-            return;
-        }
-        if let Err(error) = self
-            .delete_up_to(listed, newest.saturating_sub(RETAINED))
-            .await
-        {
+        let last = newest.saturating_sub(RETAINED);
+        if let Err(error) = self.delete_up_to(listed, last).await {
             tracing::debug!(%error, "cannot delete an old generation of the catalog");
-            if let Some(backlog) = self.shared.backlog().as_mut() {
-                backlog.retry_at = newest.saturating_add(DELETION_RETRY);
-            }
         }
     }
 
     async fn delete_up_to(&self, mut listed: Vec<String>, last: u64) -> Result<(), StorageError> {
+        // While deletions are denied, this one request spares the listing of the backlog.
+        let undeleted = self.shared.backlog().and_then(|backlog| backlog.undeleted);
+        if let Some(oldest) = undeleted.filter(|oldest| *oldest <= last) {
+            self.delete(&path(oldest)).await?;
+        }
+
         // An earlier update has left one behind, so there may be more before the start of the listing.
         if listed
             .iter()
@@ -149,9 +141,17 @@ impl<'a> Generations<'a> {
         }
         listed.retain(|path| generation_of(path).is_some_and(|old| old <= last));
         for old in listed.iter().take(MAX_DELETIONS) {
-            self.storage.delete(old).await?;
+            self.delete(old).await?;
         }
         Ok(())
+    }
+
+    async fn delete(&self, old: &str) -> Result<(), StorageError> {
+        let deleted = self.storage.delete(old).await;
+        if let Some(backlog) = self.shared.backlog().as_mut() {
+            backlog.undeleted = generation_of(old).filter(|_| deleted.is_err());
+        }
+        deleted
     }
 
     async fn list_prefix(&self, prefix: &str) -> Result<Vec<String>, StorageError> {

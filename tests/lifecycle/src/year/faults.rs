@@ -40,7 +40,6 @@ impl Run<'_> {
             }
             Fault::KilledRetention(changes) => self.retention_kill = Some(changes),
             Fault::DeniedDeletions(days) => {
-                self.denials += 1;
                 self.deletions_denied_until = later(self.now(), DAY * days.into());
             }
             Fault::StandbyOutage(days) => {

@@ -51,8 +51,6 @@ struct Run<'a> {
     last_fault: Ts,
     standby_down_until: Ts,
     deletions_denied_until: Ts,
-    /// How often deletions have been denied.
-    denials: usize,
     losses: Losses,
     serve: Serve,
     /// The request for a snapshot that PD has.
@@ -118,7 +116,6 @@ impl<'a> Run<'a> {
             last_fault: start,
             standby_down_until: start,
             deletions_denied_until: start,
-            denials: 0,
             losses: Losses::default(),
             serve: Serve::start(year, start),
             snapshot_due_after: None,

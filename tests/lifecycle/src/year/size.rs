@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 
 use pitr_format::Ts;
-use pitr_format::catalog::GENERATIONS_DIR;
 use pitr_format::object_name::{LOG_SUFFIX, META_DIR};
 use pitr_format::sorted_part::SORTED_DIR;
 use pitr_timeline::snapshot_folders::folder_of;
@@ -14,10 +13,6 @@ use crate::{Invariant, Violation};
 
 /// For the catalog, the claim, seals, the index and all other objects that are no data. They must not grow with the age of an archive.
 const OVERHEAD_BYTES: usize = 48 << 10;
-/// The generations of the catalog that always count as overhead.
-const RECENT_GENERATIONS: usize = 4;
-/// After a denied deletion, the catalog waits for 1,000 changes before it tries again. Its old generations do not count meanwhile.
-const MAX_OLD_GENERATIONS: usize = 1_100;
 
 /// When each object with data was first seen in the archive, and its size.
 #[derive(Default)]
@@ -57,27 +52,13 @@ impl Run<'_> {
         // The flush before a snapshot may have the values of later commits.
         let oldest = needed.map_or(Ts::ZERO, |at| earlier(at, LONG_STEP + PROTECTION_LIMIT));
         let bound = self.writes.bytes_since(oldest) + OVERHEAD_BYTES;
-        // The next attempt may meet the next denial.
-        let max_backlog = self.denials * MAX_OLD_GENERATIONS;
 
         for (name, storage) in [
             ("the archive", &self.world.storage),
             ("the copy", &self.world.second_copy),
         ] {
             let objects = &storage.contents().objects;
-            let generations = objects
-                .keys()
-                .filter(|path| path.starts_with(GENERATIONS_DIR));
-            let backlog: Vec<_> = generations
-                .rev()
-                .skip(RECENT_GENERATIONS)
-                .take(max_backlog)
-                .collect();
-            let size: usize = objects
-                .iter()
-                .filter(|(path, _)| !backlog.contains(path))
-                .map(|(_, object)| object.bytes.len())
-                .sum();
+            let size: usize = objects.values().map(|object| object.bytes.len()).sum();
             let share = size as f64 / bound as f64;
             self.report.largest_size = share.max(self.report.largest_size);
             if !self.is_settled() {

@@ -193,8 +193,10 @@ async fn a_new_catalog_at_the_same_url_is_found_below_the_known_generation() {
 #[tokio::test(start_paused = true)]
 async fn old_generations_are_deleted_a_few_at_a_time_once_that_is_allowed() {
     let storage = with_old_generations(200);
+    add_hold(&storage, 0).await;
+
     storage.contents().denies_deletions = false;
-    for number in 0..20 {
+    for number in 1..20 {
         storage.contents().requests = 0;
         add_hold(&storage, number).await;
         assert!(storage.contents().requests < 30);
