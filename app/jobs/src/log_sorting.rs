@@ -4,13 +4,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pitr_archive::Archive;
 use pitr_archive::sorted::pace::Limits;
 use pitr_archive::sorted::{SortRequest, SortedReport, remove_useless};
-use pitr_failure::Failure;
+use pitr_archive::{Archive, Damage};
+use pitr_failure::{Code, Failure};
 use pitr_foundation::Source;
 use pitr_operations::log::compact::{self, Backlog};
 use pitr_storage::SharedStorage;
+use pitr_timeline::Timeline;
+use pitr_timeline::meanwhile::Watch;
 use tokio::time::Instant;
 
 use crate::{Host, Job, Load, Workspace};
@@ -157,9 +159,36 @@ impl LogSorting {
             Some(backlog) => backlog,
             None => Backlog::find(&archive, &request).await?,
         };
-        let part = backlog.sort_next(&archive, &request).await?;
-        Ok(part.map(|part| (part, backlog)))
+        let sorted = backlog.sort_next(&archive, &request).await;
+
+        let lost = backlog.take_lost_files();
+        if !lost.is_empty() {
+            Box::pin(record_losses(task, archive, lost)).await?;
+        }
+        match sorted? {
+            Some(part) => Ok(Some((part, backlog))),
+            None => backlog.finish().map(|()| None),
+        }
     }
+}
+
+/// No retry would bring these files back. They are reported as a loss of the archive, and not as a failure of this job.
+async fn record_losses(task: &str, archive: Archive, lost: Vec<Damage>) -> Result<(), Failure> {
+    let watch = Watch::of(&archive).await?;
+    let timeline = Timeline::of(archive).await?;
+
+    for damage in lost {
+        // Nothing is recorded if a truncation explains the loss.
+        let found = Failure::from_error(Code::ArchiveDamaged, &damage);
+        let failure = watch.explain(found).await;
+        timeline.record_log_damage(&damage, &failure).await;
+        tracing::warn!(
+            task,
+            reason = failure.one_line(),
+            "a part of the log stays unsorted"
+        );
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ impl Timeline {
     }
 
     /// Records a log file or a meta that is missing or damaged, and ignores other objects.
-    pub(super) async fn record_log_damage(&self, damage: &Damage, failure: &Failure) {
+    pub async fn record_log_damage(&self, damage: &Damage, failure: &Failure) {
         let object = &damage.object;
         let is_of_log = MetaName::parse(object).is_ok()
             || (oldest_change(object).is_some() && !object.starts_with(SORTED_DIR));

@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
-use pitr_archive::Archive;
 use pitr_archive::sorted::pace::Limits;
 use pitr_archive::sorted::{
     SortError, SortRequest, SortedReport, Unsorted, remove_useless, sort_next,
 };
+use pitr_archive::{Archive, Damage};
 use pitr_failure::{Code, Failure, code_of, code_of_storage};
+use pitr_format::object_name::LOG_SUFFIX;
 use pitr_foundation::time;
 use pitr_timeline::meanwhile::Watch;
 use schemars::JsonSchema;
@@ -89,7 +90,7 @@ pub async fn compact(
             report.add(&part);
             progress((total - backlog.unsorted.flushes(), total));
         }
-        Ok::<_, Failure>(())
+        backlog.finish()
     };
     // What a truncation removed meanwhile is no damage.
     watch.explained(sorting.await).await?;
@@ -106,13 +107,14 @@ pub async fn sort_all(
     while let Some(part) = backlog.sort_next(archive, request).await? {
         made(&part);
     }
-    Ok(())
+    backlog.finish()
 }
 
 /// The flushes that remain to be sorted.
 pub struct Backlog {
     unsorted: Unsorted,
-    first_damage: Option<Failure>,
+    /// The errors that have prevented a part.
+    skipped: Vec<SortError>,
 }
 
 impl Backlog {
@@ -120,11 +122,11 @@ impl Backlog {
     pub async fn find(archive: &Archive, request: &SortRequest) -> Result<Self, Failure> {
         Ok(Backlog {
             unsorted: Unsorted::find(archive.storage(), request).await?,
-            first_damage: None,
+            skipped: Vec::new(),
         })
     }
 
-    /// Writes the next part, if there is one. A log file that is damaged or in an archive tier prevents only its own part, and is reported after the others.
+    /// Writes the next part, if there is one. A log file that is damaged or in an archive tier prevents only its own part.
     pub async fn sort_next(
         &mut self,
         archive: &Archive,
@@ -132,12 +134,33 @@ impl Backlog {
     ) -> Result<Option<SortedReport>, Failure> {
         loop {
             match sort_next(archive, request, &mut self.unsorted).await {
-                Err(error) if is_of_one_object(&error) => {
-                    self.first_damage.get_or_insert_with(|| failure(error));
-                }
-                Ok(None) => return self.first_damage.take().map_or(Ok(None), Err),
+                Err(error) if is_of_one_object(&error) => self.skipped.push(error),
                 result => return result.map_err(failure),
             }
+        }
+    }
+
+    /// Returns the missing and damaged log files that were found so far. [`Backlog::finish`] no longer reports them.
+    pub fn take_lost_files(&mut self) -> Vec<Damage> {
+        let mut lost = Vec::new();
+        for error in std::mem::take(&mut self.skipped) {
+            match error {
+                SortError::Damage(damage)
+                    if damage.object.ends_with(LOG_SUFFIX) && !damage.is_newer() =>
+                {
+                    lost.push(damage);
+                }
+                other => self.skipped.push(other),
+            }
+        }
+        lost
+    }
+
+    /// Fails with the first error that has prevented a part.
+    pub fn finish(self) -> Result<(), Failure> {
+        match self.skipped.into_iter().next() {
+            Some(error) => Err(failure(error)),
+            None => Ok(()),
         }
     }
 }

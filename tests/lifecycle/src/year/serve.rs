@@ -7,7 +7,7 @@ use pitr_authority::claim::object;
 use pitr_failure::Failure;
 use pitr_format::Ts;
 use pitr_format::claim::Claim;
-use pitr_format::object_name::{HOLDS_DIR, LOG_SUFFIX};
+use pitr_format::object_name::HOLDS_DIR;
 use pitr_foundation::Source;
 use pitr_jobs::{
     Audit, Completeness, DerivedSnapshots, Flushes, Index, Job, KeyRingJob, LogSorting,
@@ -137,17 +137,8 @@ impl Run<'_> {
             serve.summaries.run_if_due(&host).await,
             serve.verifications.run_if_due(&host).await,
             serve.index.run_if_due(&host).await,
+            serve.sorting.run_if_due(&host).await,
         ];
-        // It sorts all else, but reports a lost log file until that has expired.
-        let sorted = serve.sorting.run_if_due(&host).await;
-        let names_lost_file = |failure: &Failure| {
-            let contents = self.world.storage.contents();
-            let mut lost = contents.harmed.keys();
-            lost.any(|path| path.ends_with(LOG_SUFFIX) && failure.what.contains(path))
-        };
-        if !sorted.as_ref().is_err_and(names_lost_file) {
-            results.push(sorted);
-        }
         if self.world.bug != Some(Bug::NoAudit) {
             results.push(serve.audit.run_if_due(&host).await);
         }

@@ -91,6 +91,25 @@ fn a_lost_log_file_does_not_prevent_later_parts() {
 }
 
 #[test]
+fn the_sorting_job_records_a_lost_log_file_and_succeeds() {
+    let mut world = World::new(Setup::default());
+    world.run(&CHANGE).unwrap();
+    let lost = logs_in(&world, "v1/").remove(0);
+    // The job sorts only flushes that are an hour old.
+    world.run(&[Step::Minutes(61)]).unwrap();
+    world.run(&CHANGE).unwrap();
+    world.storage.contents().harm(&lost, None);
+
+    world.run(&[Step::Run(Command::SortJob)]).unwrap();
+    let archive = open(&world);
+    let damage = &archive.catalog().damage;
+    assert!(
+        damage.iter().any(|found| found.object == lost),
+        "{damage:?}"
+    );
+}
+
+#[test]
 fn a_verification_can_read_the_log_files_behind_sorted_parts() {
     let mut world = world();
     world.run(&[COMPACT]).unwrap();
