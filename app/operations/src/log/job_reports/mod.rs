@@ -1,0 +1,10 @@
+//! The state of the background jobs of a task. The process that runs them records it in PD, so that every command and every other
+//! process finds it.
+
+mod collected;
+mod record;
+mod status;
+
+pub use collected::{ElectedProcess, JobReports};
+pub use record::JobRecord;
+pub use status::{JobFailure, JobSettings, JobStatus, SNAPSHOT_JOB};
