@@ -156,6 +156,9 @@ fn an_adopted_task_continues_and_is_reported_until_its_store_is_upgraded() {
         let output = cluster.run(&[command]).stdout;
         assert!(output.contains("writes plaintext"), "{output}");
     }
+    wait_until("the page has the hazard", || {
+        serve.page("/").contains("writes plaintext")
+    });
     let cluster = cluster.again_with(|config| config.store_version = "8.5.7".to_owned());
     wait_metric(&serve, "version_hazards", 0);
     assert!(hazards(&cluster).is_empty());
@@ -269,6 +272,9 @@ fn reports_new_plaintext(cluster: &Cluster, archive: &Storage, key: &KeyFile, se
     };
     let status = cluster.run(&["status"]).stdout;
     assert!(names_the_file(&status), "{status}");
+    wait_until("the page has the plaintext", || {
+        serve.page("/").contains("plaintext was written")
+    });
     let verified = tikv_pitr(&[
         "verify",
         "data",

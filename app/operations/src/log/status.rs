@@ -409,12 +409,11 @@ async fn describe(
     );
     let opened = storage::open_task(&task.info, clouds);
     let (hazards, looked, raw_keys) = tokio::join!(
-        hazards::of_task(cluster, &task),
+        hazards_of(cluster, &task),
         ArchiveReading::read(opened.clone(), ARCHIVE_TIMEOUT),
         raw_keys::kept_of_task(opened.as_ref()),
     );
-    let mut hazards = hazards?;
-    hazards.extend(super::plaintext::hazard(cluster, &task).await?);
+    let hazards = hazards?;
     let (info, facts, pinned, archive_problem) = match looked {
         Ok(read) => (Some(read.info), read.facts, read.pinned, None),
         Err(problem) => (None, ArchiveFacts::default(), None, Some(problem)),
@@ -472,6 +471,13 @@ async fn describe(
         hazards,
         job_reports,
     })
+}
+
+/// Returns the hazards of the stores' versions, and the plaintext that was found in an encrypted archive.
+pub(crate) async fn hazards_of(cluster: &Cluster, task: &Task) -> Result<Vec<Hazard>, Failure> {
+    let mut found = hazards::of_task(cluster, task).await?;
+    found.extend(super::plaintext::hazard(cluster, task).await?);
+    Ok(found)
 }
 
 /// Whether any key is visible in the ranges. Where no store answers soon nothing is known: the status of the tasks

@@ -7,7 +7,8 @@ use pitr_foundation::cluster::{Cluster, reachability};
 use pitr_foundation::ranges;
 
 use crate::log::job_reports::JobReports;
-use crate::log::status::{StateInPd, StoreError, holds_keys};
+use crate::log::status::{StateInPd, StoreError, hazards_of, holds_keys};
+use crate::preflight::hazards::Hazard;
 
 /// The findings about one task.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -15,6 +16,7 @@ pub struct ClusterFindings {
     /// All stores, with the reason if one cannot be reached.
     pub(super) stores: Vec<TaskOnStore>,
     pub(super) errors: Vec<StoreError>,
+    pub(super) hazards: Vec<Hazard>,
     pub(super) lost_history: bool,
     pub(super) has_uncaptured_keys: bool,
     pub(super) snapshot_problem: Option<String>,
@@ -49,10 +51,12 @@ impl ClusterFindings {
                 has_uncaptured_keys = holds_keys(cluster, &unproven, now).await == Some(true);
             }
 
+            let hazards = hazards_of(cluster, &task).await?;
             let state = StateInPd::read(cluster, &task, safe_point).await?;
             let findings = ClusterFindings {
                 stores: on_stores,
                 errors: state.errors,
+                hazards,
                 lost_history: state.lost_history,
                 has_uncaptured_keys,
                 snapshot_problem: members::snapshot_problem(&stores, &coordinators, &task.name),

@@ -185,6 +185,7 @@ impl Cause<'_> {
                 "the checkpoint lags by {}",
                 format_duration(Duration::from_secs(*seconds as u64))
             ),
+            (Cause::Unsafe(_), _) => "the task can crash a store or expose data".to_owned(),
             (Cause::SnapshotFails(_), _) => "no new snapshot can be taken".to_owned(),
             _ => self
                 .to_string()

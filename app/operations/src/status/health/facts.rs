@@ -96,7 +96,7 @@ impl<'a> TaskFacts<'a> {
             pause: task.pause.as_ref(),
             lost_history: task.cluster.lost_history,
             errors: &task.cluster.errors,
-            hazards: &[],
+            hazards: &task.cluster.hazards,
             own_state: Some(&task.state),
             loading: Duration::from_secs(task.loading_seconds.unwrap_or_default()),
             next_attempt: task.next_attempt.as_deref(),
