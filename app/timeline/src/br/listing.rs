@@ -37,6 +37,26 @@ pub(super) struct Folder {
     pub is_unconfirmed: bool,
 }
 
+impl Folder {
+    pub fn new(path: &str, version: Option<String>, kind: Kind) -> Self {
+        Folder {
+            path: path.to_owned(),
+            version,
+            kind,
+            finished_by: 0,
+            is_unconfirmed: false,
+        }
+    }
+
+    /// Returns the time of the backup, if that is known and the backup is unconfirmed.
+    pub fn unconfirmed_time(&self) -> Option<u64> {
+        match self.kind {
+            Kind::Full { at, .. } if self.is_unconfirmed => Some(at),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Kind {
@@ -95,16 +115,7 @@ pub(super) async fn folders(
                 },
                 _ => continue,
             };
-            folders.insert(
-                path.to_owned(),
-                Folder {
-                    path: path.to_owned(),
-                    version,
-                    kind,
-                    finished_by: 0,
-                    is_unconfirmed: false,
-                },
-            );
+            folders.insert(path.to_owned(), Folder::new(path, version, kind));
             if folders.len() > MAX_FOLDERS {
                 let failure = Failure::new(
                     Code::BadArguments,
