@@ -6,6 +6,7 @@
 mod audit;
 mod br_backups;
 mod completeness;
+mod confirmation;
 mod derived_snapshots;
 mod host;
 mod index;
@@ -23,6 +24,7 @@ use std::time::Duration;
 pub use audit::Audit;
 pub use br_backups::BrBackups;
 pub use completeness::Completeness;
+pub use confirmation::Confirmation;
 pub use derived_snapshots::DerivedSnapshots;
 pub use host::{Host, Load, SourceCluster, Workspace};
 pub use index::Index;

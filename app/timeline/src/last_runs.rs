@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use pitr_failure::{Code, Failure};
+use pitr_format::catalog::Catalog;
 use pitr_format::{Ts, object_name};
 use pitr_foundation::{json, time};
 use pitr_storage::{SharedStorage, StorageError};
@@ -88,6 +89,14 @@ pub struct LastRun {
     /// What failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+}
+
+/// Returns the last point in time at which a snapshot or `verify live` has confirmed the log; zero if none has.
+pub fn last_confirmed(catalog: &Catalog, runs: &[LastRun]) -> Ts {
+    runs.iter()
+        .filter(|run| run.kind == Kind::Live && run.outcome == Outcome::Passed)
+        .map(|run| run.moment.ts())
+        .fold(catalog.audit.confirmed, Ts::max)
 }
 
 #[derive(Serialize, Deserialize)]

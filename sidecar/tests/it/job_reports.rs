@@ -1,7 +1,10 @@
 //! Which process runs the background jobs, and how every place reports them and the faults of the cluster.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use crate::coordination::leads;
-use crate::system::{Cluster, Sidecar, Storage, wait_until};
+use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
 #[test]
 fn the_process_with_the_settings_runs_the_jobs_and_is_missed_when_it_stops() {
@@ -55,6 +58,71 @@ fn the_process_with_the_settings_runs_the_jobs_and_is_missed_when_it_stops() {
         text.contains(&advice) && text.contains("1 without a sidecar")
     });
     worker.stop();
+}
+
+#[test]
+fn the_jobs_of_a_second_archive_are_overdue_while_the_process_of_the_first_coordinates() {
+    let cluster = Cluster::start_with(|config| config.stores = 2);
+    let (first, second) = (Storage::new(), Storage::new());
+    cluster
+        .log_start_with(&first.url(), &["--prefix", "a/"])
+        .json();
+    let url = second.url();
+    let start = ["log", "start", "--task-name", "u", "--prefix", "b/"];
+    cluster
+        .run(&[&start[..], &["-s", &url, "--json"]].concat())
+        .json();
+
+    let leader = Sidecar::start_with_args(&cluster, "", &["-s", &first.url()]);
+    wait_until("the only process leads", || leads(&leader));
+    let store = cluster.playground.addresses()[1].store;
+    let settings = format!("store-address = \"{store}\"\n[storage]\nurl = \"{url}\"");
+    let other = Sidecar::start_without_address(&cluster, &settings);
+
+    let is_overdue = |line: &str| {
+        line.starts_with("tikv_pitr_upkeep_overdue{cause=\"PITR")
+            && line.ends_with("task=\"u\",work=\"scheduling\"} 1")
+    };
+    wait_until("the metric of the alert is set", || {
+        leader.page("/metrics").lines().any(is_overdue)
+    });
+    let text = cluster.run(&["status", "--verbose", "-s", &url]).stdout;
+    assert!(text.contains("for another archive coordinates"), "{text}");
+
+    other.stop();
+    leader.stop();
+}
+
+#[test]
+fn a_log_that_no_snapshot_has_confirmed_for_ten_days_is_overdue() {
+    const MINUTE_MS: u64 = 60 * 1000;
+    let delay_ms = Arc::new(AtomicU64::new(100 * 24 * 60 * MINUTE_MS));
+    let cluster = Cluster::start_with(|config| config.clock_delay_ms = delay_ms.clone());
+    let (client, archive) = (Client::of(&cluster), Storage::new());
+    client.put(b"older than the log", b"1");
+    cluster.log_start(&archive.url()).json();
+    let serve = Sidecar::start_with(&cluster, "pause-lag-limit = \"30d\"");
+    let advance = |minutes: u64| {
+        delay_ms.fetch_sub(minutes * MINUTE_MS, Ordering::Relaxed);
+        cluster.wait_checkpoint(client.now());
+    };
+
+    advance(0);
+    advance(11 * 24 * 60);
+    // It is not compared, because no other one precedes it.
+    cluster.run(&["snapshot", "create", "--json"]).json();
+
+    let overdue =
+        "the job confirmation is overdue: PITR1704: the cluster has not confirmed the log";
+    wait_until("the page has the overdue job", || {
+        advance(61);
+        serve.page("/").contains(overdue)
+    });
+    for command in ["status", "check"] {
+        let text = cluster.run(&[command]).stdout;
+        assert!(text.contains(overdue), "{text}");
+    }
+    serve.stop();
 }
 
 #[test]

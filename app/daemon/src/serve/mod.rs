@@ -21,6 +21,7 @@ mod foreign_imports;
 mod jobs;
 mod own_thread;
 mod protection;
+mod ranks;
 mod reporting;
 mod restore_service;
 mod startup;

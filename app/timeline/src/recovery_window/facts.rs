@@ -103,12 +103,7 @@ impl Deref for ArchiveFacts {
 }
 
 fn confirmed_at(timeline: &Timeline, runs: &[LastRun]) -> Option<time::Shown> {
-    let by_snapshot = timeline.archive().catalog().audit.confirmed;
-    let newest = runs
-        .iter()
-        .filter(|run| run.kind == Kind::Live && run.outcome == Outcome::Passed)
-        .map(|run| run.moment.ts())
-        .fold(by_snapshot, Ts::max);
+    let newest = last_runs::last_confirmed(timeline.archive().catalog(), runs);
     (!newest.is_zero()).then(|| time::show(newest))
 }
 

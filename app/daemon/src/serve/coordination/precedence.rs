@@ -2,22 +2,32 @@
 //! rank under a lease, and a process stays out of the election while it sees a higher rank than its own.
 
 use pitr_authority::election::{BEAT, Candidate};
+use pitr_authority::process::host_name;
 use pitr_cluster::tasks::Task;
 use pitr_failure::Failure;
 use pitr_foundation::cluster::Cluster;
 use tokio::time::sleep;
 
 use crate::config::Config;
+use crate::serve::ranks::{Announcement, RANKS};
 
-/// Lease in hex → the rank and the ID of a process, separated by a space.
-const RANKS: &str = "/tikv-pitr/v1/precedence/";
+/// A process skips one reading of the ranks for each this many of them. Otherwise the load on PD would grow with the square of the
+/// number of stores.
+const RANKS_PER_BEAT: usize = 10;
 
 pub(super) struct Precedence {
     cluster: Cluster,
     config: Config,
     daemon: String,
-    /// The rank that PD has, and its key.
-    announced: Option<(usize, Candidate)>,
+    host: String,
+    /// What PD has, and its key.
+    announced: Option<(Announcement, Candidate)>,
+    /// The own rank at the last comparison; `None` without a task.
+    own: Option<usize>,
+    /// The highest rank of the others at the last reading.
+    highest: Option<usize>,
+    /// The comparisons that still use that reading.
+    skipped_readings: usize,
 }
 
 impl Precedence {
@@ -26,7 +36,11 @@ impl Precedence {
             cluster: cluster.clone(),
             config: config.clone(),
             daemon: daemon.to_owned(),
+            host: host_name(),
             announced: None,
+            own: None,
+            highest: None,
+            skipped_readings: 0,
         }
     }
 
@@ -65,36 +79,57 @@ impl Precedence {
 
     async fn compare(&mut self) -> Result<bool, Failure> {
         // Before the tasks, so that a new task which has raised another's rank raises this one too.
-        let (ranks, _) = self.cluster.etcd.get_prefix(RANKS.as_bytes()).await?;
+        self.refresh_highest().await?;
         let (tasks, _) = self.cluster.tasks.list().await?;
         let own = tasks.iter().map(|task| rank(&self.config, task)).max();
-        self.announce(own.unwrap_or_default()).await?;
+        if own != self.own {
+            // The tasks have changed, and probably the ranks of the others with them.
+            self.own = own;
+            self.skipped_readings = 0;
+        }
 
-        let rank_of_other = |value: &[u8]| {
-            let (rank, daemon) = std::str::from_utf8(value).ok()?.split_once(' ')?;
-            rank.parse::<usize>().ok().filter(|_| daemon != self.daemon)
+        let protected = tasks.iter().find(|task| self.config.protects(task));
+        let announcement = Announcement {
+            rank: own.unwrap_or_default(),
+            daemon: self.daemon.clone(),
+            host: self.host.clone(),
+            task: protected.map(|task| task.name.clone()),
         };
-        let highest = ranks
-            .iter()
-            .filter_map(|key| rank_of_other(&key.value))
-            .max();
+        self.announce(announcement).await?;
+
         // Without a task there are no jobs.
-        Ok(own.is_some() && highest > own)
+        Ok(own.is_some() && self.highest > own)
     }
 
-    async fn announce(&mut self, rank: usize) -> Result<(), Failure> {
+    async fn refresh_highest(&mut self) -> Result<(), Failure> {
+        if self.skipped_readings > 0 {
+            self.skipped_readings -= 1;
+            return Ok(());
+        }
+
+        let all = Announcement::read_all(&self.cluster).await?;
+        let others = all.iter().filter(|other| other.daemon != self.daemon);
+        self.highest = others.map(|other| other.rank).max();
+        // Only a delay of the jobs is at stake while this process stands for election. If it does not, the log may lack a coordinator.
+        if self.highest <= self.own {
+            self.skipped_readings = all.len() / RANKS_PER_BEAT;
+        }
+        Ok(())
+    }
+
+    async fn announce(&mut self, announcement: Announcement) -> Result<(), Failure> {
         if let Some((announced, key)) = &mut self.announced
-            && *announced == rank
+            && *announced == announcement
             && key.beat().await
         {
             return Ok(());
         }
 
         self.withdraw().await;
-        if rank > 0 {
-            let value = format!("{rank} {}", self.daemon);
+        if announcement.rank > 0 {
+            let value = serde_json::to_string(&announcement).map_err(Failure::internal)?;
             let key = Candidate::stand(self.cluster.etcd.clone(), RANKS, &value).await?;
-            self.announced = Some((rank, key));
+            self.announced = Some((announcement, key));
         }
         Ok(())
     }

@@ -14,6 +14,7 @@ mod missing_retention;
 mod record;
 mod results;
 mod runner;
+mod scheduling;
 mod upkeep;
 
 use std::sync::Arc;
@@ -24,8 +25,8 @@ use pitr_budget::MemoryBudget;
 use pitr_cluster::tasks::Task;
 use pitr_foundation::cluster::Cluster;
 use pitr_jobs::{
-    Audit, BrBackups, Completeness, DerivedSnapshots, Flushes, Index, KeyRingJob, LogSorting,
-    RetentionJob, Snapshots, Summaries, Verifications, VolumeSorting,
+    Audit, BrBackups, Completeness, Confirmation, DerivedSnapshots, Flushes, Index, KeyRingJob,
+    LogSorting, RetentionJob, Snapshots, Summaries, Verifications, VolumeSorting,
 };
 use pitr_operations::log::compact;
 use pitr_operations::log::job_reports::JobSettings;
@@ -40,6 +41,7 @@ use hazards::{PlaintextCheck, VersionCheck};
 use host::{SnapshotReporting, TaskHost};
 use memory::JobMemory;
 use missing_retention::MissingRetention;
+use scheduling::Scheduling;
 use upkeep::Upkeep;
 
 /// What the jobs of all tasks share. Clones share the memory.
@@ -118,6 +120,13 @@ impl JobRunner {
                 !verify_interval.is_zero(),
             )
         });
+        let confirmation = audit
+            .is_some()
+            .then(|| Confirmation::new(!verify_interval.is_zero()));
+        // Only a coordinator with `-s` keeps the election from another process that has it.
+        let scheduling = (config.storage.url.is_some() && !is_protected).then_some(Scheduling {
+            pause: flush_interval,
+        });
         let key_ring = task.is_encrypted().then(|| KeyRingJob::new(config.source));
         let sorting = runner.sorting(Flushes::of_coordinator(config.source));
         let volume_sorting = (is_protected && config.log_sorting.volumes && sorting.is_none())
@@ -137,6 +146,8 @@ impl JobRunner {
             host.repeat(Upkeep::Retention, retention),
             host.repeat(Upkeep::Retention, missing_retention),
             host.repeat(Upkeep::Audit, audit),
+            host.repeat(Upkeep::Confirmation, confirmation),
+            host.repeat(Upkeep::Scheduling, scheduling),
             host.repeat(Upkeep::Verification, verifications),
             host.repeat(
                 Upkeep::Completeness,

@@ -8,6 +8,8 @@ use pitr_operations::log::job_reports::SNAPSHOT_JOB;
 const METADATA_LIMIT: Duration = Duration::from_secs(3600);
 /// The time limit of a job that reads data. It includes the wait for other such jobs.
 const DATA_LIMIT: Duration = Duration::from_secs(12 * 3600);
+/// The time limit of the audit, which may read the whole cluster at a limited rate.
+const AUDIT_LIMIT: Duration = Duration::from_secs(8 * 24 * 3600);
 
 /// A background job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,6 +22,8 @@ pub(super) enum Upkeep {
     Copy,
     /// The comparison of the log with the cluster.
     Audit,
+    /// The check that the cluster has confirmed the log recently.
+    Confirmation,
     /// Test restores.
     Verification,
     /// The search for gaps.
@@ -40,6 +44,8 @@ pub(super) enum Upkeep {
     Plaintext,
     /// The check of the stores' versions.
     Versions,
+    /// The check that no other process waits to run the jobs of this task.
+    Scheduling,
 }
 
 impl Upkeep {
@@ -63,7 +69,8 @@ impl Upkeep {
             Upkeep::ClusterSnapshots => (SNAPSHOT_JOB, DATA_LIMIT),
             Upkeep::Retention => ("retention", DATA_LIMIT),
             Upkeep::Copy => ("copy", DATA_LIMIT),
-            Upkeep::Audit => ("audit", DATA_LIMIT),
+            Upkeep::Audit => ("audit", AUDIT_LIMIT),
+            Upkeep::Confirmation => ("confirmation", METADATA_LIMIT),
             Upkeep::Verification => ("verification", DATA_LIMIT),
             Upkeep::Completeness => ("completeness", DATA_LIMIT),
             Upkeep::Snapshots => ("snapshots", DATA_LIMIT),
@@ -74,6 +81,7 @@ impl Upkeep {
             Upkeep::KeyRing => ("key_ring", METADATA_LIMIT),
             Upkeep::Plaintext => ("plaintext", METADATA_LIMIT),
             Upkeep::Versions => ("versions", METADATA_LIMIT),
+            Upkeep::Scheduling => ("scheduling", METADATA_LIMIT),
         }
     }
 }
