@@ -181,9 +181,12 @@ impl LogAuthority {
 
     async fn ask_archive(&self, now: Instant) -> Result<(), AuthorityError> {
         let archive = self.archive.reader();
-        let standing = object::read(archive).await?;
-        let claim = standing.as_ref().map(|standing| &standing.claim);
         let pd = self.sources.pd.member_urls();
+        let found = match object::read(archive).await? {
+            Some(standing) => Some(standing.claim),
+            None => object::of_unknown_holder(archive, &pd, self.sources.periods).await?,
+        };
+        let claim = found.as_ref();
         let state = {
             let mut observed = self.observed.lock();
             let moment = now - observed.began;

@@ -11,11 +11,38 @@ use pitr_format::Ts;
 use pitr_format::claim::{self, Claim};
 use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
 
+use super::Periods;
 use crate::error::AuthorityError;
 
 /// Reads the claim; `None` if there is none.
 pub async fn read(storage: &SharedStorage) -> Result<Option<StandingClaim>, AuthorityError> {
     Ok(StandingClaim::read(storage.as_ref()).await?)
+}
+
+/// Stands in for a damaged claim of which the catalog has no record; `None` if there is no damaged object.
+///
+/// Its holder may still run, and then writes it again with the next renewal. So all others wait as for a process of their own PD.
+pub(crate) async fn of_unknown_holder(
+    storage: &SharedStorage,
+    pd: &[String],
+    periods: Periods,
+) -> Result<Option<Claim>, AuthorityError> {
+    let stored = StandingClaim::read_object(storage.as_ref()).await?;
+    let damaged = stored.filter(|(_, bytes)| claim::decode(bytes).is_err());
+    Ok(damaged.map(|(version, _)| Claim {
+        cluster_id: 0,
+        task: String::new(),
+        pd: pd.to_vec(),
+        number: String::new(),
+        renewal: version,
+        patience_ms: periods.patience.as_millis() as u64,
+        checkpoint: Ts::ZERO,
+        holder: String::new(),
+        released: false,
+        closed: false,
+        by_stores: false,
+        terms: Vec::new(),
+    }))
 }
 
 /// Replaces the claim `before`, or creates the first one. Returns false if another process was faster.

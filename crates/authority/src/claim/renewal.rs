@@ -118,13 +118,18 @@ impl ClaimRenewal {
         let (uri, urls) = (archive.uri(), pd.member_urls());
         let standing = object::read(archive).await?;
         let claim = standing.as_ref().map(|standing| &standing.claim);
-        let state = self.observer.judge(claim, &urls, known, now - self.began);
+        let unknown = match (claim, known) {
+            (None, None) => object::of_unknown_holder(archive, &urls, self.periods).await?,
+            _ => None,
+        };
+        let judged = claim.or(unknown.as_ref());
+        let state = self.observer.judge(judged, &urls, known, now - self.began);
         self.refused_until = match state {
             ClaimState::Free => None,
             ClaimState::Wait(left) => Some(now + left),
             ClaimState::OtherPd | ClaimState::Closed => Some(now + FOR_GOOD),
         };
-        if let Some(claim) = claim {
+        if let Some(claim) = judged {
             state.refuse(&uri, claim)?;
         }
         let renewed = claim.filter(|claim| Some(&claim.number[..]) == known);

@@ -9,14 +9,14 @@ use pitr_cluster::tasks::{Task, TaskRegistry};
 use pitr_env::SystemClock;
 use pitr_format::backup_meta::{self, LogBackupMeta};
 use pitr_format::catalog::LogStart;
-use pitr_format::object_name::{BACKUP_META, checkpoint_path};
+use pitr_format::object_name::{BACKUP_META, Generation, MetaName, checkpoint_path};
 use pitr_format::{Ts, checkpoint_ts, claim};
 use pitr_playground::etcd::memory::MemoryEtcd;
 use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_storage::{SharedStorage, open_url};
 
-use super::renewal::{ClaimRenewal, repair_checkpoints};
-use super::{Periods, object};
+use super::renewal::{ClaimRenewal, release, repair_checkpoints};
+use super::{Periods, object, terms};
 use crate::{AuthorityError, CheckpointPermit, PdIdentity, history};
 
 const CLUSTER_ID: u64 = 7_710_790_300_897_967_823;
@@ -136,6 +136,72 @@ async fn a_lost_or_damaged_claim_is_continued_by_its_holder_only() {
         logged.renew_as_owner().await.unwrap();
         let after = claim::decode(&logged.archive.get(&path).await.unwrap()).unwrap();
         assert_eq!(after.terms, before.claim.terms);
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_claim_without_a_record_is_free_only_after_its_holder_had_time_to_renew_it() {
+    let logged = Logged::new().await;
+    let clock = SystemClock::new();
+    let forgotten = catalog::update(logged.archive.as_ref(), &clock, |catalog| {
+        catalog.claim = None;
+    });
+    forgotten.await.unwrap();
+    logged.put(&claim::path(1), b"{").await;
+
+    let early = logged.renew(&CLONE, None).await.err();
+    assert!(matches!(early, Some(AuthorityError::MayStillWrite { .. })));
+    logged.renew_as_owner().await.unwrap();
+    let late = logged.renew(&CLONE, None).await.err();
+    assert!(matches!(late, Some(AuthorityError::OtherPd { .. })));
+
+    // The holder has gone, and the time to wait for it is over.
+    logged.put(&claim::path(1), b"{").await;
+    let (archive, task) = (logged.archive.clone(), logged.task.clone());
+    let mut successor = ClaimRenewal::new(archive, task, Periods::of(Duration::ZERO), true);
+    successor.renew(&OWN, &logged.tasks, None).await.unwrap();
+}
+
+#[tokio::test]
+async fn undecodable_records_in_pd_do_not_keep_a_cluster_from_its_archive() {
+    let logged = Logged::new().await;
+    let (etcd, uri) = (logged.tasks.etcd(), logged.archive.uri());
+    release(&logged.archive, &logged.number).await.unwrap();
+    for prefix in [terms::OWN, history::ARCHIVES] {
+        etcd.put(format!("{prefix}{uri}"), "[1,").await.unwrap();
+    }
+
+    logged.renew(&OWN, None).await.unwrap();
+    assert!(!terms::own(etcd).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_rollback_by_one_bit_is_a_fork_if_another_store_or_a_flush_confirms_it() {
+    for is_flushed in [false, true] {
+        let logged = Logged::new().await;
+        let known = logged.checkpoint;
+        let ahead = Ts::compose(known.physical_ms() + 1024, 3);
+        assert_eq!((ahead.get() ^ known.get()).count_ones(), 1);
+        logged.put_checkpoint(ahead).await;
+        if is_flushed {
+            let name = MetaName {
+                flush_ts: ahead.next(),
+                store_id: Some(1),
+                min_begin_ts: known.next(),
+                min_ts: known.next(),
+                max_ts: ahead,
+                flags: Some(0),
+                generation: Generation::G4,
+            };
+            logged.put(&name.write(), b"meta").await;
+        } else {
+            let bytes = checkpoint_ts::encode(ahead);
+            logged.put(&checkpoint_path(2), &bytes).await;
+        }
+
+        let refused = logged.renew_as_owner().await.err();
+        let is_fork = matches!(refused, Some(AuthorityError::Forked { .. }));
+        assert!(is_fork, "{is_flushed}");
     }
 }
 

@@ -25,7 +25,8 @@ pub async fn remember(etcd: &EtcdClient, uri: &str, claim: &Claim) -> Result<(),
     let names = claim.terms.iter().map(|term| term.name);
     let names: Vec<_> = names.chain([short_name(&claim.number)]).collect();
     for _ in 0..ATTEMPTS {
-        let (mut own, revision) = read(etcd, uri).await?.unwrap_or_default();
+        let (stored, revision) = read(etcd, uri).await?;
+        let mut own = stored.unwrap_or_default();
         if names.iter().all(|name| own.contains(name)) {
             return Ok(());
         }
@@ -54,7 +55,7 @@ pub async fn of_others(
     uri: &str,
     claim: &Claim,
 ) -> Result<Vec<Term>, AuthorityError> {
-    if read(etcd, uri).await?.is_none() {
+    if read(etcd, uri).await?.0.is_none() {
         return Ok(Vec::new());
     }
     let archive = History::of_terms(&claim.terms);
@@ -111,11 +112,10 @@ fn key(uri: &str) -> String {
     format!("{OWN}{uri}")
 }
 
-/// With the revision of the last change. A value that is not understood counts as none: it is that of a later version.
-async fn read(etcd: &EtcdClient, uri: &str) -> Result<Option<(Vec<u64>, i64)>, EtcdError> {
+/// With the revision of the last change. A value that cannot be decoded counts as none, but has a revision, so that it can be replaced.
+async fn read(etcd: &EtcdClient, uri: &str) -> Result<(Option<Vec<u64>>, i64), EtcdError> {
     let found = etcd.get(key(uri).as_bytes()).await?;
-    Ok(found.and_then(|kv| {
-        let own = serde_json::from_slice(&kv.value).ok()?;
-        Some((own, kv.mod_revision))
+    Ok(found.map_or((None, 0), |kv| {
+        (serde_json::from_slice(&kv.value).ok(), kv.mod_revision)
     }))
 }
