@@ -5,6 +5,7 @@
 //! | us | `truncating.lock` | with its process, else at `expire_at`, which its holder renews |
 //! | BR | `truncating.lock` | when somebody deletes it |
 //! | newer BR | `truncating.lock.<32 hex>` | at `expire_at` |
+//! | unknown: it is damaged, or an empty intent of BR | any | at the `expire_at` that [`expire_damaged`] gives it |
 //!
 //! All of them first write an intent, `<name>.INTENT.<32 hex>`, then look whether another object begins with
 //! `truncating.lock`, and write the lock only if there is none: of two that begin at once, at least one sees the other. Source:
@@ -22,7 +23,7 @@ use pitr_failure::{Code, Failure};
 use pitr_format::lock;
 use pitr_foundation::json;
 use pitr_foundation::storage::if_exists;
-use pitr_storage::{SharedStorage, StorageErrorKind};
+use pitr_storage::{SharedStorage, StorageError, StorageErrorKind};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -34,6 +35,12 @@ const RENEW_AFTER: Duration = Duration::from_secs(2 * 60);
 const GRACE: Duration = Duration::from_secs(5 * 60);
 /// The same for locks of BR, as BR has it.
 const GRACE_OF_BR: Duration = Duration::from_secs(30 * 60);
+/// How long a damaged lock counts once it was found. Our holders stop at their next batch, but BR never looks at its lock again.
+const LEASE_OF_DAMAGED: Duration = Duration::from_secs(24 * 60 * 60);
+/// No writer makes a lock valid for so long.
+const MAX_LEASE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// How the `expire_at` of BR begins if there is no end.
+const NO_END: &str = "0001-01-01";
 /// How often the locks are listed again because one of them went meanwhile.
 const MAX_REPEATED_LISTINGS: u32 = 10;
 /// Part of the name of an intent.
@@ -54,6 +61,8 @@ struct Content {
     /// Written by us only: shows on the same machine that the holder has died.
     #[serde(default)]
     process: Option<ProcessName>,
+    #[serde(flatten)]
+    unknown: serde_json::Map<String, serde_json::Value>,
 }
 
 impl Content {
@@ -68,7 +77,21 @@ impl Content {
                     .to_owned(),
             expire_at: (now + LEASE).to_string(),
             process: ProcessName::own(),
+            unknown: serde_json::Map::new(),
         }
+    }
+
+    /// `None` if the object is damaged.
+    fn decode(bytes: &[u8], now: Timestamp) -> Option<Self> {
+        let content: Content = serde_json::from_slice(bytes).ok()?;
+        let is_intact = if content.expire_at.is_empty() {
+            // Otherwise it is ours, and the name of that member is damaged.
+            content.process.is_none() || content.unknown.is_empty()
+        } else {
+            content.expire_at.starts_with(NO_END)
+                || content.end().is_some_and(|end| end < now + MAX_LEASE)
+        };
+        is_intact.then_some(content)
     }
 
     /// When it ends by itself.
@@ -82,16 +105,22 @@ impl Content {
 #[derive(Debug)]
 pub struct Standing {
     path: String,
-    /// `None` for intents of BR, which are empty.
+    bytes: Bytes,
+    /// `None` if it is damaged, and for intents of BR, which are empty.
     content: Option<Content>,
 }
 
 impl Standing {
-    async fn read(storage: &SharedStorage, path: String) -> Result<Option<Standing>, Failure> {
-        let found = json::read(storage, &path).await?;
-        Ok(found.map(|content| Standing {
+    async fn read(
+        storage: &SharedStorage,
+        path: String,
+        now: Timestamp,
+    ) -> Result<Option<Standing>, Failure> {
+        let found = if_exists(storage.get(&path).await)?;
+        Ok(found.map(|bytes| Standing {
             path,
-            content: content.ok(),
+            content: Content::decode(&bytes, now),
+            bytes,
         }))
     }
 
@@ -110,7 +139,8 @@ impl Standing {
 
     /// Who truncates the archive.
     pub fn who(&self) -> String {
-        self.content.as_ref().map_or("somebody".to_owned(), |lock| {
+        let known = self.content.as_ref().filter(|lock| lock.locker_pid != 0);
+        known.map_or("somebody".to_owned(), |lock| {
             format!(
                 "process {} at {}, since {}",
                 lock.locker_pid, lock.locker_host, lock.locked_at
@@ -121,9 +151,10 @@ impl Standing {
     /// What to do about it.
     pub fn action(&self) -> String {
         match self.over_at() {
-            Some(end) => {
-                format!("wait for it to finish. If its machine was lost, the lock expires at {end}")
-            }
+            Some(end) => format!(
+                "wait for it to finish. If its machine was lost, `{}` expires at {end}",
+                self.path
+            ),
             None => format!(
                 "wait for it to finish. If it is no longer running, delete `{}`",
                 self.path
@@ -157,7 +188,7 @@ async fn look(
             if object.path == own {
                 continue;
             }
-            match Standing::read(storage, object.path).await? {
+            match Standing::read(storage, object.path, now).await? {
                 Some(standing) if standing.is_over(now) => dead.push(standing),
                 Some(standing) => living = living.or(Some(standing)),
                 // An intent goes when its owner has the lock, which may have replaced one that was read above as expired.
@@ -169,6 +200,56 @@ async fn look(
             }
         }
         return Ok((living, dead));
+    }
+}
+
+/// Replaces each damaged lock or intent with one that expires. The storage does not tell its age, and its holder may still run.
+pub(super) async fn expire_damaged(storage: &SharedStorage, now: Timestamp) -> Result<(), Failure> {
+    for object in storage.list(lock::TRUNCATING).await? {
+        let standing = Standing::read(storage, object.path, now).await?;
+        let Some(damaged) = standing.filter(|standing| standing.content.is_none()) else {
+            continue;
+        };
+
+        // An intent exists only for a few requests.
+        let path = &damaged.path;
+        let lease = if path.contains(INTENT) {
+            LEASE
+        } else {
+            LEASE_OF_DAMAGED
+        };
+        let expiring = Content {
+            locker_host: "unknown".to_owned(),
+            locker_pid: 0,
+            hint: "tikv-pitr wrote this in place of a lock that it could not read".to_owned(),
+            expire_at: (now + lease).to_string(),
+            process: None,
+            ..Content::new(now)
+        };
+        match replace(storage, path, &damaged.bytes, &expiring).await {
+            Ok(()) => tracing::warn!(
+                "{path} cannot be read, and now expires at {}",
+                expiring.expire_at
+            ),
+            Err(error) => tracing::warn!(%error, "{path} cannot be read, and was not replaced"),
+        }
+    }
+    Ok(())
+}
+
+/// Replaces a lock, if possible only on the condition that it is unchanged.
+async fn replace(
+    storage: &SharedStorage,
+    path: &str,
+    before: &[u8],
+    next: &Content,
+) -> Result<(), StorageError> {
+    let bytes = Bytes::from(json::encode(next));
+    match storage.replace(path, before, bytes.clone().into()).await {
+        Err(error) if error.kind == StorageErrorKind::InvalidConfig => {
+            storage.put(path, bytes.into()).await
+        }
+        replaced => replaced,
     }
 }
 
@@ -221,6 +302,7 @@ impl Lock {
     pub async fn take(storage: &SharedStorage, now: Timestamp) -> Result<Self, Failure> {
         // Where objects cannot be deleted, each attempt would otherwise add an intent and a lock.
         require_deletions(storage).await?;
+        expire_damaged(storage, now).await?;
         let (_, dead) = look(storage, "", now).await?;
         for standing in dead.iter().filter(|dead| dead.path.contains(INTENT)) {
             delete(storage, &standing.path).await?;
@@ -286,15 +368,7 @@ impl Lock {
             expire_at: (now + LEASE).to_string(),
             ..self.content.clone()
         };
-        let bytes = Bytes::from(json::encode(&next));
-        let mut renewed = storage
-            .replace(lock::TRUNCATING, &there, bytes.clone().into())
-            .await;
-        // This storage cannot replace an object on a condition.
-        if matches!(&renewed, Err(error) if error.kind == StorageErrorKind::InvalidConfig) {
-            renewed = storage.put(lock::TRUNCATING, bytes.into()).await;
-        }
-        match renewed {
+        match replace(storage, lock::TRUNCATING, &there, &next).await {
             Ok(()) => {}
             // The lock is still valid, and the next deletions make room to renew it.
             Err(error) if error.kind == StorageErrorKind::NoSpace => return Ok(()),
@@ -318,7 +392,7 @@ impl Lock {
 
     /// Removes the lock, unless somebody else holds it by now.
     pub async fn release(self, storage: &SharedStorage) {
-        match Standing::read(storage, lock::TRUNCATING.to_owned()).await {
+        match Standing::read(storage, lock::TRUNCATING.to_owned(), self.renewed).await {
             Ok(standing) => {
                 let there = standing.and_then(|standing| standing.content);
                 if there.is_some_and(|lock| lock.txn_id == self.content.txn_id) {
@@ -411,11 +485,53 @@ mod tests {
         ] {
             let storage = storage();
             storage.put(&path, Bytes::new().into()).await.unwrap();
-            let refused = take(&storage).await.err().unwrap();
+            let refused = Lock::take(&storage, Timestamp::now()).await.err().unwrap();
             assert!(refused.place.starts_with(&path), "{refused}");
             assert!(refused.action.contains(&path), "{refused}");
             assert!(running(&storage).await.unwrap().is_some());
             assert_eq!(objects(&storage).await, [path]);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_damaged_lock_or_intent_expires_after_its_holder_had_time_to_finish() {
+        let text = String::from_utf8(json::encode(&Content::new(now()))).unwrap();
+        let minutes = |minutes: u64| now() + Duration::from_secs(60 * minutes);
+        for (path, valid_minutes) in [
+            (lock::TRUNCATING, 24 * 60),
+            ("truncating.lock.INTENT.0", 10),
+        ] {
+            for damaged in [
+                String::new(),
+                text[..text.len() / 2].to_owned(),
+                text.replace("2026-", "3026-"),
+                text.replace("2026-", "0026-"),
+                text.replace("2026-", "2026,"),
+                text.replace("expire_at", "expire_au"),
+            ] {
+                let storage = storage();
+                let bytes = damaged.clone().into_bytes();
+                storage.put(path, bytes.into()).await.unwrap();
+                for minute in [0, valid_minutes] {
+                    let refused = Lock::take(&storage, minutes(minute)).await;
+                    assert!(refused.is_err(), "{path} {minute} {damaged}");
+                }
+
+                let taken = Lock::take(&storage, minutes(valid_minutes + 6)).await;
+                assert!(taken.is_ok(), "{path} {damaged}");
+                assert_eq!(objects(&storage).await, [lock::TRUNCATING]);
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn an_intact_lock_of_br_never_expires() {
+        for expire_at in ["", "0001-01-01T00:00:00Z"] {
+            let storage = storage();
+            put(&storage, lock::TRUNCATING, expire_at).await;
+            for at in [now(), now() + MAX_LEASE] {
+                assert!(Lock::take(&storage, at).await.is_err(), "{expire_at}");
+            }
         }
     }
 
