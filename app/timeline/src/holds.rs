@@ -237,20 +237,23 @@ fn holds_later_time(archive: &SharedStorage, name: &str) -> Failure {
 
 async fn write(archive: &SharedStorage, name: &str, at: Ts) -> Result<HoldEntry, Failure> {
     let made = time::local_now();
-    let stored = Stored {
-        at: at.get(),
-        made: made.get(),
+    let entry = HoldEntry {
+        name: name.to_owned(),
+        at,
+        made,
     };
-    let text = json::encode(&stored);
-    let written = archive.put_new(&path(name)?, text.into()).await;
+    let written = archive.put_new(&path(name)?, encode(&entry).into()).await;
     written.map_err(|error| match error.kind {
         StorageErrorKind::AlreadyExists => holds_later_time(archive, name),
         _ => error.into(),
     })?;
-    Ok(HoldEntry {
-        name: name.to_owned(),
-        at,
-        made,
+    Ok(entry)
+}
+
+fn encode(hold: &HoldEntry) -> Vec<u8> {
+    json::encode(&Stored {
+        at: hold.at.get(),
+        made: hold.made.get(),
     })
 }
 
@@ -277,9 +280,16 @@ pub async fn release(archive: &Archive, name: &str) -> Result<(), Failure> {
 
 /// The object first: the catalog would adopt it again.
 async fn remove(archive: &Archive, name: &str) -> Result<(), Failure> {
-    archive.storage().delete(&path(name)?).await?;
+    let (storage, path) = (archive.storage(), path(name)?);
+    storage.delete(&path).await?;
     let remove = |catalog: &mut Catalog| catalog.holds.retain(|hold| hold.name != name);
-    catalog::record(archive, remove).await.map(drop)
+    catalog::record(archive, remove).await?;
+
+    // `rewrite_missing` may have written it again in between.
+    if storage.head(&path).await?.is_some() {
+        storage.delete(&path).await?;
+    }
+    Ok(())
 }
 
 /// All that are held, earliest first. Where the catalog and an object differ, the earlier time counts. An object that cannot be read and
@@ -297,24 +307,48 @@ pub async fn list(archive: &Archive) -> Result<Vec<Hold>, Failure> {
     Ok(holds.iter().map(Hold::of).collect())
 }
 
-/// The paths of the objects that cannot be decoded, with the content that the catalog has. A missing object may be that of a pin which
-/// is being released.
+/// The paths of the objects that cannot be decoded or protect too little, with the content that the catalog has.
 pub(super) async fn damaged(archive: &Archive) -> Result<Vec<(String, bytes::Bytes)>, Failure> {
     let objects = stored(archive.storage()).await?;
     let mut damaged = Vec::new();
     for hold in &archive.catalog().holds {
-        if objects
-            .iter()
-            .any(|(name, content)| *name == hold.name && content.is_err())
-        {
-            let content = Stored {
-                at: hold.at.get(),
-                made: hold.made.get(),
-            };
-            damaged.push((path(&hold.name)?, json::encode(&content).into()));
+        let is_damaged = match objects.iter().find(|(name, _)| *name == hold.name) {
+            // One that was made at another time is a new pin of this name.
+            Some((_, Ok(found))) => found.made == hold.made && found.at > hold.at,
+            Some((_, Err(_))) => true,
+            None => false,
+        };
+        if is_damaged {
+            damaged.push((path(&hold.name)?, encode(hold).into()));
         }
     }
     Ok(damaged)
+}
+
+/// Writes the objects of the pins that only the catalog has. Returns their paths, and whether each was written.
+pub(super) async fn rewrite_missing(archive: &Archive) -> Result<Vec<(String, bool)>, Failure> {
+    let (storage, clock) = (archive.storage(), archive.env().clock.as_ref());
+    let mut missing = Vec::new();
+    for hold in &archive.catalog().holds {
+        // The catalog adopts objects of any name.
+        let Ok(path) = path(&hold.name) else {
+            continue;
+        };
+        if storage.head(&path).await?.is_some() {
+            continue;
+        }
+
+        let is_written = storage.put_new(&path, encode(hold).into()).await.is_ok();
+
+        // The pin may have been released since the archive was opened, and the object would bring it back.
+        let current = pitr_archive::catalog::read(storage.as_ref(), clock).await?;
+        if current.catalog.holds.contains(hold) {
+            missing.push((path, is_written));
+        } else if is_written {
+            storage.delete(&path).await?;
+        }
+    }
+    Ok(missing)
 }
 
 /// The name of each object, and its content.

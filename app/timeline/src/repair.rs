@@ -236,7 +236,7 @@ mod tests {
         let note = Ingested {
             begin: AT,
             end: Some(AT.next()),
-            ranges: Vec::new(),
+            ranges: vec![("a".into(), "b".into())],
             restore: "r".to_owned(),
         };
         let ring = KeyRing {
