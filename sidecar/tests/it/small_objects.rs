@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 use pitr_format::catalog::{CURRENT, Catalog};
 use pitr_format::object_name::CHECKPOINT_DIR;
 use pitr_format::{Ts, backup_meta, checkpoint_ts, claim};
+use pitr_operations::snapshot::due;
+use pitr_timeline::Timeline;
+use serde_json::Value;
 
 use crate::command::tikv_pitr;
 use crate::encryption::files_below;
@@ -21,28 +24,80 @@ enum Outcome {
     Restored,
     /// It has a content that passes this check.
     Replaced(fn(&[u8]) -> bool),
+    /// It is gone, or a lock that ends by itself.
+    Expires,
+    /// It cannot be rebuilt. If readers cannot do without it, they fail, and a new snapshot is due.
+    Superseded,
     /// Nothing depends on it.
     Ignored,
 }
 
+/// The folder of the snapshot.
+const SNAPSHOT: &str = "bases/<ts>/";
+
 /// The objects. A folder stands for the last object in it.
-const OBJECTS: [(&str, Outcome); 15] = [
+const OBJECTS: [(&str, Outcome); 24] = [
     ("backupmeta", Outcome::Restored),
     ("backup.lock", Outcome::Ignored),
     ("v1_stream_trancate_safepoint.txt", Outcome::Restored),
     (CHECKPOINT_DIR, Outcome::Replaced(is_checkpoint)),
+    ("truncating.lock", Outcome::Expires),
+    ("truncating.lock.INTENT.0", Outcome::Expires),
     ("tikv-pitr/start.json", Outcome::Restored),
     ("tikv-pitr/claim/", Outcome::Replaced(is_claim)),
     ("tikv-pitr/catalog/current", Outcome::Replaced(is_catalog)),
     ("tikv-pitr/catalog/generations/", Outcome::Ignored),
     ("tikv-pitr/catalog-additions", Outcome::Ignored),
-    ("tikv-pitr/holds/audit.json", Outcome::Ignored),
+    ("tikv-pitr/holds/audit.json", Outcome::Restored),
     ("tikv-pitr/last-proof.json", Outcome::Ignored),
     ("tikv-pitr/last-verify-restore.json", Outcome::Ignored),
+    ("tikv-pitr/last-verify-live.json", Outcome::Ignored),
     ("tikv-pitr/pinned.json", Outcome::Ignored),
     ("tikv-pitr/cost.json", Outcome::Ignored),
     ("tikv-pitr/raw-keys.json", Outcome::Ignored),
+    ("tikv-pitr/br-backups.json", Outcome::Ignored),
+    ("tikv-pitr/lock-probe.txt", Outcome::Ignored),
+    ("tikv-pitr/embedded-writer", Outcome::Ignored),
+    ("bases/<ts>/tikv-pitr/restored-files", Outcome::Ignored),
+    ("bases/<ts>/tikv-pitr/file-digests", Outcome::Ignored),
+    ("bases/<ts>/tikv-pitr/snapshot.json", Outcome::Superseded),
 ];
+
+/// The objects of `STORED_FORMS.md` that are not in the table, and why.
+const EXCEPTIONS: [(&str, &str); 14] = [
+    ("bases/<ts>/", DATA),
+    ("tikv-pitr/bases/<ts>/", DATA),
+    ("tikv-pitr/metas/", COPIES),
+    ("tikv-pitr/sorted/", COPIES),
+    ("tikv-pitr/ingested/<ts>.json", IN_REPAIR),
+    ("tikv-pitr/keys/<generation>", IN_REPAIR),
+    ("tikv-pitr/holds/snapshot=<ts>.json", IN_REPAIR),
+    ("tikv-pitr/moved-out/", "nothing reads it"),
+    (
+        "tikv-pitr/snapshot-answers/",
+        "a finished snapshot has none",
+    ),
+    (
+        "tikv-pitr/seals/",
+        "evidence that cannot be rebuilt: its times are reported as unknown (`a_lost_seal_makes_its_time_unknown`)",
+    ),
+    (
+        "v1/migrations/",
+        "other tools write them too, so a damaged one may have removed records, and is reported",
+    ),
+    ("v1/global_checkpoint/copy-<ts>.ts", OF_COPY),
+    ("copy-<ts>.ts.twin", OF_COPY),
+    ("tikv-pitr/forks/<checkpoint>.json", OF_COPY),
+];
+const DATA: &str =
+    "data that cannot be rebuilt: the damage is reported, and a new snapshot follows";
+const COPIES: &str = "large copies of the log, which readers replace with the originals";
+const IN_REPAIR: &str = "this archive has none: the tests of `pitr_timeline::repair` harm it";
+const OF_COPY: &str = "only a second copy has it, which no coordinator writes";
+
+fn has_expiry(bytes: &[u8]) -> bool {
+    serde_json::from_slice::<Value>(bytes).is_ok_and(|lock| lock["expire_at"].is_string())
+}
 
 fn is_checkpoint(bytes: &[u8]) -> bool {
     checkpoint_ts::decode(bytes).is_ok_and(|ts| ts.get() < 1 << 62)
@@ -86,8 +141,22 @@ impl Harm {
 }
 
 fn file_of(archive: &Storage, object: &str) -> PathBuf {
-    let path = archive.dir().join(object);
+    let path = match object.strip_prefix(SNAPSHOT) {
+        Some(name) => {
+            let mut snapshots = fs::read_dir(archive.dir().join("bases")).unwrap();
+            snapshots.next().unwrap().unwrap().path().join(name)
+        }
+        None => archive.dir().join(object),
+    };
     files_below(&path).pop().unwrap_or(path)
+}
+
+fn needs_snapshot(archive: &Storage) -> bool {
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let storage = pitr_storage::open_url(&archive.url()).unwrap();
+        let timeline = Timeline::open(storage, Default::default()).await.unwrap();
+        due::needs_replacement(&timeline).await.unwrap()
+    })
 }
 
 fn log(cluster: &Cluster, key: &str) -> Ts {
@@ -127,6 +196,36 @@ fn logged(cluster: &Cluster, archive: &Storage) -> String {
 }
 
 #[test]
+fn every_stored_object_is_in_the_table_or_an_exception() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../format/STORED_FORMS.md");
+    let forms = fs::read_to_string(path).unwrap();
+    let of_archives = ["archive", "second copy", "summary of a snapshot"];
+    let names: Vec<_> = forms
+        .lines()
+        .map(|row| row.split(" | ").collect::<Vec<_>>())
+        .filter(|cells| of_archives.contains(&cells[0].trim_start_matches("| ")))
+        .flat_map(|cells| cells[3].split('`').skip(1).step_by(2))
+        // The others are members, commands, source files and suffixes.
+        .filter(|name| {
+            name.contains(['/', '.']) && !name.ends_with(".rs") && !name.starts_with('.')
+        })
+        .collect();
+
+    for name in &names {
+        let is_in_table = OBJECTS.iter().any(|(object, _)| {
+            let object = object.trim_start_matches(SNAPSHOT);
+            name.split_once('<')
+                .map_or(object == *name, |(prefix, _)| object.starts_with(prefix))
+        });
+        let is_exception = EXCEPTIONS.iter().any(|(object, _)| object == name);
+        assert!(is_in_table || is_exception, "add `{name}` to `OBJECTS`");
+    }
+    for (object, reason) in EXCEPTIONS {
+        assert!(names.contains(&object), "`{object}` is gone: {reason}");
+    }
+}
+
+#[test]
 fn no_small_object_stops_a_reader_or_the_log() {
     let (cluster, archive) = (Cluster::start(), Storage::new());
     let at = logged(&cluster, &archive);
@@ -136,17 +235,28 @@ fn no_small_object_stops_a_reader_or_the_log() {
     let expected = scan(&archive, &[]).stdout;
     assert_eq!(expected.lines().count(), 2, "{expected}");
 
-    for (object, _) in OBJECTS {
+    // What nothing depends on is harmed together, which saves time.
+    let (ignored, others): (Vec<_>, Vec<_>) = OBJECTS
+        .into_iter()
+        .partition(|(_, outcome)| matches!(outcome, Outcome::Ignored | Outcome::Expires));
+    for group in others.chunks(1).chain([&ignored[..]]) {
         for harm in HARMS {
             let harmed = image_of(&archive);
-            harm.inflict(&file_of(&harmed, object));
-            let read = if object == CHECKPOINT_DIR {
-                // Without its only checkpoint, the end of the log is unknown, which a reader has to accept.
-                assert_ne!(scan(&harmed, &[]).code, 0, "{harm:?}");
-                scan(&harmed, &["--accept-gaps"])
-            } else {
-                scan(&harmed, &[])
-            };
+            for (object, _) in group {
+                harm.inflict(&file_of(&harmed, object));
+            }
+
+            let (object, outcome) = group[0];
+            let mut read = scan(&harmed, &[]);
+            if object == CHECKPOINT_DIR && matches!(harm, Harm::Lost) {
+                // Without any checkpoint, this may be an unfinished copy, which a reader has to accept.
+                assert_ne!(read.code, 0);
+                read = scan(&harmed, &["--accept-gaps"]);
+            }
+            if matches!(outcome, Outcome::Superseded) && read.code != 0 {
+                assert!(needs_snapshot(&harmed), "{harm:?}: {}", read.stderr);
+                continue;
+            }
             assert_eq!(
                 (read.code, &read.stdout),
                 (0, &expected),
@@ -156,11 +266,11 @@ fn no_small_object_stops_a_reader_or_the_log() {
         }
     }
 
-    // All at once, except for one of the two copies of the catalog.
+    // All at once, except for one of the two copies of the catalog, and for the only snapshot.
     for harm in HARMS {
         let mut harmed = Vec::new();
         for (object, outcome) in OBJECTS {
-            if !object.ends_with("generations/") {
+            if !object.ends_with("generations/") && !matches!(outcome, Outcome::Superseded) {
                 let file = file_of(&archive, object);
                 harmed.push((object, outcome, fs::read(&file).ok()));
                 harm.inflict(&file);
@@ -175,7 +285,8 @@ fn no_small_object_stops_a_reader_or_the_log() {
                 match outcome {
                     Outcome::Restored => now == before,
                     Outcome::Replaced(is_intact) => now.is_some_and(|now| is_intact(&now)),
-                    Outcome::Ignored => true,
+                    Outcome::Expires => now.is_none_or(|now| has_expiry(&now)),
+                    Outcome::Superseded | Outcome::Ignored => true,
                 }
             });
         }
