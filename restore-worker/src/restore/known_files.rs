@@ -253,6 +253,16 @@ impl KnownFiles {
         }
     }
 
+    /// The digest of what readers see in these files; `None` unless all of them have an entry.
+    pub fn visible(&self, files: &[File]) -> Option<ScanDigest> {
+        let files: Vec<_> = files.iter().collect();
+        let mut visible = ScanDigest::new();
+        for content in self.contents(&FileGroup::of(&files))? {
+            visible.merge(&content.visible);
+        }
+        Some(visible)
+    }
+
     /// Whether another summary describes the same files differently.
     pub fn contradicts(&self, other: &KnownFiles) -> bool {
         let (own, other) = (self.known.lock().clone(), other.known.lock());
@@ -354,6 +364,21 @@ mod tests {
         content.visible.add(b"a", b"1");
         content.watched.push(b"a", b"record");
         content
+    }
+
+    #[test]
+    fn the_digest_of_a_snapshot_is_known_only_if_all_of_its_files_are() {
+        let files = [file("a", "b", "1"), file("b", "c", "2")];
+        let (known, mut all) = (KnownFiles::default(), ScanDigest::new());
+        for group in files.chunks(1) {
+            assert_eq!(known.visible(&files), None);
+
+            let mut visible = ScanDigest::new();
+            visible.add(&group[0].start_key, b"value");
+            all.merge(&visible);
+            known.add_written(group, RecordDigest::new(), visible);
+        }
+        assert_eq!(known.visible(&files), Some(all));
     }
 
     #[test]
