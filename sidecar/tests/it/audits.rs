@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pitr_cluster::kv::KvClient;
-use pitr_format::Ts;
 use pitr_format::catalog::CATALOG_DIR;
+use pitr_format::key::append_encoded;
+use pitr_format::{Ts, tidb_keys};
 use serde_json::Value;
 
 use crate::command::{Ran, tikv_pitr};
@@ -26,6 +27,11 @@ struct Protected {
 
 impl Protected {
     fn start(settings: &str) -> Self {
+        Self::start_after(settings, |_| ())
+    }
+
+    /// `prepare` writes more keys before the log starts.
+    fn start_after(settings: &str, prepare: impl FnOnce(&Client)) -> Self {
         let delay_ms = Arc::new(AtomicU64::new(100 * 24 * 60 * MINUTE_MS));
         let cluster = Cluster::start_with(|config| config.clock_delay_ms = delay_ms.clone());
         let (client, mut hidden) = (Client::of(&cluster), Client::of(&cluster));
@@ -37,6 +43,7 @@ impl Protected {
             );
         }
         client.put(b"z", b"z");
+        prepare(&client);
 
         let archive = Storage::new();
         cluster
@@ -130,6 +137,47 @@ fn a_snapshot_confirms_a_complete_log_and_exposes_one_that_lacks_transactions() 
     tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]).fails_with(23, &["differ"]);
     tikv_pitr(&["verify", "data", "-s", &url]);
     tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]).fails_with(23, &["differ"]);
+}
+
+#[test]
+fn with_tidb_only_the_rows_of_a_dropped_table_may_vanish_past_the_log() {
+    let definition = |table: i64| {
+        let mut key = tidb_keys::database(2)[1].0.to_vec();
+        append_encoded(format!("Table:{table}").as_bytes(), &mut key);
+        key
+    };
+    let rows = |table: i64| {
+        [b"_r1", b"_r2"].map(|handle| [&tidb_keys::table(table).0[..], &handle[..]].concat())
+    };
+    let scene = Protected::start_after("", |client| {
+        client.put(&tidb_keys::schema_version(), b"1");
+        for table in [7, 8] {
+            let json = format!(r#"{{"id": {table}}}"#);
+            client.put(&definition(table), json.as_bytes());
+            for row in rows(table) {
+                client.put(&row, b"row");
+            }
+        }
+    });
+
+    scene.client.delete(&definition(7));
+    for row in rows(7) {
+        scene.hidden.delete(&row);
+    }
+    let sound = scene.snapshot();
+    scene.wait_for("the log is confirmed", |task| {
+        task["confirmed_at"]["tso"] == sound
+    });
+
+    for row in rows(8) {
+        scene.hidden.delete(&row);
+    }
+    scene.snapshot();
+    scene.wait_for("the difference is found", |task| {
+        task["difference"].to_string().contains("in 2 keys")
+    });
+    assert_eq!(scene.task()["confirmed_at"]["tso"], sound);
+    scene.sidecar.stop();
 }
 
 #[test]

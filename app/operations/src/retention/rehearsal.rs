@@ -1,17 +1,15 @@
 //! Reads what a truncation is going to rely on. The metadata does not show a changed bit, nor a change that bypassed the log unnoticed.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use pitr_failure::{Code, Exit, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::digest::ScanDigest;
 use pitr_foundation::time;
-use pitr_timeline::no_target::NoTarget;
-use pitr_timeline::{Begin, KeySelection, Policy, Timeline, When, Writing};
+use pitr_timeline::{Begin, KeySelection, Policy, Timeline, When};
 
 use super::choice::Choice;
-use crate::verification::snapshots;
+use crate::verification::{replayed_state, snapshots};
 
 /// Fails unless every file of the snapshot in `folder` is intact: it is about to be the only copy of what is older.
 pub(super) async fn check_first_snapshot(
@@ -94,16 +92,6 @@ async fn read(
     let state = timeline
         .at(&When::at(at), &KeySelection::Logged, &policy)
         .await?;
-    let options = state.worker_options(temp_dir.to_owned());
-    let writing = Writing {
-        needs_scan_digest: false,
-        ..Writing::default()
-    };
-    let outcome = state
-        .write_to(&NoTarget, writing, options, Arc::default())
-        .await?;
-    Ok((
-        state.base.as_ref().map(|base| base.ts),
-        outcome.report.expected_scan,
-    ))
+    let digest = replayed_state::digest(&state, temp_dir).await?;
+    Ok((state.base.as_ref().map(|base| base.ts), digest))
 }

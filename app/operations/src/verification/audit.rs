@@ -13,11 +13,11 @@ use pitr_format::catalog::{Catalog, SnapshotEntry, UnloggedKind};
 use pitr_format::finding::{Finding, FindingKind};
 use pitr_foundation::plural::counted;
 use pitr_foundation::time;
-use pitr_timeline::{Timeline, catalog, doubts};
+use pitr_timeline::{Timeline, catalog, doubts, findings};
 
 use super::difference::is_explained;
-use super::differing_keys::DifferingKeys;
-use super::replayed_state::{compare_keys, digest};
+use super::differing_keys::{Differences, DifferingKeys};
+use super::replayed_state::{compare_keys, has_same_digest};
 
 /// The result for one snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,14 +88,15 @@ fn next_snapshot(timeline: &Timeline, inventory: &Inventory) -> Option<Origin> {
 }
 
 async fn record(timeline: &Timeline, at: Ts, outcome: Option<&Outcome>) -> Result<(), Failure> {
+    // The findings come first, so that an interruption only repeats the comparison.
+    if let Some(Outcome::Differs(found)) = outcome {
+        findings::record(timeline.archive(), found).await?;
+    }
+
     let change = |catalog: &mut Catalog| {
         catalog.audit.examined = catalog.audit.examined.max(at);
-        match outcome {
-            Some(Outcome::Confirmed) => catalog.audit.confirmed = catalog.audit.confirmed.max(at),
-            Some(Outcome::Differs(findings)) => {
-                findings.iter().for_each(|found| catalog.put_finding(found))
-            }
-            Some(Outcome::NotCompared(_)) | None => {}
+        if outcome == Some(&Outcome::Confirmed) {
+            catalog.audit.confirmed = catalog.audit.confirmed.max(at);
         }
     };
     catalog::record(timeline.archive(), change).await.map(drop)
@@ -111,28 +112,41 @@ async fn compare(
         return Ok(Outcome::NotCompared("no snapshot precedes it".to_owned()));
     };
     let verdict = facts.from_origin(previous, snapshot.read_until);
-    let is_range_delete = |cause: &Cause| matches!(cause, Cause::Unlogged(change) if change.kind == UnloggedKind::RangeDelete);
-    if let Some(gap) = verdict.gaps().find(|gap| is_range_delete(&gap.cause)) {
+    let is_range_delete = |gap: &&Gap| is_unlogged(gap, UnloggedKind::RangeDelete);
+    if let Some(gap) = verdict.gaps().find(is_range_delete) {
         return Ok(Outcome::NotCompared(doubts::describe(gap)));
     }
 
     let origins = [previous, snapshot];
-    let replayed = digest(timeline, previous, snapshot.at, temp_dir).await?;
-    if replayed == digest(timeline, snapshot, snapshot.at, temp_dir).await? {
+    if Box::pin(has_same_digest(timeline, origins, temp_dir)).await? {
         return Ok(Outcome::Confirmed);
     }
 
-    let differing = Box::pin(compare_keys(timeline, origins, temp_dir)).await?;
-    if differing.ranges().is_empty() {
-        return Ok(Outcome::Confirmed);
-    }
+    let differences = Box::pin(compare_keys(timeline, origins, temp_dir)).await?;
 
     // The comparison may have taken hours, in which a change can have been recorded or the log truncated.
     let current =
         Timeline::open(timeline.storage().clone(), timeline.archive().env().clone()).await?;
     let facts = current.inventory(Some(snapshot.at)).await?.facts;
-    let mut findings = findings_of(&differing, origins, &facts);
-    findings.retain(|finding| {
+    Ok(judge(&differences, origins, facts))
+}
+
+fn judge(differences: &Differences, origins: [Origin; 2], mut facts: Facts) -> Outcome {
+    let [previous, snapshot] = origins;
+    let is_ingest = |gap: &Gap| {
+        is_unlogged(gap, UnloggedKind::Ingest)
+            && previous.based_on < gap.up_to
+            && gap.after < snapshot.read_until
+    };
+    let has_ingest = facts.gaps.iter().any(is_ingest);
+    let has_new_index = differences.new_index_entries.count() > 0;
+    if has_new_index {
+        // The index accounts for the ingests, so they explain no other key. Imports of rows are recorded with their keys.
+        facts.gaps.retain(|gap| !is_ingest(gap));
+    }
+
+    let mut found = findings_of(&differences.unexplained, origins, &facts);
+    found.retain(|finding| {
         let mut facts = facts.clone();
         facts.gaps.retain(|gap| may_explain(gap, finding, snapshot));
         !is_explained(
@@ -142,16 +156,29 @@ async fn compare(
             (snapshot.at, snapshot.read_until),
         )
     });
-    Ok(if findings.is_empty() {
-        Outcome::NotCompared("it differs by changes that are already recorded".to_owned())
+    if !found.is_empty() {
+        return Outcome::Differs(found);
+    }
+
+    let reason = if differences.unexplained.count() > 0 {
+        "it differs by changes that are already recorded"
+    } else if differences.undecided > 0 {
+        "it differs in keys that TiDB may have dropped or ingested, and has no readable schema that shows this"
+    } else if has_new_index && !has_ingest {
+        "the log lacks entries of a new index, and no ingest is recorded"
     } else {
-        Outcome::Differs(findings)
-    })
+        return Outcome::Confirmed;
+    };
+    Outcome::NotCompared(reason.to_owned())
+}
+
+fn is_unlogged(gap: &Gap, kind: UnloggedKind) -> bool {
+    matches!(gap.cause, Cause::Unlogged(change) if change.kind == kind)
 }
 
 fn may_explain(gap: &Gap, finding: &Finding, snapshot: Origin) -> bool {
     match gap.cause {
-        // Its effects that no log has were already ignored.
+        // Its effects that no log has were judged by the schema.
         Cause::Unlogged(change) if change.kind == UnloggedKind::SchemaChange => false,
         // The log lacked a commit before this change was made.
         Cause::Unlogged(_) => gap.after < finding.to || finding.to >= snapshot.at,
@@ -197,4 +224,94 @@ fn findings_of(
         );
     }
     findings
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use pitr_format::catalog::UnloggedChange;
+
+    use super::*;
+    use crate::verification::differing_keys::Comparison::{self, OnlyInArchive, OnlyInCluster};
+    use crate::verification::differing_keys::{Collector, Schemas};
+    use crate::verification::tidb_schema::Schema;
+    use crate::verification::tidb_schema::fixture::{entry, row, schema};
+
+    /// Table 7 has gained the index 2, and table 8 was dropped.
+    fn changed_schemas() -> Schemas {
+        Schemas {
+            before: schema(&[
+                r#"{"id": 7, "index_info": [{"id": 1, "state": 5}]}"#,
+                r#"{"id": 8}"#,
+            ]),
+            current: schema(&[
+                r#"{"id": 7, "index_info": [{"id": 1, "state": 5}, {"id": 2, "state": 5}]}"#,
+            ]),
+        }
+    }
+
+    /// Judges the log between snapshots at the seconds 100 and 200.
+    fn outcome(
+        schemas: Schemas,
+        keys: &[(Vec<u8>, Comparison)],
+        ingest_second: Option<u64>,
+    ) -> &'static str {
+        let at = |second: u64| Ts::compose(second * 1000, 0);
+        let mut facts = Facts::of_log(at(1), Some(at(300)), false);
+        facts.gaps.extend(ingest_second.map(|second| {
+            let (kind, from, to) = (UnloggedKind::Ingest, at(second), at(second + 1));
+            let change = UnloggedChange { kind, from, to };
+            Gap::new((from, to), Cause::Unlogged(change))
+        }));
+
+        let mut collector = Collector::new(Arc::new(schemas));
+        for (key, comparison) in keys {
+            collector.add(key, *comparison, None);
+        }
+
+        let origins = [100, 200].map(|second| Origin::snapshot(at(second), at(second + 5)));
+        match judge(&collector.finish(), origins, facts) {
+            Outcome::Confirmed => "confirmed",
+            Outcome::Differs(_) => "differs",
+            Outcome::NotCompared(_) => "not compared",
+        }
+    }
+
+    #[test]
+    fn missing_rows_are_no_difference_only_if_the_schema_shows_that_their_table_was_dropped() {
+        let rows = |table| vec![(row(table), OnlyInArchive); 2_000];
+        assert_eq!(outcome(changed_schemas(), &rows(8), None), "confirmed");
+        assert_eq!(outcome(changed_schemas(), &rows(7), None), "differs");
+        assert_eq!(outcome(Schemas::default(), &rows(8), None), "differs");
+
+        for key in [(row(8), OnlyInArchive), (entry(7, 2), OnlyInCluster)] {
+            let unknown = Schemas {
+                before: Schema::Unknown,
+                current: Schema::Unknown,
+            };
+            assert_eq!(outcome(unknown, &[key], Some(150)), "not compared");
+        }
+    }
+
+    #[test]
+    fn an_ingest_explains_only_a_new_index_and_only_between_the_snapshots() {
+        let [new, old, lost] = [entry(7, 2), entry(7, 1), row(7)].map(|key| (key, OnlyInCluster));
+        let cases = [
+            (vec![new.clone()], Some(150), "confirmed"),
+            (vec![new.clone()], Some(202), "confirmed"),
+            (vec![new.clone()], Some(50), "not compared"),
+            (vec![new.clone()], Some(250), "not compared"),
+            (vec![new.clone()], None, "not compared"),
+            (vec![old.clone(), new.clone()], Some(150), "differs"),
+            (vec![new, lost.clone()], Some(150), "differs"),
+            (vec![old], Some(50), "differs"),
+            // Another tool may have ingested it.
+            (vec![lost], Some(150), "not compared"),
+        ];
+        for (keys, ingest, expected) in cases {
+            let judged = outcome(changed_schemas(), &keys, ingest);
+            assert_eq!(judged, expected, "{keys:?}, {ingest:?}");
+        }
+    }
 }

@@ -1,18 +1,17 @@
 //! Collects the keys in which a log differs from its cluster, as a few ranges.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use pitr_format::{Ts, tidb_keys};
+use pitr_format::Ts;
 use pitr_foundation::ranges::{self, RawRange};
+
+use super::tidb_schema::{Owner, Schema};
 
 /// More ranges than this are joined.
 const MAX_RANGES: usize = 8;
 /// Longer keys are shortened in a recorded range.
 const MAX_BOUND_BYTES: usize = 128;
-/// A snapshot that is read while TiDB destroys a dropped table lacks whole regions of it, which have more keys than this.
-const MIN_DESTROYED_KEYS: u64 = 1_000;
-/// The length of `t<table>_r`, and of `t<table>_i<index>`.
-const ROW_PREFIX_BYTES: usize = 11;
-const INDEX_PREFIX_BYTES: usize = 19;
 
 /// The result of comparing one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,129 +114,84 @@ impl DifferingKeys {
     }
 }
 
-/// Takes the comparisons of all keys in ascending order.
-///
-/// TiDB ingests new indexes, and its GC destroys the ranges of dropped tables and indexes. No log has either, so with TiDB they are no
-/// differences.
+/// The schemas of TiDB at both ends of the compared log.
 #[derive(Default)]
+pub(super) struct Schemas {
+    pub before: Schema,
+    pub current: Schema,
+}
+
+/// The keys that differ, apart from those of dropped tables and indexes, which TiDB's GC destroys.
+#[derive(Default)]
+pub(super) struct Differences {
+    /// Nothing in the schema accounts for these.
+    pub unexplained: DifferingKeys,
+    /// Only the cluster has these entries, of indexes that were not yet built where the log begins.
+    pub new_index_entries: DifferingKeys,
+    /// The number of keys that cannot be judged without the schema.
+    pub undecided: u64,
+}
+
+/// Takes the comparisons of all keys in ascending order.
 pub(super) struct Collector {
-    has_tidb: bool,
-    found: DifferingKeys,
-    /// The rows or the index of the last key, and whether the cluster has any key of them.
-    prefix: Vec<u8>,
-    is_in_cluster: bool,
-    /// The consecutive keys up to the last one that only the archive has.
-    run: DifferingKeys,
+    schemas: Arc<Schemas>,
+    found: Differences,
 }
 
 impl Collector {
-    pub fn new(has_tidb: bool) -> Self {
+    pub fn new(schemas: Arc<Schemas>) -> Self {
         Collector {
-            has_tidb,
-            ..Collector::default()
+            schemas,
+            found: Differences::default(),
         }
     }
 
     pub fn add(&mut self, key: &[u8], comparison: Comparison, committed: Option<Ts>) {
-        let range = || DifferingRange::of_key(key, comparison, committed);
-        let Some(prefix) = rows_or_index(key).filter(|_| self.has_tidb) else {
-            if comparison != Comparison::Equal {
-                self.found.add(range());
-            }
+        if comparison == Comparison::Equal {
             return;
-        };
-
-        if prefix != self.prefix {
-            self.end_run();
-            self.prefix = prefix.to_vec();
-            self.is_in_cluster = false;
-        }
-        if comparison == Comparison::OnlyInArchive {
-            return self.run.add(range());
         }
 
-        self.is_in_cluster = true;
-        self.end_run();
-        let is_ingested =
-            comparison == Comparison::OnlyInCluster && prefix.len() == INDEX_PREFIX_BYTES;
-        if comparison != Comparison::Equal && !is_ingested {
-            self.found.add(range());
+        let Schemas { before, current } = &*self.schemas;
+        let owner = Owner::of(key).filter(|_| !matches!(current, Schema::Absent));
+        let range = DifferingRange::of_key(key, comparison, committed);
+        let found = &mut self.found;
+        match (owner, comparison) {
+            (Some(owner), Comparison::OnlyInArchive) => match current.is_dropped(owner) {
+                Some(true) => {}
+                Some(false) => found.unexplained.add(range),
+                None => found.undecided += 1,
+            },
+            (Some(owner), Comparison::OnlyInCluster) if owner.is_index() => {
+                match before.is_built(owner) {
+                    Some(true) => found.unexplained.add(range),
+                    Some(false) => found.new_index_entries.add(range),
+                    None => found.undecided += 1,
+                }
+            }
+            _ => found.unexplained.add(range),
         }
     }
 
-    pub fn finish(mut self) -> DifferingKeys {
-        self.end_run();
+    pub fn finish(self) -> Differences {
         self.found
-    }
-
-    fn end_run(&mut self) {
-        let run = std::mem::take(&mut self.run);
-        if self.is_in_cluster && run.count() < MIN_DESTROYED_KEYS {
-            self.found.extend(run);
-        }
-    }
-}
-
-/// Returns the prefix that all rows of a table have, or all entries of an index.
-fn rows_or_index(key: &[u8]) -> Option<&[u8]> {
-    tidb_keys::table_of(key)?;
-    match key.get(ROW_PREFIX_BYTES - 2..ROW_PREFIX_BYTES)? {
-        b"_r" => key.get(..ROW_PREFIX_BYTES),
-        b"_i" => key.get(..INDEX_PREFIX_BYTES),
-        _ => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Comparison::{Equal, OnlyInArchive, OnlyInCluster, OtherValue};
+    use super::Comparison::OtherValue;
     use super::*;
-
-    /// Returns the number of differences among runs of keys of a table, in its rows or in one index.
-    fn differences(has_tidb: bool, part: &[u8], runs: &[(Comparison, u64)]) -> u64 {
-        let mut collector = Collector::new(has_tidb);
-        let keys = runs
-            .iter()
-            .flat_map(|(comparison, count)| (0..*count).map(|_| *comparison));
-        for (comparison, number) in keys.zip(0_u64..) {
-            let key = [&tidb_keys::table(7).0[..], part, &number.to_be_bytes()].concat();
-            collector.add(&key, comparison, None);
-        }
-        // A key of the next table is no evidence for this one.
-        collector.add(&[&tidb_keys::table(8).0[..], b"_r1"].concat(), Equal, None);
-        collector.finish().count()
-    }
-
-    #[test]
-    fn only_what_tidb_does_past_every_log_is_ignored() {
-        let (rows, index) = (&b"_r"[..], &b"_i\x80\0\0\0\0\0\0\x01"[..]);
-        type Case<'a> = (&'a [u8], &'a [(Comparison, u64)], u64, u64);
-        let cases: [Case<'_>; 8] = [
-            (rows, &[(OnlyInArchive, 5)], 0, 5),
-            (index, &[(OnlyInArchive, 5)], 0, 5),
-            (rows, &[(Equal, 5), (OnlyInArchive, 2_000)], 0, 2_000),
-            (index, &[(OnlyInCluster, 5), (Equal, 1)], 0, 5),
-            (rows, &[(OnlyInCluster, 5)], 5, 5),
-            (rows, &[(OnlyInArchive, 2), (Equal, 1)], 2, 2),
-            (rows, &[(Equal, 1), (OnlyInArchive, 2)], 2, 2),
-            (index, &[(OtherValue, 3)], 3, 3),
-        ];
-        for (part, runs, with_tidb, without) in cases {
-            assert_eq!(differences(true, part, runs), with_tidb, "{runs:?}");
-            assert_eq!(differences(false, part, runs), without, "{runs:?}");
-        }
-    }
 
     #[test]
     fn many_keys_are_joined_within_their_prefixes() {
-        let mut collector = Collector::new(false);
+        let mut collector = Collector::new(Arc::default());
         let keys =
             |prefix: &'static str| (100..200).map(move |number| format!("{prefix}/{number}"));
         for key in keys("a").chain(keys("c")) {
             collector.add(key.as_bytes(), OtherValue, None);
         }
 
-        let found = collector.finish();
+        let found = collector.finish().unexplained;
         let bounds: Vec<_> = found.ranges().iter().map(DifferingRange::bounds).collect();
         let contains = |key: &str| ranges::overlap(&bounds, &ranges::of_key(key.as_bytes()));
         assert_eq!((bounds.len(), found.count()), (MAX_RANGES, 200));

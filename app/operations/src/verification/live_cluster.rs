@@ -1,20 +1,23 @@
 //! Compares what a running cluster shows at a moment with what the archive has: by a digest, and where that differs, key by key.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use pitr_cluster::kv::KvClient;
-use pitr_failure::Failure;
+use pitr_failure::{Code, Failure};
 use pitr_format::digest::QuickDigest;
-use pitr_format::{EncodedKey, EncodedRange, Ts};
+use pitr_format::{EncodedKey, EncodedRange, Ts, tidb_keys};
 use pitr_foundation::cluster::{Cluster, scan};
 use pitr_restore_worker::Env;
 use pitr_restore_worker::browse::{BrowseError, keys_at};
 use pitr_restore_worker::engine::rocks::RocksEngine;
+use tokio::sync::OnceCell;
 
-use super::differing_keys::{Collector, Comparison, DifferingKeys};
+use super::differing_keys::{Collector, Comparison, DifferingKeys, Schemas};
+use super::tidb_schema::Schema;
 use crate::past::scan::read_engine;
 
 /// A partition with more regions than this has small ones, whose scans mostly wait for answers.
@@ -27,7 +30,7 @@ const SCANS_AT_A_TIME: usize = 8;
 pub enum Live<'a> {
     /// For a user, who wants to know soon whether a restore equals it.
     Requested(&'a Cluster),
-    /// For the audit of the log, which reads this many bytes a second, and ignores what TiDB does past every log.
+    /// For the audit of the log, which reads this many bytes a second, and ignores the keys of what TiDB has dropped.
     Audited(&'a Cluster, u64),
 }
 
@@ -49,6 +52,8 @@ pub(super) struct LiveCluster {
     at: Ts,
     /// The rate of an audit, and the lock that its partitions take turns to wait under.
     audit_rate: Option<tokio::sync::Mutex<u64>>,
+    /// Read when the first range differs.
+    schemas: OnceCell<Arc<Schemas>>,
 }
 
 impl LiveCluster {
@@ -62,6 +67,7 @@ impl LiveCluster {
             client: live.cluster().kv(),
             at,
             audit_rate,
+            schemas: OnceCell::new(),
         }
     }
 
@@ -103,8 +109,8 @@ impl LiveCluster {
         let Some((first, end)) = range.user_keys() else {
             return Ok(DifferingKeys::default());
         };
-        let has_tidb = self.audit_rate.is_some() && self.client.tidb_schema().await?.is_some();
-        let mut collector = Collector::new(has_tidb);
+        let schemas = self.schemas.get_or_try_init(|| self.read_schemas()).await?;
+        let mut collector = Collector::new(schemas.clone());
 
         let mut scan = self.client.scan(first, end, self.at);
         let (mut start, mut is_end) = (range.start.clone(), false);
@@ -125,7 +131,36 @@ impl LiveCluster {
             collector = read_engine(env, comparing).await?;
             start = end;
         }
-        Ok(collector.finish())
+
+        let found = collector.finish();
+        if found.undecided > 0 {
+            let what = "the schema of TiDB has an unknown format, so dropped tables cannot be told from lost deletions";
+            return Err(Failure::new(Code::Internal, what).effect("the log was not compared"));
+        }
+
+        // The archive lacks an ingested index until the next snapshot, so it is a difference unless the ingest is recorded.
+        let mut differing = found.unexplained;
+        differing.extend(found.new_index_entries);
+        Ok(differing)
+    }
+
+    async fn read_schemas(&self) -> Result<Arc<Schemas>, Failure> {
+        if self.audit_rate.is_none() || self.client.tidb_schema().await?.is_none() {
+            return Ok(Arc::default());
+        }
+
+        let (start, end) = tidb_keys::all_databases();
+        let mut scan = self.client.scan(start, end, self.at);
+        let mut current = Schema::empty();
+        while let Some(page) = scan.next_page().await? {
+            for (key, value) in &page {
+                current.add(key, value);
+            }
+        }
+        Ok(Arc::new(Schemas {
+            before: Schema::Absent,
+            current,
+        }))
     }
 }
 

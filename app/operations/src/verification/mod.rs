@@ -15,9 +15,10 @@ pub mod difference;
 pub mod differing_keys;
 mod live_cluster;
 mod partition_checks;
-mod replayed_state;
+pub(crate) mod replayed_state;
 mod scratch_restore;
 pub mod snapshots;
+mod tidb_schema;
 
 use std::convert::Infallible;
 use std::path::PathBuf;

@@ -11,12 +11,14 @@ use pitr_budget::MemoryBudget;
 use pitr_failure::{Code, Failure};
 use pitr_format::digest::ScanDigest;
 use pitr_format::{Ts, tidb_keys};
-use pitr_foundation::{ranges, time};
+use pitr_foundation::ranges::{self, RawRange};
+use pitr_foundation::time;
 use pitr_restore_worker::restore::{MIN_MEMORY, Versions};
 use pitr_timeline::no_target::NoTarget;
 use pitr_timeline::{Begin, CheckedState, LogSource, Policy, Timeline, When, Writing};
 
-use super::differing_keys::{Collector, Comparison, DifferingKeys};
+use super::differing_keys::{Collector, Comparison, Differences, Schemas};
+use super::tidb_schema::Schema;
 use crate::past::scan::{Entry, Scan};
 use crate::past::{Access, Options, PastData};
 
@@ -50,16 +52,8 @@ fn require_origin(state: &CheckedState, origin: Origin) -> Result<(), Failure> {
     Err(Failure::new(Code::ArchiveIncomplete, what).at(&state.slices.uri))
 }
 
-/// Returns the digest of what a restore from `origin` to `at` shows.
-pub(super) async fn digest(
-    timeline: &Timeline,
-    origin: Origin,
-    at: Ts,
-    temp_dir: &Path,
-) -> Result<ScanDigest, Failure> {
-    let state = source(timeline.clone(), origin, at).open().await?;
-    require_origin(&state, origin)?;
-
+/// Reads all records of a state. Returns the digest of what a restore of it shows, computed without SHA-256.
+pub(crate) async fn digest(state: &CheckedState, temp_dir: &Path) -> Result<ScanDigest, Failure> {
     let writing = Writing {
         needs_scan_digest: false,
         ..Writing::default()
@@ -71,28 +65,92 @@ pub(super) async fn digest(
     Ok(outcome.report.expected_scan)
 }
 
+/// Returns whether `previous` plus the log has the digest of `snapshot`.
+pub(super) async fn has_same_digest(
+    timeline: &Timeline,
+    [previous, snapshot]: [Origin; 2],
+    temp_dir: &Path,
+) -> Result<bool, Failure> {
+    let archive = source(timeline.clone(), previous, snapshot.at)
+        .open()
+        .await?;
+    require_origin(&archive, previous)?;
+    let replayed = digest(&archive, temp_dir).await?;
+    drop(archive);
+
+    let cluster = source(timeline.clone(), snapshot, snapshot.at)
+        .open()
+        .await?;
+    require_origin(&cluster, snapshot)?;
+
+    // A summary can only confirm: it may be incomplete, and the snapshot may have more keys than the log.
+    let summary = cluster.summary().await;
+    let summarized = cluster
+        .base
+        .as_ref()
+        .and_then(|base| summary.visible(&base.files)?.quick());
+    if summarized.is_some() && summarized == replayed.quick() {
+        return Ok(true);
+    }
+    Ok(replayed == digest(&cluster, temp_dir).await?)
+}
+
 /// Finds the keys in which `previous` plus the log differs from `snapshot`.
 pub(super) async fn compare_keys(
     timeline: &Timeline,
     [previous, snapshot]: [Origin; 2],
     temp_dir: &Path,
-) -> Result<DifferingKeys, Failure> {
+) -> Result<Differences, Failure> {
     let (at, keys) = (snapshot.at, timeline.ranges());
-    let archive = open_state(timeline, previous, at, temp_dir).await?;
     let cluster = open_state(timeline, snapshot, at, temp_dir).await?;
 
     let comparing = async {
-        // A log of single tables lacks the schema, and cannot show whether the cluster has one.
-        let schema = tidb_keys::schema_version();
-        let has_tidb = !ranges::overlap(keys, &ranges::of_key(&schema))
-            || cluster.get(&schema, at).await?.is_some();
+        let current = read_schema(&cluster, keys, at).await?;
+        let before = match current {
+            Schema::Known(_) if previous.is_snapshot => {
+                let data = open_state(timeline, previous, previous.at, temp_dir).await?;
+                Box::pin(data.while_read(read_schema(&data, keys, previous.at))).await?
+            }
+            Schema::Unknown => Schema::Unknown,
+            _ => Schema::Absent,
+        };
 
-        let mut collector = Collector::new(has_tidb);
-        let mut sides = [&archive, &cluster].map(|data| Cursor::new(data.scan(keys, at)));
-        while compare_next(&mut sides, &mut collector).await? {}
-        Ok(collector.finish())
+        let archive = open_state(timeline, previous, at, temp_dir).await?;
+        let scanning = async {
+            let mut collector = Collector::new(Arc::new(Schemas { before, current }));
+            let mut sides = [&archive, &cluster].map(|data| Cursor::new(data.scan(keys, at)));
+            while compare_next(&mut sides, &mut collector).await? {}
+            Ok::<_, Failure>(collector.finish())
+        };
+        Box::pin(archive.while_read(scanning)).await
     };
-    archive.while_read(cluster.while_read(comparing)).await
+    cluster.while_read(Box::pin(comparing)).await
+}
+
+/// `logged`: the keys that `data` has. A log of single tables lacks the schema, and cannot show whether the cluster has one.
+async fn read_schema(data: &PastData, logged: &[RawRange], at: Ts) -> Result<Schema, Failure> {
+    let version = tidb_keys::schema_version();
+    if ranges::overlap(logged, &ranges::of_key(&version)) && data.get(&version, at).await?.is_none()
+    {
+        return Ok(Schema::Absent);
+    }
+
+    let databases = [tidb_keys::all_databases()];
+    if ranges::within(logged, &databases[0]) != databases {
+        return Ok(Schema::Unknown);
+    }
+
+    let mut scan = data.scan(&databases, at);
+    let mut schema = Schema::empty();
+    while let Some(entries) = scan.next().await? {
+        for entry in entries {
+            let [found] = entry.found;
+            if let Some(value) = found.and_then(|found| found.value) {
+                schema.add(&entry.key, &value);
+            }
+        }
+    }
+    Ok(schema)
 }
 
 /// Each state gets half of the memory, because both are read at once.
