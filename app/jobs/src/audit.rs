@@ -65,7 +65,7 @@ impl<H: Host> Job<H> for Audit {
         {
             let archive = storage.clone();
             let verifying = move |workspace| verify_live(archive, cluster, workspace);
-            let verified = host.execute(Load::Data, verifying).await;
+            let verified = host.execute(Load::Throttled, verifying).await;
             host.report_verifications(last_runs::read(&storage).await?);
             verified?;
         }

@@ -96,6 +96,8 @@ pub trait Host: SourceCluster {
 pub enum Load {
     /// Reads records, possibly for hours.
     Data,
+    /// Reads records at a limited rate, possibly for days, so other jobs must not wait for it.
+    Throttled,
     /// Reads only metadata.
     Metadata,
 }

@@ -145,6 +145,7 @@ impl Host for TaskHost {
     {
         match load {
             Load::Data => self.runner.memory.run_on_data(work).await,
+            Load::Throttled => self.runner.memory.run_throttled(work).await,
             Load::Metadata => self.runner.memory.run_on_metadata(work).await,
         }
     }

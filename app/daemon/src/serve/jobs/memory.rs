@@ -10,6 +10,7 @@ use pitr_archive::Env;
 use pitr_budget::MemoryBudget;
 use pitr_failure::Failure;
 use pitr_jobs::Workspace;
+use pitr_restore_worker::restore::MIN_MEMORY;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::serve::own_thread::on_own_thread;
@@ -23,6 +24,7 @@ const METADATA_MEMORY: u64 = 16 << 20;
 pub(super) struct JobMemory {
     process: Arc<MemoryBudget>,
     data_turn: Arc<Mutex<()>>,
+    throttled_turn: Arc<Mutex<()>>,
     temp_dir: PathBuf,
 }
 
@@ -31,6 +33,7 @@ impl JobMemory {
         JobMemory {
             process,
             data_turn: Arc::default(),
+            throttled_turn: Arc::default(),
             temp_dir,
         }
     }
@@ -46,6 +49,24 @@ impl JobMemory {
     {
         let turn = self.data_turn.clone().lock_owned().await;
         let bytes = DATA_MEMORY.min(self.process.limit() / 2);
+        self.run(bytes, Some(turn), work).await
+    }
+
+    /// Runs work that reads records for days, next to the other jobs. If the budget is too small for both, they take turns.
+    pub async fn run_throttled<T, W>(
+        &self,
+        work: impl FnOnce(Workspace) -> W + Send + 'static,
+    ) -> Result<T, Failure>
+    where
+        T: Default + Send + 'static,
+        W: Future<Output = Result<T, Failure>>,
+    {
+        let bytes = DATA_MEMORY.min(self.process.limit() / 8);
+        if bytes < MIN_MEMORY {
+            return self.run_on_data(work).await;
+        }
+
+        let turn = self.throttled_turn.clone().lock_owned().await;
         self.run(bytes, Some(turn), work).await
     }
 
@@ -127,6 +148,14 @@ mod tests {
             }
             assert_eq!(process.peak(), share);
         }
+    }
+
+    #[tokio::test]
+    async fn a_throttled_job_leaves_the_turn_to_other_jobs_that_read_data() {
+        let memory = JobMemory::new(MemoryBudget::new(128 << 20), PathBuf::new());
+        let data_turn = memory.data_turn.clone();
+        let is_free = memory.run_throttled(async move |_| Ok(data_turn.try_lock().is_ok()));
+        assert!(is_free.await.unwrap());
     }
 
     #[tokio::test]
