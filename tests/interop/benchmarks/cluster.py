@@ -10,7 +10,7 @@ import os
 import pathlib
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -22,10 +22,13 @@ from interop.benchmarks.cost import HEADER, Cost, measured, run
 from interop.launchers.programs import program
 from interop.launchers.tidb import TidbCluster
 from interop.launchers.tikv_stores import LOG_START_FLAGS, TikvCluster, version
+from interop.tikv.against_audit import advance_clock
 
 SUMMARY = "tikv-pitr/restored-files"
 STEP_SECONDS = 4 * 3600
-CASES = ["verify-live", "verify-data", "verify-restore", "appended", "scattered", "checksum", "unsummarized", "derived"]
+CASES = ["verify-live", "verify-data", "verify-restore", "appended", "scattered", "checksum", "unsummarized", "derived", "audit"]
+# What `serve` logs at the end of an audit.
+AUDIT_RESULTS = b"a snapshot confirms the log", b"was not compared with", b"the log lacks changes"
 # Hides the SHA instructions from AWS-LC and from the OpenSSL of TiKV.
 WITHOUT_SHA = {"OPENSSL_ia32cap": ":~0x20000000"}
 
@@ -75,6 +78,7 @@ class Bench:
         cost = run(self.program, "snapshot", "create", "-u", self.source.pd, store=self.source.process)
         (folder,) = set(self.archive.glob("bases/*")) - before
         cost.show(name, f"{size_of(folder) / 1e6:.0f} MB stored")
+        self.last_snapshot = cost
         with measured(own=self.sidecar.process) as cost:
             log = self.place.path("sidecar.log")
             wait_until("the summary", STEP_SECONDS, lambda: any("summarized" in line and folder.name in line for line in log.read_text().splitlines()))
@@ -158,14 +162,44 @@ class Bench:
         of_br.show("baseline: `br restore txn` and checksum")
         return min(cost, of_br, key=lambda cost: cost.seconds)
 
-    def run(self) -> None:
+    def confirmed_at(self) -> int:
+        status = self.place.run(self.program, "log", "status", "-u", self.source.pd, "--json", ends=(0, 21))
+        return int(json.loads(status)["tasks"][0].get("confirmed_at", {}).get("tso", 0))
+
+    def fill(self) -> tuple[int, pathlib.Path]:
+        """Logs the last fifth between two snapshots. Returns a time after it, and the second snapshot."""
         self.load(0, 4 * self.fifth, "-one-phase")
         run(self.program, "log", "start", "-u", self.source.pd, "--task-name", "bench", "-s", self.url, *LOG_START_FLAGS)
         self.serve(self.program)
         self.snapshot("snapshot of four fifths")
         self.append()
         appended = self.wait_logged()
-        whole = self.snapshot("snapshot of everything")
+        return appended, self.snapshot("snapshot of everything")
+
+    def audit(self) -> None:
+        """Needs a cluster of its own, because it advances the clock of PD to make the audit due."""
+        # The job reads that clock once per flush interval.
+        self.sidecar.config.write_text(self.sidecar.config.read_text().replace('"10s"', '"2s"'))
+        _, whole = self.fill()
+        self.wait_logged()
+        log = self.place.path("sidecar.log")
+        offset = log.stat().st_size
+        if self.confirmed_at():
+            raise Failure("the audit has run before it could be measured; use less data")
+
+        with measured(self.source.process, self.sidecar.process) as cost:
+            advance_clock(self.source.pd, self.client.now())
+            wait_until("the audit", STEP_SECONDS, lambda: any(result in log.read_bytes()[offset:] for result in AUDIT_RESULTS))
+        if self.confirmed_at() != int(whole.name):
+            raise Failure(f"the snapshot has not confirmed the log:\n{log.read_bytes()[offset:][-2000:].decode(errors='replace')}")
+
+        gigabytes = 5 * self.fifth * self.row_bytes / 1e9
+        cost.show("audit, by `serve`", "with up to 2 s of waiting for the job")
+        per_gigabyte(cost, gigabytes).show("  per GB", f"{cost.seconds / self.last_snapshot.seconds:.2f} times as long as the snapshot")
+        per_gigabyte(self.last_snapshot, gigabytes).show("  baseline: the snapshot of everything, per GB")
+
+    def run(self) -> None:
+        appended, whole = self.fill()
         if {"scattered", "derived"} & set(self.cases):
             self.capture("capture, scattered", 0, self.fifth, "-step", 5, "-seed", 1)
         scattered = self.wait_logged()
@@ -203,6 +237,10 @@ def size_of(snapshot: pathlib.Path) -> int:
     return sum(file.stat().st_size for file in snapshot.rglob("*.sst"))
 
 
+def per_gigabyte(cost: Cost, gigabytes: float) -> Cost:
+    return Cost(cost.seconds / gigabytes, cost.own_cpu / gigabytes, cost.store_cpu / gigabytes)
+
+
 def show_restore(name: str, cost: Cost, baseline: Cost, remark: str = "") -> None:
     cost.show(name, f"{cost.seconds / baseline.seconds:.2f} times the baseline; own CPU time {cost.own_cpu / cost.store_cpu:.2f} of the store's{remark}")
 
@@ -211,11 +249,11 @@ def show_released(cost: Cost, own: Cost) -> None:
     cost.show("  released", f"{cost.seconds / own.seconds:.1f} times as long, {cost.own_cpu / own.own_cpu:.1f} times the CPU time")
 
 
-def measure(args: argparse.Namespace, row_bytes: int, released: str | None) -> None:
+def measure(args: argparse.Namespace, row_bytes: int, released: str | None, cases: Callable[[Bench], None]) -> None:
     place = Workplace(tempfile.mkdtemp(prefix="tikv-pitr-bench-"))
     print(HEADER, flush=True)
     try:
-        Bench(place, args, row_bytes, released).run()
+        cases(Bench(place, args, row_bytes, released))
     except BaseException:
         print(f"the logs are in {place.folder}")
         raise
@@ -243,8 +281,11 @@ def main(argv: list[str] | None = None) -> None:
         for row_bytes in args.row_bytes:
             sha = "with" if has_sha and not is_masked else "without"
             print(f"\n{args.gb} GB in rows of {row_bytes} bytes, {sha} SHA instructions; {version()}")
-            # Released versions use the instructions whatever the mask is.
-            measure(args, row_bytes, None if is_masked else os.environ.get("PITR_RELEASED"))
+            if set(args.only) - {"audit"}:
+                # Released versions use the instructions whatever the mask is.
+                measure(args, row_bytes, None if is_masked else os.environ.get("PITR_RELEASED"), Bench.run)
+            if "audit" in args.only:
+                measure(args, row_bytes, None, Bench.audit)
 
 
 if __name__ == "__main__":
