@@ -158,6 +158,13 @@ impl World {
                 expected.worst_warning, answer.warnings
             ));
         }
+        // Damage may have cost the record, and the oracle does not know external snapshots.
+        let is_followed = !self.was_harmed && !question.faults.affects_everything;
+        if quality == Quality::Exact && is_followed && model.oracle.needs_blind_log(at) {
+            return Invariant::LossesAreRecorded.violated(format!(
+                "{at} has no warning, although a detector was blind"
+            ));
+        }
         // Only while the change may still lie ahead is a mere warning enough.
         let is_undecided = model.oracle.bypasses.iter().any(|(bypass, times)| {
             times.after < at

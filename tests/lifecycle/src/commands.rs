@@ -95,6 +95,7 @@ impl World {
                 oracle.bases.is_empty()
                     || !oracle.bypasses.is_empty()
                     || !oracle.unsealed.is_empty()
+                    || !oracle.blind.is_empty()
             }
             _ => false,
         };

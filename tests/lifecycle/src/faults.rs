@@ -51,7 +51,7 @@ impl World {
         }
     }
 
-    fn harm(&mut self, path: &str, harm: Harm, place: u16) {
+    pub(crate) fn harm(&mut self, path: &str, harm: Harm, place: u16) {
         let mut contents = self.storage.contents();
         let (object, place) = (&contents.objects[path], usize::from(place));
         let mut bytes = object.bytes.to_vec();

@@ -36,6 +36,9 @@ impl Sequence {
         for _ in 0..rng.random_range(2..6) {
             steps.extend([Step::Write(rng.random()), grow(rng), Step::Flush]);
         }
+        if seed % 50 == 31 {
+            steps.extend(live_audit_episode(rng));
+        }
         let (first, last) = (rng.random_range(1..6), rng.random_range(1..6));
         steps.extend(trouble(rng, first));
         if setup.has_target_cluster || rng.random_bool(0.1) {
@@ -85,8 +88,53 @@ impl Sequence {
         if matches!(seed % 16, 3 | 4 | 15) {
             add_detectors(rng, &mut steps);
         }
+        if seed % 20 == 1 || seed % 40 == 31 {
+            steps.extend(blind_episode(rng));
+        }
         Sequence { setup, steps }
     }
+}
+
+/// No snapshot confirms the log for so long that the audit reads the cluster.
+fn live_audit_episode(rng: &mut StdRng) -> Vec<Step> {
+    vec![
+        Step::Snapshot,
+        Step::Write(rng.random()),
+        Step::Flush,
+        Step::Days(9),
+        pick(rng, [Step::LiveAuditJob, Step::LiveAuditOfHiddenCommit]),
+    ]
+}
+
+/// The same times are read before, during and after an interval in which a detector is blind.
+fn blind_episode(rng: &mut StdRng) -> Vec<Step> {
+    let reader = pick(rng, [Reader::Restore, Reader::Scan, Reader::Library]);
+    let (latest, again) = (
+        Step::Read(reader, Time::End),
+        Step::Read(reader, Time::Again),
+    );
+    let mut other_step = || {
+        let truncation = Step::Run(truncation(rng));
+        let derivation = Step::Run(Command::MakeBase(Time::End));
+        pick(
+            rng,
+            [
+                Step::Snapshot,
+                Step::Gaps,
+                Step::ReleasedCoordinator,
+                truncation,
+                derivation,
+            ],
+        )
+    };
+    let (during, after) = (other_step(), other_step());
+    let end = pick(rng, [Step::EndBlindness, Step::WithdrawBlindness]);
+
+    let mut steps = vec![Step::Flush, latest, Step::BeginBlindness, again];
+    steps.extend([Step::Write(rng.random()), during, Step::Flush]);
+    steps.extend([latest, end, again]);
+    steps.extend([Step::Flush, after, Step::Flush, latest]);
+    steps
 }
 
 /// Audits, a finding that a released version drops from the catalog, and a loss that only the check of the latest state can report.
@@ -511,7 +559,7 @@ fn truncation(rng: &mut StdRng) -> Command {
     }
 }
 
-fn time(rng: &mut StdRng) -> Time {
+pub(crate) fn time(rng: &mut StdRng) -> Time {
     if rng.random_bool(0.4) {
         Time::End
     } else {

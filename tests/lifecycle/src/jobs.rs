@@ -10,6 +10,7 @@ use pitr_archive::sorted::SortedReport;
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
 use pitr_format::Ts;
+use pitr_foundation::cluster::Cluster;
 use pitr_foundation::ranges::{self, RawRange};
 use pitr_jobs::{Audit, Completeness, Host, Job, Load, Snapshots, SourceCluster, Workspace};
 use pitr_operations::snapshot::backup::SnapshotReport;
@@ -41,6 +42,8 @@ pub(crate) struct ModelHost {
     pub requested_after: Option<Ts>,
     /// The stores take the snapshot when the job has returned.
     pub is_snapshot_requested: AtomicBool,
+    /// Only the live audit has one.
+    pub cluster: Option<Cluster>,
 }
 
 impl ModelHost {
@@ -79,6 +82,7 @@ impl World {
             tables: self.tables.clone(),
             requested_after: None,
             is_snapshot_requested: AtomicBool::new(false),
+            cluster: None,
         }
     }
 
@@ -189,6 +193,10 @@ impl World {
 impl SourceCluster for ModelHost {
     fn cluster_id(&self) -> u64 {
         CLUSTER_ID
+    }
+
+    fn cluster(&self) -> Option<Cluster> {
+        self.cluster.clone()
     }
 
     async fn now(&self) -> Result<Ts, Failure> {

@@ -8,15 +8,18 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod answers;
+mod blindness;
 mod cluster;
 mod commands;
 mod copy;
 mod counts;
 mod damage_scope;
+pub mod embedded;
 mod encryption;
 mod faults;
 mod generate;
 mod jobs;
+mod live_audit;
 pub mod map_target;
 mod model;
 mod oracle;
@@ -73,7 +76,7 @@ pub enum Invariant {
     RetentionConverges,
     /// Soon after the last fault, no job fails, small objects are intact again, and the snapshots confirm the log.
     JobsConverge,
-    /// The catalog has every loss that no object shows: lost history at once, and a hidden commit after the next snapshot.
+    /// The catalog has every loss that no object shows: lost history and a blind detector at once, and a hidden commit after the next snapshot.
     LossesAreRecorded,
 }
 

@@ -110,6 +110,10 @@ pub(crate) struct Oracle {
     pub bypasses: Vec<(Bypass, Interval)>,
     /// Where TiKV's log has no valid seal.
     pub unsealed: Vec<Interval>,
+    /// Where a range delete would not have been noticed, in ascending order.
+    pub blind: Vec<Interval>,
+    /// When the audit has last read the cluster.
+    pub last_live_audit: Ts,
     /// The last checkpoint that was written.
     pub log_end: Option<Ts>,
     /// Users have given up all earlier times.
@@ -164,6 +168,14 @@ impl Oracle {
             .map(|base| self.quality(base, keys, time, faults))
             .min()
             .unwrap_or(Quality::Refused)
+    }
+
+    /// Whether every restore of `time` applies a part of the log during which a detector was blind.
+    pub fn needs_blind_log(&self, time: Ts) -> bool {
+        let bases = self.bases.iter().map(|base| base.at);
+        let newest = bases.filter(|at| *at <= time).max().unwrap_or_default();
+        let applied = Interval::new(newest, time);
+        self.blind.iter().any(|times| times.overlaps(applied))
     }
 
     /// The quality of everything that the cluster commits from now on, in an undamaged archive.
@@ -266,8 +278,8 @@ impl Oracle {
     }
 
     fn proof(&self, base: &Base, time: Ts, faults: &Faults) -> Quality {
-        let mut unsealed = self.unsealed.iter().chain(&faults.seals);
-        if unsealed.any(|times| times.overlaps(Interval::new(base.at, time))) {
+        let mut unproven = self.unsealed.iter().chain(&faults.seals).chain(&self.blind);
+        if unproven.any(|times| times.overlaps(Interval::new(base.at, time))) {
             Quality::Unproven
         } else {
             Quality::Exact

@@ -27,6 +27,14 @@ impl Process {
         }
     }
 
+    /// The environment of a writer of the log.
+    pub fn writer_env(self: &Arc<Self>) -> pitr_observer::Env {
+        let registry = prometheus::Registry::new();
+        let mut env = pitr_observer::Env::with_registry(&registry, 64 << 20).unwrap();
+        (env.spawner, env.random) = (self.clone(), self.clone());
+        env
+    }
+
     /// Runs `work`, and the workers whenever it waits.
     pub async fn drive<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);

@@ -209,7 +209,8 @@ impl World {
                     return Invariant::NoFalseAlarm.violated(what());
                 }
                 // The product may have a proof where the model does not require one.
-                if quality < expected && expected > Quality::Unproven {
+                let is_certain = expected > Quality::Unproven || oracle.needs_blind_log(at);
+                if quality < expected && is_certain {
                     return Invariant::RestorableIsRestored.violated(what());
                 }
             }

@@ -338,13 +338,9 @@ impl World {
         };
         match recording.await {
             Ok(true) => {
-                let equal_at = match self.model.oracle.clean_snapshot(compared) {
-                    Some(base) if !self.was_harmed && !base.is_expired => base.at,
-                    _ => self.start,
-                };
                 self.change_unlogged(
                     Bypass::LostTransaction(compared),
-                    Interval::new(equal_at, now),
+                    self.times_of_difference(compared, now),
                     at,
                     Some(at.to_string()),
                 );
@@ -356,6 +352,15 @@ impl World {
             }
             Err(failure) => self.check_failure(&failure),
         }
+    }
+
+    /// The interval in which a comparison with the cluster, which has ended `now`, can locate a difference.
+    pub(crate) fn times_of_difference(&self, compared: Ts, now: Ts) -> Interval {
+        let equal_at = match self.model.oracle.clean_snapshot(compared) {
+            Some(base) if !self.was_harmed && !base.is_expired => base.at,
+            _ => self.start,
+        };
+        Interval::new(equal_at, now)
     }
 
     async fn record(&self, change: UnloggedChange) -> bool {

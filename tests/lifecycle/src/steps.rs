@@ -245,6 +245,16 @@ pub enum Step {
     SnapshotJob,
     /// The job that compares the snapshots of the cluster with the log, once the newest one is old enough.
     AuditJob,
+    /// After a flush, the same job reads the cluster, if nothing has confirmed the log for more than eight days. This runs in real time.
+    LiveAuditJob,
+    /// The same after a commit that the log has missed.
+    LiveAuditOfHiddenCommit,
+    /// The coordinator records that it cannot read the metrics of the store.
+    BeginBlindness,
+    /// It reads them again, after the store has restarted.
+    EndBlindness,
+    /// It reads them again from the same process, whose counters cover the interval.
+    WithdrawBlindness,
     /// The job that looks for gaps, between two checks of the whole archive. Then the latest time that `status` offers is restored.
     LatestCheckJob,
     /// A released version writes the catalog, without the members that it does not know.

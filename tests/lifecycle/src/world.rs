@@ -238,7 +238,10 @@ impl World {
             if request.is_some_and(|request| request.is_other_archive) {
                 self.other.get_or_insert_with(World::other_task);
             }
-            let (runtime, limit) = self.runtime_for(uses_target);
+            let (runtime, limit) = match step {
+                Step::LiveAuditJob | Step::LiveAuditOfHiddenCommit => real_time(),
+                _ => self.runtime_for(uses_target),
+            };
             let before = self.observe(*step);
             runtime.block_on(in_time(
                 format!("{step:?}"),
@@ -277,8 +280,7 @@ impl World {
         }
         let start = || ClusterTarget::start(self.dir.path());
         self.target.cluster.get_or_insert_with(start);
-        let runtime = Builder::new_current_thread().enable_all().build();
-        (Rc::new(runtime.unwrap()), HANG_IN_REAL_TIME)
+        real_time()
     }
 
     /// An archive that has other data at every time of the first one.
@@ -357,6 +359,11 @@ impl World {
             | Step::ResumeSnapshot
             | Step::SnapshotJob
             | Step::AuditJob
+            | Step::LiveAuditJob
+            | Step::LiveAuditOfHiddenCommit
+            | Step::BeginBlindness
+            | Step::EndBlindness
+            | Step::WithdrawBlindness
             | Step::LatestCheckJob
             | Step::FindUncapturedKey
             | Step::FindDifference
@@ -422,6 +429,14 @@ impl World {
             Step::ResumeSnapshot => Box::pin(self.resume_snapshot()).await,
             Step::SnapshotJob => return Box::pin(self.run_snapshot_job()).await,
             Step::AuditJob => return Box::pin(self.run_audit_job()).await,
+            Step::LiveAuditJob | Step::LiveAuditOfHiddenCommit => {
+                let hides_commit = step == Step::LiveAuditOfHiddenCommit;
+                return Box::pin(self.run_live_audit_job(hides_commit)).await;
+            }
+            Step::BeginBlindness => return Box::pin(self.begin_blindness()).await,
+            Step::EndBlindness | Step::WithdrawBlindness => {
+                return Box::pin(self.end_blindness(step == Step::EndBlindness)).await;
+            }
             Step::LatestCheckJob => return Box::pin(self.run_latest_check_job()).await,
             Step::ReleasedCoordinator => self.storage.contents().rewrite_catalog_as_released(),
             Step::LoseLogFile => Box::pin(self.lose_log_file()).await,
@@ -443,6 +458,12 @@ impl World {
         self.times.push(now);
         now
     }
+}
+
+/// The runtime of a step that talks to a cluster, and after how long that hangs.
+fn real_time() -> (Rc<Runtime>, Duration) {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    (Rc::new(runtime.unwrap()), HANG_IN_REAL_TIME)
 }
 
 pub(crate) async fn in_time(

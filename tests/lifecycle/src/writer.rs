@@ -8,8 +8,8 @@ use pitr_format::cipher::SliceCipher;
 use pitr_format::write_cf::WriteRecord;
 use pitr_format::{Cf, EncodedKey, EncodedRange, KvRecord, OpKind, RecordBatch, Ts};
 use pitr_observer::{
-    Env, FlushTable, Flusher, FlusherConfig, Observer, ObserverConfig, ObserverHandle,
-    ProgressSink, Publisher, PublisherConfig, RegionMeta, SinkError, SourceEvent,
+    FlushTable, Flusher, FlusherConfig, Observer, ObserverConfig, ObserverHandle, ProgressSink,
+    Publisher, PublisherConfig, RegionMeta, SinkError, SourceEvent,
 };
 use pitr_storage::SharedStorage;
 
@@ -71,8 +71,7 @@ impl Writer {
         claim: u64,
         cipher: Option<SliceCipher>,
     ) -> Result<Self, Box<dyn Error>> {
-        let mut env = Env::with_registry(&prometheus::Registry::new(), 64 << 20)?;
-        (env.spawner, env.random) = (process.clone(), process.clone());
+        let env = process.writer_env();
         let config = PublisherConfig {
             task: "model".to_owned(),
             store_id: 1,

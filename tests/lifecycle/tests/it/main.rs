@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod catalog;
+mod detectors;
 mod losses;
 mod seals;
 mod second_copies;

@@ -4,9 +4,10 @@ use std::ops::Range;
 use std::panic::catch_unwind;
 use std::time::{Duration, Instant};
 
-use pitr_lifecycle::{Bug, Counts, Invariant, Sequence, run, shrink};
+use pitr_lifecycle::{Bug, Counts, Invariant, Sequence, embedded, run, shrink};
 
 const QUICK_SEEDS: Range<u64> = 0..500;
+const EMBEDDED_SEEDS: u64 = 8;
 /// So many sequences are enough for each kind of step to have an effect.
 const REPRESENTATIVE: usize = 250;
 const PROGRESS_INTERVAL: usize = 1000;
@@ -96,6 +97,15 @@ fn the_sequences_that_once_failed_hold() {
     ] {
         assert!(run_seed(seed, Duration::ZERO).is_some());
     }
+}
+
+#[test]
+fn the_sequences_of_an_embedded_log_hold() {
+    let mut counts = Counts::default();
+    for seed in 0..EMBEDDED_SEEDS {
+        counts.add(embedded::run(seed).unwrap_or_else(|found| panic!("seed {seed}: {found:?}")));
+    }
+    assert!(counts.exact > counts.refused, "{counts}");
 }
 
 /// Injects a bug, and expects one of the quick seeds to violate the invariant. `likely_seed` is tried first, which only saves time.

@@ -1,0 +1,111 @@
+//! The audit reads the cluster if no snapshot has confirmed the log for long. A playground with the keys of the model is that cluster.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use pitr_cluster::tls::Security;
+use pitr_format::Ts;
+use pitr_format::claim::{self, Claim};
+use pitr_format::key_version::KeyVersion;
+use pitr_foundation::cluster::Cluster;
+use pitr_foundation::time;
+use pitr_jobs::Audit;
+use pitr_playground::{Playground, PlaygroundConfig};
+use tokio::task::spawn_blocking;
+
+use crate::copy::claim_of;
+use crate::oracle::{Bypass, Quality};
+use crate::steps::Sealing;
+use crate::world::{CLUSTER_ID, DAY_MS};
+use crate::{Violation, World};
+
+/// The manual promises a comparison after so long.
+const LIVE_PERIOD_MS: u64 = 8 * DAY_MS;
+
+impl World {
+    /// Only a restore shows what the job has done: it must report a hidden commit, and nothing else.
+    pub(crate) async fn run_live_audit_job(&mut self, hides_commit: bool) -> Result<(), Violation> {
+        if !self.is_live_audit_due() {
+            return Ok(());
+        }
+
+        let at = self.tick();
+        Box::pin(self.flush(Sealing::AtOnce)).await;
+        let compared = self.checkpoint;
+        if compared < at {
+            return Ok(());
+        }
+
+        let bypass = Bypass::LostTransaction(compared);
+        if hides_commit {
+            let value = at.to_string().into_bytes();
+            self.model.set(bypass.keys()[0].as_bytes(), at, Some(value));
+        }
+
+        let dir = tempfile::tempdir_in(self.temp_dir()).unwrap();
+        let mut config = PlaygroundConfig::new(dir.path());
+        config.cluster_id = Some(CLUSTER_ID);
+        let delay_ms = time::local_now().physical_ms() - self.tick().physical_ms();
+        config.clock_delay_ms.store(delay_ms, Relaxed);
+        let playground = Playground::start(config).unwrap();
+
+        let mut host = self.host();
+        host.cluster = Some(self.load_cluster(&playground).await);
+        let ended = host.run_until_idle(Audit::new(Duration::ZERO, true)).await;
+
+        // The clock of the playground has run in real time.
+        self.now_ms = playground.timestamp().unwrap().physical_ms();
+        let now = self.tick();
+        spawn_blocking(move || playground.shutdown()).await.unwrap();
+        if let Err(failure) = ended {
+            return self.check_failure(&failure);
+        }
+
+        self.model.oracle.last_live_audit = now;
+        if hides_commit {
+            let times = self.times_of_difference(compared, now);
+            self.model.oracle.bypasses.push((bypass, times));
+        }
+        self.probe(compared).await.map(drop)
+    }
+
+    /// A known defect would explain any difference, and the playground cannot imitate the PD of a cluster that had a clone.
+    fn is_live_audit_due(&self) -> bool {
+        let oracle = &self.model.oracle;
+        let snapshots = oracle.bases.iter().map(|base| base.at);
+        let confirmed = snapshots.fold(self.start.max(oracle.last_live_audit), Ts::max);
+
+        confirmed.physical_ms() + LIVE_PERIOD_MS < self.now_ms
+            && oracle.future() < Quality::Inexact
+            && !self.was_harmed
+            && !self.copy_history.has_forked
+    }
+
+    /// Gives the playground the keys at the checkpoint, and the claim on the archive.
+    async fn load_cluster(&self, playground: &Playground) -> Cluster {
+        let pd = vec![playground.pd_addr().to_string()];
+        let cluster = Cluster::connect(&pd, &Security::default()).await.unwrap();
+
+        let versions: Vec<_> = self
+            .model
+            .versions_at(self.checkpoint)
+            .map(|(key, commit_ts, value)| KeyVersion {
+                key: key.into(),
+                value: Some(value.into()),
+                start_ts: commit_ts.prev(),
+                commit_ts,
+            })
+            .collect();
+        cluster.kv().put_versions(&versions, || true).await.unwrap();
+
+        if self.is_written_by_tikv {
+            let own = Claim {
+                pd,
+                ..claim_of(self.start, true)
+            };
+            let encoded = claim::encode(&own).unwrap();
+            self.storage.contents().set(&claim::path(1), encoded);
+        }
+        cluster
+    }
+}
