@@ -80,7 +80,7 @@ pub(crate) async fn checked(
     let known = kept.map_or(Ts::ZERO, |kept| Ts::new(kept.checkpoint));
     let own = own_checkpoint(tasks, task).await?;
     let known = known.max(own.unwrap_or(Ts::ZERO));
-    stored.compare_with_pd(tasks, storage, task, known).await?;
+    stored.compare_with_pd(tasks, task, known).await?;
     let reached = stored.reached();
     if kept.is_some_and(|kept| kept.is_forked(Ts::new(task.info.start_ts))) {
         return Err(forked(uri, reached, known));

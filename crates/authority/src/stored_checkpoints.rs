@@ -2,14 +2,13 @@
 //!
 //! They have no checksum, and one that is ahead of PD ends the log for good ([`history`](crate::history)). So such a value counts only
 //! if it is possible at all, and is not what PD has recorded with one wrong bit. A rollback may cause the same difference by chance, so
-//! the value does count if other objects confirm it.
+//! the value does count if another store has it too.
 
 use bytes::Bytes;
 use pitr_archive::catalog;
-use pitr_archive::open::{flushed_since, is_flipped, is_impossible_checkpoint};
+use pitr_archive::open::{is_flipped, is_impossible_checkpoint};
 use pitr_cluster::tasks::{Task, TaskRegistry};
 use pitr_env::SystemClock;
-use pitr_format::object_name::MetaName;
 use pitr_format::{Ts, checkpoint_ts, object_name};
 use pitr_storage::{SharedStorage, StorageErrorKind};
 
@@ -90,7 +89,6 @@ impl StoredCheckpoints {
     pub(crate) async fn compare_with_pd(
         &mut self,
         tasks: &TaskRegistry,
-        storage: &SharedStorage,
         task: &Task,
         known: Ts,
     ) -> Result<(), AuthorityError> {
@@ -112,7 +110,7 @@ impl StoredCheckpoints {
                 .flatten()
                 .any(|recorded| is_flipped(ts.get(), recorded.get()));
             let is_repeated = values.iter().filter(|other| **other == ts).count() > 1;
-            if is_suspect && !is_repeated && !has_changes_between(storage, known, ts).await? {
+            if is_suspect && !is_repeated {
                 object.ts = None;
             }
         }
@@ -149,23 +147,6 @@ impl StoredCheckpoints {
         }
         Ok(())
     }
-}
-
-/// Whether the log reaches `ts`, and may have changes up to it that a cluster which was set back to `known` has lost.
-async fn has_changes_between(
-    storage: &SharedStorage,
-    known: Ts,
-    ts: Ts,
-) -> Result<bool, AuthorityError> {
-    // A flush lies between a time and its record in PD, so the cluster has the commits of that millisecond.
-    if ts.physical_ms() == known.physical_ms() {
-        return Ok(false);
-    }
-
-    let paths = flushed_since(storage, known).await?;
-    let names = || paths.iter().filter_map(|path| MetaName::parse(path).ok());
-    Ok(names().any(|name| name.flush_ts.max(name.max_ts) >= ts)
-        && names().any(|name| name.may_have_records_after(known) && name.min_ts <= ts))
 }
 
 /// The checkpoint that the store of this object last reported to PD.

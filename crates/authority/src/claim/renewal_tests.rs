@@ -176,7 +176,7 @@ async fn undecodable_records_in_pd_do_not_keep_a_cluster_from_its_archive() {
 }
 
 #[tokio::test]
-async fn a_rollback_by_one_bit_is_a_fork_if_another_store_or_a_flush_confirms_it() {
+async fn a_rollback_by_one_bit_is_a_fork_only_if_another_store_confirms_it() {
     for is_flushed in [false, true] {
         let logged = Logged::new().await;
         let known = logged.checkpoint;
@@ -184,6 +184,7 @@ async fn a_rollback_by_one_bit_is_a_fork_if_another_store_or_a_flush_confirms_it
         assert_eq!((ahead.get() ^ known.get()).count_ones(), 1);
         logged.put_checkpoint(ahead).await;
         if is_flushed {
+            // A busy log always has flushes beyond its checkpoint.
             let name = MetaName {
                 flush_ts: ahead.next(),
                 store_id: Some(1),
@@ -201,7 +202,7 @@ async fn a_rollback_by_one_bit_is_a_fork_if_another_store_or_a_flush_confirms_it
 
         let refused = logged.renew_as_owner().await.err();
         let is_fork = matches!(refused, Some(AuthorityError::Forked { .. }));
-        assert!(is_fork, "{is_flushed}");
+        assert_eq!(is_fork, !is_flushed);
     }
 }
 
