@@ -338,11 +338,14 @@ pub(super) async fn rewrite_missing(archive: &Archive) -> Result<Vec<(String, bo
             continue;
         }
 
-        let is_written = storage.put_new(&path, encode(hold).into()).await.is_ok();
+        // The object would bring back a pin that is released before or while it is written.
+        let read_catalog = || pitr_archive::catalog::read(storage.as_ref(), clock);
+        if !read_catalog().await?.catalog.holds.contains(hold) {
+            continue;
+        }
 
-        // The pin may have been released since the archive was opened, and the object would bring it back.
-        let current = pitr_archive::catalog::read(storage.as_ref(), clock).await?;
-        if current.catalog.holds.contains(hold) {
+        let is_written = storage.put_new(&path, encode(hold).into()).await.is_ok();
+        if read_catalog().await?.catalog.holds.contains(hold) {
             missing.push((path, is_written));
         } else if is_written {
             storage.delete(&path).await?;

@@ -52,7 +52,8 @@ struct Content {
     locked_at: String,
     locker_host: String,
     locker_pid: u32,
-    /// Base64, as BR reads it.
+    /// Base64, as BR reads it. Older versions of BR do not write it.
+    #[serde(default)]
     txn_id: String,
     hint: String,
     /// RFC 3339. BR writes the year 1 where there is no end.
@@ -526,6 +527,10 @@ mod tests {
 
     #[tokio::test]
     async fn an_intact_lock_of_br_never_expires() {
+        let older =
+            r#"{"locked_at":"2024-01-01T00:00:00Z","locker_host":"a","locker_pid":1,"hint":""}"#;
+        assert!(serde_json::from_str::<Content>(older).is_ok());
+
         for expire_at in ["", "0001-01-01T00:00:00Z"] {
             let storage = storage();
             put(&storage, lock::TRUNCATING, expire_at).await;
