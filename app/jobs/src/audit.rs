@@ -29,6 +29,8 @@ const MIN_SETTLING_TIME: Duration = Duration::from_secs(300);
 pub struct Audit {
     settling_time: Duration,
     may_read_cluster: bool,
+    /// Retention has deleted what a `verify live` was reading, so it must wait for later ones.
+    was_overtaken: bool,
 }
 
 impl Audit {
@@ -37,6 +39,7 @@ impl Audit {
         Audit {
             settling_time: MIN_SETTLING_TIME.max(2 * unlogged_check_interval),
             may_read_cluster,
+            was_overtaken: false,
         }
     }
 }
@@ -65,7 +68,15 @@ impl<H: Host> Job<H> for Audit {
         {
             let archive = storage.clone();
             let verifying = move |workspace| verify_live(archive, cluster, workspace);
-            let verified = host.execute(Load::Throttled, verifying).await;
+            let load = if self.was_overtaken {
+                Load::Data
+            } else {
+                Load::Throttled
+            };
+
+            let verified = host.execute(load, verifying).await;
+            self.was_overtaken |=
+                matches!(&verified, Err(failure) if failure.code == Code::TruncationRunning);
             host.report_verifications(last_runs::read(&storage).await?);
             verified?;
         }
@@ -109,7 +120,8 @@ async fn audit_snapshots(
     }
 }
 
-async fn is_live_due(storage: &SharedStorage, now: Ts) -> Result<bool, Failure> {
+/// Returns whether the cluster is to be read. This remains true during that reading.
+pub(crate) async fn is_live_due(storage: &SharedStorage, now: Ts) -> Result<bool, Failure> {
     let catalog = read_catalog(storage).await?;
     let Some(start) = &catalog.start else {
         return Ok(false);

@@ -5,8 +5,10 @@ use std::time::Duration;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_foundation::time;
+use pitr_operations::verification::audit::newest_pending;
 use pitr_timeline::{Timeline, doubts, last_runs};
 
+use crate::audit::is_live_due;
 use crate::{CHECK_INTERVAL, Host, Job, Load};
 
 const INTERVAL: Duration = Duration::from_secs(3600);
@@ -64,6 +66,14 @@ async fn check(timeline: &Timeline, audit_reads_cluster: bool) -> Result<(), Fai
         catalog.audit.examined
     };
     if until <= since || time::lag(until, since) < MAX_AGE {
+        return Ok(());
+    }
+
+    // The audit reports its own failures and delays. It has work to catch up on after an upgrade, and reads a large cluster for days.
+    let is_first_pending =
+        catalog.audit.examined.is_zero() && newest_pending(catalog, Ts::MAX).is_some();
+    if audit_reads_cluster && (is_first_pending || is_live_due(timeline.storage(), log_end).await?)
+    {
         return Ok(());
     }
 
