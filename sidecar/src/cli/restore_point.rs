@@ -355,7 +355,7 @@ impl Args {
     fn delegation(&self) -> Delegation {
         Delegation {
             to_stores: !self.write.send_snapshot,
-            to_workers: !self.no_workers,
+            to_workers: !self.no_workers && self.staging.is_none(),
         }
     }
 
