@@ -94,10 +94,10 @@ impl IndexCache {
         let history = (lineage, info.log_min(), objects);
         let seals = &archive.catalog().seals;
         let losses = seals.losses.iter().filter(|loss| loss.from < until);
-        let findings = archive.catalog().findings().iter();
-        let findings = findings.filter(|finding| finding.from < until);
+        let mut findings = archive.catalog().findings().to_vec();
+        findings.retain(|finding| finding.from < until);
         let changes = (
-            findings.collect::<Vec<_>>(),
+            findings,
             (seals.proves(from, until), losses.collect::<Vec<_>>()),
             &info.migrations,
             bypasses,

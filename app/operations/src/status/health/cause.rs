@@ -13,6 +13,7 @@ use pitr_timeline::last_runs::LastRun;
 use pitr_timeline::recovery_window::{DamagedSnapshot, Defect};
 
 use super::facts::TaskFacts;
+use crate::log::status::is_logged_by_tikv;
 use crate::log::job_reports::{JobSettings, JobStatus};
 use crate::log::status::StoreError;
 use crate::preflight::hazards::Hazard;
@@ -246,7 +247,10 @@ impl Cause<'_> {
 
         match self {
             Cause::Finished => advice!["run ", stop, ", then start a log without an end"],
+            Cause::HistoryLost if is_logged_by_tikv(task.tikvs) => new_log,
             Cause::HistoryLost => advice![command!["log resume", Cluster, "--task-name {name} --accept-gaps"], ": the log continues after the gap, with a new snapshot"],
+            // A plain `log resume` would be refused.
+            Cause::Paused(_) if task.lost_history => Cause::HistoryLost.action(task),
             Cause::Failed(error) if error.is_fork() => new_log,
             Cause::Paused(_) | Cause::Failed(_) => advice!["fix the cause, then run ", resume],
             Cause::WaitsForRestore(_) => "wait for that restore to finish: the log resumes automatically".into(),
