@@ -19,6 +19,8 @@ ROUNDS_PER_TIKV_TARGET = 8
 ROUNDS_PER_TRUNCATION = 6
 # A run goes on after its duration while it lacks something, but not beyond this round.
 LAST_EXTRA_ROUND = 30
+# A snapshot is audited five minutes after it is complete, so a short run sees no audit.
+SECONDS_WITH_AUDIT = 20 * 60
 
 
 class Run:
@@ -130,4 +132,6 @@ class Run:
         gaps = self.product.report("gaps", "-s", self.product.archive, attempts=5)["gaps"]
         if gaps or self.offers.spans[0][1] < last:
             raise Failure(f"the faults have left gaps: `status` offered {self.offers.spans}, and `gaps` reports {gaps}")
+        if self.settings.seconds >= SECONDS_WITH_AUDIT and not deployment.confirmations:
+            raise Failure("the audit has never confirmed the log")
         deployment.check_alive()

@@ -24,9 +24,11 @@ const LIVE_PERIOD: Duration = Duration::from_secs(8 * 24 * 3600);
 const LIVE_RATE: u64 = 32 << 20;
 /// The least time that the coordinator gets to record a range delete or an ingest during a snapshot.
 const MIN_SETTLING_TIME: Duration = Duration::from_secs(300);
+const MIN_PAUSE: Duration = Duration::from_secs(30);
 
 /// The audit of the log.
 pub struct Audit {
+    pause: Duration,
     settling_time: Duration,
     may_read_cluster: bool,
     /// Retention has deleted what a `verify live` was reading, so it must wait for later ones.
@@ -37,10 +39,20 @@ impl Audit {
     /// `unlogged_check_interval` is the time between two checks for range deletes and ingests.
     pub fn new(unlogged_check_interval: Duration, may_read_cluster: bool) -> Self {
         Audit {
+            pause: CHECK_INTERVAL,
             settling_time: MIN_SETTLING_TIME.max(2 * unlogged_check_interval),
             may_read_cluster,
             was_overtaken: false,
         }
+    }
+
+    /// Makes it keep pace with snapshots that are taken at this interval, unless that is zero.
+    #[must_use]
+    pub fn with_snapshot_interval(mut self, interval: Duration) -> Self {
+        if !interval.is_zero() {
+            self.pause = (interval / 4).clamp(MIN_PAUSE, CHECK_INTERVAL);
+        }
+        self
     }
 }
 
@@ -48,7 +60,7 @@ impl<H: Host> Job<H> for Audit {
     const FAILURE: &'static str = "the log was not compared with the cluster";
 
     fn pause(&self) -> Duration {
-        CHECK_INTERVAL
+        self.pause
     }
 
     async fn run(&mut self, host: &H) -> Result<(), Failure> {

@@ -119,6 +119,7 @@ impl JobRunner {
                 config.unlogged_check_interval.get(),
                 !verify_interval.is_zero(),
             )
+            .with_snapshot_interval(config.snapshot_interval_of(task))
         });
         let confirmation = audit
             .is_some()
