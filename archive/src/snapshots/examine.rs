@@ -48,6 +48,8 @@ pub struct Snapshot {
     pub state: SnapshotState,
     /// Of what it was made, if `base make` made it.
     pub derivation: Option<Derivation>,
+    /// Its head, which would show a derivation, is missing.
+    lacks_head: bool,
 }
 
 impl Snapshot {
@@ -57,13 +59,20 @@ impl Snapshot {
         let entry = catalog.snapshot(&self.folder);
         let mut origin =
             Origin::snapshot(self.at, entry.map_or(Ts::ZERO, |entry| entry.read_until));
-        if let Some(derivation) = &self.derivation {
+
+        // Without its head, only the catalog shows that a snapshot has read the cluster.
+        let may_be_derived = self.lacks_head && origin.read_until.is_zero();
+        let began_with = match &self.derivation {
+            Some(derivation) => Some(derivation.began_with),
+            None => may_be_derived.then_some(self.at),
+        };
+        if let Some(began_with) = began_with {
             // A copy sets `read_until` of a derived snapshot whose predecessors the source had already deleted.
             let is_first_of_source = |at| at == self.at && catalog.copy.is_some();
             let mut earlier = catalog
                 .snapshots
                 .iter()
-                .filter(|entry| entry.at <= derivation.began_with || is_first_of_source(entry.at));
+                .filter(|entry| entry.at <= began_with || is_first_of_source(entry.at));
             let start = archive
                 .info
                 .backup_meta
@@ -71,6 +80,9 @@ impl Snapshot {
                 .map_or(Ts::ZERO, |head| head.start_ts);
             let of_cluster = earlier.rfind(|entry| !entry.read_until.is_zero());
             origin.based_on = of_cluster.map_or(start, |entry| entry.at);
+        }
+
+        if let Some(derivation) = &self.derivation {
             // Only logs that TiKV writes have seals, and they have every key.
             let is_sealed = (catalog.seals.from..=catalog.seals.until).contains(&self.at);
             origin.may_lack_r_keys = !derivation.proves_r_keys && !is_sealed;
@@ -253,6 +265,7 @@ async fn examine_one(
     sizes: &HashMap<&str, u64>,
 ) -> Result<Snapshot, StorageError> {
     let (mut bytes, mut derivation) = (0, None);
+    let mut lacks_head = false;
     let state = match FileList::of_archive(archive, &folder).await {
         Err(ListError::Missing(_)) => {
             // A removal on purpose takes the head too.
@@ -274,6 +287,7 @@ async fn examine_one(
                 ),
                 _ => {
                     let head = Head::read(archive.storage(), &folder).await;
+                    lacks_head = matches!(head, Ok(None));
                     derivation = head
                         .iter()
                         .flatten()
@@ -289,6 +303,7 @@ async fn examine_one(
         bytes,
         state,
         derivation,
+        lacks_head,
     })
 }
 

@@ -85,6 +85,30 @@ impl Protected {
 }
 
 #[test]
+fn a_derived_snapshot_that_has_lost_its_head_does_not_pass_for_one_of_the_cluster() {
+    let scene = Protected::start("");
+    scene.hidden.put(b"a0", b"lost");
+    let lost = scene.client.now();
+    scene.client.put(b"logged", b"1");
+    scene.cluster.wait_checkpoint(scene.client.now());
+
+    let url = scene.archive.url();
+    let derived = tikv_pitr(&["base", "make", "-s", &url, "--json"]).json();
+    let heads = ["bases", "tikv-pitr/bases"].map(|folder| {
+        let head = format!("{folder}/{}/tikv-pitr/snapshot.json", derived["at"]["tso"]);
+        std::fs::remove_file(scene.archive.dir().join(head))
+    });
+    assert!(heads.iter().any(Result::is_ok), "{derived}");
+
+    scene.snapshot();
+    scene.wait_for("the difference is found", |task| {
+        task["difference"].is_string()
+    });
+    scene.verify(lost).fails_with(23, &["differ"]);
+    scene.sidecar.stop();
+}
+
+#[test]
 fn a_snapshot_confirms_a_complete_log_and_exposes_one_that_lacks_transactions() {
     let scene = Protected::start("");
     scene.client.put(b"logged", b"1");

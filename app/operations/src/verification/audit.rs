@@ -76,7 +76,9 @@ fn next_snapshot(timeline: &Timeline, inventory: &Inventory) -> Option<Origin> {
     let examined = archive.catalog().audit.examined;
     let mut pending = inventory
         .usable()
-        .filter(|snapshot| snapshot.derivation.is_none() && snapshot.at > examined);
+        .filter(|snapshot| snapshot.derivation.is_none() && snapshot.at > examined)
+        // A derived snapshot that has lost its head would confirm the log that it was made from.
+        .filter(|snapshot| snapshot.origin(archive).based_on == snapshot.at);
 
     // The first audit of an older archive does not read all of its snapshots.
     let next = if examined.is_zero() {
