@@ -14,8 +14,8 @@ HIDDEN_SOURCE = 1 << 16
 STEP_MS = 11 * 60 * 1000
 
 
-def advance_clock(pd: str, now: int) -> None:
-    ahead = json.dumps({"tso": str(now + (STEP_MS << 18))}).encode()
+def advance_clock(pd: str, now: int, step_ms: int = STEP_MS) -> None:
+    ahead = json.dumps({"tso": str(now + (step_ms << 18))}).encode()
     urllib.request.urlopen(f"http://{pd}/pd/api/v1/admin/reset-ts", ahead, timeout=ANSWER_SECONDS).close()
 
 
