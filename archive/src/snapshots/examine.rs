@@ -57,11 +57,11 @@ impl Snapshot {
     pub fn origin(&self, archive: &Archive) -> Origin {
         let catalog = archive.catalog();
         let entry = catalog.snapshot(&self.folder);
-        let mut origin =
-            Origin::snapshot(self.at, entry.map_or(Ts::ZERO, |entry| entry.read_until));
+        let read_until = entry.map_or(Ts::ZERO, |entry| entry.read_until);
+        let mut origin = Origin::snapshot(self.at, read_until);
 
         // Without its head, only the catalog shows that a snapshot has read the cluster.
-        let may_be_derived = self.lacks_head && origin.read_until.is_zero();
+        let may_be_derived = self.lacks_head && read_until.is_zero();
         let began_with = match &self.derivation {
             Some(derivation) => Some(derivation.began_with),
             None => may_be_derived.then_some(self.at),
