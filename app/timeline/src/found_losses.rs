@@ -1,7 +1,7 @@
 //! Records the losses in the log that a reader finds, so that monitoring stops offering the times that need those objects.
 
 use pitr_archive::Damage;
-use pitr_archive::inventory::gaps::last_dependent_commit;
+use pitr_archive::inventory::gaps::{last_dependent_commit, oldest_record};
 use pitr_archive::open::meta_paths;
 use pitr_archive::verdict::Verdict;
 use pitr_failure::{Code, Failure};
@@ -42,9 +42,10 @@ impl Timeline {
             .iter()
             .all(|known| known.log_until.is_zero())
             && let Ok(Some(mut check)) = LastCheck::read(self.storage()).await
-            && let Some((_, up_to)) = check.damaged_interval()
+            && let Some((after, up_to)) = check.damaged_interval()
         {
-            check.damaged_time = Some((0, up_to.max(log_until.get())));
+            let after = after.min(oldest_record(object).prev().get());
+            check.damaged_time = Some((after, up_to.max(log_until.get())));
             return last_proof::replace(self.storage(), &check).await;
         }
         let found = DamagedObject {

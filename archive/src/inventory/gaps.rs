@@ -235,8 +235,8 @@ pub fn last_dependent_commit(object: &str, metas: &[MetaName]) -> Option<Ts> {
     )
 }
 
-/// Zero if the name does not show it.
-fn oldest_record(object: &str) -> Ts {
+/// Returns the oldest record of a log file or a meta; zero if its name does not show it.
+pub fn oldest_record(object: &str) -> Ts {
     let of_meta = MetaName::parse(object).ok().map(|name| name.min_ts);
     of_meta.or(oldest_change(object)).unwrap_or_default()
 }
