@@ -9,9 +9,10 @@ use pitr_archive::verdict::{self, Cause, Facts, Gap};
 use pitr_archive::{Archive, Damage};
 use pitr_failure::restore::plan_failure;
 use pitr_failure::{Code, Failure, advice, command};
-use pitr_format::EncodedRange;
+use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::raw_keys;
 use pitr_foundation::ranges::{self, RawRange};
+use pitr_foundation::time::Point;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::{Plan, Window};
 
@@ -46,6 +47,28 @@ pub struct ChosenLog {
     planned: Option<JudgedPlan>,
 }
 
+/// Returns whether the log is read as far as its metadata proves it, because its newest checkpoint is lost.
+async fn reads_past_checkpoint(
+    archive: &Archive,
+    when: &When,
+    policy: &Policy,
+) -> Result<bool, Failure> {
+    // A fixed time needs only the proof of the log up to it, whereas other times depend on where the log really ends.
+    let log_max = archive.info.log_max;
+    let is_later = match when.point {
+        Some(Point::Tso(time)) => Some(time) > log_max,
+        Some(Point::Instant(ms)) => Some(ms) > log_max.map(Ts::physical_ms),
+        _ => false,
+    };
+    let needs_damaged = is_later && !archive.info.bad_checkpoints.is_empty();
+
+    // A repair may have added the older checkpoint of a copy, with which none seems to be lost.
+    if needs_damaged && archive.catalog().copy.is_none() {
+        return Ok(true);
+    }
+    Ok((needs_damaged || policy.accept_gaps) && checkpoint::lost_end(archive).await?.is_some())
+}
+
 impl ChosenLog {
     /// Resolves the moment, and chooses the snapshot with which a restore to it begins.
     pub async fn of(
@@ -55,12 +78,8 @@ impl ChosenLog {
         policy: &Policy,
     ) -> Result<Self, Failure> {
         let mut timeline = timeline.clone();
-        // A fixed time needs only the proof of the log up to it, whereas other times depend on where the log really ends.
-        let is_absolute = RequestedTime::of(when.point.as_ref()) == RequestedTime::Absolute;
-        let has_bad_checkpoint = !timeline.archive().info.bad_checkpoints.is_empty();
-        let is_extended = (policy.accept_gaps || (is_absolute && has_bad_checkpoint))
-            && !matches!(policy.begin, Begin::After(_))
-            && checkpoint::lost_end(timeline.archive()).await?.is_some();
+        let is_extended = !matches!(policy.begin, Begin::After(_))
+            && reads_past_checkpoint(timeline.archive(), when, policy).await?;
         if is_extended {
             timeline.archive = checkpoint::with_proven_end(timeline.archive()).await?;
         }
