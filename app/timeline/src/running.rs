@@ -151,7 +151,12 @@ impl Standing {
 
     /// What to do about it.
     pub fn action(&self) -> String {
+        let is_replacement = matches!(&self.content, Some(lock) if lock.locker_pid == 0);
         match self.over_at() {
+            Some(end) if is_replacement => format!(
+                "`{}` was damaged, and expires at {end}. If no truncation is running, delete it",
+                self.path
+            ),
             Some(end) => format!(
                 "wait for it to finish. If its machine was lost, `{}` expires at {end}",
                 self.path

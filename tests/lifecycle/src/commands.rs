@@ -547,13 +547,24 @@ fn was_read_from_sorted_part(refusal: &Failure, before: &ModelStorage) -> bool {
 
 /// The lease of a lock runs by the clock of the machine, so the time that passes until its end is written into it.
 pub(crate) fn expire_locks(storage: &ModelStorage) {
+    expire_locks_if(storage, |_| true);
+}
+
+/// Lets the day pass for which the replacement of a damaged lock is valid.
+pub(crate) fn expire_replaced_locks(storage: &ModelStorage) {
+    expire_locks_if(storage, |lock| lock["locker_pid"] == 0);
+}
+
+fn expire_locks_if(storage: &ModelStorage, is_wanted: impl Fn(&Value) -> bool) {
     let mut contents = storage.contents();
     let locks = contents
         .objects
         .iter_mut()
         .filter(|(path, _)| path.starts_with(TRUNCATING));
     for (_, object) in locks {
-        if let Ok(mut lock) = serde_json::from_slice::<Value>(&object.bytes) {
+        if let Ok(mut lock) = serde_json::from_slice::<Value>(&object.bytes)
+            && is_wanted(&lock)
+        {
             lock["expire_at"] = json!("2025-01-01T00:00:00Z");
             object.bytes = lock.to_string().into();
         }

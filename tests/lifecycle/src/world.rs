@@ -22,6 +22,7 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::cluster::ClusterTarget;
+use crate::commands::expire_replaced_locks;
 use crate::copy::{LogState, Original, claim_of};
 use crate::counts::Counts;
 use crate::model::Model;
@@ -258,6 +259,7 @@ impl World {
     pub fn recover(&mut self) -> Result<(), Violation> {
         self.block_on(self.check_verdicts())?;
         self.repair();
+        expire_replaced_locks(&self.storage);
         let (runtime, limit) = self.runtime_for(self.target.cluster.is_some());
         runtime.block_on(in_time(
             "the last restore".to_owned(),

@@ -14,6 +14,7 @@ use pitr_timeline::Begin;
 use super::source::ModelSource;
 use super::{ModelStandby, run_process};
 use crate::answers::{Data, UNLOGGED_WARNING, UNPROVEN_WARNING, require_cause, text_of};
+use crate::commands::expire_replaced_locks;
 use crate::copy::LogState;
 use crate::model::Model;
 use crate::oracle::{Quality, Selection};
@@ -251,7 +252,11 @@ impl World {
         {
             return Ok(flags);
         }
-        // A damaged lock may never expire.
+        if advice.contains("was damaged, and expires") {
+            expire_replaced_locks(&self.storage);
+            return Ok(flags);
+        }
+        // A damaged lock never expires until it is replaced.
         if let Some(lock) = advice
             .split('`')
             .find(|name| name.starts_with("truncating.lock"))

@@ -13,9 +13,9 @@ use pitr_timeline::last_runs::LastRun;
 use pitr_timeline::recovery_window::{DamagedSnapshot, Defect};
 
 use super::facts::TaskFacts;
-use crate::log::status::is_logged_by_tikv;
 use crate::log::job_reports::{JobSettings, JobStatus};
 use crate::log::status::StoreError;
+use crate::log::status::is_logged_by_tikv;
 use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
 
