@@ -43,6 +43,8 @@ impl Timeline {
             .all(|known| known.log_until.is_zero())
             && let Ok(Some(mut check)) = LastCheck::read(self.storage()).await
             && let Some((after, up_to)) = check.damaged_interval()
+            // Joined with an interval that has expired, this one would cover the intact log in between.
+            && up_to > self.info().log_min().get()
         {
             let after = after.min(oldest_record(object).prev().get());
             check.damaged_time = Some((after, up_to.max(log_until.get())));

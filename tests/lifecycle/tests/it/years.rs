@@ -49,6 +49,12 @@ fn protection_and_retention_return_without_a_command() {
     }
 }
 
+#[test]
+fn a_loss_that_has_expired_does_not_widen_the_next_one() {
+    let year = days(false, &[(2, Fault::LostLogFile), (12, Fault::LostLogFile)]);
+    year.run(None).unwrap();
+}
+
 fn assert_found(year: &Year, bug: Bug, invariant: Invariant) {
     let violation = year.run(Some(bug)).unwrap_err();
     assert_eq!(violation.invariant, invariant, "{}", violation.what);
