@@ -554,7 +554,8 @@ impl Sidecar {
 
     /// A sidecar that logs everything there is to log, into a file: a pipe would fill up.
     pub fn start_loud(cluster: &Cluster) -> Self {
-        Self::spawn(cluster, "", &[], "trace", "1s")
+        // The traces of HTTP/2's flow control take so long that on a busy machine no request to PD ends in time.
+        Self::spawn(cluster, "", &[], "trace,h2=debug", "1s")
     }
 
     /// A sidecar that logs everything there is to log into a pipe, and the end of it that nobody reads.
