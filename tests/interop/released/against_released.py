@@ -105,8 +105,8 @@ class WithReleased(unittest.TestCase):
         self.assertEqual(target.scan_digest(ts), expected)
 
     def test_a_standby_gets_the_keys_that_its_sidecar_lost_before_the_upgrade(self):
-        if "0.1.0" in self.place.run(self.released, "--version"):
-            self.skipTest("it needs version 0.2.0")
+        if "0.2.0" not in self.place.run(self.released, "--version"):
+            self.skipTest("it needs version 0.2.0; later ones do not lose those keys")
         source, standby = (Cluster(self.place, name).start() for name in ("source", "standby"))
         archive, client = f"local://{self.place.path('archive')}", TxnClient(source.pd)
         self.place.run(self.released, "log", "start", "-u", source.pd, "--task-name", "demo", "-s", archive)
