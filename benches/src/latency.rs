@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use pitr_storage::{SharedStorage, open_url};
+use pitr_test_support::proxy::{Head, Line, Proxy};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::Result;
 use crate::capture::runtime;
 use crate::check::expect_count;
-use crate::proxy::{Head, Line, Proxy};
 
 const WAYS: [Duration; 2] = [Duration::ZERO, Duration::from_millis(50)];
 /// Bytes a second.

@@ -33,9 +33,6 @@ mod opening;
 mod parallel;
 mod pause;
 mod planning;
-#[allow(dead_code, reason = "the tests use all of it")]
-#[path = "../../storage/tests/it/proxy.rs"]
-mod proxy;
 mod restore;
 mod rows;
 mod sorting;

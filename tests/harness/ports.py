@@ -1,4 +1,4 @@
-"""Ports for servers that a test starts, reserved across processes. `ports.rs` takes the same locks."""
+"""Ports for servers that a test starts, reserved across processes. `tests/support/src/ports.rs` takes the same locks."""
 
 import fcntl
 import os

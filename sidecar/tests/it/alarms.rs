@@ -5,11 +5,11 @@ use std::time::Duration;
 use pitr_cluster::tasks::keys;
 use pitr_format::Ts;
 use pitr_foundation::cluster::pause_key::Pause;
+use pitr_test_support::ports::free_address;
 
 use crate::bucket::nobody;
 use crate::command::tikv_pitr;
 use crate::pauses::Keys;
-use crate::ports::free_address;
 use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
 use crate::troubles::run_gc;
 

@@ -10,11 +10,11 @@ use std::time::Duration;
 use pitr_daemon::config::Config;
 use pitr_daemon::{serve, storage};
 use pitr_storage::fault::{Call, Fault, FaultPlan, FaultyStorage, Rule};
+use pitr_test_support::pd_servers::PdServers;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use crate::pauses::Keys;
-use crate::pd_servers::PdServers;
 use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
 use crate::troubles::assert_restores;
 

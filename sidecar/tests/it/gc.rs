@@ -7,9 +7,9 @@ use pitr_cluster::pd::PdError;
 use pitr_format::Ts;
 use pitr_playground::PlaygroundConfig;
 use pitr_proto::kvrpcpb::ScanLockRequest;
+use pitr_test_support::pd_servers::PdServers;
 
 use crate::pauses::Keys;
-use crate::pd_servers::PdServers;
 use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
 use crate::troubles::assert_restores;
 

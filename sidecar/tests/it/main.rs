@@ -51,11 +51,7 @@ mod parsing;
 mod past_queries;
 mod pasting;
 mod pauses;
-#[path = "../../../tests/interop/launchers/pd_servers.rs"]
-mod pd_servers;
 mod phantoms;
-#[path = "../../../tests/harness/ports.rs"]
-mod ports;
 mod r_keys;
 mod raw_keys;
 mod reader_hazards;

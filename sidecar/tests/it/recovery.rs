@@ -11,13 +11,13 @@ use pitr_foundation::cluster::pause_key::Pause;
 use pitr_proto::backup::StreamBackupError;
 use pitr_proto::pdpb::pd_client::PdClient as PdStub;
 use pitr_proto::pdpb::{RequestHeader, UpdateServiceGcSafePointRequest};
+use pitr_test_support::pd_servers::PdServers;
 use prost::Message;
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use crate::command::tikv_pitr;
 use crate::pauses::Keys;
-use crate::pd_servers::PdServers;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 use crate::troubles::run_gc;
 

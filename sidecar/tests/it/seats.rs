@@ -7,10 +7,10 @@ use bytes::Bytes;
 use pitr_authority::mark::Mark;
 use pitr_authority::seat::{Seat, SeatError, holder_key, holders, last_key};
 use pitr_cluster::etcd::{EtcdClient, op};
+use pitr_test_support::pd_servers::PdServers;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
-use crate::pd_servers::PdServers;
 use crate::system::Cluster;
 
 const STORE: u64 = 7;

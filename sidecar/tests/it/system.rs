@@ -20,11 +20,11 @@ use pitr_proto::kvrpcpb::{
 };
 use pitr_proto::rawkv::tikv_client::TikvClient as RawClient;
 use pitr_proto::tikvpb::tikv_client::TikvClient;
+use pitr_test_support::ports::free_address;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
 use crate::command::{Ran, kill, tikv_pitr};
-use crate::ports::free_address;
 
 /// How long anything may take before a test gives up.
 const PATIENCE: Duration = Duration::from_secs(120);

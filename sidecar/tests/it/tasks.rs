@@ -6,9 +6,9 @@ use pitr_cluster::etcd::EtcdClient;
 use pitr_cluster::tasks::{Task, TaskError, TaskRegistry};
 use pitr_format::Ts;
 use pitr_proto::backup::StreamBackupTaskInfo;
+use pitr_test_support::pd_servers::PdServers;
 
 use crate::command::tikv_pitr;
-use crate::pd_servers::PdServers;
 use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
 
 fn start(cluster: &Cluster, name: &str, archive: &Storage, more: &[&str]) {

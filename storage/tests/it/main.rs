@@ -12,12 +12,9 @@ mod identities;
 mod listings;
 mod local;
 mod network;
-mod proxy;
 mod refusals;
 mod s3;
 mod servers;
 mod shared_folders;
 mod slow_lines;
-#[path = "../../../tests/interop/launchers/storage_servers.rs"]
-mod storage_servers;
 mod wrappers;

@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use pitr_storage::cloud::{CloudOptions, Secret};
 use pitr_storage::{Location, SharedStorage, StorageErrorKind};
+use pitr_test_support::proxy::{Line, Proxy};
+use pitr_test_support::storage_servers::{ENDED_SIGNATURE, KEY, Peer, SIGNATURE, StorageServer};
 
 use crate::clouds::gcs;
 use crate::conformance::conformance;
-use crate::proxy::{Line, Proxy};
-use crate::storage_servers::{ENDED_SIGNATURE, KEY, Peer, SIGNATURE, StorageServer};
 
 const LATENCY: Duration = Duration::from_millis(50);
 

@@ -1,4 +1,4 @@
-"""Starts a real server for a Rust test (`launcher.rs`), so that each server has one launcher.
+"""Starts a real server for a Rust test (`tests/support/src/launcher.rs`), so that each server has one launcher.
 
 It prints one line of JSON with the ports when the server is ready, answers each command on standard input with another line, and kills the
 server when its input ends: also if the test was killed."""

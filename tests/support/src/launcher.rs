@@ -1,4 +1,4 @@
-//! A real server that `serve.py` runs for a test. The commands that start servers exist only there.
+//! A real server that `tests/interop/launchers/serve.py` runs for a test. The commands that start servers exist only there.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -18,11 +18,7 @@ pub struct Launcher {
 impl Launcher {
     /// Starts a server and waits until it is ready. `configure` adds arguments of `serve.py` and variables.
     pub fn start(server: &str, configure: impl FnOnce(&mut Command)) -> Self {
-        let tests = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .ancestors()
-            .map(|folder| folder.join("tests"))
-            .find(|tests| tests.join("interop").is_dir())
-            .unwrap();
+        let tests = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
         let venv = std::env::var_os("PITR_VENV").expect("PITR_VENV is not set: run make setup");
         let folder = tempfile::tempdir().unwrap();
         let mut command = Command::new(Path::new(&venv).join("bin/python"));

@@ -1,11 +1,5 @@
-//! Real PD servers of a test's own: one to three members, in plaintext or with TLS. Included by the test binaries of
-//! `playground` and `sidecar`. Mark a test that uses them with `#[ignore = "needs pd"]`.
-#![allow(dead_code, reason = "each test binary uses its part")]
-
-#[path = "launcher.rs"]
-mod launcher;
-#[path = "../../harness/tls_client.rs"]
-pub mod tls_client;
+//! Real PD servers of a test's own: one to three members, in plaintext or with TLS. Mark a test that uses them with
+//! `#[ignore = "needs pd"]`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -15,7 +9,8 @@ use std::time::{Duration, Instant};
 use pitr_cluster::tls::TlsConfig;
 use serde_json::Value;
 
-use launcher::Launcher;
+use crate::launcher::Launcher;
+use crate::tls_client;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -1,4 +1,4 @@
-//! Addresses for servers that a test starts, reserved across processes. `ports.py` takes the same locks.
+//! Addresses for servers that a test starts, reserved across processes. `tests/harness/ports.py` takes the same locks.
 
 use std::fs::{DirBuilder, File, TryLockError};
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -87,7 +87,7 @@ fn the_python_harness_cannot_reserve_a_port_of_this_process() {
     );
     let asked = std::process::Command::new("python3")
         .args(["-c", &script])
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests"))
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .output()
         .unwrap();
     assert_eq!(asked.stdout, b"[]\n", "{asked:?}");

@@ -1,11 +1,7 @@
 //! Real storage servers of a test's own, each with one bucket. Mark a test that uses them with their names:
 //! `#[ignore = "needs minio, gcs, azurite"]`.
-#![allow(dead_code, reason = "each program that includes it uses its part")]
 
-#[path = "launcher.rs"]
-mod launcher;
-
-use launcher::Launcher;
+use crate::launcher::Launcher;
 
 /// The one bucket that there is.
 pub const BUCKET: &str = "logs";

@@ -1,5 +1,5 @@
 //! A TLS client of rustls alone, which shares nothing with the project's own: for the pages of a real PD,
-//! and for tests of what a server makes of a client. Included with `pd_servers.rs`.
+//! and for tests of what a server makes of a client.
 
 use std::net::TcpStream;
 use std::path::Path;

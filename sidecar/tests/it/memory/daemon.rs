@@ -8,11 +8,11 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use pitr_format::Ts;
+use pitr_test_support::ports::free_address;
 use tempfile::TempDir;
 
 use super::stall;
 use crate::command::kill;
-use crate::ports::free_address;
 use crate::system::{Cluster, section};
 
 /// How long the daemon may take for anything.

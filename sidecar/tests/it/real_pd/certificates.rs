@@ -2,8 +2,8 @@
 
 use pitr_cluster::tls::TlsConfig;
 use pitr_playground::certificates::{Authority, Subject};
+use pitr_test_support::pd_servers::PdServers;
 
-use crate::pd_servers::PdServers;
 use crate::system::{Client, Cluster, Storage, load, wait_until};
 use crate::tls::{Site, page};
 

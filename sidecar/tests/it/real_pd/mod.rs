@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use pitr_cluster::etcd::{EtcdClient, EtcdError};
 use pitr_format::Ts;
+use pitr_test_support::pd_servers::PdServers;
 use tokio::runtime::Runtime;
 
 use crate::command::tikv_pitr;
-use crate::pd_servers::PdServers;
 use crate::system::{Client, Cluster, Sidecar, Storage};
 use load::Load;
 use published::Published;

@@ -9,10 +9,10 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use pitr_playground::{Playground, PlaygroundConfig};
+use pitr_test_support::ports::free_address;
 use tempfile::TempDir;
 
 use super::PATIENCE;
-use crate::ports::free_address;
 
 const DIR: &str = "PITR_ROUNDS_PLAYGROUND_DIR";
 const PD: &str = "PITR_ROUNDS_PLAYGROUND_PD";

@@ -13,10 +13,10 @@ use pitr_playground::{Playground, PlaygroundConfig};
 use pitr_proto::metapb;
 use pitr_proto::pdpb::keyspace_scope::Keyspace;
 use pitr_proto::pdpb::*;
+use pitr_test_support::pd_servers::PdServers;
 use serde_json::{Value, json};
 use tonic::{Code, Response, Status};
 
-use crate::pd_servers::PdServers;
 use crate::real_pd::answer::Asked;
 use crate::real_pd::assert_same;
 

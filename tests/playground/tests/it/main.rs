@@ -19,8 +19,6 @@ mod kv_transcript;
 mod lock_rules;
 mod merges;
 mod pd_rules;
-#[path = "../../../interop/launchers/pd_servers.rs"]
-mod pd_servers;
 mod phantom_locks;
 mod raw;
 mod raw_keys;

@@ -12,9 +12,9 @@ mod several;
 use std::path::{Path, PathBuf};
 
 use pitr_playground::{Playground, PlaygroundConfig};
+use pitr_test_support::pd_servers::PdServers;
 use serde_json::Value;
 
-use crate::pd_servers::PdServers;
 use answer::Asked;
 
 fn file() -> PathBuf {

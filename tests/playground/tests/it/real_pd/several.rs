@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use pitr_proto::metapb::Region;
+use pitr_test_support::pd_servers::PdServers;
 use serde_json::json;
 
 use crate::cluster::Stores;
 use crate::feed::{Feed, MULTIPLEXED, register};
-use crate::pd_servers::PdServers;
 use crate::system::encode;
 
 /// Nothing PD has to learn or to do takes longer.

@@ -10,12 +10,12 @@ use std::process::{Child, Command, Output, Stdio};
 use bytes::Bytes;
 use pitr_cluster::tls::TlsConfig;
 use pitr_playground::certificates::{Issued, in_directory};
+use pitr_test_support::tls_client;
 use rustls::{ALL_VERSIONS, ClientConfig};
 use serde_json::Value;
 use tonic::Code;
 
 use super::dial::{self, Speech, knock};
-use crate::pd_servers::tls_client;
 use crate::raw::unary;
 
 const NAMES: [&str; 3] = ["ca.pem", "cert.pem", "key.pem"];

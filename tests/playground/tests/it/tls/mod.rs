@@ -16,11 +16,11 @@ use pitr_playground::certificates::{Authority, Issued, Subject};
 use pitr_playground::{Playground, PlaygroundConfig};
 use pitr_proto::pdpb::RequestHeader;
 use pitr_proto::pdpb::pd_client::PdClient;
+use pitr_test_support::tls_client;
 use rustls::{ALL_VERSIONS, ClientConfig, SupportedProtocolVersion};
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-use crate::pd_servers::tls_client;
 use crate::system::OFTEN;
 use dial::Speech;
 

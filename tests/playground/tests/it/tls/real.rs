@@ -9,13 +9,13 @@ use pitr_playground::certificates::{Authority, Subject};
 use pitr_playground::{Playground, PlaygroundConfig};
 use pitr_proto::pdpb::GetMembersRequest;
 use pitr_proto::pdpb::pd_client::PdClient as Grpc;
+use pitr_test_support::pd_servers::PdServers;
 use rustls::ALL_VERSIONS;
 use rustls::version::TLS12;
 use serde_json::json;
 
 use super::dial::{self, Speech, in_the_clear, knock};
 use super::{Triple, World};
-use crate::pd_servers::PdServers;
 
 /// What a PD whose only allowed name is `server` makes of its clients.
 async fn treats(triple: &Triple, pd: SocketAddr) -> Vec<(&'static str, bool)> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use pitr_playground::certificates::{Authority, Issued};
 use pitr_proto::etcdserverpb::PutRequest;
 use pitr_proto::etcdserverpb::kv_client::KvClient;
+use pitr_test_support::tls_client;
 use rustls::pki_types::CertificateDer;
 use rustls::{ALL_VERSIONS, ClientConfig};
 use tokio::time::{Instant, sleep};
@@ -15,7 +16,6 @@ use super::World;
 use super::dial::{self, knock, shown};
 use crate::etcd_rules::Watching;
 use crate::feed::{Feed, MULTIPLEXED, register};
-use crate::pd_servers::tls_client;
 use crate::system::regions;
 
 /// Changed files are in use by then.
