@@ -29,8 +29,9 @@ SECTIONS = {
         Metric(
             "tikv_pitr_upkeep_failures", "gauge", "attempts", ("task", "work"),
             "consecutive failures of a background job: `index` (indexing metadata files), `snapshots` (creating snapshots from the archive, "
-            "`base-make-after`), `sorting` (`[log-sorting]`), `retention` (deleting data outside the retention period), `verification` (test "
-            "restores), `plaintext` (checking that new flushes are encrypted), `key_ring` (letting every master key open the log), "
+            "`snapshot-from-archive-after`), `sorting` (`[log-sorting]`), `retention` (deleting data outside the retention period), "
+            "`verification` (test restores), `plaintext` (checking that new flushes are encrypted), "
+            "`key_ring` (letting every master key open the log), "
             "`summaries` (summarizing snapshots for restores), `br_backups` (listing the full backups of BR), `completeness` (checking for gaps), "
             "`audit` (comparing the log with the cluster), `confirmation` (checking that the cluster has confirmed the log recently), "
             "`scheduling` (checking that the settings of another `serve` are not ignored), `versions` (checking the versions of the stores)",

@@ -128,8 +128,7 @@ fn kinds_with_planted_values(flags: &[&str], key: &KeyFile) -> Vec<String> {
         }
     };
     plant(0);
-    let settings =
-        "base-make-after = \"1%\"\nverify-restore-interval = \"4s\"\nlog-sorting.enable = true";
+    let settings = "snapshot-from-archive-after = \"1%\"\nverify-restore-interval = \"4s\"\nlog-sorting.enable = true";
     let serve = Sidecar::start_with_args(&cluster, settings, &[&["-s", &url], flags].concat());
     wait_until("the first snapshot", || snapshot_count(&url) >= 1);
     plant(1);

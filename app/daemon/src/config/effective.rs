@@ -102,7 +102,8 @@ fn note_lines(table: &DeTable, prefix: &str, text: &str, found: &mut BTreeMap<St
             DeValue::Table(inner) => note_lines(inner, &format!("{path}."), text, found),
             _ => {
                 let before = text.get(..key.span().start).unwrap_or_default();
-                found.insert(path, before.matches('\n').count() + 1);
+                let name = keys::current_name(&path).to_owned();
+                found.insert(name, before.matches('\n').count() + 1);
             }
         }
     }

@@ -28,7 +28,7 @@ const COORDINATOR_KEYS: &[&str] = &[
     "copy.url",
     "snapshot-interval",
     "snapshot-schedule",
-    "base-make-after",
+    "snapshot-from-archive-after",
     "verify-restore-interval",
     "pause-lag-limit",
     "unlogged-check-interval",
@@ -178,7 +178,7 @@ fn without_effect(config: &Config) -> Vec<String> {
     }
     let makes_snapshots = !config.snapshot_interval.get().is_zero()
         || config.snapshot_schedule.is_some()
-        || config.base_make_after.is_some();
+        || config.snapshot_from_archive_after.is_some();
     if config.coordinator && config.retention.is_some() && !makes_snapshots {
         found.push("`retention` has no effect, because `snapshot-interval` is 0s: only a newer snapshot lets old data be deleted".to_owned());
     }
@@ -235,7 +235,7 @@ mod tests {
         for fine in [
             "",
             "store-id = 1\ntemp-file-quota = \"1GiB\"",
-            "base-make-after = \"50%\"",
+            "snapshot-from-archive-after = \"50%\"",
             protected,
         ] {
             assert_eq!(found(fine), [""; 0], "{fine}");
@@ -250,7 +250,7 @@ mod tests {
                 "`lock-standstill` has no effect",
             ),
             (
-                "store-id = 1\ncoordinator = false\nbase-make-after = \"50%\"",
+                "store-id = 1\ncoordinator = false\nsnapshot-from-archive-after = \"50%\"",
                 "`coordinator` is false",
             ),
             ("task-name = \"daily\"", "`storage.url` is not set"),

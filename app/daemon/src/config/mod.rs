@@ -135,8 +135,8 @@ pub struct Config {
     pub snapshot_schedule: Option<Schedule>,
     /// Create a snapshot from the archive of each task, like `snapshot create --from-archive`, once the log since the newest snapshot
     /// reaches this share of its size, for example `50%`. The cluster is not read. It uses one processor, and space in `temp-path`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub base_make_after: Option<Percent>,
+    #[serde(alias = "base-make-after", skip_serializing_if = "Option::is_none")]
+    pub snapshot_from_archive_after: Option<Percent>,
     /// How often the coordinator test-restores a random point in time of each task, like `verify restore`; 0s: never. For the task in
     /// `storage.url`, the default is 1 day, and its archive is also checked for gaps twice a day. It reads one snapshot and the log after
     /// it, and uses one processor and the space of a few regions in `temp-path`.
@@ -203,7 +203,7 @@ impl Default for Config {
             claim_renewal: Span::from_secs(30),
             snapshot_interval: Span::from_secs(0),
             snapshot_schedule: None,
-            base_make_after: None,
+            snapshot_from_archive_after: None,
             verify_restore_interval: Span::from_secs(0),
             restore_time_limit: Span::from_secs(0),
             lag_limit: Span::from_secs(600),
@@ -475,6 +475,7 @@ impl Config {
     pub fn parse_with(text: &str, overrides: &Overrides) -> Result<Self, ConfigError> {
         let invalid = |error| syntax::error(text, &error);
         let mut given: toml::Table = text.parse().map_err(invalid)?;
+        keys::rename_aliases(&mut given);
         overrides.apply_to(&mut given);
         keys::check(&given)?;
         let mut config: Config = if overrides.is_empty() {
@@ -857,7 +858,7 @@ mod tests {
         config.log_backup_addr = Some(SocketAddr::from(([127, 0, 0, 1], 1)));
         config.snapshot_schedule = Some("0 3 * * *".parse().unwrap());
         config.br_backups = Some("local:///full".to_owned().into());
-        config.base_make_after = Some("50%".parse().unwrap());
+        config.snapshot_from_archive_after = Some("50%".parse().unwrap());
         config.advertise_log_backup_addr = Some("a:2".to_owned());
         config.security = SecurityConfig {
             ca_path: Some("/ca".into()),

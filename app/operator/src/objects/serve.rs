@@ -66,6 +66,7 @@ impl Serve<'_> {
             ("snapshot-interval", spec.snapshot_interval()),
             ("snapshot-schedule", schedule.as_deref()),
             ("br-backups", spec.br_backups.as_deref()),
+            // The spelling that the images of all releases accept.
             ("base-make-after", spec.base_make_after.as_deref()),
             (
                 "verify-restore-interval",

@@ -147,7 +147,7 @@ fn rank(config: &Config, task: &Task) -> usize {
             1,
             config.snapshot_schedule.is_some() || !config.snapshot_interval_of(task).is_zero(),
         ),
-        (1, config.base_make_after.is_some()),
+        (1, config.snapshot_from_archive_after.is_some()),
         (1, !config.verify_restore_interval_of(task).is_zero()),
     ];
     weights

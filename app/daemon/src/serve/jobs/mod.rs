@@ -88,7 +88,7 @@ impl JobRunner {
             is_protected,
         );
         let derived = config
-            .base_make_after
+            .snapshot_from_archive_after
             .map(|growth| DerivedSnapshots::new(growth.get(), MIN_CHANGES, flush_interval));
         let retention = match config.retention {
             Some(period) if is_protected => Some(
