@@ -3,13 +3,15 @@
 //! A setting must never change what a command does, only spare typing. So it supplies no `-u` or `-s` whose absence has a meaning, and
 //! never the cluster that a restore or a standby writes to.
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::path::Path;
 
-use clap::Command;
+use clap::{Arg, Command};
 use pitr_daemon::advice::has_target;
 use pitr_daemon::config::{Config, EncryptionConfig};
 use pitr_failure::{Code, Failure};
+use pitr_foundation::StorageUrl;
 use pitr_storage::Location;
 
 use super::command_line::{CommandLine, move_config_to_command};
@@ -35,17 +37,17 @@ const READ_THEIR_FILE: [&str; 4] = ["serve", "check", "config check", "config sh
 /// The long name of a flag, and its value.
 type Flag = (&'static str, OsString);
 
-/// Returns the command line with the flags that it omits. `variable` reads the environment.
+/// Returns the parser, and the command line with the flags that it omits. `variable` reads the environment.
 pub(super) fn complete(
-    program: &Command,
+    mut program: Command,
     mut words: Vec<OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
-) -> Result<Vec<OsString>, Failure> {
-    move_config_to_command(program, &mut words);
-    let line = CommandLine::read(program, &words);
+) -> Result<(Command, Vec<OsString>), Failure> {
+    move_config_to_command(&program, &mut words);
+    let line = CommandLine::read(&program, &words);
     let file = line.config_file();
     if line.wants_help() || (file.is_some() && READ_THEIR_FILE.contains(&&*line.name)) {
-        return Ok(words);
+        return Ok((program, words));
     }
 
     let config = match &file {
@@ -59,9 +61,10 @@ pub(super) fn complete(
     };
     defaults.require_target()?;
 
+    let archive = defaults.archive();
     let mut flags = Vec::from_iter(defaults.cluster());
     flags.extend(defaults.certificates());
-    flags.extend(defaults.archive());
+    flags.extend(archive.iter().map(Archive::flag));
     flags.extend(defaults.keys());
 
     let position = line.flags_start;
@@ -71,7 +74,42 @@ pub(super) fn complete(
         word
     });
     words.splice(position..position, added);
-    Ok(words)
+
+    if let Some(Archive::Parsed(url)) = &archive {
+        program = with_parsed_storage(program, url);
+    }
+    Ok((program, words))
+}
+
+/// The value of an added `--storage`.
+enum Archive {
+    /// The URL of the configuration file.
+    Parsed(StorageUrl),
+    /// A URL that clap has yet to parse.
+    Text(OsString),
+}
+
+impl Archive {
+    fn flag(&self) -> Flag {
+        match self {
+            Archive::Parsed(url) => ("storage", url.with_credentials().into()),
+            Archive::Text(text) => ("storage", text.clone()),
+        }
+    }
+}
+
+/// Makes `--storage` return `url`, so that its text is not parsed again.
+fn with_parsed_storage(command: Command, url: &StorageUrl) -> Command {
+    let replace_parser = |flag: Arg| {
+        if flag.get_long() != Some("storage") {
+            return flag;
+        }
+        let url = url.clone();
+        flag.value_parser(move |_: &str| Ok::<_, Infallible>(url.clone()))
+    };
+    command
+        .mut_args(replace_parser)
+        .mut_subcommands(|inner| with_parsed_storage(inner, url))
 }
 
 /// The rules for each setting. The file takes precedence over a variable.
@@ -150,18 +188,16 @@ impl Defaults<'_> {
         flags
     }
 
-    fn archive(&self) -> Option<Flag> {
+    fn archive(&self) -> Option<Archive> {
         let line = self.line;
         let is_required = line.flag("storage")?.is_required_set() || line.has("from-archive");
         if !is_required || line.has("storage") || is_for_standalone_snapshot(&line.name) {
             return None;
         }
 
-        let url = match self.config.and_then(url_of_archive) {
-            Some(url) => url.into(),
-            None => (self.variable)(STORAGE_VARIABLE)?,
-        };
-        Some(("storage", url))
+        self.config
+            .and_then(url_of_archive)
+            .or_else(|| (self.variable)(STORAGE_VARIABLE).map(Archive::Text))
     }
 
     fn keys(&self) -> Vec<Flag> {
@@ -179,7 +215,7 @@ fn is_for_standalone_snapshot(command: &str) -> bool {
 }
 
 /// No flag takes `storage.ca-path`, but the URL of a cloud does.
-fn url_of_archive(config: &Config) -> Option<String> {
+fn url_of_archive(config: &Config) -> Option<Archive> {
     let url = config.storage.url.as_ref()?;
     let text = url.with_credentials();
     let lacks_authority =
@@ -190,13 +226,11 @@ fn url_of_archive(config: &Config) -> Option<String> {
         .as_deref()
         .filter(|_| lacks_authority)
     else {
-        return Some(text.to_owned());
+        return Some(Archive::Parsed(url.clone()));
     };
     let separator = if text.contains('?') { '&' } else { '?' };
-    Some(format!(
-        "{text}{separator}ca-path={}",
-        percent_encoded(authority)
-    ))
+    let extended = format!("{text}{separator}ca-path={}", percent_encoded(authority));
+    Some(Archive::Text(extended.into()))
 }
 
 fn percent_encoded(path: &Path) -> String {
@@ -249,11 +283,11 @@ mod tests {
             found.map(|(_, value)| value.into())
         };
 
-        let mut words = complete(&Cli::command(), given.clone(), variable)?;
+        let (parser, complete_line) = complete(Cli::command(), given.clone(), variable)?;
+        let mut words = complete_line.clone();
         words.retain(|word| !given.contains(word));
-        let complete_line = complete(&Cli::command(), given, variable)?;
         if !words.is_empty() {
-            Cli::command().try_get_matches_from(complete_line).unwrap();
+            parser.try_get_matches_from(complete_line).unwrap();
         }
         Ok(words.join(" ".as_ref()).into_string().unwrap())
     }
@@ -340,6 +374,27 @@ mod tests {
         }
         let missing = added("gaps --config FILE.missing", &VARIABLES).unwrap_err();
         assert_eq!(missing.code, Code::BadConfig);
+    }
+
+    #[test]
+    fn the_url_of_a_file_is_not_parsed_again() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(
+            &file,
+            "pd-endpoints = [\"a:1\"]\nstorage.url = \"local:///archive\"",
+        )
+        .unwrap();
+        let path = file.path().to_str().unwrap();
+        let given = ["tikv-pitr", "gaps", "--config", path].map(OsString::from);
+        let (parser, mut words) = complete(Cli::command(), given.into(), |_| None).unwrap();
+
+        // A second parse would see the changed text.
+        assert_eq!(words[2], "--storage=local:///archive");
+        words[2] = "--storage=local:///other".into();
+        let matches = parser.try_get_matches_from(words).unwrap();
+        let gaps = matches.subcommand_matches("gaps").unwrap();
+        let url = gaps.get_one::<StorageUrl>("storage").unwrap();
+        assert_eq!(url.with_credentials(), "local:///archive");
     }
 
     #[test]

@@ -317,9 +317,9 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     // Looked for here as well, since a command line that cannot be parsed has to be answered too.
     let json = args.iter().any(|arg| arg == "--json");
-    let program = Cli::command();
-    let args = match defaults::complete(&program, args, |name| std::env::var_os(name)) {
-        Ok(args) => args,
+    let variable = |name: &str| std::env::var_os(name);
+    let (program, args) = match defaults::complete(Cli::command(), args, variable) {
+        Ok(completed) => completed,
         Err(failure) => return end(Err(failure), json),
     };
     let matches = program
