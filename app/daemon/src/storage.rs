@@ -6,7 +6,6 @@ use std::sync::Arc;
 use pitr_archive::{Archive, Env};
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
-use pitr_format::cipher::DataKey;
 use pitr_format::sha256::Sha256;
 use pitr_foundation::StorageUrl;
 use pitr_foundation::storage::keys_of_task;
@@ -28,10 +27,10 @@ const COPY_PREFIX: &str = "TIKV_PITR_COPY_";
 /// `accept_gaps` has overridden.
 pub async fn open_base(
     url: &StorageUrl,
-    key: Option<&DataKey>,
     log: &Timeline,
     accept_gaps: bool,
 ) -> Result<(Base, Option<String>), Failure> {
+    let key = url.keys().data.as_ref();
     let base = base::open_alone(&url.open_existing()?, key).await?;
     let url = url.with_credentials();
     let (path, query) = url.split_at(url.find('?').unwrap_or(url.len()));

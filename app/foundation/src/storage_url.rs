@@ -37,6 +37,11 @@ impl StorageUrl {
         self
     }
 
+    /// Its encryption keys. They are empty unless [`StorageUrl::with_keys`] has set them.
+    pub fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
     /// The URL as it was given.
     pub fn with_credentials(&self) -> &str {
         &self.parsed.text

@@ -1,6 +1,5 @@
 //! Decides what a restore into a cluster leaves to the stores and to the workers of its target.
 
-use pitr_format::cipher::DataKey;
 use pitr_foundation::StorageUrl;
 use pitr_timeline::{Begin, KeySelection, LogSource, base};
 
@@ -23,16 +22,17 @@ impl Delegation {
         self.to_workers && !is_volume(source) && !matches!(source.policy.begin, Begin::Given(_))
     }
 
-    /// Sets the snapshot access and the workers of `options`. `snapshot` is the URL and key of one outside the archive.
+    /// Sets the snapshot access and the workers of `options`. `snapshot` is one outside the archive.
     pub async fn apply(
         self,
         options: &mut Options,
         source: &LogSource,
         archive: &StorageUrl,
-        snapshot: Option<(&StorageUrl, Option<&DataKey>)>,
+        snapshot: Option<&StorageUrl>,
     ) {
         if self.to_stores && !is_volume(source) {
-            if let Some((url, key)) = snapshot {
+            if let Some(url) = snapshot {
+                let key = url.keys().data.as_ref();
                 options.snapshot_access = StoreAccess::of_url(url, key).await;
             } else if let Ok(key) = base::data_key(source.timeline.archive()).await {
                 // Without the key, the restore either needs none or reports why there is none.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use indicatif::ProgressBar;
-use pitr_encryption::Keys;
 use pitr_failure::{Code, Exit, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
@@ -57,11 +56,8 @@ pub struct Args {
 pub async fn run(args: Args) -> Outcome {
     let point = optional_point(args.at.as_deref())?;
     let wanted = args.ranges.sorted()?;
-    let keys = Keys {
-        data: args.key.read()?,
-        ..Keys::default()
-    };
-    let (backend, clouds) = args.storage.storage.for_stores().await?;
+    let url = args.key.attach_to(&args.storage.storage)?;
+    let (backend, clouds) = url.for_stores().await?;
     let cluster = args.pd.connect().await?;
     let at = match point {
         Some(point) => Some(snapshot_time(&cluster, point).await?),
@@ -74,7 +70,7 @@ pub async fn run(args: Args) -> Outcome {
         ranges: wanted,
         at,
         archive: None,
-        keys,
+        keys: url.keys().clone(),
         rate_limit: Arc::new(AtomicU64::new(args.ratelimit)),
         written_by: format!("tikv-pitr {}", env!("CARGO_PKG_VERSION")),
     };

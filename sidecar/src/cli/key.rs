@@ -111,7 +111,9 @@ pub async fn run(command: Command) -> Outcome {
     let (Command::List(args)
     | Command::Add(AddArgs { archive: args, .. })
     | Command::Remove(RemoveArgs { archive: args, .. })) = &command;
-    let (storage, keys) = (args.storage.storage.open_existing()?, args.keys.read()?);
+    // These commands test keys against the archive, so its storage is opened without them.
+    let storage = args.storage.storage.open_existing()?;
+    let keys = args.keys.read()?;
     if archive::info(storage.as_ref()).await?.backup_meta.is_none() {
         return Err(
             Failure::new(Code::NoBackupMeta, "the storage holds no archive")

@@ -124,4 +124,13 @@ impl SnapshotKeyArgs {
             _ => Ok(None),
         }
     }
+
+    /// The snapshot at `url` with this key.
+    pub fn attach_to(&self, url: &StorageUrl) -> Result<StorageUrl, Failure> {
+        let keys = Keys {
+            data: self.read()?,
+            ..Keys::default()
+        };
+        Ok(url.clone().with_keys(keys))
+    }
 }

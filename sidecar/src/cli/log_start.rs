@@ -147,7 +147,7 @@ pub async fn run(args: Args) -> Outcome {
     let wanted = args.ranges.sorted_or_everything()?;
     let start = optional_point(args.start_ts.as_deref())?;
     let end = optional_end(args.end_ts.as_deref())?;
-    let keys = args.keys.read()?;
+    let storage_url = args.keys.attach_to(&args.storage.storage)?;
     let cluster = args.pd.connect().await?;
     let source = match args.source {
         Some(source) => source,
@@ -155,7 +155,7 @@ pub async fn run(args: Args) -> Outcome {
     };
     let request = Request {
         task: args.task_name.clone(),
-        storage_url: args.storage.storage.clone(),
+        storage_url,
         clouds: pitr_foundation::storage_url::environment(),
         start,
         end,
@@ -166,7 +166,6 @@ pub async fn run(args: Args) -> Outcome {
         same_history: args.same_history,
         sends_credentials: args.send_credentials_to_tikv,
         metadata_urls: args.pd.metadata_urls(),
-        keys,
     };
     let mut started = match start::start(&cluster, request.clone()).await {
         Err(exists) if exists.code == Code::TaskExists && args.with_base => {
@@ -212,7 +211,7 @@ async fn snapshot(
     }
     let task = log::find_task(cluster, &request.task).await?;
     let request = backup::Request {
-        keys: keys_of_task(&task.info, &request.keys)?,
+        keys: keys_of_task(&task.info, request.storage_url.keys())?,
         storage,
         clouds,
         ranges: request.ranges,

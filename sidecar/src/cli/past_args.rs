@@ -78,9 +78,8 @@ impl PastArgs {
         let timeline = storage::timeline(&archive, env, self.options().temp_dir).await?;
         let (base, snapshot_doubt) = match &self.base {
             Some(url) => {
-                let key = self.snapshot_keys.read()?;
-                let (base, doubt) =
-                    storage::open_base(url, key.as_ref(), &timeline, self.accept_gaps).await?;
+                let url = self.snapshot_keys.attach_to(url)?;
+                let (base, doubt) = storage::open_base(&url, &timeline, self.accept_gaps).await?;
                 (Some(base), doubt)
             }
             None => (None, None),

@@ -319,12 +319,13 @@ impl Args {
             Some(Point::Ago(_)) => now_or_local(&self.pd.endpoints(), &self.pd.security()?).await,
             _ => time::local_now(),
         };
-        let mut key = None;
+        let snapshot_url = match &self.base {
+            Some(url) => Some(self.snapshot_keys.attach_to(url)?),
+            None => None,
+        };
         let (mut base, mut snapshot_doubt) = (None, None);
-        if let Some(url) = &self.base {
-            key = self.snapshot_keys.read()?;
-            let (opened, doubt) =
-                storage::open_base(url, key.as_ref(), &timeline, self.accept_gaps).await?;
+        if let Some(url) = &snapshot_url {
+            let (opened, doubt) = storage::open_base(url, &timeline, self.accept_gaps).await?;
             (base, snapshot_doubt) = (Some(opened), doubt);
         }
 
@@ -344,9 +345,8 @@ impl Args {
         };
 
         if !self.dry_run && self.to.is_none() {
-            let snapshot = self.base.as_ref().map(|url| (url, key.as_ref()));
             self.delegation()
-                .apply(&mut options, &source, &archive, snapshot)
+                .apply(&mut options, &source, &archive, snapshot_url.as_ref())
                 .await;
         }
         Ok((source, options))

@@ -83,13 +83,13 @@ pub async fn run(args: Args) -> Outcome {
 
 impl Args {
     async fn open(&self) -> Result<(Base, Option<StoreAccess>), Failure> {
-        let url = &self.storage.storage;
-        let (storage, key) = (url.open_existing()?, self.keys.read()?);
-        let base = base::open_alone(&storage, key.as_ref()).await?;
+        let url = self.keys.attach_to(&self.storage.storage)?;
+        let key = url.keys().data.as_ref();
+        let base = base::open_alone(&url.open_existing()?, key).await?;
         if self.write.send_snapshot {
             return Ok((base, None));
         }
-        Ok((base, StoreAccess::of_url(url, key.as_ref()).await))
+        Ok((base, StoreAccess::of_url(&url, key).await))
     }
 }
 

@@ -122,7 +122,7 @@ async fn register(
             request.ranges = ranges;
         }
         let name = request.task.clone();
-        let keys = request.keys.clone();
+        let keys = request.storage_url.keys().clone();
         let started = start::start(cluster, request).await;
         let started = match started {
             Err(failure) if is_lost_race(config, cluster, &failure).await? => {
@@ -185,8 +185,8 @@ async fn register(
             "the task keeps its credentials; to try the configured ones again, restart `serve`"
         ),
     }
-    if !request.keys.is_empty() {
-        check_keys(config, &running, &request.keys).await?;
+    if !request.storage_url.keys().is_empty() {
+        check_keys(config, &running, request.storage_url.keys()).await?;
     }
     match start::compare(cluster, &request).await {
         Ok(started) => started
@@ -262,8 +262,7 @@ fn new_log(config: &Config, url: &StorageUrl) -> Result<Request, StepError> {
             .as_deref()
             .unwrap_or(DEFAULT_TASK)
             .to_owned(),
-        storage_url: url.clone(),
-        keys: load_keys(config)?,
+        storage_url: url.clone().with_keys(load_keys(config)?),
         clouds,
         start: None,
         end: None,

@@ -107,7 +107,7 @@ pub async fn find_with_same_keys(
         task.name == request.task
             && task.ranges == request.ranges
             && is_there
-            && (request.keys.is_empty() || task.is_encrypted())
+            && (request.storage_url.keys().is_empty() || task.is_encrypted())
     };
     let found = tasks.into_iter().find(is_same);
     Ok(found.map(|task| Started {
@@ -191,7 +191,6 @@ mod tests {
             same_history: false,
             sends_credentials: false,
             metadata_urls: Default::default(),
-            keys: Default::default(),
         };
         let backend = Destination::open(&request).await.unwrap().backend;
         let with_checksums = format!("{url}&object-lock-enabled=true");

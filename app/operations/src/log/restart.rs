@@ -5,8 +5,8 @@ use pitr_encryption::{Keys, rotation};
 use pitr_failure::{Code, Failure, NextCommand, advice};
 use pitr_format::place::is_same_place;
 use pitr_foundation::cluster::{Cluster, advancer};
-use pitr_foundation::ranges;
 use pitr_foundation::source::Source;
+use pitr_foundation::{StorageUrl, ranges};
 use pitr_storage::cloud::CloudAccess;
 use pitr_timeline::archive::{self, Found};
 
@@ -24,7 +24,7 @@ pub async fn check(
 ) -> Result<(), Failure> {
     let request = Request {
         task: task.to_owned(),
-        storage_url: url.to_owned().into(),
+        storage_url: StorageUrl::from(url.to_owned()).with_keys(keys),
         clouds: clouds.clone(),
         start: None,
         end: None,
@@ -35,7 +35,6 @@ pub async fn check(
         same_history: false,
         sends_credentials: false,
         metadata_urls: Default::default(),
-        keys,
     };
     let requirements = inspect(cluster, &request).await?.requirements();
     requirements.into_iter().try_for_each(|(_, result)| result)
@@ -48,7 +47,7 @@ pub(super) async fn inspect(cluster: &Cluster, request: &Request) -> Result<Righ
     let destination = Destination::open(request).await?;
     let (mut inspection, mut started) = start::inspect(cluster, request, &destination).await?;
     let storage = &destination.storage;
-    rotation::check(storage, &request.keys).await?;
+    rotation::check(storage, request.storage_url.keys()).await?;
     if let Found::Archive(info) = archive::look(storage).await? {
         let running = cluster
             .tasks

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::{MAX_RANGES, Task, TaskError, keys};
-use pitr_encryption::{Keys, rotation};
+use pitr_encryption::rotation;
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
 use pitr_format::start_probe::StartProbe;
@@ -57,7 +57,7 @@ const START_TTL: Duration = Duration::from_secs(1800);
 pub struct Request {
     /// Name of the task.
     pub task: String,
-    /// Where its log goes.
+    /// Where its log goes, and the keys that encrypt it, if any.
     pub storage_url: StorageUrl,
     /// How this process reaches a storage in a cloud, and its credentials where the URL has none.
     pub clouds: CloudAccess,
@@ -80,8 +80,6 @@ pub struct Request {
     pub sends_credentials: bool,
     /// How clients of JuiceFS reach it.
     pub metadata_urls: MetadataUrls,
-    /// What encrypts the archive; nothing if there is no key.
-    pub keys: Keys,
 }
 
 impl Request {
@@ -89,7 +87,8 @@ impl Request {
     pub(super) fn security_config(
         &self,
     ) -> Result<Option<StreamBackupTaskSecurityConfig>, Failure> {
-        Ok(self.keys.security_config(self.source == Source::Builtin)?)
+        let keys = self.storage_url.keys();
+        Ok(keys.security_config(self.source == Source::Builtin)?)
     }
 }
 
@@ -177,12 +176,13 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
     let Destination {
         backend, storage, ..
     } = &destination;
+    let archive_keys = request.storage_url.keys();
     if let Some(renewed) = new_credentials::asked_for(cluster, &request, backend).await? {
         return new_credentials::exchange(
             cluster,
             renewed,
             storage,
-            &request.keys,
+            archive_keys,
             destination.notes.clone(),
         )
         .await;
@@ -195,7 +195,7 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
     let found = archive::look(storage).await?;
     // Before the archive is changed.
     let security_config = request.security_config()?;
-    rotation::check(storage, &request.keys).await?;
+    rotation::check(storage, archive_keys).await?;
     let from_the_past = matches!(found, Found::Archive(_)) || started.start_ts < inspection.now;
     if request.source == Source::Builtin && from_the_past {
         advancer::refuse_for_log_from_the_past(cluster).await?;
@@ -206,7 +206,7 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
             let inspection = &mut inspection;
             continued_archive::resume(cluster, &request, storage, inspection, *info, &mut started)
                 .await?;
-            if !request.keys.is_empty()
+            if !archive_keys.is_empty()
                 && catalog::open(storage).await?.catalog().key_ring.is_none()
             {
                 started.notes.push(Note::EncryptedFromNow);
@@ -218,15 +218,15 @@ pub async fn start(cluster: &Cluster, request: Request) -> Result<Started, Failu
             let begun =
                 new_archive::begin(cluster, &request, storage, inspection, locked, &mut started);
             probe = Some(begun.await?);
-            if !request.keys.is_empty() {
+            if !archive_keys.is_empty() {
                 plaintext::expect_none_after(cluster, backend, Ts::ZERO).await?;
             }
         }
     }
-    if !request.keys.is_empty() {
-        rotation::enroll(storage, &request.keys).await?;
+    if !archive_keys.is_empty() {
+        rotation::enroll(storage, archive_keys).await?;
         if request.source == Source::Builtin {
-            pitr_encryption::sharing::share_key_files(storage, &request.keys).await?;
+            pitr_encryption::sharing::share_key_files(storage, archive_keys).await?;
         }
     }
     if let Some(raw_keys) = &started.raw_keys {
