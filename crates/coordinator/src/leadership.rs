@@ -62,6 +62,11 @@ pub trait TaskRecovery: Send + Sync {
         task: &'a Task,
         lost: LostHistory,
     ) -> BoxFuture<'a, Result<Option<Ts>, String>>;
+
+    /// Records what has bypassed the log up to a checkpoint that is about to be stored. Must return within seconds.
+    fn record_losses_until<'a>(&'a self, _task: &'a Task, _checkpoint: Ts) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
 }
 
 /// Without its archive, a task that lagged would only hold GC again, and an unsafe one would abort the stores.

@@ -369,6 +369,10 @@ impl TaskCoordinator {
             return Ok(());
         }
         let next = self.witnessed(next, reported).await?;
+
+        let recovery = &self.shared.options.recovery;
+        recovery.record_losses_until(&self.task, next).await;
+
         let raised = match self.permit().await {
             Ok(permit) => permit.raise_global(&self.shared.tasks, next).await,
             Err(error) => Err(error),

@@ -141,16 +141,24 @@ fn a_snapshot_is_taken_on_request_although_there_is_one() {
 
 #[test]
 fn a_range_delete_just_before_the_end_of_serve_is_recorded() {
-    let (logged, sidecar) = Logged::start("unlogged-check-interval = \"1h\"\n");
-    logged.delete_range();
-    logged.client.put(b"c1", b"1");
-    logged.cluster.wait_checkpoint(logged.client.now());
-    sidecar.stop();
+    // Dropping a sidecar kills it.
+    let ends: [fn(Sidecar); 2] = [Sidecar::stop, drop];
+    for end in ends {
+        let (logged, sidecar) = Logged::start("unlogged-check-interval = \"1h\"\n");
+        // The snapshot that follows the range delete is later than this time, however soon it is taken.
+        let at = logged.client.now();
+        logged.delete_range();
+        logged.cluster.wait_checkpoint(logged.client.now());
+        wait_until("the archive reaches the time", || {
+            logged.run(&["scan", "--at", &at.to_string()]).code == 0
+        });
+        end(sidecar);
 
-    let restored = logged.restore(&[]);
-    let output = restored.stdout + &restored.stderr;
-    assert!(output.contains("a range of keys was deleted"), "{output}");
-    assert!(!output.contains("verified:    yes"), "{output}");
+        let restored = logged.restore(&["--restored-ts", &at.to_string()]);
+        let output = restored.stdout + &restored.stderr;
+        assert!(output.contains("a range of keys was deleted"), "{output}");
+        assert!(!output.contains("verified:    yes"), "{output}");
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@
 pub(super) mod archive_claims;
 mod blind_stores;
 mod import_gaps;
+mod pending_checkpoints;
 mod precedence;
 mod seals;
 mod small_objects;
@@ -31,6 +32,7 @@ use crate::config::Config;
 use crate::storage;
 use archive_claims::ArchiveClaims;
 use import_gaps::ImportGaps;
+use pending_checkpoints::PendingCheckpoints;
 use precedence::Precedence;
 use task_recovery::SidecarRecovery;
 use unlogged_changes::with_unlogged_changes;
@@ -70,6 +72,7 @@ impl Coordination {
         let builtin = config.source == Source::Builtin;
         // Sidecars resolve the locks of the regions that they tail.
         let resolves_locks = config.source != Source::Cdc;
+        let pending = PendingCheckpoints::default();
         let options = Options {
             id: daemon.to_owned(),
             policy: Policy {
@@ -81,6 +84,7 @@ impl Coordination {
                 cluster: cluster.clone(),
                 open_storage: storage::opener(config),
                 source: config.source,
+                pending: pending.clone(),
             }),
             locks: resolves_locks.then(|| {
                 locks(
@@ -94,7 +98,7 @@ impl Coordination {
                 cluster,
                 config,
                 jobs,
-                with_unlogged_changes(cluster, config, leaving.clone(), claims.beside()),
+                with_unlogged_changes(cluster, config, leaving.clone(), pending, claims.beside()),
             )),
             history_unwatched: builtin,
             sealers: builtin.then(|| seals::sealers(cluster, storage::opener(config))),
@@ -122,7 +126,7 @@ impl Coordination {
 
     /// Leaves the election.
     pub async fn leave(self) {
-        // The checkpoint has passed the last reading of the counters, and no coordinator may follow.
+        // A store may count a request late, and no coordinator may follow.
         self.leaving.send_replace(true);
         if timeout(LEAVE_TIMEOUT, self.leaving.closed()).await.is_err() {
             tracing::warn!(

@@ -1,4 +1,4 @@
-//! What the coordinator asks when a task is paused, or when GC has removed history that it needs.
+//! What the coordinator asks when a task is paused, when GC has removed history that it needs, and before its checkpoint rises.
 
 use futures::future::BoxFuture;
 use pitr_cluster::tasks::Task;
@@ -12,12 +12,14 @@ use pitr_operations::log::status::GAP_CODE;
 use pitr_operations::log::{self, lost_history};
 use pitr_operations::preflight::hazards;
 
+use super::pending_checkpoints::PendingCheckpoints;
 use crate::serve::OpenStorage;
 
 pub(super) struct SidecarRecovery {
     pub cluster: Cluster,
     pub open_storage: OpenStorage,
     pub source: Source,
+    pub pending: PendingCheckpoints,
 }
 
 impl SidecarRecovery {
@@ -74,5 +76,9 @@ impl TaskRecovery for SidecarRecovery {
             let skipped = self.skip(task, lost).await;
             skipped.map_err(|failure| failure.one_line())
         })
+    }
+
+    fn record_losses_until<'a>(&'a self, task: &'a Task, checkpoint: Ts) -> BoxFuture<'a, ()> {
+        Box::pin(self.pending.wait_for_check(&task.name, checkpoint))
     }
 }

@@ -2,8 +2,12 @@
 //! goes into the catalog, and a snapshot of the cluster follows. The same holds for a change of the schema of TiDB.
 //!
 //! PD has the counters that were read last ([`COUNTERS`]`<storage>`), so that the next coordinator notices what happened in between.
+//!
+//! They are also read before a checkpoint passes the last reading. The next checkpoint that passes that reading needs a new flush of every
+//! store, so this adds at most one reading for each round of flushes, and no write unless a counter has risen.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +32,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
 use super::blind_stores::{BlindStores, Blindness};
+use super::pending_checkpoints::{PendingCheckpoint, PendingCheckpoints};
 use crate::config::Config;
 use crate::serve::OpenStorage;
 use crate::serve::own_thread::on_own_thread;
@@ -49,6 +54,7 @@ pub(super) fn with_unlogged_changes(
     cluster: &Cluster,
     config: &Config,
     leaving: watch::Sender<bool>,
+    pending: PendingCheckpoints,
     others: Beside,
 ) -> Beside {
     let interval = config.unlogged_check_interval.get();
@@ -60,8 +66,10 @@ pub(super) fn with_unlogged_changes(
             open_storage: open_storage.clone(),
             task: coordinated.task.clone(),
             hold: coordinated.hold.subscribe(),
+            checkpoints: pending.subscribe(&coordinated.task.name),
             interval,
             known: None,
+            read_at: Ts::ZERO,
             stored_at: None,
             imports: None,
             blind: BlindStores::default(),
@@ -105,8 +113,11 @@ struct Watcher {
     task: Task,
     /// Not empty while the archive may be that of another cluster.
     hold: watch::Receiver<String>,
+    checkpoints: mpsc::Receiver<PendingCheckpoint>,
     interval: Duration,
     known: Option<Readings>,
+    /// When the last reading of the counters began.
+    read_at: Ts,
     stored_at: Option<Instant>,
     imports: Option<Imports>,
     blind: BlindStores,
@@ -114,7 +125,12 @@ struct Watcher {
 
 impl Watcher {
     async fn run(mut self, mut leaving: watch::Receiver<bool>) {
+        if self.interval.is_zero() {
+            self.checkpoints.close();
+        }
+
         let mut is_failing = false;
+        let mut waiting: Option<PendingCheckpoint> = None;
         loop {
             tokio::select! {
                 biased;
@@ -132,6 +148,7 @@ impl Watcher {
             // The last check must begin after the last flush.
             let is_last = *leaving.borrow();
             let checked = self.check().await;
+            drop(waiting);
             if let (Err(failure), false) = (&checked, is_failing) {
                 let (task, reason) = (&self.task.name, failure.one_line());
                 tracing::warn!(
@@ -144,11 +161,39 @@ impl Watcher {
             if is_last {
                 return;
             }
-            tokio::select! {
-                () = sleep(self.interval) => {}
-                () = until_set(&mut leaving) => {}
+            waiting = self.wait_until_due(&mut leaving).await;
+        }
+    }
+
+    /// Waits for the next check, and releases the checkpoints that need none. Returns the one that does.
+    async fn wait_until_due(
+        &mut self,
+        leaving: &mut watch::Receiver<bool>,
+    ) -> Option<PendingCheckpoint> {
+        let mut due = pin!(sleep(self.interval));
+        loop {
+            let checkpoint = tokio::select! {
+                biased;
+                () = until_set(leaving) => return None,
+                () = &mut due => return None,
+                Some(checkpoint) = self.checkpoints.recv() => checkpoint,
+            };
+            if checkpoint.at > self.read_at && self.may_have_changes().await {
+                return Some(checkpoint);
             }
         }
+    }
+
+    /// Only compares the counters. Whole checks in quick succession would take a store that is starting for one that cannot be read.
+    async fn may_have_changes(&mut self) -> bool {
+        let Ok((current, _)) = self.read_stores().await else {
+            return true;
+        };
+
+        // The check decides whether TiDB explains a destroyed range.
+        self.known
+            .as_ref()
+            .is_none_or(|known| !changes(known, &current, self.read_at, false).is_empty())
     }
 
     /// After a failure, the next check finds the same changes.
@@ -280,8 +325,10 @@ impl Watcher {
     }
 
     /// The counts of the stores that answer, and all stores.
-    async fn read_stores(&self) -> Result<(Readings, Vec<Store>), Failure> {
+    async fn read_stores(&mut self) -> Result<(Readings, Vec<Store>), Failure> {
         let (stores, at) = (self.cluster.tikv_stores().await?, self.cluster.now().await?);
+        self.read_at = at;
+
         let metrics = &self.cluster.metrics;
         let read = |store: Store| async move {
             let page = metrics.read(&status_address(&store).await).await;
