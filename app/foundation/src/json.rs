@@ -44,10 +44,12 @@ pub async fn read_result<T: DeserializeOwned>(
     }
 }
 
-/// Writes the result of a check, where the caller may write.
-pub async fn write_result(archive: &SharedStorage, path: &str, result: &impl Serialize) {
+/// Writes the result of a check, where the caller may write. Returns whether it was written.
+pub async fn write_result(archive: &SharedStorage, path: &str, result: &impl Serialize) -> bool {
     let written = timeout(RESULT_TIMEOUT, archive.put(path, encode(result).into())).await;
-    if !matches!(written, Ok(Ok(()))) {
+    let is_written = matches!(written, Ok(Ok(())));
+    if !is_written {
         tracing::info!("cannot write the result to the archive: {written:?}");
     }
+    is_written
 }

@@ -172,23 +172,31 @@ impl LogSorting {
     }
 }
 
-/// No retry would bring these files back. They are reported as a loss of the archive, and not as a failure of this job.
+/// No retry would bring these files back. They are reported as a loss of the archive, and not as a failure of this job, unless
+/// they cannot be recorded.
 async fn record_losses(task: &str, archive: Archive, lost: Vec<Damage>) -> Result<(), Failure> {
     let watch = Watch::of(&archive).await?;
     let timeline = Timeline::of(archive).await?;
 
+    let mut outcome = Ok(());
     for damage in lost {
         // Nothing is recorded if a truncation explains the loss.
         let found = Failure::from_error(Code::ArchiveDamaged, &damage);
         let failure = watch.explain(found).await;
-        timeline.record_log_damage(&damage, &failure).await;
+        let is_recorded = timeline.record_log_damage(&damage, &failure).await;
         tracing::warn!(
             task,
             reason = failure.one_line(),
             "a part of the log stays unsorted"
         );
+
+        if !is_recorded && failure.code == Code::ArchiveDamaged {
+            outcome = Err(failure
+                .effect("the loss could not be recorded, so `status` may offer times that cannot be restored")
+                .action("check that this process can write the catalog of the archive"));
+        }
     }
-    Ok(())
+    outcome
 }
 
 #[cfg(test)]
@@ -199,6 +207,7 @@ mod tests {
     use pitr_format::object_name::{self, MetaName};
     use pitr_format::slice::{SliceBuilder, SliceId};
     use pitr_format::{Cf, EncodedKey, KvRecord, OpKind, RecordBatch, Ts};
+    use pitr_storage::fault::{FaultPlan, FaultyStorage, When};
 
     use super::*;
 
@@ -279,5 +288,31 @@ mod tests {
             assert_eq!(sort(Flushes::of_store(STORE), is_check_due).await, 0);
         }
         assert!(sorted_bytes.get() > 0);
+    }
+
+    #[tokio::test]
+    async fn a_lost_log_file_fails_the_job_only_if_it_cannot_be_recorded() {
+        let storage = log(9).await;
+        storage.delete("v1/1.log").await.unwrap();
+        let sort = async |storage: SharedStorage| {
+            let workspace = Workspace {
+                env: pitr_archive::Env::default(),
+                temp_dir: std::env::temp_dir(),
+                tables: None,
+            };
+            let job = LogSorting::new(Flushes::of_store(STORE), Limits::default(), 1);
+            let sorted = job.sort_part("daily", storage, false, workspace, None);
+            sorted.await.map(drop)
+        };
+
+        let faults = FaultPlan::failing_writes(When::Before, |name| name.contains("catalog"));
+        let unwritable: SharedStorage = FaultyStorage::new(storage.clone(), faults);
+        let reason = sort(unwritable).await.unwrap_err().one_line();
+        assert!(reason.contains("v1/1.log"), "{reason}");
+        assert!(reason.contains("could not be recorded"), "{reason}");
+
+        sort(storage.clone()).await.unwrap();
+        let archive = pitr_timeline::catalog::open(&storage).await.unwrap();
+        assert!(archive.catalog().is_damaged("v1/1.log"));
     }
 }

@@ -81,15 +81,17 @@ pub async fn record(archive: &Archive, change: impl Fn(&mut Catalog)) -> Result<
     Ok(pitr_archive::catalog::update(storage, clock, apply).await?)
 }
 
-/// [`record`] for a reader, which needs no right to write.
-pub(super) async fn record_if_writable(archive: &Archive, change: impl Fn(&mut Catalog)) {
+/// [`record`] for a reader, which needs no right to write. Returns whether the change was recorded.
+pub(super) async fn record_if_writable(archive: &Archive, change: impl Fn(&mut Catalog)) -> bool {
     let recorded = timeout(READER_TIMEOUT, record(archive, change)).await;
-    if !matches!(recorded, Ok(Ok(_))) {
+    let is_recorded = matches!(recorded, Ok(Ok(_)));
+    if !is_recorded {
         tracing::info!(
             "cannot record the findings in the catalog: {:?}",
             recorded.map(Result::err)
         );
     }
+    is_recorded
 }
 
 /// Adopts what other versions and tools have added to the archive. This is also the migration of an archive without a catalog.

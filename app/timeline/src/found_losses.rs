@@ -19,13 +19,13 @@ impl Timeline {
         !self.is_read_only && matches!(failure.code, Code::ArchiveDamaged | Code::ArchiveIncomplete)
     }
 
-    /// Records a log file or a meta that is missing or damaged, and ignores other objects.
-    pub async fn record_log_damage(&self, damage: &Damage, failure: &Failure) {
+    /// Records a log file or a meta that is missing or damaged, and ignores other objects. Returns whether it was recorded.
+    pub async fn record_log_damage(&self, damage: &Damage, failure: &Failure) -> bool {
         let object = &damage.object;
         let is_of_log = MetaName::parse(object).is_ok()
             || (oldest_change(object).is_some() && !object.starts_with(SORTED_DIR));
         if !is_of_log || !self.records(failure) {
-            return;
+            return false;
         }
         // Without the names of the metas, all later commits count as affected.
         let paths = meta_paths(self.storage()).await.unwrap_or_default();
@@ -34,7 +34,7 @@ impl Timeline {
             .filter_map(|path| MetaName::parse(path).ok())
             .collect();
         let Some(log_until) = last_dependent_commit(object, &metas).or(self.info().log_max) else {
-            return;
+            return false;
         };
         // The first entry of the catalog would supersede damage that only the last check knows.
         if self
@@ -55,7 +55,7 @@ impl Timeline {
             what: damage.what.clone(),
             log_until,
         };
-        self.record_damage(|_| false, vec![found]).await;
+        self.record_damage(|_| false, vec![found]).await
     }
 
     /// Records the times for which the proof of a restore to `until` lacks metadata.

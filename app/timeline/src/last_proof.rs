@@ -121,9 +121,9 @@ pub async fn keep(archive: &SharedStorage, look: Look<'_>) {
     }
 }
 
-/// Records a check of the whole archive, if the caller may write.
-pub(super) async fn replace(archive: &SharedStorage, check: &LastCheck) {
-    json::write_result(archive, LAST_PROOF, check).await;
+/// Records a check of the whole archive, if the caller may write. Returns whether it was recorded.
+pub(super) async fn replace(archive: &SharedStorage, check: &LastCheck) -> bool {
+    json::write_result(archive, LAST_PROOF, check).await
 }
 
 /// Merges intervals that overlap, and all beyond [`HOLES`].

@@ -58,7 +58,7 @@ use pitr_archive::plan::KeyIndexLimits;
 use pitr_archive::{Archive, Damage, Env};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_format::catalog::DamagedObject;
+use pitr_format::catalog::{Catalog, DamagedObject};
 use pitr_foundation::ranges::RawRange;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::sst::Tables;
@@ -206,19 +206,26 @@ impl Timeline {
     }
 
     /// Records that the objects for which `was_read` is true were read completely, and that of these only `found` are damaged.
-    pub async fn record_damage(&self, was_read: impl Fn(&str) -> bool, found: Vec<DamagedObject>) {
+    /// Returns false if that changes the catalog, and it could not be written.
+    pub async fn record_damage(
+        &self,
+        was_read: impl Fn(&str) -> bool,
+        found: Vec<DamagedObject>,
+    ) -> bool {
         let (mut intact, others): (Vec<_>, Vec<_>) = self
             .known_damage()
             .into_iter()
             .partition(|known| was_read(&known.object));
         intact.retain(|known| !found.contains(known));
         *self.damage.lock() = [&others[..], &found].concat();
-        if !self.is_read_only && (!intact.is_empty() || !found.is_empty()) {
-            catalog::record_if_writable(&self.archive, |catalog| {
-                catalog.damage.retain(|known| !intact.contains(known));
-                found.iter().for_each(|damage| catalog.put_damage(damage));
-            })
-            .await;
+        if intact.is_empty() && found.is_empty() {
+            return true;
         }
+
+        let change = |catalog: &mut Catalog| {
+            catalog.damage.retain(|known| !intact.contains(known));
+            found.iter().for_each(|damage| catalog.put_damage(damage));
+        };
+        !self.is_read_only && catalog::record_if_writable(&self.archive, change).await
     }
 }
