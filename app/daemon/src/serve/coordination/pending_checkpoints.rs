@@ -40,9 +40,13 @@ impl PendingCheckpoints {
             return;
         };
 
-        let (_release, released) = oneshot::channel();
+        let (release, released) = oneshot::channel();
+        let checkpoint = PendingCheckpoint {
+            at,
+            _release: release,
+        };
         let waiting = async {
-            if check.send(PendingCheckpoint { at, _release }).await.is_ok() {
+            if check.send(checkpoint).await.is_ok() {
                 let _ = released.await;
             }
         };
