@@ -60,6 +60,7 @@ mod recorder;
 mod recovery;
 mod recovery_window;
 mod refusals;
+mod restore_backlog;
 mod restore_identity;
 mod restored_volumes;
 mod restores;

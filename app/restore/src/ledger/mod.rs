@@ -12,6 +12,7 @@
 //! `plan` is written last and deleted first, so whoever finds it has everything. A partition that two processes restore is the same
 //! twice, so a lease that ends too early does no harm. When the restore is complete, only `plan` stays.
 
+mod backlog;
 mod done;
 mod pd_ledger;
 pub mod progress;
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checks;
 use super::identity::Identity;
+pub use backlog::Backlog;
 pub(super) use done::Done;
 pub(super) use pd_ledger::PdLedger;
 
@@ -149,6 +151,14 @@ async fn forget(cluster: &Cluster, identity: &Identity) -> Result<(), Failure> {
     operations.push(op::put(PLAN, text));
     cluster.etcd.txn(Vec::new(), operations).await?;
     Ok(())
+}
+
+fn taken_key(partition: usize) -> String {
+    format!("{PREFIX}taken/{partition:06}")
+}
+
+fn done_key(partition: usize) -> String {
+    format!("{PREFIX}done/{partition:06}")
 }
 
 #[cfg(test)]

@@ -21,8 +21,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use uuid::Uuid;
 
+use super::backlog::Backlog;
 use super::done::Done;
-use super::{PLAN, PREFIX, Plan, UNPROVEN, VERSION};
+use super::{PLAN, PREFIX, Plan, UNPROVEN, VERSION, done_key, taken_key};
 use crate::identity::Identity;
 use crate::proof::Method;
 use crate::proven_ledger::KeepsProofs;
@@ -30,8 +31,6 @@ use crate::{Options, checks};
 
 /// Bounds in one key; a key may have 1.5 MiB.
 const BOUNDS_PER_KEY: usize = 4000;
-/// Each takes two of the 128 comparisons that etcd allows in a transaction.
-const MAX_TAKEN_AT_ONCE: usize = 64;
 /// How often others are looked at that work on the last partitions.
 const HELPERS_CHECKED_EVERY: Duration = Duration::from_millis(500);
 
@@ -53,6 +52,7 @@ pub struct PdLedger<'a> {
     ranges: Vec<EncodedRange>,
     /// Ends with this process.
     lease: i64,
+    backlog: Backlog,
     method: Method,
     state: Mutex<State>,
     failure: OnceLock<Failure>,
@@ -61,14 +61,12 @@ pub struct PdLedger<'a> {
 #[derive(Default)]
 struct State {
     partitions: usize,
-    /// Partitions that this process works on.
-    here: BTreeSet<usize>,
     /// Partitions that this process has written, and that are not proven.
     unproven: BTreeSet<usize>,
     /// The JuiceFS volumes of each partition that was read back.
     volumes: BTreeMap<usize, BTreeSet<String>>,
-    /// Whether others did a part of the restore, or this command when it ran before.
-    is_shared: bool,
+    /// Whether others began the restore, or this command when it ran before.
+    has_joined: bool,
     /// Partitions that were done before this process began, and that it has verified again.
     verified_again: BTreeSet<usize>,
     /// Whether only a checksum has confirmed one of the others.
@@ -84,6 +82,7 @@ impl<'a> PdLedger<'a> {
             planned_records: write.records.saturating_add(default.records),
             ranges: plan.target_ranges(),
             lease,
+            backlog: Backlog::new(cluster.etcd.clone(), lease),
             method: options.verification,
             state: Mutex::default(),
             failure: OnceLock::new(),
@@ -97,7 +96,7 @@ impl<'a> PdLedger<'a> {
 
     /// Whether this process did not do everything.
     pub fn is_shared(&self) -> bool {
-        self.state.lock().is_shared
+        self.backlog.is_shared() || self.state.lock().has_joined
     }
 
     /// The weakest method by which a process has verified a partition, once the restore is done.
@@ -138,8 +137,8 @@ impl<'a> PdLedger<'a> {
                 .as_ref()
                 .filter(|plan| plan.is_of(&self.identity))
             {
-                self.state.lock().is_shared = true;
-                self.state.lock().partitions = plan.partitions;
+                self.state.lock().has_joined = true;
+                self.set_partitions(plan.partitions);
                 return read_bounds(self.cluster, plan).await;
             }
             let is_empty = checks::empty(self.cluster, &self.ranges).await;
@@ -156,6 +155,11 @@ impl<'a> PdLedger<'a> {
                 return Ok(proposed);
             }
         }
+    }
+
+    fn set_partitions(&self, partitions: usize) {
+        self.state.lock().partitions = partitions;
+        self.backlog.begin(partitions);
     }
 
     /// When the plan was written last; 0 if there is none.
@@ -194,7 +198,7 @@ impl<'a> PdLedger<'a> {
         let is_written = self.cluster.etcd.txn(same, operations).await?.succeeded
             || Plan::read(self.cluster).await?.as_ref() == Some(&plan);
         if is_written {
-            self.state.lock().partitions = partitions.len();
+            self.set_partitions(partitions.len());
         } else {
             let unused = op::delete_prefix(format!("{PREFIX}bounds/{bounds}/"));
             self.cluster.etcd.txn(Vec::new(), vec![unused]).await?;
@@ -202,8 +206,7 @@ impl<'a> PdLedger<'a> {
         Ok(is_written)
     }
 
-    /// Takes partitions without waiting for other processes. `most` gets the number of free ones. Also returns how many remain that
-    /// are neither done nor taken here.
+    /// Takes partitions without waiting for other processes. See [`Backlog::take`].
     pub async fn take_now(
         &self,
         most: impl Fn(usize) -> usize,
@@ -214,13 +217,7 @@ impl<'a> PdLedger<'a> {
     /// Gives up partitions that were taken here, so that they can be taken again.
     pub async fn release(&self, partitions: &[usize]) -> Result<(), TargetError> {
         for partition in partitions {
-            let deleted = self
-                .cluster
-                .etcd
-                .delete(taken_key(*partition).as_bytes())
-                .await;
-            self.or_stop(deleted.map_err(Failure::from))?;
-            self.state.lock().here.remove(partition);
+            self.or_stop(self.backlog.release(*partition).await)?;
         }
         Ok(())
     }
@@ -239,81 +236,8 @@ impl<'a> PdLedger<'a> {
         &self,
         most: impl Fn(usize) -> usize,
     ) -> Result<(Vec<usize>, usize), Failure> {
-        loop {
-            let done = self.numbers("done/").await?;
-            let taken = self.numbers("taken/").await?;
-            self.confirm().await?;
-            let (free, left) = {
-                let mut state = self.state.lock();
-                let left = (0..state.partitions)
-                    .rev()
-                    .filter(|number| !done.contains(number));
-                let left: Vec<_> = left.filter(|number| !state.here.contains(number)).collect();
-                state.is_shared |=
-                    !left.is_empty() && left.iter().any(|number| taken.contains(number));
-                let free = left
-                    .iter()
-                    .copied()
-                    .filter(|number| !taken.contains(number));
-                let count = most(free.clone().count()).min(MAX_TAKEN_AT_ONCE);
-                (free.take(count).collect::<Vec<_>>(), left.len())
-            };
-            if free.is_empty() {
-                if left > 0 {
-                    self.forget_dead().await?;
-                }
-                return Ok((free, left));
-            }
-            if self.lease(&free).await? {
-                self.state.lock().here.extend(&free);
-                let remaining = left - free.len();
-                return Ok((free, remaining));
-            }
-        }
-    }
-
-    /// The numbers of partitions with a key below `folder`.
-    async fn numbers(&self, folder: &str) -> Result<BTreeSet<usize>, Failure> {
-        let prefix = format!("{PREFIX}{folder}");
-        let keys = self.cluster.etcd.keys(prefix.as_bytes()).await?;
-        let numbers = keys.iter().filter_map(|key| {
-            let name = std::str::from_utf8(key).ok()?;
-            name.strip_prefix(&prefix)?.parse().ok()
-        });
-        Ok(numbers.collect())
-    }
-
-    /// Takes partitions if nobody else has taken or done one of them meanwhile.
-    async fn lease(&self, partitions: &[usize]) -> Result<bool, Failure> {
-        let process = json::encode(&ProcessName::own());
-        let absent = partitions
-            .iter()
-            .flat_map(|number| [taken_key(*number), done_key(*number)].map(compare::absent));
-        let leased = partitions
-            .iter()
-            .map(|number| op::put_leased(taken_key(*number), process.clone(), self.lease));
-        let taken = self
-            .cluster
-            .etcd
-            .txn(absent.collect(), leased.collect())
-            .await?;
-        Ok(taken.succeeded)
-    }
-
-    /// Removes the leases of processes that died on this machine, before they end by themselves.
-    async fn forget_dead(&self) -> Result<(), Failure> {
-        let prefix = format!("{PREFIX}taken/");
-        for kv in self.cluster.etcd.get_prefix(prefix.as_bytes()).await?.0 {
-            let process = serde_json::from_slice::<Option<ProcessName>>(&kv.value);
-            if process.is_ok_and(|process| process.is_some_and(|process| process.is_dead())) {
-                let same = compare::unchanged(kv.key.clone(), kv.mod_revision);
-                self.cluster
-                    .etcd
-                    .txn(vec![same], vec![op::delete(kv.key)])
-                    .await?;
-            }
-        }
-        Ok(())
+        self.confirm().await?;
+        self.backlog.take(most).await
     }
 
     /// Fails if somebody has aborted the restore.
@@ -347,9 +271,8 @@ impl<'a> PdLedger<'a> {
         let exists = vec![compare::exists(PLAN)];
         self.cluster.etcd.txn(exists, operations).await?;
         self.confirm().await?;
-        let mut state = self.state.lock();
         if !is_unproven {
-            state.here.remove(&number);
+            self.backlog.finish(number);
         }
         Ok(())
     }
@@ -496,14 +419,6 @@ pub(super) async fn read_bounds(cluster: &Cluster, plan: &Plan) -> Result<Vec<Pa
         return Err(damaged(&prefix));
     }
     Ok(partitions)
-}
-
-fn taken_key(partition: usize) -> String {
-    format!("{PREFIX}taken/{partition:06}")
-}
-
-fn done_key(partition: usize) -> String {
-    format!("{PREFIX}done/{partition:06}")
 }
 
 fn damaged(prefix: &str) -> Failure {

@@ -20,3 +20,7 @@ pub use error::EtcdError;
 pub use lease::Lease;
 pub use request::prefix_end;
 pub use watch::{WatchBatch, Watcher};
+
+/// The limit for the comparisons of a transaction, and for each of its two lists of operations. It is etcd's `max-txn-ops`, which PD
+/// does not change.
+pub const MAX_TXN_OPERATIONS: usize = 128;

@@ -19,11 +19,10 @@ use pitr_proto::backup::stream_backup_task_security_config::Encryption;
 pub use follow::TaskEvent;
 pub use registry::TaskRegistry;
 
-use crate::etcd::EtcdError;
+use crate::etcd::{EtcdError, MAX_TXN_OPERATIONS};
 
-/// Ranges that a task can have: etcd takes 128 operations in a transaction (`max-txn-ops`, which PD leaves as it is), and one
-/// is the task itself.
-pub const MAX_RANGES: usize = 127;
+/// Ranges that a task can have: one transaction writes them and the task itself.
+pub const MAX_RANGES: usize = MAX_TXN_OPERATIONS - 1;
 
 /// A task as it stands in the registry.
 #[derive(Clone, Debug, PartialEq)]

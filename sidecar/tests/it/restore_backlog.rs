@@ -1,0 +1,183 @@
+//! How processes divide the partitions of a large restore, and what that costs etcd.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use pitr_cluster::etcd::{EtcdCalls, EtcdClient, EtcdError, compare, op};
+use pitr_playground::etcd::memory::MemoryEtcd;
+use pitr_proto::etcdserverpb as pb;
+use pitr_restore::ledger::Backlog;
+use tokio::task::block_in_place;
+
+use crate::pd_servers::PdServers;
+
+/// Counts the keys that etcd returns.
+#[derive(Default)]
+struct CountingEtcd {
+    etcd: MemoryEtcd,
+    keys: AtomicUsize,
+}
+
+#[tonic::async_trait]
+impl EtcdCalls for CountingEtcd {
+    async fn range(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, EtcdError> {
+        let response = self.etcd.range(request).await?;
+        self.keys.fetch_add(response.kvs.len(), Ordering::Relaxed);
+        Ok(response)
+    }
+
+    async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, EtcdError> {
+        let response = self.etcd.txn(request).await?;
+        for operation in &response.responses {
+            if let Some(pb::response_op::Response::ResponseRange(range)) = &operation.response {
+                self.keys.fetch_add(range.kvs.len(), Ordering::Relaxed);
+            }
+        }
+        Ok(response)
+    }
+
+    async fn put(&self, request: pb::PutRequest) -> Result<pb::PutResponse, EtcdError> {
+        self.etcd.put(request).await
+    }
+
+    async fn delete_range(
+        &self,
+        request: pb::DeleteRangeRequest,
+    ) -> Result<pb::DeleteRangeResponse, EtcdError> {
+        self.etcd.delete_range(request).await
+    }
+
+    async fn grant_lease(
+        &self,
+        request: pb::LeaseGrantRequest,
+    ) -> Result<pb::LeaseGrantResponse, EtcdError> {
+        self.etcd.grant_lease(request).await
+    }
+
+    async fn keep_lease(
+        &self,
+        request: pb::LeaseKeepAliveRequest,
+    ) -> Result<pb::LeaseKeepAliveResponse, EtcdError> {
+        self.etcd.keep_lease(request).await
+    }
+
+    async fn revoke_lease(
+        &self,
+        request: pb::LeaseRevokeRequest,
+    ) -> Result<pb::LeaseRevokeResponse, EtcdError> {
+        self.etcd.revoke_lease(request).await
+    }
+}
+
+/// The key as released versions name it.
+fn key(folder: &str, partition: usize) -> String {
+    format!("/tikv-pitr/v1/resumable/{folder}/{partition:06}")
+}
+
+async fn join(etcd: &Arc<EtcdClient>, partitions: usize) -> Backlog {
+    let lease = etcd.grant_lease(Duration::from_secs(3600)).await.unwrap();
+    let backlog = Backlog::new(etcd.clone(), lease);
+    backlog.begin(partitions);
+    backlog
+}
+
+async fn take(backlog: &Backlog, most: usize) -> (Vec<usize>, usize) {
+    backlog.take(|_| most).await.unwrap()
+}
+
+async fn finish(etcd: &EtcdClient, backlog: &Backlog, partitions: &[usize]) {
+    let mut operations = Vec::new();
+    for &partition in partitions {
+        operations.push(op::put(key("done", partition), "{}"));
+        operations.push(op::delete(key("taken", partition)));
+    }
+    etcd.txn(Vec::new(), operations).await.unwrap();
+
+    for &partition in partitions {
+        backlog.finish(partition);
+    }
+}
+
+/// Two processes take `most` partitions in turn, until each partition was taken exactly once.
+async fn restore_together(etcd: &Arc<EtcdClient>, partitions: usize, most: usize) {
+    let first = join(etcd, partitions).await;
+    let second = join(etcd, partitions).await;
+
+    let mut restored: Vec<usize> = Vec::new();
+    loop {
+        let (by_first, left_to_first) = take(&first, most).await;
+        let (by_second, left_to_second) = take(&second, most).await;
+        finish(etcd, &first, &by_first).await;
+        finish(etcd, &second, &by_second).await;
+        restored.extend(by_first);
+        restored.extend(by_second);
+        if left_to_first + left_to_second == 0 {
+            break;
+        }
+    }
+
+    assert!(restored.into_iter().eq((0..partitions).rev()));
+    assert!(first.is_shared() && second.is_shared());
+}
+
+async fn check_large_takes(etcd: &Arc<EtcdClient>, partitions: usize) {
+    let absent = |count| vec![compare::absent("absent"); count];
+    let reads = |count| vec![op::get("absent"); count];
+    let largest = etcd.txn_or(absent(128), reads(128), reads(128)).await;
+    assert!(largest.unwrap().succeeded);
+
+    for (comparisons, success, failure) in [(129, 0, 0), (0, 129, 0), (0, 0, 129)] {
+        let refused = etcd.txn_or(absent(comparisons), reads(success), reads(failure));
+        let error = refused.await.unwrap_err().to_string();
+        let message = "etcdserver: too many operations in txn request";
+        assert!(error.contains(message), "{error}");
+    }
+
+    restore_together(etcd, partitions, 129).await;
+}
+
+#[tokio::test]
+async fn large_takes_stay_within_the_limit_of_a_transaction() {
+    check_large_takes(&Arc::new(MemoryEtcd::default()).client(), 300).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs pd"]
+async fn large_takes_stay_within_the_limit_of_a_real_pd() {
+    let pd = block_in_place(|| PdServers::start(1));
+    check_large_takes(&EtcdClient::new(&pd.urls()).unwrap(), 16_384).await;
+    block_in_place(|| drop(pd));
+}
+
+#[tokio::test]
+async fn the_keys_that_etcd_returns_are_linear_in_the_partitions() {
+    for partitions in [256, 1024] {
+        let counting = Arc::new(CountingEtcd::default());
+        restore_together(&EtcdClient::answered_by(counting.clone()), partitions, 4).await;
+
+        // Each process reads the other's half at most twice, and lists all partitions at most twice.
+        let keys = counting.keys.load(Ordering::Relaxed);
+        assert!(keys <= 6 * partitions, "{keys} keys for {partitions}");
+    }
+}
+
+#[tokio::test]
+async fn partitions_that_a_released_version_abandons_or_reopens_are_taken() {
+    let etcd = Arc::new(MemoryEtcd::default()).client();
+    etcd.put(key("done", 3), "{}").await.unwrap();
+    etcd.put(key("taken", 2), "null").await.unwrap();
+
+    let backlog = join(&etcd, 4).await;
+    assert_eq!(take(&backlog, 4).await, (vec![1, 0], 1));
+    assert_eq!(take(&backlog, 4).await, (vec![], 1));
+
+    etcd.delete(key("taken", 2).as_bytes()).await.unwrap();
+    etcd.delete(key("done", 3).as_bytes()).await.unwrap();
+    assert_eq!(take(&backlog, 4).await, (vec![2], 1));
+    assert_eq!(take(&backlog, 4).await, (vec![3], 0));
+
+    backlog.release(1).await.unwrap();
+    assert_eq!(take(&backlog, 4).await, (vec![1], 0));
+    assert_eq!(take(&backlog, 4).await, (vec![], 0));
+}
