@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use pitr_proto::kvrpcpb::GetRequest;
+use pitr_proto::metapb::Store;
 use pitr_proto::tikvpb::tikv_client::TikvClient;
 use tonic::transport::Channel;
 
@@ -32,6 +33,22 @@ pub async fn publish_counters(security: &Security, address: &str) {
             .is_ok()
     });
     let _ = tokio::time::timeout(Duration::from_secs(1), join_all(requests)).await;
+}
+
+/// Whether a store is a TiFlash node of any role.
+pub fn is_tiflash(store: &Store) -> bool {
+    let mut labels = store.labels.iter();
+    labels.any(|label| label.key == "engine" && label.value.starts_with("tiflash"))
+}
+
+/// Where a store serves TiKV's calls. TiFlash registers its query port as `address`. The `peer_address` of a TiKV is not used,
+/// because it may lead to a sidecar.
+fn service_address(store: Store) -> String {
+    if is_tiflash(&store) && !store.peer_address.is_empty() {
+        store.peer_address
+    } else {
+        store.address
+    }
 }
 
 /// Channels by store id, each with the store's address; cheap to share.
@@ -95,10 +112,11 @@ impl StoreChannels {
         let stores = self.pd.stores().await?;
         let store = stores.into_iter().find(|store| store.id == store_id);
         let store = store.ok_or(StoreError::Unknown { store_id })?;
-        let channel = store_channel(self.pd.security(), &store.address)
+        let address = service_address(store);
+        let channel = store_channel(self.pd.security(), &address)
             .map_err(|source| StoreError::Address { store_id, source })?;
         let mut channels = self.channels.lock();
-        let (channel, _) = channels.entry(store_id).or_insert((channel, store.address));
+        let (channel, _) = channels.entry(store_id).or_insert((channel, address));
         Ok(channel.clone())
     }
 
@@ -113,5 +131,32 @@ impl StoreChannels {
     /// Forgets a channel after a transport error: the store may have moved.
     pub fn forget(&self, store_id: u64) {
         self.channels.lock().remove(&store_id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_proto::metapb::StoreLabel;
+
+    use super::*;
+
+    #[test]
+    fn only_tiflash_is_called_at_its_peer_address() {
+        for (engine, peer_address, expected) in [
+            ("tiflash", "host:20170", "host:20170"),
+            ("tiflash", "", "host:3930"),
+            ("tikv", "host:20170", "host:3930"),
+        ] {
+            let store = Store {
+                address: "host:3930".to_owned(),
+                peer_address: peer_address.to_owned(),
+                labels: vec![StoreLabel {
+                    key: "engine".to_owned(),
+                    value: engine.to_owned(),
+                }],
+                ..Store::default()
+            };
+            assert_eq!(service_address(store), expected);
+        }
     }
 }

@@ -8,6 +8,7 @@ use pitr_authority::seat;
 use pitr_cluster::etcd::EtcdClient;
 use pitr_cluster::net::status_address;
 use pitr_cluster::pd::PdClient;
+use pitr_cluster::stores::is_tiflash;
 use pitr_proto::metapb;
 use serde::Deserialize;
 
@@ -74,9 +75,7 @@ fn choose(stores: Vec<metapb::Store>, sidecars: &[(u64, Bytes)]) -> Vec<Endpoint
 /// Neither removed nor a TiFlash.
 pub fn holds_data(store: &metapb::Store) -> bool {
     let tombstone = store.state == metapb::StoreState::Tombstone as i32;
-    let is_flash =
-        |label: &metapb::StoreLabel| label.key == "engine" && label.value.starts_with("tiflash");
-    !tombstone && !store.labels.iter().any(is_flash)
+    !tombstone && !is_tiflash(store)
 }
 
 #[cfg(test)]
