@@ -1,6 +1,7 @@
 //! The connection to PD's leader: discovery, re-discovery and deadlines of every call.
 
 use std::future::Future;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -61,6 +62,8 @@ pub struct PdClient {
     options: PdOptions,
     members: Arc<Members>,
     leader: Mutex<Option<Leader>>,
+    /// Whether the leader has rejected `GetGCState` since it was last looked up. The next one may be of another version.
+    pub(super) lacks_gc_states: AtomicBool,
 }
 
 impl PdClient {
@@ -88,6 +91,7 @@ impl PdClient {
             options,
             members,
             leader: Mutex::new(Some(found)),
+            lacks_gc_states: AtomicBool::new(false),
         });
         tokio::spawn(keep_up(Arc::downgrade(&client), client.options.refresh));
         Ok(client)
@@ -234,6 +238,7 @@ impl PdClient {
         let found = discover(&self.members, self.cluster_id, self.options.call_timeout);
         let leader = found.await?;
         *self.leader.lock() = Some(leader.clone());
+        self.lacks_gc_states.store(false, Ordering::Relaxed);
         Ok(leader)
     }
 }

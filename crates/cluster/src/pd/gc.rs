@@ -7,6 +7,7 @@
 //! when the server does not have it, since the leader may be of another version at any time.
 //! Source: tikv/pd `pkg/gc/gc_state_manager.go`, `server/gc_service.go`.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -50,8 +51,17 @@ has_header!(
 
 impl PdClient {
     /// The GC safepoint: storage may already have dropped versions that only reads below it
-    /// would need. Every PD tells it.
+    /// would need. This is not the txn safepoint, which runs ahead of it and removes nothing.
     pub async fn gc_safe_point(&self) -> Result<Ts, PdError> {
+        // A PD with GC states returns the same value for both calls, but logs two warnings for each `GetGCSafePoint`.
+        // PD 8.1 and 8.5 answer `GetGCState` with `Unimplemented`.
+        if !self.lacks_gc_states.load(Ordering::Relaxed) {
+            if let Some(state) = self.gc_state().await? {
+                return Ok(state.gc_safe_point);
+            }
+            self.lacks_gc_states.store(true, Ordering::Relaxed);
+        }
+
         let answer = self
             .call("GetGCSafePoint", |mut stub| async move {
                 let header = self.header();

@@ -39,6 +39,9 @@ pub struct Shared {
     pub stores: Mutex<Vec<metapb::Store>>,
     /// Added to the GC safe point.
     pub collected: AtomicU64,
+    /// `None` for a PD without GC states.
+    gc_state: Mutex<Option<GcState>>,
+    gc_state_calls: AtomicUsize,
 }
 
 pub struct Member {
@@ -161,6 +164,22 @@ impl Pd for Member {
         }))
     }
 
+    async fn get_gc_state(
+        &self,
+        request: Request<GetGcStateRequest>,
+    ) -> Result<Response<GetGcStateResponse>, Status> {
+        self.shared.gc_state_calls.fetch_add(1, Ordering::SeqCst);
+        let gc_state = self.shared.gc_state.lock().clone();
+        if gc_state.is_none() {
+            return Err(Status::unimplemented("get_gc_state"));
+        }
+
+        Ok(Response::new(GetGcStateResponse {
+            header: self.forwarded(&request)?,
+            gc_state,
+        }))
+    }
+
     async fn get_all_stores(
         &self,
         _: Request<GetAllStoresRequest>,
@@ -216,7 +235,6 @@ impl Pd for Member {
     }
 
     not_served! {
-        get_gc_state(GetGcStateRequest) -> GetGcStateResponse;
         set_gc_barrier(SetGcBarrierRequest) -> SetGcBarrierResponse;
         delete_gc_barrier(DeleteGcBarrierRequest) -> DeleteGcBarrierResponse;
         advance_txn_safe_point(AdvanceTxnSafePointRequest) -> AdvanceTxnSafePointResponse;
@@ -283,6 +301,32 @@ async fn the_leader_is_found_through_a_follower_and_again_after_it_changed() {
     assert_eq!(client.gc_safe_point().await.unwrap(), Ts::new(100));
     shared.leader.store(1, Ordering::SeqCst);
     assert_eq!(client.gc_safe_point().await.unwrap(), Ts::new(101));
+}
+
+#[tokio::test]
+async fn a_leader_without_gc_states_is_asked_once_and_its_successor_again() {
+    let (shared, _) = cluster().await;
+    let known = shared.urls.lock()[&0].clone();
+    let options = PdOptions {
+        call_timeout: Duration::from_secs(60),
+        refresh: Duration::from_secs(3600),
+        ..PdOptions::default()
+    };
+    let client = PdClient::connect_with(&[known], options).await.unwrap();
+    for _ in 0..3 {
+        assert_eq!(client.gc_safe_point().await.unwrap(), Ts::new(100));
+    }
+    assert_eq!(shared.gc_state_calls.load(Ordering::SeqCst), 1);
+
+    *shared.gc_state.lock() = Some(GcState {
+        txn_safe_point: 300,
+        gc_safe_point: 200,
+        ..Default::default()
+    });
+    shared.leader.store(1, Ordering::SeqCst);
+    // Any call discovers the new leader.
+    client.tso().await.unwrap();
+    assert_eq!(client.gc_safe_point().await.unwrap(), Ts::new(200));
 }
 
 #[tokio::test]
