@@ -40,7 +40,7 @@ KV_ENGINE, FORCE = 1, 1
 # Above every key that a test writes.
 LAST_KEY = b"\xff" * 16
 
-PUT, DELETE, LOCK, PESSIMISTIC_LOCK = 0, 1, 2, 5
+PUT, DELETE, LOCK, PESSIMISTIC_LOCK, SHARED_PESSIMISTIC_LOCK = 0, 1, 2, 5, 8
 # `do pessimistic check` of a mutation whose key was locked before.
 WAS_LOCKED = 1
 TIMEOUT = 10

@@ -3,12 +3,14 @@
 import json
 import os
 import random
+import re
 import unittest
 
 from harness import polling
+from harness.import_client import new
 from harness.parts import Cluster, Dav, Volume
-from harness.txn_client import TxnClient
-from interop.launchers.tikv_stores import TikvCluster
+from harness.txn_client import LOCK, SHARED_PESSIMISTIC_LOCK, TxnClient, must
+from interop.launchers.tikv_stores import TikvCluster, version
 from interop.tikv.against_tikv import WithTikv
 
 
@@ -22,6 +24,42 @@ class Polling(WithTikv):
     def test_every_version_is_logged(self) -> None:
         cluster = TikvCluster(self.place, "source").start()
         polling.check_every_version_is_logged(self, polling.LoggedCluster(self.place, cluster))
+
+    def test_a_commit_behind_a_full_page_with_a_shared_lock_is_logged(self) -> None:
+        release = re.search(r"Release Version: +(\d+)\.(\d+)\.(\d+)", version())
+        if release is None or not (8, 5, 6) <= tuple(map(int, release.groups())) < (9, 0, 0):
+            self.skipTest("TIKV_SERVER is not known to have shared locks, and a store without them aborts on the request")
+
+        logged = polling.LoggedCluster(self.place, TikvCluster(self.place, "source").start())
+        client, page_locks, ttl = logged.client, 1024, self.limit_seconds * 1000
+        logged.sidecar.stop()
+        stopped = client.now()
+
+        shared = [new("kvrpcpb.Mutation", op=SHARED_PESSIMISTIC_LOCK, key=b"ra")]
+        for primary in b"first", b"second":
+            ts = client.now()
+            must(client.call("KvPessimisticLock", b"ra", mutations=shared, primary_lock=primary, start_version=ts, for_update_ts=ts, lock_ttl=ttl))
+
+        # These locks do not hold the checkpoint. They are prewritten, because a store with pessimistic locks in memory counts entries.
+        fillers = [new("kvrpcpb.Mutation", op=LOCK, key=b"rb%04d" % number) for number in range(page_locks - 2)]
+        must(client.call("KvPrewrite", b"rb0000", mutations=fillers, primary_lock=b"rb0000", start_version=client.now(), lock_ttl=ttl))
+
+        writer = client.begin()
+        writer.ttl = ttl
+        writer.prewrite(b"rz", b"1", b"rz")
+        commit_ts = client.now()
+        page = must(client.call("KvScanLock", b"ra", max_version=commit_ts, start_key=b"r", end_key=b"s", limit=page_locks)).locks
+        self.assertEqual((len(page), len(page[0].shared_lock_infos)), (page_locks - 1, 2))
+
+        # The checkpoint reaches this time only through a poll that begins after the commit time was chosen.
+        logged.sidecar.start()
+        logged.sidecar.wait_checkpoint(stopped)
+        self.assertLess(logged.sidecar.checkpoint(), commit_ts)
+
+        writer.commit([b"rz"], commit_ts)
+        logged.wait_logged()
+        logged.sidecar.stop()
+        self.assertEqual(logged.restored(commit_ts), {b"rz": b"1"})
 
     def test_a_volume_that_is_created_under_sidecars_is_restored_to_ten_random_times(self) -> None:
         self.start(3)
