@@ -28,7 +28,7 @@ use self::tally::{Comparison, compare};
 use crate::catalog;
 use crate::env::Env;
 use crate::open::names::flushed_since;
-use crate::open::{ArchiveError, ArchiveInfo, MetaObject, read_bytes};
+use crate::open::{Archive, ArchiveError, ArchiveInfo, MetaObject, read_bytes};
 
 /// Metas that the catalog holds before they are moved into a part.
 const RECENT_METAS: usize = 32;
@@ -189,6 +189,17 @@ impl Sealer {
         }
         Ok((metas, flushed))
     }
+}
+
+/// Whether a seal of changes after `time` is lost or damaged. It cannot be rebuilt, because it records what the stores had counted.
+pub async fn is_lost_after(archive: &Archive, time: Ts) -> Result<bool, StorageError> {
+    let (storage, clock) = (archive.storage(), archive.env().clock.as_ref());
+    for part in &archive.catalog().seals.parts {
+        if part.max_ts > time && parts::read(storage, clock, part).await?.is_none() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// A sidecar's meta has its chain, and an empty one has no log file that a store could count.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use pitr_archive::Env;
 use pitr_archive::fetch::FetchError;
-use pitr_archive::verdict::Grade;
+use pitr_archive::verdict::{Facts, Grade};
+use pitr_archive::{Env, seals};
 use pitr_authority::archive_identity;
 use pitr_cluster::pd::is_history_lost;
 use pitr_failure::{Code, Failure};
@@ -98,6 +98,10 @@ pub async fn is_needed(
     age: Option<Duration>,
 ) -> Result<bool, Failure> {
     let inventory = timeline.inventory(None).await?;
+    if has_lost_seal(timeline, &inventory.facts).await? {
+        return Ok(true);
+    }
+
     // One that was made of the archive lacks what the log lacks, so it satisfies no schedule.
     let counts = |snapshot: &&Snapshot| age.is_none() || snapshot.derivation.is_none();
     let newest = inventory
@@ -113,10 +117,19 @@ pub async fn is_needed(
     Ok(newest.is_none_or(|newest| newest >= max_age))
 }
 
-/// Whether the verdict asks for a snapshot, in an archive that gets one without a schedule.
+/// Whether the log since the newest snapshot has lost a seal. Every later restore would be unproven.
+async fn has_lost_seal(timeline: &Timeline, facts: &Facts) -> Result<bool, Failure> {
+    let newest = facts.snapshots.last();
+    let since = newest.map_or(facts.log_start, |origin| origin.at);
+    Ok(seals::is_lost_after(timeline.archive(), since).await?)
+}
+
+/// Whether the verdict or a lost seal asks for a snapshot, in an archive that gets one without a schedule.
 pub async fn needs_replacement(timeline: &Timeline) -> Result<bool, Failure> {
     let inventory = timeline.inventory(None).await?;
-    Ok(inventory.facts.needs_snapshot().is_some()
+    let facts = &inventory.facts;
+    let is_due = facts.needs_snapshot().is_some() || has_lost_seal(timeline, facts).await?;
+    Ok(is_due
         && match inventory.snapshots.last() {
             // Another one of the same keys would be useless too.
             Some(newest) => !matches!(newest.state, SnapshotState::Unsuited(_)),

@@ -1,6 +1,7 @@
 //! The proof of a log that TiKV writes.
 
 use pitr_archive::seals::Sealer;
+use pitr_archive::verdict::Grade;
 use pitr_archive::{Archive, Env, Window, meta_index, plan};
 use pitr_copy::{Copier, Options};
 use pitr_failure::Failure;
@@ -10,6 +11,7 @@ use pitr_format::seal::{Counters, Round, SEALS_DIR, StoreReading};
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_lifecycle::steps::{Command, Reader, Sealing, Time, UndatedName};
 use pitr_lifecycle::{Setup, Step, World};
+use pitr_operations::snapshot::due;
 use pitr_timeline::assessment::find_gaps;
 use pitr_timeline::completeness::{Completeness, Verdict};
 use pitr_timeline::{LogSource, Timeline, When};
@@ -268,12 +270,37 @@ fn a_time_without_a_seal_is_unknown_and_its_log_file_without_a_meta_is_named() {
 }
 
 #[test]
-fn a_lost_seal_makes_its_time_unknown() {
-    let world = log(&[Sealing::AtOnce; 3]);
+fn a_lost_or_damaged_seal_makes_its_time_unknown_and_a_snapshot_follows() {
+    let mut world = log(&[Sealing::AtOnce; 3]);
+    // The grade of new commits, and the two questions of the snapshot job.
+    let state = |world: &World| {
+        let timeline = timeline(world);
+        let inventory = world.block_on(timeline.inventory(None)).unwrap();
+        let is_due = world.block_on(due::needs_replacement(&timeline)).unwrap();
+        let is_taken = is_due
+            && world
+                .block_on(due::is_needed(&timeline, world.checkpoint, None))
+                .unwrap();
+        (inventory.facts.present().grade, is_taken)
+    };
+    assert!(!state(&world).1);
+
     let part = paths(&world, SEALS_DIR).remove(0);
-    world.storage.contents().harm(&part, None);
-    assert!(open(&world).unwrap().contains(SEALS_DIR));
-    assert_eq!(gaps(&world).verdict(), Verdict::Unknown);
+    let intact = world.storage.contents().objects[&part].bytes.to_vec();
+    let middle = intact.len() / 2;
+    let mut flipped = intact.clone();
+    flipped[middle] ^= 1;
+    let cut = intact[..middle].to_vec();
+
+    for wrong in [Some(Vec::new()), Some(cut), Some(flipped), None] {
+        world.storage.contents().harm(&part, wrong.map(Into::into));
+        assert!(open(&world).unwrap().contains(SEALS_DIR));
+        assert_eq!(gaps(&world).verdict(), Verdict::Unknown);
+        assert_eq!(state(&world), (Grade::Unproven, true));
+    }
+
+    world.run(&[Step::Snapshot]).unwrap();
+    assert_eq!(state(&world), (Grade::Exact, false));
 }
 
 #[test]
