@@ -12,9 +12,10 @@
 //! therefore goes with that list, and what they drop is recovered from [`ADDITIONS`].
 
 mod findings;
+mod heads;
 mod unknown;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 pub use self::findings::AuditState;
+pub use self::heads::RecordedHead;
 use self::unknown::Unknown;
 use crate::finding::Finding;
 use crate::ingested::Ingested;
@@ -97,6 +99,9 @@ pub struct Catalog {
     /// The claim as its coordinator has last recorded it. It stands in for an object that is lost or damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claim: Option<crate::claim::Claim>,
+    /// By the digest of the snapshot's list, so that none applies to a later snapshot in the same folder.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    heads: BTreeMap<String, RecordedHead>,
     /// Always written, so that its absence shows a released writer.
     #[serde(default)]
     findings: Vec<Finding>,

@@ -13,7 +13,7 @@ use pitr_format::catalog::{self, Catalog, SnapshotEntry};
 use pitr_format::object_name::{BACKUP_LOCK, FILE_DIGESTS, SNAPSHOT_HEAD};
 use pitr_timeline::catalog::describe_snapshot;
 use pitr_timeline::snapshot_folders::{self, is_referring, list_path};
-use pitr_timeline::snapshot_head::Head;
+use pitr_timeline::snapshot_head::{self, Head};
 use pitr_timeline::{base, references, summary};
 
 use crate::checkpoint::missed;
@@ -205,7 +205,7 @@ async fn copy_one(
         .buffer_unordered(transfer.options.concurrency)
         .try_collect::<()>()
         .await?;
-    copy_head(transfer, folder).await?;
+    copy_head(transfer, pair.source.catalog(), folder).await?;
     for name in [FILE_DIGESTS, BACKUP_LOCK] {
         transfer.optional(&format!("{folder}{name}")).await?;
     }
@@ -245,6 +245,9 @@ async fn copy_one(
         .ok_or_else(|| Damage::new(&path, "the copy cannot read it back"))?;
     Ok(update_catalog(transfer, |catalog| {
         record(catalog, &described);
+        if let Some(head) = pair.source.catalog().snapshot_head(folder) {
+            catalog.put_snapshot_head(folder, head);
+        }
         if let Some(state) = &mut catalog.copy {
             state.snapshots.insert(folder.to_owned());
         }
@@ -275,9 +278,15 @@ async fn copy_summary(
 }
 
 /// Without its head, a snapshot of some keys would be taken for one of all keys.
-async fn copy_head(transfer: &Transfer, folder: &str) -> Result<(), TransferError> {
+async fn copy_head(
+    transfer: &Transfer,
+    source: &Catalog,
+    folder: &str,
+) -> Result<(), TransferError> {
     let path = format!("{folder}{SNAPSHOT_HEAD}");
-    let bytes = match tolerate(transfer.get(&transfer.from, &path).await)? {
+    let stored = tolerate(transfer.get(&transfer.from, &path).await)?;
+    let replacement = snapshot_head::replacement(source, folder, stored.as_deref().ok());
+    let bytes = match replacement.map_or(stored, Ok) {
         Ok(bytes) => bytes,
         // Those of other tools have none.
         Err(_)

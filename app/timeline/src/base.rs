@@ -9,8 +9,9 @@ pub use pitr_archive::snapshots::head::has_all;
 use pitr_archive::snapshots::{FEWER_KEYS, FileList, ListError};
 pub use pitr_archive::snapshots::{Snapshot, SnapshotState, expected};
 use pitr_failure::{Code, Failure};
-use pitr_format::Ts;
 use pitr_format::cipher::DataKey;
+use pitr_format::object_name::{BACKUP_LOCK, SNAPSHOT_HEAD};
+use pitr_format::{Ts, lock};
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time;
 use pitr_restore_worker::base::Base;
@@ -19,6 +20,7 @@ use pitr_storage::SharedStorage;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::catalog::read_optional;
 use super::snapshot_folders::{self, list_path};
 
 /// A snapshot from which a restore begins.
@@ -55,6 +57,37 @@ pub async fn newest(archive: &SharedStorage) -> Result<Option<Ts>, Failure> {
     let (opened, listed) = (super::catalog::open(archive).await?, list(archive).await?);
     let is_own = |(_, folder): &&(Ts, String)| !opened.catalog().is_foreign(folder);
     Ok(listed.iter().rfind(is_own).map(|(at, _)| *at))
+}
+
+/// Reads the head of a snapshot with which a restore of `log` begins. Without one, a snapshot counts as having all keys, as those of BR do.
+pub(super) async fn head_for(base: &Base, log: &Archive) -> Result<Option<Head>, Failure> {
+    if base.folder.is_empty() {
+        return require_own_head(&base.storage).await;
+    }
+    if base.storage.uri() == log.storage().uri() {
+        return Ok(Head::of_archive(log, &base.folder).await?);
+    }
+    Ok(Head::read(&base.storage, &base.folder).await?)
+}
+
+/// Reads the head of a snapshot in a storage of its own. Fails if it is one of ours, which may have only some keys, and has lost it.
+async fn require_own_head(storage: &SharedStorage) -> Result<Option<Head>, Failure> {
+    let head = Head::read(storage, "").await?;
+    if head.is_some() {
+        return Ok(head);
+    }
+
+    let text = read_optional(storage, BACKUP_LOCK).await?;
+    if text.as_deref() != Some(lock::SNAPSHOT_TEXT.as_bytes()) {
+        return Ok(None);
+    }
+
+    let what = format!("`{SNAPSHOT_HEAD}` is missing, so the keys of the snapshot are unknown");
+    Err(Failure::new(Code::NotASnapshot, what)
+        .at(storage.uri())
+        .action(format!(
+            "recover the object, or use another snapshot. If this one has all keys of the log, delete its `{BACKUP_LOCK}` to use it"
+        )))
 }
 
 /// Fails if keys of the log are missing from a snapshot.
@@ -153,6 +186,22 @@ fn list_failure(error: ListError, storage: &SharedStorage, folder: &str) -> Fail
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_snapshot_of_ours_without_its_head_does_not_pass_for_one_of_all_keys() {
+        let storage = pitr_storage::open_url("memory://").unwrap();
+        storage.put(BACKUP_LOCK, "of BR".into()).await.unwrap();
+        assert_eq!(require_own_head(&storage).await, Ok(None));
+
+        let text = lock::SNAPSHOT_TEXT.into();
+        storage.put(BACKUP_LOCK, text).await.unwrap();
+        let refusal = require_own_head(&storage).await.unwrap_err();
+        assert_eq!(refusal.code, Code::NotASnapshot);
+
+        let head = Head::new(7, Ts::new(9), &[]);
+        head.write(&storage).await.unwrap();
+        assert_eq!(require_own_head(&storage).await, Ok(Some(head)));
+    }
 
     #[tokio::test]
     async fn finished_snapshots_are_found_by_their_moments() {

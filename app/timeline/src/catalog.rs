@@ -12,9 +12,9 @@ use pitr_archive::truncation::delete;
 use pitr_archive::{Archive, Env, coverage};
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
-use pitr_format::catalog::{Catalog, LogStart, SnapshotEntry, digest};
+use pitr_format::catalog::{Catalog, LogStart, RecordedHead, SnapshotEntry, digest};
 use pitr_format::cipher::DataKey;
-use pitr_format::object_name::snapshot_file;
+use pitr_format::object_name::{SNAPSHOT_HEAD, snapshot_file};
 use pitr_format::snapshot_meta::SnapshotMeta;
 use pitr_format::start_probe::StartProbe;
 use pitr_foundation::ranges::RawRange;
@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use super::archive::refuse_lost_ranges;
 use super::snapshot_folders::{self, folder_of, list_path};
+use super::snapshot_head::Head;
 use super::{base, holds, truncation_point};
 
 /// The newest unlogged changes before the start of the log remain. A flush of their time may outlast the truncation, and a copy that lags
@@ -151,13 +152,53 @@ pub async fn maintain(
     ranges: &[RawRange],
 ) -> Result<(), Failure> {
     let archive = open(storage).await?;
-    reconcile(&archive).await?;
+    let reconciled = reconcile(&archive).await?;
+    adopt_heads(&archive, &reconciled).await?;
     match refuse_lost_ranges(&archive).await {
         Err(lost) if lost.code == Code::ArchiveDamaged => {
             adopt_ranges(&archive, task, ranges).await
         }
         checked => checked,
     }
+}
+
+/// Records the heads of the snapshots that older versions or other commands have added.
+async fn adopt_heads(archive: &Archive, known: &Catalog) -> Result<(), Failure> {
+    let mut found = Vec::new();
+    for entry in &known.snapshots {
+        if entry.list_digest.is_some()
+            && known.snapshot_head(&entry.folder).is_none()
+            && let Some(head) = describe_head(archive.storage(), entry, true).await?
+        {
+            found.push((entry.clone(), head));
+        }
+    }
+    if found.is_empty() {
+        return Ok(());
+    }
+
+    let adopt = |catalog: &mut Catalog| {
+        for (entry, head) in &found {
+            // The snapshot may have been replaced meanwhile.
+            if catalog.snapshot(&entry.folder) == Some(entry) {
+                catalog.put_snapshot_head(&entry.folder, head);
+            }
+        }
+    };
+    record(archive, adopt).await.map(drop)
+}
+
+/// `None` if the head of the snapshot is missing, or evidently damaged.
+async fn describe_head(
+    storage: &SharedStorage,
+    entry: &SnapshotEntry,
+    is_adopted: bool,
+) -> Result<Option<RecordedHead>, StorageError> {
+    let path = format!("{}{SNAPSHOT_HEAD}", entry.folder);
+    let bytes = read_optional(storage, &path).await?.unwrap_or_default();
+    let text = String::from_utf8(bytes.to_vec()).unwrap_or_default();
+    let is_valid = serde_json::from_str::<Head>(&text).is_ok_and(|head| head.ts == entry.at.get());
+    Ok(is_valid.then_some(RecordedHead { text, is_adopted }))
 }
 
 /// Records the ranges of a running task for an archive that has lost `tikv-pitr/start.json` before it had a catalog. Whether they were
@@ -182,6 +223,7 @@ pub fn truncate(catalog: &mut Catalog, until: Ts) {
     let until = until.max(catalog.truncated_to);
     catalog.truncated_to = until;
     catalog.snapshots.retain(|entry| entry.at >= until);
+    catalog.prune_snapshot_heads();
     let expired = catalog
         .unlogged
         .iter()
@@ -246,7 +288,14 @@ pub async fn publish_snapshot(
     }
     let is_own = snapshot_folders::publish(storage, folder, meta, written_by, key).await?;
     if let Some(entry) = describe_snapshot(storage, folder).await? {
-        record(archive, |catalog| adopt_snapshot(catalog, &entry, is_own)).await?;
+        let head = describe_head(storage, &entry, !is_own).await?;
+        let adopt = |catalog: &mut Catalog| {
+            adopt_snapshot(catalog, &entry, is_own);
+            if let Some(head) = &head {
+                catalog.put_snapshot_head(folder, head);
+            }
+        };
+        record(archive, adopt).await?;
     }
     Ok(is_own)
 }

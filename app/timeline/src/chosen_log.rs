@@ -107,7 +107,7 @@ impl ChosenLog {
         let is_narrowed = ranges != logged;
         let base = match &start.base {
             Some(whole) => {
-                let head = Head::read(&whole.storage, &whole.folder).await?;
+                let head = base::head_for(whole, archive).await?;
                 Some(base_of(
                     whole,
                     head.as_ref(),

@@ -7,14 +7,14 @@ use pitr_archive::open::truncated_to;
 use pitr_archive::{Archive, Damage};
 use pitr_failure::Failure;
 use pitr_format::catalog::{ADDITIONS, CATALOG_DIR, Catalog};
-use pitr_format::object_name::{START_PROBE, TRUNCATE_SAFEPOINT};
+use pitr_format::object_name::{SNAPSHOT_HEAD, START_PROBE, TRUNCATE_SAFEPOINT};
 use pitr_format::{Ts, start_probe, truncate_safepoint, ts};
 use pitr_foundation::time;
 
 use super::catalog::{read_optional, reconcile, record_if_writable};
-use super::snapshot_folders::is_referring;
+use super::snapshot_folders::{is_referring, list_path};
 use super::truncation_point::has_objects_before;
-use super::{base, holds, references, running};
+use super::{base, holds, references, running, snapshot_head};
 
 /// Finds the objects that the catalog stands in for, and writes them again where that is possible: older versions depend on them.
 /// Returns a warning for each.
@@ -109,6 +109,7 @@ pub async fn rewrite_objects(archive: &Archive) -> Result<Vec<String>, Failure> 
     if catalog.copy.is_none() {
         written.extend(holds::rewrite_missing(archive).await?);
         written.extend(rewrite_guards(archive).await?);
+        written.extend(rewrite_heads(archive).await?);
     }
     running::expire_damaged(storage, Timestamp::now()).await?;
 
@@ -119,6 +120,31 @@ pub async fn rewrite_objects(archive: &Archive) -> Result<Vec<String>, Failure> 
         ));
     }
     Ok(warnings)
+}
+
+/// Writes the heads of snapshots that are lost or damaged.
+async fn rewrite_heads(archive: &Archive) -> Result<Vec<(String, bool)>, Failure> {
+    let (storage, catalog) = (archive.storage(), archive.catalog());
+    let mut written = Vec::new();
+    for entry in &catalog.snapshots {
+        let folder = &entry.folder;
+        if catalog.snapshot_head(folder).is_none() || catalog.is_foreign(folder) {
+            continue;
+        }
+
+        let path = format!("{folder}{SNAPSHOT_HEAD}");
+        let stored = read_optional(storage, &path).await?;
+        let Some(bytes) = snapshot_head::replacement(catalog, folder, stored.as_deref()) else {
+            continue;
+        };
+
+        // A head without a list would make a snapshot that was deleted on purpose look damaged.
+        if storage.head(&list_path(folder)).await?.is_some() {
+            let is_written = storage.put(&path, bytes.into()).await.is_ok();
+            written.push((path, is_written));
+        }
+    }
+    Ok(written)
 }
 
 /// Writes the missing [guards](references) of snapshots. Retention removes one whose snapshot was deleted meanwhile.
@@ -209,10 +235,13 @@ mod tests {
     use pitr_format::catalog::SnapshotEntry;
     use pitr_format::ingested::Ingested;
     use pitr_format::key_ring::KeyRing;
+    use pitr_format::snapshot_meta::SnapshotMeta;
     use pitr_storage::SharedStorage;
 
     use super::*;
-    use crate::catalog::{open, record};
+    use crate::base::SnapshotState;
+    use crate::catalog::{maintain, open, publish_snapshot, record};
+    use crate::snapshot_head::Head;
     use crate::{fixture, snapshot_folders};
 
     const AT: Ts = Ts::compose(5_000_000, 0);
@@ -267,6 +296,51 @@ mod tests {
                 }
                 assert_eq!(rewrite(&storage).await.len(), 1, "{path}");
                 assert_eq!(storage.get(&path).await.unwrap(), intact, "{path}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_of_fewer_keys_stays_unsuited_after_each_harm_of_its_head() {
+        for is_adopted in [false, true] {
+            let storage = fixture::log(AT, false, ("a".into(), "z".into())).await;
+            let meta = SnapshotMeta {
+                cluster_id: 7,
+                cluster_version: "8.5.4".to_owned(),
+                ts: AT.next(),
+                files: Vec::new(),
+            };
+            let folder = snapshot_folders::of_whole(meta.ts);
+            let path = format!("{folder}{SNAPSHOT_HEAD}");
+            let head = Head::new(7, meta.ts, &[("a".into(), "j".into())]);
+            let intact = serde_json::to_vec(&head).unwrap();
+            storage.put(&path, intact.clone().into()).await.unwrap();
+
+            let mut harms = vec![None, Some(Vec::new()), Some(intact[..20].to_vec())];
+            if is_adopted {
+                let published = snapshot_folders::publish(&storage, &folder, &meta, "x", None);
+                published.await.unwrap();
+                maintain(&storage, "t", &[]).await.unwrap();
+            } else {
+                let archive = open(&storage).await.unwrap();
+                let published = publish_snapshot(&archive, &folder, &meta, meta.ts, "x", None);
+                published.await.unwrap();
+                // One bit away, and it has all keys of the log.
+                let wider = Head::new(7, meta.ts, &[("a".into(), "z".into())]);
+                harms.push(Some(serde_json::to_vec(&wider).unwrap()));
+            }
+
+            for damaged in harms {
+                match damaged {
+                    Some(bytes) => storage.put(&path, bytes.into()).await.unwrap(),
+                    None => storage.delete(&path).await.unwrap(),
+                }
+                let timeline = fixture::open(&storage).await;
+                let found = timeline.inventory(None).await.unwrap().snapshots;
+                assert!(matches!(found[0].state, SnapshotState::Unsuited(_)));
+
+                assert_eq!(rewrite(&storage).await.len(), 1);
+                assert_eq!(storage.get(&path).await.unwrap(), intact);
             }
         }
     }

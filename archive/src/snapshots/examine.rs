@@ -228,7 +228,8 @@ fn digest_of(
 ) -> Option<u64> {
     let mut digest = DefaultHasher::new();
     let key_id = archive.catalog().key_ring.as_ref().map(|ring| &ring.key_id);
-    (criteria, list_digest(archive, folder), key_id).hash(&mut digest);
+    let head = archive.catalog().snapshot_head(folder);
+    (criteria, list_digest(archive, folder), key_id, head).hash(&mut digest);
     // Files of one that refers to others may lie in any of the folders.
     let places = if is_referring(folder) { "" } else { folder };
     for listed in objects_of(places, listed) {
@@ -286,7 +287,7 @@ async fn examine_one(
                     format!("its key is lost: `{KEYS_DIR}` is missing, damaged or replaced"),
                 ),
                 _ => {
-                    let head = Head::read(archive.storage(), &folder).await;
+                    let head = Head::of_archive(archive, &folder).await;
                     lacks_head = matches!(head, Ok(None));
                     derivation = head
                         .iter()

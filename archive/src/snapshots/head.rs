@@ -1,6 +1,7 @@
 //! [`SNAPSHOT_HEAD`]: the time and the keys of a snapshot, written before its files.
 
 use bytes::Bytes;
+use pitr_format::catalog::Catalog;
 use pitr_format::object_name::SNAPSHOT_HEAD;
 use pitr_format::{EncodedRange, Ts};
 use pitr_storage::{SharedStorage, StorageError, if_exists};
@@ -8,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::damage::Damage;
 use crate::fetch::FetchError;
+use crate::open::Archive;
 
 /// A half-open range of user keys.
 pub type RawRange = (Bytes, Bytes);
@@ -69,11 +71,35 @@ impl Head {
         Ok(head.map_err(|error| Damage::new(path, error))?)
     }
 
+    /// Like [`Head::read`], but the catalog stands in for an object that is lost or damaged.
+    pub async fn of_archive(archive: &Archive, folder: &str) -> Result<Option<Head>, FetchError> {
+        let recorded = archive.catalog().snapshot_head(folder);
+        let known = recorded.and_then(|head| serde_json::from_str::<Head>(&head.text).ok());
+        if known.is_some() && recorded.is_some_and(|head| !head.is_adopted) {
+            return Ok(known);
+        }
+
+        match Head::read(archive.storage(), folder).await {
+            Ok(None) | Err(FetchError::Damage(_)) if known.is_some() => Ok(known),
+            read => read,
+        }
+    }
+
     /// Writes it at the root of a storage that has none.
     pub async fn write(&self, storage: &SharedStorage) -> Result<(), StorageError> {
         let text = serde_json::to_vec(self).unwrap_or_default();
         storage.put_new(SNAPSHOT_HEAD, text.into()).await
     }
+}
+
+/// Returns the content that a head should have, if the `stored` object is lost or damaged and the catalog has a copy.
+pub fn replacement(catalog: &Catalog, folder: &str, stored: Option<&[u8]>) -> Option<Bytes> {
+    let recorded = catalog.snapshot_head(folder)?;
+    let is_intact = stored.is_some_and(|stored| {
+        stored == recorded.text.as_bytes()
+            || (recorded.is_adopted && serde_json::from_slice::<Head>(stored).is_ok())
+    });
+    (!is_intact).then(|| Bytes::from(recorded.text.clone()))
 }
 
 /// The keys of a snapshot, encoded; none = all.

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::command::{Ran, tikv_pitr};
 use crate::pauses::Keys;
 use crate::recorder::Recorder;
+use crate::small_objects::change_catalog;
 use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
 use crate::troubles::assert_restores;
 
@@ -318,6 +319,12 @@ fn a_snapshot_that_an_older_version_derived_from_the_log_is_unproven() {
             .replace("proves_r_keys", "unknown_field"),
     )
     .unwrap();
+    // Nor does an older version copy the head into the catalog.
+    change_catalog(&archive, |catalog| {
+        let snapshots = std::mem::take(&mut catalog.snapshots);
+        catalog.prune_snapshot_heads();
+        catalog.snapshots = snapshots;
+    });
     assert_eq!(gaps(&archive)["completeness"], "unknown");
     restore(&archive, &[]).fails_with(23, &["created the snapshot from a log"]);
 }

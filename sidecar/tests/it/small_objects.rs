@@ -5,15 +5,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use pitr_format::catalog::{CURRENT, Catalog};
-use pitr_format::object_name::CHECKPOINT_DIR;
+use pitr_format::ingested::{INGESTED_DIR, Ingested};
+use pitr_format::object_name::{CHECKPOINT_DIR, SNAPSHOT_HEAD};
 use pitr_format::{Ts, backup_meta, checkpoint_ts, claim};
-use pitr_operations::snapshot::due;
-use pitr_timeline::Timeline;
+use pitr_timeline::catalog;
 use serde_json::Value;
 
 use crate::command::tikv_pitr;
 use crate::encryption::files_below;
 use crate::lineage::image_of;
+use crate::second_copies::copy;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 use crate::troubles::assert_restores;
 
@@ -26,8 +27,6 @@ enum Outcome {
     Replaced(fn(&[u8]) -> bool),
     /// It is gone, or a lock that ends by itself.
     Expires,
-    /// It cannot be rebuilt. If readers cannot do without it, they fail, and a new snapshot is due.
-    Superseded,
     /// Nothing depends on it.
     Ignored,
 }
@@ -36,7 +35,7 @@ enum Outcome {
 const SNAPSHOT: &str = "bases/<ts>/";
 
 /// The objects. A folder stands for the last object in it.
-const OBJECTS: [(&str, Outcome); 24] = [
+const OBJECTS: [(&str, Outcome); 25] = [
     ("backupmeta", Outcome::Restored),
     ("backup.lock", Outcome::Ignored),
     ("v1_stream_trancate_safepoint.txt", Outcome::Restored),
@@ -49,6 +48,7 @@ const OBJECTS: [(&str, Outcome); 24] = [
     ("tikv-pitr/catalog/generations/", Outcome::Ignored),
     ("tikv-pitr/catalog-additions", Outcome::Ignored),
     ("tikv-pitr/holds/audit.json", Outcome::Restored),
+    (INGESTED_DIR, Outcome::Restored),
     ("tikv-pitr/last-proof.json", Outcome::Ignored),
     ("tikv-pitr/last-verify-restore.json", Outcome::Ignored),
     ("tikv-pitr/last-verify-live.json", Outcome::Ignored),
@@ -60,16 +60,22 @@ const OBJECTS: [(&str, Outcome); 24] = [
     ("tikv-pitr/embedded-writer", Outcome::Ignored),
     ("bases/<ts>/tikv-pitr/restored-files", Outcome::Ignored),
     ("bases/<ts>/tikv-pitr/file-digests", Outcome::Ignored),
-    ("bases/<ts>/tikv-pitr/snapshot.json", Outcome::Superseded),
+    ("bases/<ts>/tikv-pitr/snapshot.json", Outcome::Restored),
+];
+
+/// Objects of a second copy, with the ends of their paths. No coordinator writes them again, so readers have to do without them.
+const OBJECTS_OF_COPY: [(&str, &str); 3] = [
+    ("v1/global_checkpoint/copy-<ts>.ts", ".ts"),
+    ("copy-<ts>.ts.twin", ".ts.twin"),
+    (SNAPSHOT_HEAD, SNAPSHOT_HEAD),
 ];
 
 /// The objects of `STORED_FORMS.md` that are not in the table, and why.
-const EXCEPTIONS: [(&str, &str); 14] = [
+const EXCEPTIONS: [(&str, &str); 11] = [
     ("bases/<ts>/", DATA),
     ("tikv-pitr/bases/<ts>/", DATA),
     ("tikv-pitr/metas/", COPIES),
     ("tikv-pitr/sorted/", COPIES),
-    ("tikv-pitr/ingested/<ts>.json", IN_REPAIR),
     ("tikv-pitr/keys/<generation>", IN_REPAIR),
     ("tikv-pitr/holds/snapshot=<ts>.json", IN_REPAIR),
     ("tikv-pitr/moved-out/", "nothing reads it"),
@@ -79,21 +85,21 @@ const EXCEPTIONS: [(&str, &str); 14] = [
     ),
     (
         "tikv-pitr/seals/",
-        "evidence that cannot be rebuilt: its times are reported as unknown (`a_lost_seal_makes_its_time_unknown`)",
+        "only TiKV's own log has them: `a_lost_or_damaged_seal_makes_its_time_unknown_and_a_snapshot_follows` harms them",
     ),
     (
         "v1/migrations/",
         "other tools write them too, so a damaged one may have removed records, and is reported",
     ),
-    ("v1/global_checkpoint/copy-<ts>.ts", OF_COPY),
-    ("copy-<ts>.ts.twin", OF_COPY),
-    ("tikv-pitr/forks/<checkpoint>.json", OF_COPY),
+    (
+        "tikv-pitr/forks/<checkpoint>.json",
+        "only the copy of a forked archive has it, and the next refusal writes it",
+    ),
 ];
 const DATA: &str =
     "data that cannot be rebuilt: the damage is reported, and a new snapshot follows";
 const COPIES: &str = "large copies of the log, which readers replace with the originals";
 const IN_REPAIR: &str = "this archive has none: the tests of `pitr_timeline::repair` harm it";
-const OF_COPY: &str = "only a second copy has it, which no coordinator writes";
 
 fn has_expiry(bytes: &[u8]) -> bool {
     serde_json::from_slice::<Value>(bytes).is_ok_and(|lock| lock["expire_at"].is_string())
@@ -151,12 +157,25 @@ fn file_of(archive: &Storage, object: &str) -> PathBuf {
     files_below(&path).pop().unwrap_or(path)
 }
 
-fn needs_snapshot(archive: &Storage) -> bool {
+pub fn change_catalog(archive: &Storage, change: impl Fn(&mut Catalog)) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let storage = pitr_storage::open_url(&archive.url()).unwrap();
-        let timeline = Timeline::open(storage, Default::default()).await.unwrap();
-        due::needs_replacement(&timeline).await.unwrap()
-    })
+        let opened = catalog::open(&storage).await.unwrap();
+        catalog::record(&opened, change).await.unwrap();
+    });
+}
+
+/// Records an import that ended before the log began.
+fn add_import(archive: &Storage) {
+    let note = Ingested {
+        begin: Ts::new(1),
+        end: Some(Ts::new(2)),
+        ranges: vec![("a".into(), "b".into())],
+        restore: "import".to_owned(),
+    };
+    change_catalog(archive, |catalog| catalog.put_gap(&note));
+    fs::create_dir_all(archive.dir().join(INGESTED_DIR)).unwrap();
+    fs::write(archive.dir().join(note.path()), note.encode()).unwrap();
 }
 
 fn log(cluster: &Cluster, key: &str) -> Ts {
@@ -172,7 +191,7 @@ fn has_recorded_claim(archive: &Storage) -> bool {
     Catalog::decode(&bytes).is_ok_and(|catalog| catalog.claim.is_some())
 }
 
-/// A truncated archive with a snapshot and a pin, and a time after them.
+/// A truncated archive with a snapshot, a pin and the note of an import, and a time after them.
 fn logged(cluster: &Cluster, archive: &Storage) -> String {
     let url = archive.url();
     cluster.log_start(&url).json();
@@ -192,6 +211,7 @@ fn logged(cluster: &Cluster, archive: &Storage) -> String {
     ] {
         tikv_pitr(&[command, &["-s", &url, "--json"]].concat()).json();
     }
+    add_import(archive);
     at
 }
 
@@ -218,7 +238,11 @@ fn every_stored_object_is_in_the_table_or_an_exception() {
                 .map_or(object == *name, |(prefix, _)| object.starts_with(prefix))
         });
         let is_exception = EXCEPTIONS.iter().any(|(object, _)| object == name);
-        assert!(is_in_table || is_exception, "add `{name}` to `OBJECTS`");
+        let is_of_copy = OBJECTS_OF_COPY.iter().any(|(object, _)| object == name);
+        assert!(
+            is_in_table || is_of_copy || is_exception,
+            "add `{name}` to `OBJECTS`"
+        );
     }
     for (object, reason) in EXCEPTIONS {
         assert!(names.contains(&object), "`{object}` is gone: {reason}");
@@ -235,6 +259,11 @@ fn no_small_object_stops_a_reader_or_the_log() {
     let expected = scan(&archive, &[]).stdout;
     assert_eq!(expected.lines().count(), 2, "{expected}");
 
+    // No sidecar has logged this.
+    let client = Client::of(&cluster);
+    client.put(b"unlogged", b"value");
+    let unlogged = client.now().to_string();
+
     // What nothing depends on is harmed together, which saves time.
     let (ignored, others): (Vec<_>, Vec<_>) = OBJECTS
         .into_iter()
@@ -246,16 +275,16 @@ fn no_small_object_stops_a_reader_or_the_log() {
                 harm.inflict(&file_of(&harmed, object));
             }
 
-            let (object, outcome) = group[0];
+            let (object, _) = group[0];
             let mut read = scan(&harmed, &[]);
             if object == CHECKPOINT_DIR && matches!(harm, Harm::Lost) {
                 // Without any checkpoint, this may be an unfinished copy, which a reader has to accept.
                 assert_ne!(read.code, 0);
                 read = scan(&harmed, &["--accept-gaps"]);
             }
-            if matches!(outcome, Outcome::Superseded) && read.code != 0 {
-                assert!(needs_snapshot(&harmed), "{harm:?}: {}", read.stderr);
-                continue;
+            if object == CHECKPOINT_DIR {
+                let late = tikv_pitr(&["scan", "--at", &unlogged, "-s", &harmed.url()]);
+                assert_ne!(late.code, 0, "{harm:?}: read beyond the proven log");
             }
             assert_eq!(
                 (read.code, &read.stdout),
@@ -266,11 +295,30 @@ fn no_small_object_stops_a_reader_or_the_log() {
         }
     }
 
-    // All at once, except for one of the two copies of the catalog, and for the only snapshot.
+    let second = Storage::new();
+    copy(&archive.url(), &second.url()).json();
+    for (object, suffix) in OBJECTS_OF_COPY {
+        for harm in HARMS {
+            let harmed = image_of(&second);
+            let mut files = files_below(harmed.dir());
+            files.retain(|file| file.to_string_lossy().ends_with(suffix));
+            harm.inflict(files.last().unwrap());
+
+            let read = scan(&harmed, &[]);
+            assert_eq!(
+                (read.code, &read.stdout),
+                (0, &expected),
+                "{object} of the copy, {harm:?}: {}",
+                read.stderr
+            );
+        }
+    }
+
+    // All at once, except for one of the two copies of the catalog.
     for harm in HARMS {
         let mut harmed = Vec::new();
         for (object, outcome) in OBJECTS {
-            if !object.ends_with("generations/") && !matches!(outcome, Outcome::Superseded) {
+            if !object.ends_with("generations/") {
                 let file = file_of(&archive, object);
                 harmed.push((object, outcome, fs::read(&file).ok()));
                 harm.inflict(&file);
@@ -286,7 +334,7 @@ fn no_small_object_stops_a_reader_or_the_log() {
                     Outcome::Restored => now == before,
                     Outcome::Replaced(is_intact) => now.is_some_and(|now| is_intact(&now)),
                     Outcome::Expires => now.is_none_or(|now| has_expiry(&now)),
-                    Outcome::Superseded | Outcome::Ignored => true,
+                    Outcome::Ignored => true,
                 }
             });
         }

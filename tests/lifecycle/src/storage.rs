@@ -126,7 +126,7 @@ impl Contents {
 
         document["generation"] = generation.into();
         let members = document.as_object_mut().unwrap();
-        members.retain(|name, _| !["findings", "audit", "claim"].contains(&name.as_str()));
+        members.retain(|name, _| !["findings", "audit", "claim", "heads"].contains(&name.as_str()));
 
         let mut bytes = [&header[..], document.to_string().as_bytes()].concat();
         bytes.extend(Sha256::digest(&bytes));

@@ -136,7 +136,7 @@ impl Export {
                 .push(base::key_in(self.archive.storage(), &folder, key_id).await?);
         }
         let mut meta = read_list(self.archive.storage(), &folder).await?;
-        let known = Head::read(self.archive.storage(), &folder).await?;
+        let known = Head::of_archive(&self.archive, &folder).await?;
         let mut head = known.unwrap_or_else(|| Head::new(meta.cluster_id, meta.ts, &[]));
         // The copy stands alone.
         (head.made_from, head.key_id) = (None, key.map(DataKey::id));
