@@ -1,5 +1,6 @@
 //! The cluster audits the log. The change stream omits transactions with a source of 256 or more, so these tests hide their writes that way.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -161,6 +162,22 @@ fn a_snapshot_confirms_a_complete_log_and_exposes_one_that_lacks_transactions() 
     tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]).fails_with(23, &["differ"]);
     tikv_pitr(&["verify", "data", "-s", &url]);
     tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]).fails_with(23, &["differ"]);
+}
+
+#[test]
+fn the_audit_keeps_pace_with_snapshots_that_are_more_frequent_than_its_settling_time() {
+    let scene = Protected::start("snapshot-interval = \"180s\"\n");
+    let mut confirmed = BTreeSet::new();
+
+    wait_until("two snapshots have confirmed the log", || {
+        scene.delay_ms.fetch_sub(MINUTE_MS, Ordering::Relaxed);
+        scene.cluster.wait_checkpoint(scene.client.now());
+        confirmed.extend(scene.task()["confirmed_at"]["tso"].as_u64());
+        confirmed.len() >= 2
+    });
+
+    assert!(scene.task()["difference"].is_null());
+    scene.sidecar.stop();
 }
 
 #[test]

@@ -49,7 +49,7 @@ pub async fn run(
     temp_dir: &Path,
 ) -> Result<Option<(Ts, Outcome)>, Failure> {
     let inventory = timeline.inventory(None).await?;
-    let Some(snapshot) = next_snapshot(timeline, &inventory) else {
+    let Some(snapshot) = next_snapshot(timeline, &inventory, settled) else {
         // Those that are left cannot be used.
         if let Some(newest) = newest_pending(timeline.archive().catalog(), settled) {
             record(timeline, newest, None).await?;
@@ -71,22 +71,27 @@ pub async fn run(
     Ok(Some((snapshot.at, outcome)))
 }
 
-fn next_snapshot(timeline: &Timeline, inventory: &Inventory) -> Option<Origin> {
+fn next_snapshot(timeline: &Timeline, inventory: &Inventory, settled: Ts) -> Option<Origin> {
     let archive = timeline.archive();
     let examined = archive.catalog().audit.examined;
-    let mut pending = inventory
+    let pending: Vec<_> = inventory
         .usable()
         .filter(|snapshot| snapshot.derivation.is_none() && snapshot.at > examined)
+        .map(|snapshot| snapshot.origin(archive))
         // A derived snapshot that has lost its head would confirm the log that it was made from.
-        .filter(|snapshot| snapshot.origin(archive).based_on == snapshot.at);
+        .filter(|origin| origin.based_on == origin.at)
+        .collect();
 
-    // The first audit of an older archive does not read all of its snapshots.
-    let next = if examined.is_zero() {
-        pending.next_back()
-    } else {
-        pending.next()
-    };
-    next.map(|snapshot| snapshot.origin(archive))
+    choose_next(&pending, examined, settled)
+}
+
+/// The first audit of an older archive skips to the newest settled snapshot. If snapshots are frequent, the very newest is never settled.
+fn choose_next(pending: &[Origin], examined: Ts, settled: Ts) -> Option<Origin> {
+    pending
+        .iter()
+        .rfind(|origin| examined.is_zero() && origin.read_until <= settled)
+        .or(pending.first())
+        .copied()
 }
 
 async fn record(timeline: &Timeline, at: Ts, outcome: Option<&Outcome>) -> Result<(), Failure> {
@@ -278,6 +283,19 @@ mod tests {
             Outcome::Differs(_) => "differs",
             Outcome::NotCompared(_) => "not compared",
         }
+    }
+
+    #[test]
+    fn the_first_audit_begins_with_the_newest_settled_snapshot_and_later_ones_skip_none() {
+        let pending = [10, 20, 30].map(|at| Origin::snapshot(Ts::new(at), Ts::new(at + 5)));
+        let next = |examined, settled| {
+            choose_next(&pending, Ts::new(examined), Ts::new(settled)).map(|next| next.at.get())
+        };
+
+        assert_eq!(next(0, 34), Some(20));
+        assert_eq!(next(0, 35), Some(30));
+        assert_eq!(next(0, 14), Some(10));
+        assert_eq!(next(5, 35), Some(10));
     }
 
     #[test]
