@@ -76,6 +76,7 @@ def run_modes(arguments: list[str], real_tikv: bool) -> None:
                 end(process, signal.SIGKILL)
             print(run.tally.summary(run.client.journal.read()), flush=True)
             print(f"audits that confirmed the log: {len(run.deployment.confirmations)}", flush=True)
+            print(f"runs of `verify live` that confirmed it: {len(run.deployment.live_comparisons)}", flush=True)
         say(f"chaos passed: {settings}")
         if not args.keep:
             shutil.rmtree(place.folder)

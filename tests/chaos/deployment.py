@@ -25,7 +25,9 @@ class Deployment:
         self.product = Product(place, self.source.pd, self.storage, settings)
         self.offers, self.copy_offers = Offers(), Offers()
         self.status: dict[str, Any] = {}
+        # The points in time at which the audit has confirmed the log, and those at which `verify live` has.
         self.confirmations: set[int] = set()
+        self.live_comparisons: set[int] = set()
 
     def start_cluster(self) -> None:
         self.storage.start()
@@ -83,8 +85,10 @@ class Deployment:
         for task in status["tasks"]:
             if task.get("difference"):
                 raise Failure(f"the audit reports a difference from the cluster: {task['difference']}")
-            if confirmed := task.get("confirmed_at"):
+            confirmed = task.get("confirmed_at")
+            if confirmed and confirmed["tso"] not in self.confirmations | self.live_comparisons:
                 self.confirmations.add(confirmed["tso"])
+                say(f"  the audit has confirmed the log at {confirmed['tso']}")
         for first, last in self.window():
             self.offers.add(first, last)
         for copy in status.get("copies", []):

@@ -30,6 +30,7 @@ class Run:
         self.oracle = Oracle(self.client.journal, self.client.commit_times)
         self.chance = random.Random(f"restores {self.settings.seed}")
         self.tally, self.standby = Tally(), Standby(deployment)
+        self.expects_audit = self.settings.seconds >= SECONDS_WITH_AUDIT
 
     def execute(self) -> None:
         self.start()
@@ -109,8 +110,11 @@ class Run:
         first = self.offers.spans[0][0]
         # What is deleted before it was copied would be a gap in the copy.
         last = min(self.offers.latest, self.deployment.copy_offers.latest) if self.product.copy else self.offers.latest
-        if first < last:
-            until = first + (last - first) * 2 // 3
+        until = first + (last - first) * 2 // 3
+        if self.expects_audit:
+            # The next audit starts from the snapshot of the last one, which frequent truncations would always delete first.
+            until = min(until, max(self.deployment.confirmations, default=0))
+        if first < until:
             report = self.product.report("log", "truncate", "-s", self.product.archive, "--until", until, "--yes", *self.product.key_flags, attempts=5)
             say(f"  truncated until {until}: {report['log_files']} log files deleted")
             self.tally.truncated_files += report["log_files"]
@@ -132,6 +136,13 @@ class Run:
         gaps = self.product.report("gaps", "-s", self.product.archive, attempts=5)["gaps"]
         if gaps or self.offers.spans[0][1] < last:
             raise Failure(f"the faults have left gaps: `status` offered {self.offers.spans}, and `gaps` reports {gaps}")
-        if self.settings.seconds >= SECONDS_WITH_AUDIT and not deployment.confirmations:
-            raise Failure("the audit has never confirmed the log")
+        if self.expects_audit:
+            deployment.wait("the audit confirms the log", lambda: deployment.read_status() and deployment.confirmations, 5)
+        self.verify_live()
         deployment.check_alive()
+
+    def verify_live(self) -> None:
+        """The audit runs this comparison only after eight days without a confirmation, so the test runs it by command."""
+        report = self.product.report("verify", "live", "-u", self.product.pd, "-s", self.product.archive, *self.product.key_flags, attempts=5)
+        self.deployment.live_comparisons.add(report["moment"]["tso"])
+        say(f"`verify live` has confirmed the log: {report['keys']} keys")
