@@ -11,7 +11,7 @@ use pitr_format::catalog::Catalog;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::time;
 use pitr_operations::verification::audit::{self, Outcome};
-use pitr_operations::verification::{self, Live};
+use pitr_operations::verification::{self, Live, audit_pin};
 use pitr_storage::SharedStorage;
 use pitr_timeline::LogSource;
 use pitr_timeline::last_runs::{self, Kind};
@@ -31,8 +31,6 @@ pub struct Audit {
     pause: Duration,
     settling_time: Duration,
     may_read_cluster: bool,
-    /// Retention has deleted what a `verify live` was reading, so it must wait for later ones.
-    was_overtaken: bool,
 }
 
 impl Audit {
@@ -42,7 +40,6 @@ impl Audit {
             pause: CHECK_INTERVAL,
             settling_time: MIN_SETTLING_TIME.max(2 * unlogged_check_interval),
             may_read_cluster,
-            was_overtaken: false,
         }
     }
 
@@ -68,6 +65,12 @@ impl<H: Host> Job<H> for Audit {
         let catalog = read_catalog(&storage).await?;
         let now = host.now().await?;
 
+        if audit_pin::exists(&catalog) {
+            let archive = storage.clone();
+            let releasing = move |workspace| release_abandoned_pins(archive, workspace);
+            host.execute(Load::Metadata, releasing).await?;
+        }
+
         let settled = now.earlier(self.settling_time.as_millis() as u64);
         if audit::newest_pending(&catalog, settled).is_some() {
             let (archive, task) = (storage.clone(), host.task_name().to_owned());
@@ -80,15 +83,7 @@ impl<H: Host> Job<H> for Audit {
         {
             let archive = storage.clone();
             let verifying = move |workspace| verify_live(archive, cluster, workspace);
-            let load = if self.was_overtaken {
-                Load::Data
-            } else {
-                Load::Throttled
-            };
-
-            let verified = host.execute(load, verifying).await;
-            self.was_overtaken |=
-                matches!(&verified, Err(failure) if failure.code == Code::TruncationRunning);
+            let verified = host.execute(Load::Throttled, verifying).await;
             host.report_verifications(last_runs::read(&storage).await?);
             verified?;
         }
@@ -99,6 +94,16 @@ impl<H: Host> Job<H> for Audit {
 async fn read_catalog(storage: &SharedStorage) -> Result<Catalog, Failure> {
     let stored = pitr_archive::catalog::read(storage.as_ref(), &SystemClock::new()).await?;
     Ok(stored.catalog)
+}
+
+/// Only the coordinator runs the audit, so a pin that exists before a run was left by an interrupted one.
+async fn release_abandoned_pins(
+    storage: SharedStorage,
+    workspace: Workspace,
+) -> Result<(), Failure> {
+    let timeline = workspace.timeline(storage).await?;
+    audit_pin::release_older(timeline.archive(), Duration::ZERO).await;
+    Ok(())
 }
 
 async fn audit_snapshots(
@@ -167,11 +172,13 @@ async fn verify_live(
         return Ok(());
     }
 
+    let archive = timeline.archive().clone();
     let (source, live) = (
         LogSource::whole(timeline),
         Live::Audited(&cluster, LIVE_RATE),
     );
-    match verification::run(source, workspace.temp_dir, Some(live), Arc::default()).await {
+    let verifying = verification::run(source, workspace.temp_dir, Some(live), Arc::default());
+    match audit_pin::while_pinned(&archive, Box::pin(verifying)).await {
         Err(failure) if failure.code == Code::ClusterDiffers => {
             tracing::error!(
                 reason = failure.one_line(),

@@ -438,6 +438,7 @@ mod tests {
     use super::choice::tests::at;
     use super::*;
     use crate::fixture::{self, open};
+    use crate::verification::audit_pin;
 
     /// A log from `at(1, 0)` to `at(3, 0)`. `empty`: there was nothing before it.
     async fn log(empty: bool) -> SharedStorage {
@@ -700,6 +701,62 @@ mod tests {
             planned.carry_out(|| ()).await.unwrap();
             assert_eq!(open(&storage).await.info().truncate_safepoint, at(2, 0));
         }
+    }
+
+    /// An archive whose log ends between its two snapshots.
+    async fn before_second_snapshot() -> (SharedStorage, Archive) {
+        let storage = with_two_snapshots().await;
+        fixture::set_checkpoint(&storage, at(1, 5)).await;
+        let archive = catalog::open(&storage).await.unwrap();
+        (storage, archive)
+    }
+
+    /// Advances the log, applies the shortest retention period, and returns whether the first snapshot remains.
+    async fn retains_first_snapshot(storage: &SharedStorage, checkpoint: Ts) -> bool {
+        fixture::set_checkpoint(storage, checkpoint).await;
+        let deleting = period::delete_expired(open(storage).await, period::MIN_PERIOD, None, None);
+        Box::pin(deleting).await.unwrap();
+
+        let head = format!("{SNAPSHOTS_DIR}{}/{BACKUP_META}", at(1, 1));
+        exists(storage, &head).await
+    }
+
+    #[tokio::test]
+    async fn retention_runs_during_a_live_audit_without_overtaking_it() {
+        let (storage, archive) = before_second_snapshot().await;
+
+        let retaining = Box::pin(retains_first_snapshot(&storage, at(3, 0)));
+        assert!(audit_pin::while_pinned(&archive, retaining).await);
+
+        assert!(!retains_first_snapshot(&storage, at(3, 0)).await);
+    }
+
+    #[tokio::test]
+    async fn the_pin_of_a_killed_audit_expires_and_that_of_a_user_does_not() {
+        let (storage, archive) = before_second_snapshot().await;
+        let (started, has_started) = tokio::sync::oneshot::channel();
+        let endless = async {
+            started.send(()).unwrap();
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = audit_pin::while_pinned(&archive, endless) => unreachable!(),
+            sent = has_started => sent.unwrap(),
+        }
+        holds::keep_log(&archive, "serve-audit-1", at(2, 0))
+            .await
+            .unwrap();
+
+        assert!(retains_first_snapshot(&storage, at(9, 0)).await);
+        assert!(audit_pin::exists(open(&storage).await.archive().catalog()));
+
+        // The first run releases the pin, and the second deletes.
+        retains_first_snapshot(&storage, at(11, 0)).await;
+        assert!(!retains_first_snapshot(&storage, at(11, 0)).await);
+
+        let pins = holds::list(open(&storage).await.archive()).await.unwrap();
+        let names: Vec<_> = pins.iter().map(|pin| pin.name.as_str()).collect();
+        assert_eq!(names, ["serve-audit-1"]);
     }
 
     #[tokio::test]

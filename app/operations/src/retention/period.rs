@@ -8,6 +8,7 @@ use pitr_foundation::time::{self, start_of_period};
 use pitr_timeline::{Timeline, base};
 
 use super::{Keep, Retention, pinned};
+use crate::verification::audit_pin;
 
 /// The shortest period. `7m` is more likely a mistake for months or days than a wish.
 pub const MIN_PERIOD: Duration = Duration::from_secs(3600);
@@ -24,6 +25,9 @@ pub async fn delete_expired(
     let Some(checkpoint) = timeline.info().log_max else {
         return Ok(None);
     };
+    // The timeline still has the pin, so the next call deletes what it has retained.
+    audit_pin::release_older(timeline.archive(), audit_pin::LIFETIME).await;
+
     let checkpoint = known_checkpoint.map_or(checkpoint, |known| known.min(checkpoint));
     let start = start_of_period(checkpoint, time::local_now(), period);
     let snapshots = base::list(timeline.storage()).await?;

@@ -10,6 +10,7 @@
 //! ```
 
 pub mod audit;
+pub mod audit_pin;
 pub mod data;
 pub mod difference;
 pub mod differing_keys;

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use pitr_operations::log::job_reports::SNAPSHOT_JOB;
+use pitr_operations::verification::audit_pin;
 
 /// The time limit of a job that reads only metadata.
 const METADATA_LIMIT: Duration = Duration::from_secs(3600);
 /// The time limit of a job that reads data. It includes the wait for other such jobs.
 const DATA_LIMIT: Duration = Duration::from_secs(12 * 3600);
-/// The time limit of the audit, which may read the whole cluster at a limited rate.
-const AUDIT_LIMIT: Duration = Duration::from_secs(8 * 24 * 3600);
 
 /// A background job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,7 +68,7 @@ impl Upkeep {
             Upkeep::ClusterSnapshots => (SNAPSHOT_JOB, DATA_LIMIT),
             Upkeep::Retention => ("retention", DATA_LIMIT),
             Upkeep::Copy => ("copy", DATA_LIMIT),
-            Upkeep::Audit => ("audit", AUDIT_LIMIT),
+            Upkeep::Audit => ("audit", audit_pin::LIFETIME),
             Upkeep::Confirmation => ("confirmation", METADATA_LIMIT),
             Upkeep::Verification => ("verification", DATA_LIMIT),
             Upkeep::Completeness => ("completeness", DATA_LIMIT),
