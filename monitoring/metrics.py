@@ -33,7 +33,7 @@ SECTIONS = {
             "`verification` (test restores), `plaintext` (checking that new flushes are encrypted), "
             "`key_ring` (letting every master key open the log), "
             "`summaries` (summarizing snapshots for restores), `br_backups` (listing the full backups of BR), `completeness` (checking for gaps), "
-            "`audit` (comparing the log with the cluster), `confirmation` (checking that the cluster has confirmed the log recently), "
+            "`audit` (comparing the log with the cluster), "
             "`scheduling` (checking that the settings of another `serve` are not ignored), `versions` (checking the versions of the stores)",
         ),
         Metric(

@@ -1,4 +1,4 @@
-//! Has the cluster confirm the log: by each of its snapshots, or by a slow `verify live` if none does.
+//! Has the cluster confirm the log: by each of its snapshots, or by a slow `verify live` if none does. Fails while neither has for too long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,12 @@ use pitr_operations::verification::audit::{self, Outcome};
 use pitr_operations::verification::{self, Live, audit_pin};
 use pitr_storage::SharedStorage;
 use pitr_timeline::LogSource;
-use pitr_timeline::last_runs::{self, Kind};
+use pitr_timeline::last_runs;
 
-use crate::{CHECK_INTERVAL, Host, Job, Load, Workspace};
+use crate::confirmation::Confirmation;
+use crate::{CHECK_INTERVAL, Host, Job, Load, Workspace, backoff};
 
-/// The cluster is read if no snapshot has confirmed the log for so long. This is longer than the longest default `snapshot-interval`.
-const LIVE_PERIOD: Duration = Duration::from_secs(8 * 24 * 3600);
-/// The bytes a second at which it is read then.
+/// The bytes a second at which the cluster is read.
 const LIVE_RATE: u64 = 32 << 20;
 /// The least time that the coordinator gets to record a range delete or an ingest during a snapshot.
 const MIN_SETTLING_TIME: Duration = Duration::from_secs(300);
@@ -31,6 +30,8 @@ pub struct Audit {
     pause: Duration,
     settling_time: Duration,
     may_read_cluster: bool,
+    /// The last run has done its work, and failed only to report that the log is not confirmed.
+    is_unconfirmed: bool,
 }
 
 impl Audit {
@@ -40,6 +41,7 @@ impl Audit {
             pause: CHECK_INTERVAL,
             settling_time: MIN_SETTLING_TIME.max(2 * unlogged_check_interval),
             may_read_cluster,
+            is_unconfirmed: false,
         }
     }
 
@@ -60,7 +62,16 @@ impl<H: Host> Job<H> for Audit {
         self.pause
     }
 
+    fn pause_after_failures(&self, failures: u32) -> Duration {
+        if self.is_unconfirmed {
+            self.pause
+        } else {
+            backoff(self.pause, failures)
+        }
+    }
+
     async fn run(&mut self, host: &H) -> Result<(), Failure> {
+        self.is_unconfirmed = false;
         let storage = host.open_archive()?;
         let catalog = read_catalog(&storage).await?;
         let now = host.now().await?;
@@ -78,14 +89,23 @@ impl<H: Host> Job<H> for Audit {
             host.execute(Load::Data, auditing).await?;
         }
 
-        if let Some(cluster) = host.cluster().filter(|_| self.may_read_cluster)
-            && is_live_due(&storage, now).await?
-        {
+        let cluster = host.cluster().filter(|_| self.may_read_cluster);
+        let checkpoint = host.checkpoint().await?.filter(|_| cluster.is_some());
+        let mut confirmation = read_confirmation(&storage, checkpoint).await?;
+        if let Some(cluster) = cluster.filter(|_| confirmation.is_live_due()) {
             let archive = storage.clone();
             let verifying = move |workspace| verify_live(archive, cluster, workspace);
             let verified = host.execute(Load::Throttled, verifying).await;
             host.report_verifications(last_runs::read(&storage).await?);
             verified?;
+
+            confirmation = read_confirmation(&storage, checkpoint).await?;
+        }
+
+        self.is_unconfirmed = confirmation.is_overdue();
+        if self.is_unconfirmed {
+            let reporting = move |workspace| report_overdue(storage, confirmation, workspace);
+            return host.execute(Load::Metadata, reporting).await;
         }
         Ok(())
     }
@@ -137,21 +157,22 @@ async fn audit_snapshots(
     }
 }
 
-/// Returns whether the cluster is to be read. This remains true during that reading.
-pub(crate) async fn is_live_due(storage: &SharedStorage, now: Ts) -> Result<bool, Failure> {
+async fn read_confirmation(
+    storage: &SharedStorage,
+    checkpoint: Option<Ts>,
+) -> Result<Confirmation, Failure> {
     let catalog = read_catalog(storage).await?;
-    let Some(start) = &catalog.start else {
-        return Ok(false);
-    };
-    let is_old = |last: Ts| time::lag(now, last) >= LIVE_PERIOD;
-    let is_pending = audit::newest_pending(&catalog, Ts::MAX).is_some();
-    if is_pending || !is_old(catalog.audit.confirmed.max(start.start_ts)) {
-        return Ok(false);
-    }
-
     let runs = last_runs::read(storage).await?;
-    let mut live = runs.iter().filter(|run| run.kind == Kind::Live);
-    Ok(live.all(|run| is_old(run.moment.ts())))
+    Ok(Confirmation::of(&catalog, &runs, checkpoint))
+}
+
+async fn report_overdue(
+    storage: SharedStorage,
+    confirmation: Confirmation,
+    workspace: Workspace,
+) -> Result<(), Failure> {
+    let timeline = workspace.timeline(storage).await?;
+    Err(confirmation.failure(&timeline).await?)
 }
 
 async fn verify_live(
@@ -160,7 +181,7 @@ async fn verify_live(
     workspace: Workspace,
 ) -> Result<(), Failure> {
     let timeline = workspace.timeline(storage).await?;
-    // A known defect would explain any difference, and has its own alert.
+    // A known defect would explain any difference. The log remains unconfirmed, which the job reports.
     if timeline
         .inventory(Some(Ts::MAX))
         .await?

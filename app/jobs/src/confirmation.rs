@@ -1,102 +1,127 @@
-//! Fails while the cluster has not confirmed the log for too long. The audit itself also succeeds if it cannot compare a snapshot.
+//! Decides when the log has been unconfirmed for too long. The audit then reads the cluster, and fails if that does not confirm it either.
 
 use std::time::Duration;
 
 use pitr_failure::{Code, Failure, advice, command};
 use pitr_format::Ts;
+use pitr_format::catalog::Catalog;
 use pitr_foundation::time;
 use pitr_operations::verification::audit::newest_pending;
-use pitr_timeline::{Timeline, doubts, last_runs};
+use pitr_timeline::last_runs::{self, Kind, LastRun};
+use pitr_timeline::{Timeline, doubts};
 
-use crate::audit::is_live_due;
-use crate::{CHECK_INTERVAL, Host, Job, Load};
+/// Longer than the longest default `snapshot-interval`.
+const MAX_AGE: Duration = Duration::from_secs(8 * 24 * 3600);
 
-const INTERVAL: Duration = Duration::from_secs(3600);
-/// The eight days after which the audit reads the cluster, and two for that reading and its retries.
-const MAX_AGE: Duration = Duration::from_secs(10 * 24 * 3600);
-
-/// Checks the age of the last confirmation.
-pub struct Confirmation {
-    audit_reads_cluster: bool,
+/// How far the cluster has confirmed the log.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Confirmation {
+    /// The last confirmed point in time, or the start of the log.
+    confirmed: Ts,
+    /// The newest snapshot that the audit has examined, with any result.
+    examined: Ts,
+    is_snapshot_pending: bool,
+    /// The point in time of the last `verify live`, with any result.
+    compared_live: Ts,
+    checkpoint: Option<Ts>,
 }
 
 impl Confirmation {
-    /// If the audit may not read the cluster, only a snapshot can confirm the log, and nothing is expected between two snapshots.
-    pub fn new(audit_reads_cluster: bool) -> Self {
+    /// `checkpoint` is `None` if the audit may not read the cluster. It is not the current time, because a log that has stopped has nothing
+    /// new to confirm.
+    pub fn of(catalog: &Catalog, runs: &[LastRun], checkpoint: Option<Ts>) -> Self {
+        let Some(start) = &catalog.start else {
+            return Confirmation::default();
+        };
+
+        let live = runs.iter().find(|run| run.kind == Kind::Live);
         Confirmation {
-            audit_reads_cluster,
+            confirmed: last_runs::last_confirmed(catalog, runs).max(start.start_ts),
+            examined: catalog.audit.examined,
+            is_snapshot_pending: newest_pending(catalog, Ts::MAX).is_some(),
+            compared_live: live.map_or(Ts::ZERO, |run| run.moment.ts()),
+            checkpoint,
         }
     }
+
+    /// While the log waits for a snapshot to confirm it, only the snapshots that have not done so count.
+    pub fn is_overdue(&self) -> bool {
+        let until = match self.checkpoint {
+            Some(checkpoint) if !self.is_snapshot_pending => checkpoint,
+            _ => self.examined,
+        };
+        time::lag(until, self.confirmed) >= MAX_AGE
+    }
+
+    /// A `verify live` that has found a difference is not repeated at once.
+    pub fn is_live_due(&self) -> bool {
+        let is_last_run_old = |checkpoint| time::lag(checkpoint, self.compared_live) >= MAX_AGE;
+        self.is_overdue() && self.checkpoint.is_some_and(is_last_run_old)
+    }
+
+    /// Returns the failure that reports an overdue confirmation, with the newest gap as its cause.
+    pub async fn failure(&self, timeline: &Timeline) -> Result<Failure, Failure> {
+        let facts = timeline.inventory(None).await?.facts;
+        let gaps = facts.gaps.iter().filter(|gap| gap.up_to > self.confirmed);
+        let cause = match gaps.max_by_key(|gap| gap.after) {
+            Some(gap) => doubts::describe(gap),
+            None => {
+                "no two snapshots could be compared, and no `verify live` has passed".to_owned()
+            }
+        };
+
+        let what = format!(
+            "the cluster has not confirmed the log since {}, because {cause}",
+            time::show(self.confirmed).to_second()
+        );
+        Ok(Failure::new(Code::LogNotProven, what)
+            .effect("changes that the log lacks would go unnoticed")
+            .action(advice![
+                "run ",
+                command!["verify live", Cluster, Archive],
+                ", or take snapshots more often, so that no range delete or import lies between two of them"
+            ]))
+    }
 }
 
-impl<H: Host> Job<H> for Confirmation {
-    const FAILURE: &'static str = "the log is not confirmed";
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    fn pause(&self) -> Duration {
-        INTERVAL
+    fn day(number: u64) -> Ts {
+        Ts::compose(number * 86_400_000, 0)
     }
 
-    fn pause_after_failures(&self, _: u32) -> Duration {
-        CHECK_INTERVAL
+    #[test]
+    fn the_cluster_is_read_when_the_log_is_overdue_unless_that_is_forbidden_or_was_just_done() {
+        // The log was confirmed on day 10. The last two columns: overdue, and `verify live` is due.
+        let cases = [
+            (10, false, 0, Some(17), (false, false)),
+            (10, false, 0, Some(18), (true, true)),
+            // The pending snapshot may confirm it, but frequent snapshots do not postpone the reading forever.
+            (10, true, 0, Some(30), (false, false)),
+            (18, true, 0, Some(18), (true, true)),
+            // `verify live` has found a difference.
+            (10, false, 18, Some(19), (true, false)),
+            (10, false, 18, Some(26), (true, true)),
+            // The audit may not read the cluster.
+            (17, false, 0, None, (false, false)),
+            (18, false, 0, None, (true, false)),
+        ];
+
+        for (examined, is_snapshot_pending, compared_live, checkpoint, expected) in cases {
+            let state = Confirmation {
+                confirmed: day(10),
+                examined: day(examined),
+                is_snapshot_pending,
+                compared_live: day(compared_live),
+                checkpoint: checkpoint.map(day),
+            };
+            assert_eq!(
+                (state.is_overdue(), state.is_live_due()),
+                expected,
+                "{state:?}"
+            );
+        }
     }
-
-    async fn run(&mut self, host: &H) -> Result<(), Failure> {
-        let storage = host.open_archive()?;
-        let audit_reads_cluster = self.audit_reads_cluster;
-
-        host.execute(Load::Metadata, async move |workspace| {
-            check(&workspace.timeline(storage).await?, audit_reads_cluster).await
-        })
-        .await
-    }
-}
-
-async fn check(timeline: &Timeline, audit_reads_cluster: bool) -> Result<(), Failure> {
-    let (info, catalog) = (timeline.info(), timeline.archive().catalog());
-    let (Some(head), Some(log_end)) = (&info.backup_meta, info.log_max) else {
-        return Ok(());
-    };
-
-    let runs = last_runs::read(timeline.storage()).await?;
-    let since = last_runs::last_confirmed(catalog, &runs).max(head.start_ts);
-    // Not the current time: a log that has stopped has nothing new to confirm.
-    let until = if audit_reads_cluster {
-        log_end
-    } else {
-        catalog.audit.examined
-    };
-    if until <= since || time::lag(until, since) < MAX_AGE {
-        return Ok(());
-    }
-
-    // The audit reports its own failures and delays. It has work to catch up on after an upgrade, and reads a large cluster for days.
-    let is_first_pending =
-        catalog.audit.examined.is_zero() && newest_pending(catalog, Ts::MAX).is_some();
-    if audit_reads_cluster && (is_first_pending || is_live_due(timeline.storage(), log_end).await?)
-    {
-        return Ok(());
-    }
-
-    let what = format!(
-        "the cluster has not confirmed the log since {}, because {}",
-        time::show(since).to_second(),
-        cause(timeline, since).await?
-    );
-    Err(Failure::new(Code::LogNotProven, what)
-        .effect("changes that the log lacks would go unnoticed")
-        .action(advice![
-            "run ",
-            command!["verify live", Cluster, Archive],
-            ", or take snapshots more often, so that no range delete or import lies between two of them"
-        ]))
-}
-
-async fn cause(timeline: &Timeline, since: Ts) -> Result<String, Failure> {
-    let facts = timeline.inventory(None).await?.facts;
-    let gaps = facts.gaps.iter().filter(|gap| gap.up_to > since);
-
-    Ok(match gaps.max_by_key(|gap| gap.after) {
-        Some(gap) => doubts::describe(gap),
-        None => "no two snapshots could be compared, and no `verify live` has passed".to_owned(),
-    })
 }

@@ -24,7 +24,6 @@ use std::time::Duration;
 pub use audit::Audit;
 pub use br_backups::BrBackups;
 pub use completeness::Completeness;
-pub use confirmation::Confirmation;
 pub use derived_snapshots::DerivedSnapshots;
 pub use host::{Host, Load, SourceCluster, Workspace};
 pub use index::Index;

@@ -94,7 +94,7 @@ fn the_jobs_of_a_second_archive_are_overdue_while_the_process_of_the_first_coord
 }
 
 #[test]
-fn a_log_that_no_snapshot_has_confirmed_for_ten_days_is_overdue() {
+fn a_log_that_no_snapshot_has_confirmed_for_eight_days_is_overdue() {
     const MINUTE_MS: u64 = 60 * 1000;
     let delay_ms = Arc::new(AtomicU64::new(100 * 24 * 60 * MINUTE_MS));
     let cluster = Cluster::start_with(|config| config.clock_delay_ms = delay_ms.clone());
@@ -112,8 +112,7 @@ fn a_log_that_no_snapshot_has_confirmed_for_ten_days_is_overdue() {
     // It is not compared, because no other one precedes it.
     cluster.run(&["snapshot", "create", "--json"]).json();
 
-    let overdue =
-        "the job confirmation is overdue: PITR1704: the cluster has not confirmed the log";
+    let overdue = "the job audit is overdue: PITR1704: the cluster has not confirmed the log";
     wait_until("the page has the overdue job", || {
         advance(61);
         serve.page("/").contains(overdue)

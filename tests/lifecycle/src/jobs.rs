@@ -141,7 +141,11 @@ impl World {
         };
         let auditing = async {
             let known = findings().await?;
-            self.host().run(Audit::new(Duration::ZERO, false)).await?;
+            if let Err(failure) = self.host().run(Audit::new(Duration::ZERO, false)).await
+                && !self.may_be_unconfirmed(&failure)
+            {
+                return Err(failure);
+            }
 
             let mut found = findings().await?;
             found.retain(|finding| !known.contains(finding));

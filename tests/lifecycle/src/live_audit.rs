@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use pitr_cluster::tls::Security;
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_format::claim::{self, Claim};
 use pitr_format::key_version::KeyVersion;
@@ -17,13 +18,13 @@ use crate::copy::claim_of;
 use crate::oracle::{Bypass, Quality};
 use crate::steps::Sealing;
 use crate::world::{CLUSTER_ID, DAY_MS};
-use crate::{Violation, World};
+use crate::{Invariant, Violation, World};
 
 /// The manual promises a comparison after so long.
 const LIVE_PERIOD_MS: u64 = 8 * DAY_MS;
 
 impl World {
-    /// Only a restore shows what the job has done: it must report a hidden commit, and nothing else.
+    /// The job must report a hidden commit, and nothing else: to a restore, and by failing, because the log remains unconfirmed.
     pub(crate) async fn run_live_audit_job(&mut self, hides_commit: bool) -> Result<(), Violation> {
         if !self.is_live_audit_due() {
             return Ok(());
@@ -57,8 +58,15 @@ impl World {
         self.now_ms = playground.timestamp().unwrap().physical_ms();
         let now = self.tick();
         spawn_blocking(move || playground.shutdown()).await.unwrap();
-        if let Err(failure) = ended {
-            return self.check_failure(&failure);
+        match ended {
+            Err(failure) if !(hides_commit && self.may_be_unconfirmed(&failure)) => {
+                return self.check_failure(&failure);
+            }
+            Ok(()) if hides_commit => {
+                return Invariant::LossesAreRecorded
+                    .violated("the audit does not report the unconfirmed log".to_owned());
+            }
+            _ => {}
         }
 
         self.model.oracle.last_live_audit = now;
@@ -67,6 +75,12 @@ impl World {
             self.model.oracle.bypasses.push((bypass, times));
         }
         self.probe(compared).await.map(drop)
+    }
+
+    /// Whether the audit reports an unconfirmed log, and the log is old enough for that.
+    pub(crate) fn may_be_unconfirmed(&self, failure: &Failure) -> bool {
+        failure.code == Code::LogNotProven
+            && self.start.physical_ms() + LIVE_PERIOD_MS <= self.now_ms
     }
 
     /// A known defect would explain any difference, and the playground cannot imitate the PD of a cluster that had a clone.

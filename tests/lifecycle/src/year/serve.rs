@@ -25,6 +25,8 @@ use crate::{Bug, Invariant, Violation};
 
 const FLUSH_INTERVAL: Duration = Duration::from_secs(180);
 const VERIFY_INTERVAL: Duration = Duration::from_secs(3 * 24 * 3600);
+/// After a fault, it takes two snapshots and an audit to confirm the log. Each may be a step late.
+const CONFIRMATION_LIMIT: Duration = Duration::from_secs(4 * 24 * 3600);
 
 pub(super) struct Serve {
     snapshots: Scheduled<Snapshots>,
@@ -129,6 +131,7 @@ impl Run<'_> {
     pub(super) async fn run_jobs(&mut self) -> Result<(), Violation> {
         Box::pin(self.take_due_snapshot()).await?;
 
+        let is_fault_recent = self.since(self.last_fault) < CONFIRMATION_LIMIT;
         let (host, serve) = (self.world.host(), &mut self.serve);
         // It measures the time since its last maintenance by the clock of the machine.
         serve.index.job = Index::default();
@@ -140,7 +143,12 @@ impl Run<'_> {
             serve.sorting.run_if_due(&host).await,
         ];
         if self.world.bug != Some(Bug::NoAudit) {
-            results.push(serve.audit.run_if_due(&host).await);
+            let audited = serve.audit.run_if_due(&host).await;
+            let is_excused =
+                |failure: &Failure| is_fault_recent && self.world.may_be_unconfirmed(failure);
+            if !audited.as_ref().is_err_and(is_excused) {
+                results.push(audited);
+            }
         }
         if self.year.derives_snapshots {
             results.push(serve.derived_snapshots.run_if_due(&host).await);

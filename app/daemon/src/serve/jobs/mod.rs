@@ -25,8 +25,8 @@ use pitr_budget::MemoryBudget;
 use pitr_cluster::tasks::Task;
 use pitr_foundation::cluster::Cluster;
 use pitr_jobs::{
-    Audit, BrBackups, Completeness, Confirmation, DerivedSnapshots, Flushes, Index, KeyRingJob,
-    LogSorting, RetentionJob, Snapshots, Summaries, Verifications, VolumeSorting,
+    Audit, BrBackups, Completeness, DerivedSnapshots, Flushes, Index, KeyRingJob, LogSorting,
+    RetentionJob, Snapshots, Summaries, Verifications, VolumeSorting,
 };
 use pitr_operations::log::compact;
 use pitr_operations::log::job_reports::JobSettings;
@@ -121,9 +121,6 @@ impl JobRunner {
             )
             .with_snapshot_interval(config.snapshot_interval_of(task))
         });
-        let confirmation = audit
-            .is_some()
-            .then(|| Confirmation::new(!verify_interval.is_zero()));
         // Only a coordinator with `-s` keeps the election from another process that has it.
         let scheduling = (config.storage.url.is_some() && !is_protected).then_some(Scheduling {
             pause: flush_interval,
@@ -147,7 +144,6 @@ impl JobRunner {
             host.repeat(Upkeep::Retention, retention),
             host.repeat(Upkeep::Retention, missing_retention),
             host.repeat(Upkeep::Audit, audit),
-            host.repeat(Upkeep::Confirmation, confirmation),
             host.repeat(Upkeep::Scheduling, scheduling),
             host.repeat(Upkeep::Verification, verifications),
             host.repeat(

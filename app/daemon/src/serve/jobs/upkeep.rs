@@ -21,8 +21,6 @@ pub(super) enum Upkeep {
     Copy,
     /// The comparison of the log with the cluster.
     Audit,
-    /// The check that the cluster has confirmed the log recently.
-    Confirmation,
     /// Test restores.
     Verification,
     /// The search for gaps.
@@ -69,7 +67,6 @@ impl Upkeep {
             Upkeep::Retention => ("retention", DATA_LIMIT),
             Upkeep::Copy => ("copy", DATA_LIMIT),
             Upkeep::Audit => ("audit", audit_pin::LIFETIME),
-            Upkeep::Confirmation => ("confirmation", METADATA_LIMIT),
             Upkeep::Verification => ("verification", DATA_LIMIT),
             Upkeep::Completeness => ("completeness", DATA_LIMIT),
             Upkeep::Snapshots => ("snapshots", DATA_LIMIT),
