@@ -147,6 +147,15 @@ fn a_worker_restores_a_snapshot_and_the_log_past_the_command_with_the_same_repor
         .run(&["restore", "point", "-s", &url, "--dry-run"])
         .stdout;
     assert!(plan.contains("workers:  127.0.0.1:"), "{plan}");
+
+    // Workers do not write through a staging storage.
+    let staging = Storage::new();
+    let dry_run = ["restore", "point", "-s", &url, "--dry-run"];
+    let staged = target.run(&[&dry_run[..], &["--staging", &staging.url()]].concat());
+    let first_line = plan.lines().next().unwrap();
+    assert!(staged.stdout.contains(first_line), "{}", staged.stderr);
+    assert!(!staged.stdout.contains("workers:"), "{}", staged.stdout);
+
     // Only the command goes through the proxy. The shell's counters include the files that its child has read.
     let proxy = Recorder::before(&mut target);
     let output = Command::new("sh")
