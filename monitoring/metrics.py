@@ -34,7 +34,7 @@ SECTIONS = {
             "`key_ring` (letting every master key open the log), "
             "`summaries` (summarizing snapshots for restores), `br_backups` (listing the full backups of BR), `completeness` (checking for gaps), "
             "`audit` (comparing the log with the cluster), "
-            "`scheduling` (checking that the settings of another `serve` are not ignored), `versions` (checking the versions of the stores)",
+            "`versions` (checking the versions of the stores)",
         ),
         Metric(
             "tikv_pitr_upkeep_overdue", "gauge", "0 or 1", ("task", "work", "store", "cause"),

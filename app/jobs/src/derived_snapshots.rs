@@ -1,5 +1,5 @@
 //! Makes a new snapshot of the archive of each task, without reading the cluster, once the log has grown by a share of the last one. Only in
-//! the process that coordinates the task.
+//! one process.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Keeps the archives quick to read: copies new metas into [their index](pitr_archive::meta_index), adopts into the catalog what other
-//! versions and tools have added, and measures once a day what an archive costs. Only in the process that coordinates the task, but two at a time do no harm.
+//! versions and tools have added, and measures once a day what an archive costs. Only in one process, but two at a time do no harm.
 
 use std::time::{Duration, Instant};
 

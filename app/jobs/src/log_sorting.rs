@@ -1,5 +1,5 @@
 //! Sorts the older log in the background, so that restores of a long time read it faster: each sidecar that of its store, and the process
-//! that coordinates what others left.
+//! with the other jobs what they left.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

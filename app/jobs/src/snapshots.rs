@@ -1,6 +1,6 @@
 //! Takes a new snapshot of each task into its archive whenever the newest is too old, so that restores stay fast, and where the
 //! newest state cannot be restored with those that there are: one is damaged, the log has a gap, or it was truncated past all of
-//! them. Only in the process that coordinates the task.
+//! them. Only in one process.
 
 use std::time::Duration;
 

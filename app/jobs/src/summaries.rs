@@ -1,4 +1,4 @@
-//! Summarizes each new snapshot, so that a restore does not have to read it. Only in the process that coordinates the task.
+//! Summarizes each new snapshot, so that a restore does not have to read it. Only in one process.
 
 use std::time::Duration;
 

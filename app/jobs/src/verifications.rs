@@ -1,5 +1,5 @@
-//! Verifies at intervals that a random point in time of the archive of each task can be restored. Only in the process that coordinates the
-//! task. The result is in the archive, where every other process finds it.
+//! Verifies at intervals that a random point in time of the archive of each task can be restored. Only in one process.
+//! The result is in the archive, where every other process finds it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -61,7 +61,7 @@ fn the_process_with_the_settings_runs_the_jobs_and_is_missed_when_it_stops() {
 }
 
 #[test]
-fn the_jobs_of_a_second_archive_are_overdue_while_the_process_of_the_first_coordinates() {
+fn the_jobs_of_each_archive_run_only_in_the_process_with_its_settings() {
     let cluster = Cluster::start_with(|config| config.stores = 2);
     let (first, second) = (Storage::new(), Storage::new());
     cluster
@@ -73,23 +73,41 @@ fn the_jobs_of_a_second_archive_are_overdue_while_the_process_of_the_first_coord
         .run(&[&start[..], &["-s", &url, "--json"]].concat())
         .json();
 
-    let leader = Sidecar::start_with_args(&cluster, "", &["-s", &first.url()]);
-    wait_until("the only process leads", || leads(&leader));
-    let store = cluster.playground.addresses()[1].store;
-    let settings = format!("store-address = \"{store}\"\n[storage]\nurl = \"{url}\"");
-    let other = Sidecar::start_without_address(&cluster, &settings);
-
-    let is_overdue = |line: &str| {
-        line.starts_with("tikv_pitr_upkeep_overdue{cause=\"PITR")
-            && line.ends_with("task=\"u\",work=\"scheduling\"} 1")
+    // Every archive has this job, and only the process that runs it has its metric.
+    let runs_jobs = |process: &Sidecar, task: &str| {
+        let series = format!("tikv_pitr_upkeep_failures{{task=\"{task}\",work=\"index\"}}");
+        process.page("/metrics").contains(&series)
     };
-    wait_until("the metric of the alert is set", || {
-        leader.page("/metrics").lines().any(is_overdue)
+    let status = |url: &str| cluster.run(&["status", "--verbose", "-s", url]).stdout;
+
+    let args = ["-s", &first.url(), "--retention", "3d"];
+    let leader = Sidecar::start_with_args(&cluster, "", &args);
+    wait_until("the only process runs all jobs", || {
+        runs_jobs(&leader, "t") && runs_jobs(&leader, "u")
     });
-    let text = cluster.run(&["status", "--verbose", "-s", &url]).stdout;
-    assert!(text.contains("for another archive coordinates"), "{text}");
+
+    let store = cluster.playground.addresses()[1].store;
+    let settings =
+        format!("store-address = \"{store}\"\nretention = \"7d\"\n[storage]\nurl = \"{url}\"");
+    let other = Sidecar::start_without_address(&cluster, &settings);
+    for (url, period) in [(&first.url(), "3d"), (&url, "7d")] {
+        wait_until("the jobs of the archive have run with its settings", || {
+            let text = status(url);
+            text.contains(&format!("retention:      {period}"))
+                && text.contains("retention: last success at")
+                && text.contains("cluster_snapshots: last success at")
+        });
+    }
+    wait_until("each process runs the jobs of one archive", || {
+        let tasks_of = |process: &Sidecar| ["t", "u"].map(|task| runs_jobs(process, task));
+        tasks_of(&leader) == [true, false] && tasks_of(&other) == [false, true]
+    });
 
     other.stop();
+    wait_until("the missing retention is reported", || {
+        let text = status(&url);
+        text.contains("retention: overdue") && text.contains("--retention 7d")
+    });
     leader.stop();
 }
 

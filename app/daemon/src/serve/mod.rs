@@ -6,7 +6,7 @@
 //! ├─ protection      starts or continues the log in `storage.url`
 //! ├─ pitr_capture    takes the store, follows the tasks, and writes their logs
 //! │  └─ capture      its source: the change stream of the store
-//! ├─ coordination    the coordinator, if this process is elected
+//! ├─ coordination    the coordinator, if this process is elected; assigns the jobs
 //! ├─ jobs            snapshots, retention, verification, sorting, index, the second copy
 //! ├─ restore_service the restore worker, if it has an address
 //! └─ reporting       status page and metrics
@@ -21,7 +21,6 @@ mod foreign_imports;
 mod jobs;
 mod own_thread;
 mod protection;
-mod ranks;
 mod reporting;
 mod restore_service;
 mod startup;

@@ -2,10 +2,13 @@
 //! gives its place up so that the next one leads at once.
 
 pub(super) mod archive_claims;
+mod assigned_jobs;
 mod blind_stores;
 mod import_gaps;
+mod key_cache;
 mod pending_checkpoints;
 mod precedence;
+mod roles;
 mod seals;
 mod small_objects;
 mod task_recovery;
@@ -22,7 +25,7 @@ use pitr_coordinator::{Coordinator, CoordinatorStatus, GcDriver, Options, Policy
 use pitr_foundation::Source;
 use pitr_foundation::cluster::Cluster;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::jobs::JobRunner;
@@ -31,6 +34,7 @@ use super::stopped;
 use crate::config::Config;
 use crate::storage;
 use archive_claims::ArchiveClaims;
+use assigned_jobs::AssignedJobs;
 use import_gaps::ImportGaps;
 use pending_checkpoints::PendingCheckpoints;
 use precedence::Precedence;
@@ -94,10 +98,9 @@ impl Coordination {
                 )
             }),
             metrics: metrics_page(cluster),
-            beside: Some(with_jobs(
+            beside: Some(with_import_gaps(
                 cluster,
                 config,
-                jobs,
                 with_unlogged_changes(cluster, config, leaving.clone(), pending, claims.beside()),
             )),
             history_unwatched: builtin,
@@ -109,13 +112,18 @@ impl Coordination {
             }),
         };
         let precedence = Precedence::new(config, cluster, daemon);
-        let running = tokio::spawn(stand_for_election(
-            cluster.clone(),
-            options,
-            precedence,
-            reports.clone(),
-            inbox,
-        ));
+        let jobs = AssignedJobs {
+            etcd: cluster.etcd.clone(),
+            daemon: daemon.to_owned(),
+            runner: jobs,
+            roles: precedence.roles(),
+        };
+        let (cluster, reports) = (cluster.clone(), reports.clone());
+        let running = tokio::spawn(async move {
+            let announcing = precedence.run(inbox.clone());
+            let standing = stand_for_election(cluster, options, jobs, reports, inbox);
+            tokio::join!(announcing, standing);
+        });
         Coordination {
             stop,
             leaving,
@@ -144,35 +152,41 @@ impl Coordination {
     }
 }
 
-/// Takes part in the election whenever no other process has precedence, until `stop` turns true.
+/// Takes part in the election and runs the assigned jobs whenever this process is not outranked, until `stop` turns true.
 async fn stand_for_election(
     cluster: Cluster,
     options: Options,
-    mut precedence: Precedence,
+    jobs: AssignedJobs,
     reports: Reports,
     mut stop: watch::Receiver<bool>,
 ) {
+    let mut own = jobs.roles.clone();
     loop {
         tokio::select! {
             biased;
             () = stopped(&mut stop) => break,
-            () = precedence.wait_for_turn() => {}
+            () = roles::wait_for(&mut own, |roles| !roles.is_outranked) => {}
         }
 
         let (pd, etcd) = (cluster.pd.clone(), cluster.etcd.clone());
         let coordinator = Coordinator::new(pd, etcd, cluster.tasks.clone(), options.clone());
         let (resign, resigned) = watch::channel(false);
         let end_of_turn = async {
+            let mut running = JoinSet::new();
             tokio::select! {
                 () = stopped(&mut stop) => {}
-                () = precedence.wait_until_outranked() => {}
+                () = roles::wait_for(&mut own, |roles| roles.is_outranked) => {
+                    tracing::info!("leaving the coordination to a process with settings for more jobs");
+                }
+                () = jobs.clone().spawn_in(&mut running) => {}
             }
+
+            // The jobs end first, because resigning releases their locks.
+            running.shutdown().await;
             resign.send_replace(true);
-            precedence.withdraw().await;
         };
         tokio::join!(run_and_show(coordinator, resigned, &reports), end_of_turn);
     }
-    precedence.withdraw().await;
 }
 
 async fn run_and_show(coordinator: Coordinator, stop: watch::Receiver<bool>, reports: &Reports) {
@@ -198,8 +212,8 @@ async fn run_and_show(coordinator: Coordinator, stop: watch::Receiver<bool>, rep
     show(CoordinatorStatus::default());
 }
 
-/// `others`, the background jobs, and the record of what other tools write past the log.
-fn with_jobs(cluster: &Cluster, config: &Config, jobs: JobRunner, others: Beside) -> Beside {
+/// `others`, and the record of what other tools write past the log.
+fn with_import_gaps(cluster: &Cluster, config: &Config, others: Beside) -> Beside {
     let (cluster, open_storage) = (cluster.clone(), storage::opener(config));
     Arc::new(move |coordinated| {
         let gaps = ImportGaps {
@@ -208,12 +222,11 @@ fn with_jobs(cluster: &Cluster, config: &Config, jobs: JobRunner, others: Beside
             task: coordinated.task.clone(),
             registered: coordinated.registered,
         };
-        let jobs = jobs.clone().run_for_coordinator(coordinated.task.clone());
         let others = others(coordinated);
         Box::pin(async move {
             // `others` allows the checkpoint to rise.
             let since = gaps.last_raise().await;
-            tokio::join!(jobs, gaps.run(since), others);
+            tokio::join!(gaps.run(since), others);
         })
     })
 }

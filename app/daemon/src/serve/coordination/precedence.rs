@@ -1,33 +1,39 @@
-//! Lets the process with the settings for the jobs coordinate, because only the coordinator runs them. Each such process announces its
-//! rank under a lease, and a process stays out of the election while it sees a higher rank than its own.
+//! Announces for which archives this process has settings, and derives its [`Roles`] from the announcements of all processes.
 
-use pitr_authority::election::{BEAT, Candidate};
-use pitr_authority::process::host_name;
-use pitr_cluster::tasks::Task;
+use std::collections::BTreeMap;
+
+use pitr_authority::election::{BEAT, COORDINATORS, Candidate};
+use pitr_cluster::tasks::{Task, TaskEvent};
 use pitr_failure::Failure;
 use pitr_foundation::cluster::Cluster;
+use pitr_foundation::storage::uri_of_task;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::key_cache::{self, CachedKeys};
+use super::roles::{Election, Place, Ranks, Roles};
 use crate::config::Config;
-use crate::serve::ranks::{Announcement, RANKS};
+use crate::serve::stopped;
 
-/// A process skips one reading of the ranks for each this many of them. Otherwise the load on PD would grow with the square of the
-/// number of stores.
-const RANKS_PER_BEAT: usize = 10;
+/// Lease in hex → an [`Announcement`] as JSON.
+const RANKS: &str = "/tikv-pitr/v1/precedence/";
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Announcement {
+    /// The ID of the process.
+    daemon: String,
+    ranks: Ranks,
+}
 
 pub(super) struct Precedence {
     cluster: Cluster,
     config: Config,
     daemon: String,
-    host: String,
-    /// What PD has, and its key.
-    announced: Option<(Announcement, Candidate)>,
-    /// The own rank at the last comparison; `None` without a task.
-    own: Option<usize>,
-    /// The highest rank of the others at the last reading.
-    highest: Option<usize>,
-    /// The comparisons that still use that reading.
-    skipped_readings: usize,
+    /// The ranks of this process.
+    own: watch::Sender<Ranks>,
+    roles: watch::Sender<Roles>,
 }
 
 impl Precedence {
@@ -36,103 +42,160 @@ impl Precedence {
             cluster: cluster.clone(),
             config: config.clone(),
             daemon: daemon.to_owned(),
-            host: host_name(),
-            announced: None,
-            own: None,
-            highest: None,
-            skipped_readings: 0,
+            own: watch::Sender::new(Ranks::new()),
+            roles: watch::Sender::new(Roles::default()),
         }
     }
 
-    /// Returns once no other process has a higher rank.
-    pub async fn wait_for_turn(&mut self) {
-        while self.is_outranked().await {
-            sleep(BEAT).await;
-        }
+    /// Until more is known, this process is not outranked: the log needs a coordinator more than the jobs need their settings.
+    pub fn roles(&self) -> watch::Receiver<Roles> {
+        self.roles.subscribe()
     }
 
-    /// Returns once another process has a higher rank.
-    pub async fn wait_until_outranked(&mut self) {
-        loop {
-            sleep(BEAT).await;
-            if self.is_outranked().await {
-                tracing::info!("leaving the coordination to a process with settings for more jobs");
-                return;
-            }
+    /// Updates the roles and the announcement until `stop` turns true.
+    pub async fn run(self, mut stop: watch::Receiver<bool>) {
+        let (announcement_cache, announcements) = watch::channel(CachedKeys::new());
+        let (candidate_cache, candidates) = watch::channel(CachedKeys::new());
+        let mut announced = None;
+        tokio::select! {
+            () = stopped(&mut stop) => {}
+            () = key_cache::follow(&self.cluster.etcd, RANKS, announcement_cache) => {}
+            () = key_cache::follow(&self.cluster.etcd, COORDINATORS, candidate_cache) => {}
+            () = self.update_roles(announcements, candidates) => {}
+            () = self.keep_announced(&mut announced) => {}
         }
-    }
 
-    /// Removes the announcement, so that others need not wait for its lease.
-    pub async fn withdraw(&mut self) {
-        if let Some((_, key)) = self.announced.take() {
+        // Otherwise the others would wait for its lease.
+        if let Some((_, key)) = announced {
             key.resign().await;
         }
     }
 
-    /// In doubt the answer is no: the log needs a coordinator more than the jobs need their settings.
-    async fn is_outranked(&mut self) -> bool {
-        self.compare().await.unwrap_or_else(|failure| {
-            tracing::debug!(reason = failure.one_line(), "cannot compare the ranks");
-            false
-        })
-    }
-
-    async fn compare(&mut self) -> Result<bool, Failure> {
-        // Before the tasks, so that a new task which has raised another's rank raises this one too.
-        self.refresh_highest().await?;
-        let (tasks, _) = self.cluster.tasks.list().await?;
-        let own = tasks.iter().map(|task| rank(&self.config, task)).max();
-        if own != self.own {
-            // The tasks have changed, and probably the ranks of the others with them.
-            self.own = own;
-            self.skipped_readings = 0;
-        }
-
-        let protected = tasks.iter().find(|task| self.config.protects(task));
-        let announcement = Announcement {
-            rank: own.unwrap_or_default(),
+    async fn update_roles(
+        &self,
+        mut announcements: watch::Receiver<CachedKeys>,
+        mut candidates: watch::Receiver<CachedKeys>,
+    ) {
+        let mut task_events = self.cluster.tasks.events();
+        let mut election = Election {
             daemon: self.daemon.clone(),
-            host: self.host.clone(),
-            task: protected.map(|task| task.name.clone()),
+            ..Election::default()
         };
-        self.announce(announcement).await?;
+        loop {
+            tokio::select! {
+                Some(event) = task_events.recv() => update_tasks(&mut election.tasks, event),
+                _ = announcements.changed() => {}
+                _ = candidates.changed() => {}
+            }
+            election.ranks = decode_ranks(&announcements.borrow_and_update());
+            election.queue = decode_queue(&candidates.borrow_and_update());
 
-        // Without a task there are no jobs.
-        Ok(own.is_some() && self.highest > own)
+            // The announcement of a process that stops may disappear before its place, which must not interrupt the jobs behind it.
+            let queue = &election.queue;
+            election
+                .announcers
+                .retain(|daemon| queue.iter().any(|place| place.daemon == *daemon));
+            election.announcers.extend(election.ranks.keys().cloned());
+
+            let own = ranks(&self.config, &election.tasks);
+            election.ranks.insert(self.daemon.clone(), own.clone());
+            send_if_changed(&self.own, own);
+            send_if_changed(&self.roles, election.roles());
+        }
     }
 
-    async fn refresh_highest(&mut self) -> Result<(), Failure> {
-        if self.skipped_readings > 0 {
-            self.skipped_readings -= 1;
-            return Ok(());
+    /// `announced` is what PD has, and its key.
+    async fn keep_announced(&self, announced: &mut Option<(Ranks, Candidate)>) {
+        let mut own = self.own.subscribe();
+        loop {
+            let ranks = own.borrow_and_update().clone();
+            if let Err(failure) = self.announce(ranks, announced).await {
+                tracing::debug!(reason = failure.one_line(), "cannot announce the ranks");
+            }
+            tokio::select! {
+                _ = own.changed() => {}
+                () = sleep(BEAT) => {}
+            }
         }
-
-        let all = Announcement::read_all(&self.cluster).await?;
-        let others = all.iter().filter(|other| other.daemon != self.daemon);
-        self.highest = others.map(|other| other.rank).max();
-        // Only a delay of the jobs is at stake while this process stands for election. If it does not, the log may lack a coordinator.
-        if self.highest <= self.own {
-            self.skipped_readings = all.len() / RANKS_PER_BEAT;
-        }
-        Ok(())
     }
 
-    async fn announce(&mut self, announcement: Announcement) -> Result<(), Failure> {
-        if let Some((announced, key)) = &mut self.announced
-            && *announced == announcement
+    async fn announce(
+        &self,
+        ranks: Ranks,
+        announced: &mut Option<(Ranks, Candidate)>,
+    ) -> Result<(), Failure> {
+        if let Some((known, key)) = announced.as_mut()
+            && *known == ranks
             && key.beat().await
         {
             return Ok(());
         }
 
-        self.withdraw().await;
-        if announcement.rank > 0 {
+        // The new key precedes the removal of the old one, so that no other process takes over in between.
+        let previous = if ranks.is_empty() {
+            announced.take()
+        } else {
+            let daemon = self.daemon.clone();
+            let announcement = Announcement { daemon, ranks };
             let value = serde_json::to_string(&announcement).map_err(Failure::internal)?;
             let key = Candidate::stand(self.cluster.etcd.clone(), RANKS, &value).await?;
-            self.announced = Some((announcement, key));
+            announced.replace((announcement.ranks, key))
+        };
+        if let Some((_, key)) = previous {
+            key.resign().await;
         }
         Ok(())
     }
+}
+
+fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    let is_changed = *sender.borrow() != value;
+    if is_changed {
+        sender.send_replace(value);
+    }
+}
+
+fn update_tasks(tasks: &mut BTreeMap<String, Task>, event: TaskEvent) {
+    match event {
+        TaskEvent::Added(task) => {
+            tasks.insert(task.name.clone(), task);
+        }
+        TaskEvent::Removed(name) => {
+            tasks.remove(&name);
+        }
+        TaskEvent::Paused(_) | TaskEvent::Resumed(_) | TaskEvent::Disconnected(_) => {}
+    }
+}
+
+/// Ignores values that cannot be decoded.
+fn decode_ranks(keys: &CachedKeys) -> BTreeMap<String, Ranks> {
+    let mut all = BTreeMap::<String, Ranks>::new();
+    for key in keys.values() {
+        if let Ok(found) = serde_json::from_slice::<Announcement>(&key.value) {
+            all.entry(found.daemon).or_default().extend(found.ranks);
+        }
+    }
+    all
+}
+
+fn decode_queue(keys: &CachedKeys) -> Vec<Place> {
+    let mut candidates: Vec<_> = keys.values().collect();
+    candidates.sort_by_key(|key| key.create_revision);
+    candidates
+        .into_iter()
+        .map(|key| Place {
+            daemon: String::from_utf8_lossy(&key.value).into_owned(),
+            lease: key.lease,
+        })
+        .collect()
+}
+
+fn ranks(config: &Config, tasks: &BTreeMap<String, Task>) -> Ranks {
+    tasks
+        .values()
+        .map(|task| (uri_of_task(&task.info), rank(config, task)))
+        .filter(|(_, rank)| *rank > 0)
+        .collect()
 }
 
 /// Weighs the jobs that a configuration has for a task. `storage.url` counts most, and then the settings that depend on it.

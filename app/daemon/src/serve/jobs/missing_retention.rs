@@ -1,5 +1,5 @@
-//! Stands in for retention while the process with that setting is gone, and one without it coordinates. It deletes nothing and always
-//! fails, so that retention becomes overdue.
+//! Stands in for retention while the process with that setting is gone, and one without it runs the jobs. It always fails, so that retention
+//! becomes overdue. It reads and writes nothing, so the life-cycle model has no step for it.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ impl MissingRetention {
     /// Returns `None` if the `previous` settings had no retention period.
     pub fn new(previous: &JobSettings, pause: Duration) -> Option<Self> {
         let what = format!(
-            "the `serve` with `--retention {}` on host {} no longer coordinates, and its successor has no `-s` for this archive",
+            "the `serve` with `--retention {}` on host {} no longer runs the jobs, and its successor has no `-s` for this archive",
             previous.retention()?,
             previous.host
         );

@@ -3,8 +3,8 @@
 //!
 //! | Job | Runs in |
 //! |---|---|
-//! | those of [`pitr_jobs`], [`copy`], [`hazards`] | the process that coordinates the task |
-//! | [`LogSorting`] | the sidecar of each store, and the coordinator for what they left |
+//! | those of [`pitr_jobs`], [`copy`], [`hazards`] | the candidate with the most settings for the archive |
+//! | [`LogSorting`] | the sidecar of each store, and that candidate for what they left |
 
 mod copy;
 mod hazards;
@@ -14,7 +14,6 @@ mod missing_retention;
 mod record;
 mod results;
 mod runner;
-mod scheduling;
 mod upkeep;
 
 use std::sync::Arc;
@@ -41,7 +40,6 @@ use hazards::{PlaintextCheck, VersionCheck};
 use host::{SnapshotReporting, TaskHost};
 use memory::JobMemory;
 use missing_retention::MissingRetention;
-use scheduling::Scheduling;
 use upkeep::Upkeep;
 
 /// What the jobs of all tasks share. Clones share the memory.
@@ -72,8 +70,8 @@ impl JobRunner {
         }
     }
 
-    /// Runs the jobs of a task that this process coordinates, until the future is dropped.
-    pub async fn run_for_coordinator(self, task: Task) {
+    /// Runs the jobs of an archive that is assigned to this process, until the future is dropped.
+    pub async fn run_for_archive(self, task: Task) {
         let previous = record::previous(&self.cluster, &task, None).await;
         let host = TaskHost::new(self, task, None, previous.jobs);
         let TaskHost { runner, task, .. } = &host;
@@ -121,10 +119,6 @@ impl JobRunner {
             )
             .with_snapshot_interval(config.snapshot_interval_of(task))
         });
-        // Only a coordinator with `-s` keeps the election from another process that has it.
-        let scheduling = (config.storage.url.is_some() && !is_protected).then_some(Scheduling {
-            pause: flush_interval,
-        });
         let key_ring = task.is_encrypted().then(|| KeyRingJob::new(config.source));
         let sorting = runner.sorting(Flushes::of_coordinator(config.source));
         let volume_sorting = (is_protected && config.log_sorting.volumes && sorting.is_none())
@@ -144,7 +138,6 @@ impl JobRunner {
             host.repeat(Upkeep::Retention, retention),
             host.repeat(Upkeep::Retention, missing_retention),
             host.repeat(Upkeep::Audit, audit),
-            host.repeat(Upkeep::Scheduling, scheduling),
             host.repeat(Upkeep::Verification, verifications),
             host.repeat(
                 Upkeep::Completeness,

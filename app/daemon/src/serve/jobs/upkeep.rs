@@ -41,8 +41,6 @@ pub(super) enum Upkeep {
     Plaintext,
     /// The check of the stores' versions.
     Versions,
-    /// The check that no other process waits to run the jobs of this task.
-    Scheduling,
 }
 
 impl Upkeep {
@@ -77,7 +75,6 @@ impl Upkeep {
             Upkeep::KeyRing => ("key_ring", METADATA_LIMIT),
             Upkeep::Plaintext => ("plaintext", METADATA_LIMIT),
             Upkeep::Versions => ("versions", METADATA_LIMIT),
-            Upkeep::Scheduling => ("scheduling", METADATA_LIMIT),
         }
     }
 }

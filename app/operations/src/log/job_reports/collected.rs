@@ -8,7 +8,7 @@ use pitr_foundation::cluster::members::{Member, StoreStatus};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::record::{JOBS, JobRecord, key};
+use super::record::{JOBS, JobRecord, key, lock_key};
 use super::status::{JobSettings, JobStatus};
 
 /// The `serve` process that is elected to coordinate.
@@ -54,10 +54,13 @@ impl JobReports {
             JobRecord::decode(&found.value, task)
         };
 
+        let lock_name = lock_key(task);
+        let lock = records.iter().find(|record| record.key == lock_name);
+
         let mut reports = JobReports::default();
         match (&leader, record_of(None)) {
             (None, Some(record)) => reports.job_settings = Some(record.settings),
-            (Some(leader), Some(record)) if *leader == record.daemon => {
+            (_, Some(record)) if lock.is_some_and(|lock| lock.value == record.daemon) => {
                 reports.job_settings = Some(record.settings);
                 reports.jobs = record.jobs;
             }

@@ -6,5 +6,5 @@ mod record;
 mod status;
 
 pub use collected::{ElectedProcess, JobReports};
-pub use record::JobRecord;
+pub use record::{JobRecord, lock_key};
 pub use status::{JobFailure, JobSettings, JobStatus, SNAPSHOT_JOB};

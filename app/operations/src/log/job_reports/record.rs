@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::status::{JobSettings, JobStatus};
 
-/// The prefix of the records. `coordinator` or the ID of a store follows, and then the storage.
+/// The prefix of the records. `coordinator` for the jobs of the whole archive, `lock` or the ID of a store follows, and then the storage.
 pub(super) const JOBS: &str = "/tikv-pitr/v1/jobs/";
 
 /// What one process records about its jobs for a task.
@@ -52,6 +52,11 @@ impl JobRecord {
         let record: JobRecord = serde_json::from_slice(value).ok()?;
         (record.start_ts == task.info.start_ts).then_some(record)
     }
+}
+
+/// Returns the key that has the ID of the process which runs the jobs of a task's archive.
+pub fn lock_key(task: &Task) -> String {
+    format!("{JOBS}lock/{}", uri_of_task(&task.info))
 }
 
 pub(super) fn key(task: &Task, store_id: Option<u64>) -> String {

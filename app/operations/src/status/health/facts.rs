@@ -85,9 +85,10 @@ impl<'a> TaskFacts<'a> {
                 && Some(store.store_id) != process.store_id
                 && store.state != StateOnStore::Known(TaskState::Paused)
         });
-        // What PD has of this process's own snapshots is older than what it knows.
+        // What PD has of this process's own snapshots is older than what it knows. With several tasks, another process may take them.
         let leads = process.coordinator.as_ref().is_some_and(|own| own.leads);
-        let published = task.cluster.snapshot_problem.as_deref().filter(|_| !leads);
+        let is_own = leads && process.tasks.len() <= 1;
+        let published = task.cluster.snapshot_problem.as_deref().filter(|_| !is_own);
         let snapshot_problem = task.snapshot_problem.as_deref().or(published);
         TaskFacts {
             name: &task.name,

@@ -1,0 +1,132 @@
+//! Runs the jobs of the archives that are assigned to this process. Processes learn of a new assignment at different times, so each takes a
+//! lock in PD first. The lock has the lease of the process's place in the election, and ends with it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use pitr_authority::election::{BEAT, LEASE};
+use pitr_cluster::etcd::{EtcdClient, EtcdError, compare, op};
+use pitr_operations::log::job_reports::lock_key;
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::roles::{self, Assignment, Roles};
+use crate::serve::jobs::JobRunner;
+
+/// When a lock is requested again. Only the one process with the assignment does that.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Clone)]
+pub(super) struct AssignedJobs {
+    pub etcd: Arc<EtcdClient>,
+    pub daemon: String,
+    pub runner: JobRunner,
+    pub roles: watch::Receiver<Roles>,
+}
+
+impl AssignedJobs {
+    /// Spawns the jobs of each assignment in `running`, until the future is dropped.
+    pub async fn spawn_in(mut self, running: &mut JoinSet<()>) {
+        let mut archives = BTreeMap::<String, AbortHandle>::new();
+        loop {
+            // The next assignment of an archive starts after the previous one has released its lock.
+            archives.retain(|_, handle| !handle.is_finished());
+            let assignments = self.roles.borrow_and_update().assignments.clone();
+            for (uri, assignment) in assignments {
+                archives
+                    .entry(uri.clone())
+                    .or_insert_with(|| running.spawn(self.clone().run(uri, assignment)));
+            }
+
+            tokio::select! {
+                Ok(()) = self.roles.changed() => {}
+                Some(ended) = running.join_next() => if ended.is_err() {
+                    // A job has panicked, and may do so again at once.
+                    sleep(BEAT).await;
+                },
+                else => std::future::pending::<()>().await,
+            }
+        }
+    }
+
+    async fn run(mut self, uri: String, assignment: Assignment) {
+        let lock = JobLock {
+            etcd: self.etcd.clone(),
+            key: lock_key(&assignment.task),
+            lease: assignment.lease,
+        };
+        let is_withdrawn = |roles: &Roles| roles.assignments.get(&uri) != Some(&assignment);
+
+        while !is_withdrawn(&self.roles.borrow()) {
+            // Not cancelled: a write that arrived after the release would block the next process.
+            let is_held = lock.acquire(&self.daemon).await.unwrap_or_else(|error| {
+                tracing::debug!(%error, uri, "cannot lock the jobs of the archive");
+                false
+            });
+            if !is_held {
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+
+            let task = assignment.task.clone();
+            tracing::info!(task = task.name, "running the background jobs");
+            let jobs = self.runner.clone().run_for_archive(task).boxed();
+            tokio::select! {
+                biased;
+                () = roles::wait_for(&mut self.roles, is_withdrawn) => {}
+                () = lock.wait_until_lost() => {}
+                () = jobs => {}
+            }
+        }
+
+        while lock.release().await.is_err() {
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+struct JobLock {
+    etcd: Arc<EtcdClient>,
+    key: String,
+    lease: i64,
+}
+
+impl JobLock {
+    /// Returns whether this process holds the lock now.
+    async fn acquire(&self, daemon: &str) -> Result<bool, EtcdError> {
+        if let Some(found) = self.etcd.get(self.key.as_bytes()).await? {
+            return Ok(found.lease == self.lease);
+        }
+
+        let absent = compare::absent(self.key.clone());
+        let put = op::put_leased(self.key.clone(), daemon.to_owned(), self.lease);
+        Ok(self.etcd.txn(vec![absent], vec![put]).await?.succeeded)
+    }
+
+    /// Also returns if PD has not confirmed the lock for as long as its lease lasts.
+    async fn wait_until_lost(&self) {
+        let mut deadline = Instant::now() + LEASE;
+        loop {
+            sleep(BEAT).await;
+            let sent_at = Instant::now();
+            match timeout_at(deadline, self.etcd.get(self.key.as_bytes())).await {
+                Ok(Ok(Some(found))) if found.lease == self.lease => deadline = sent_at + LEASE,
+                Ok(Err(_)) if Instant::now() + BEAT < deadline => {}
+                _ => return,
+            }
+        }
+    }
+
+    async fn release(&self) -> Result<(), EtcdError> {
+        let found = self.etcd.get(self.key.as_bytes()).await?;
+        if let Some(own) = found.filter(|found| found.lease == self.lease) {
+            let unchanged = compare::unchanged(self.key.clone(), own.mod_revision);
+            let delete = op::delete(self.key.clone());
+            self.etcd.txn(vec![unchanged], vec![delete]).await?;
+        }
+        Ok(())
+    }
+}
