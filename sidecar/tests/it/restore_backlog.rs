@@ -17,6 +17,8 @@ use crate::pd_servers::PdServers;
 struct CountingEtcd {
     etcd: MemoryEtcd,
     keys: AtomicUsize,
+    /// Each transaction arrives twice, as it does when its first response is lost.
+    repeats_transactions: bool,
 }
 
 #[tonic::async_trait]
@@ -28,6 +30,10 @@ impl EtcdCalls for CountingEtcd {
     }
 
     async fn txn(&self, request: pb::TxnRequest) -> Result<pb::TxnResponse, EtcdError> {
+        if self.repeats_transactions {
+            self.etcd.txn(request.clone()).await?;
+        }
+
         let response = self.etcd.txn(request).await?;
         for operation in &response.responses {
             if let Some(pb::response_op::Response::ResponseRange(range)) = &operation.response {
@@ -180,4 +186,17 @@ async fn partitions_that_a_released_version_abandons_or_reopens_are_taken() {
     backlog.release(1).await.unwrap();
     assert_eq!(take(&backlog, 4).await, (vec![1], 0));
     assert_eq!(take(&backlog, 4).await, (vec![], 0));
+}
+
+#[tokio::test]
+async fn a_take_whose_response_was_lost_still_gets_its_partitions() {
+    let repeating = CountingEtcd {
+        repeats_transactions: true,
+        ..CountingEtcd::default()
+    };
+    let etcd = EtcdClient::answered_by(Arc::new(repeating));
+
+    let backlog = join(&etcd, 3).await;
+    assert_eq!(take(&backlog, 2).await, (vec![2, 1], 1));
+    assert!(!backlog.is_shared());
 }

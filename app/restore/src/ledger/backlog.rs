@@ -126,8 +126,14 @@ impl Backlog {
             .collect();
         let outcome = self.etcd.txn_or(absent, puts, reads).await?;
 
+        // If the response to a successful transaction is lost, its retry finds the keys of this process.
+        let is_own = |index: usize| {
+            let taken = outcome.read(2 * index);
+            taken.iter().any(|kv| kv.lease == self.lease)
+        };
+
         let mut state = self.state.lock();
-        if outcome.succeeded {
+        if outcome.succeeded || (0..count).all(is_own) {
             for number in wanted {
                 state.free.remove(number);
                 state.here.insert(*number);
