@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use pitr_format::Ts;
 use pitr_format::chain::ChainLink;
+use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::key::{decode_prefix, prefix_end};
 use pitr_format::meta::{decode_metadata, file_groups};
 use pitr_format::object_name::{META_DIR, MetaName};
@@ -83,15 +84,16 @@ impl Sealer {
     ) -> Result<Option<Vec<Loss>>, ArchiveError> {
         let (storage, clock) = (self.storage.clone(), self.env.clock.clone());
         for _ in 0..CONTENDED_ROUNDS {
-            let before = catalog::read(storage.as_ref(), clock.as_ref())
+            let current = catalog::read(storage.as_ref(), clock.as_ref())
                 .await?
-                .catalog
-                .seals;
+                .catalog;
+            let before = current.seals.clone();
             // The counters are older than that seal.
             if before.registration == round.registration && before.until >= round.candidate {
                 return Ok(Some(Vec::new()));
             }
-            let (mut next, comparison, flushed) = self.next_seal(&before, round).await?;
+            let (mut next, comparison, flushed) =
+                self.next_seal(&before, current.findings(), round).await?;
             if can_recount && comparison.needs_recount && self.recounts.request(round, &flushed) {
                 return Ok(None);
             }
@@ -118,9 +120,12 @@ impl Sealer {
     async fn next_seal(
         &mut self,
         before: &Seals,
+        findings: &[Finding],
         round: &Round,
     ) -> Result<(Seals, Comparison, Flushed), ArchiveError> {
-        let continued = tally::continue_for(before, round);
+        let mut continued = tally::continue_for(before, round);
+        exclude_lost_history(&mut continued, findings);
+
         let mut since = continued.until.earlier(UPLOAD_MS);
         let oldest = continued.from.earlier(UPLOAD_MS);
         let search_since = oldest.max(continued.until.earlier(SEARCH_MS));
@@ -200,6 +205,16 @@ pub async fn is_lost_after(archive: &Archive, time: Ts) -> Result<bool, StorageE
         }
     }
     Ok(false)
+}
+
+/// The counters add up even where GC removed changes before TiKV read them. Released versions read the seals, but no findings.
+fn exclude_lost_history(seals: &mut Seals, findings: &[Finding]) {
+    for finding in findings {
+        if finding.kind == FindingKind::HistoryLost && finding.to > seals.until {
+            let from = finding.from.max(seals.until);
+            seals.add_uncounted(from, finding.to, finding.detail.clone());
+        }
+    }
 }
 
 /// A sidecar's meta has its chain, and an empty one has no log file that a store could count.

@@ -104,7 +104,17 @@ impl Run<'_> {
                 answer.warnings
             )),
             Err(failure) => require_cause(&failure),
+        }?;
+
+        // Released versions know nothing else about the completeness of TiKV's own log.
+        let timeline = self.world.timeline(storage.fork()).await;
+        let (after, up_to) = (loss.times.after, loss.times.up_to);
+        if timeline.is_ok_and(|it| it.archive().catalog().seals.proves(after, up_to)) {
+            let name = self.name_of(storage);
+            return Invariant::RightOrRefused
+                .violated(format!("the seals of {name} prove {loss:?}"));
         }
+        Ok(())
     }
 
     async fn read_offers(&self, storage: &ModelStorage) -> Result<Offers, Failure> {

@@ -11,6 +11,7 @@ use pitr_format::seal::{Counters, Round, SEALS_DIR, StoreReading};
 use pitr_format::{Ts, checkpoint_ts};
 use pitr_lifecycle::steps::{Command, Reader, Sealing, Time, UndatedName};
 use pitr_lifecycle::{Setup, Step, World};
+use pitr_operations::log::lost_history;
 use pitr_operations::snapshot::due;
 use pitr_timeline::assessment::find_gaps;
 use pitr_timeline::completeness::{Completeness, Verdict};
@@ -94,6 +95,26 @@ fn a_meta_that_is_lost_before_its_seal_is_a_gap_until_it_is_back() {
         world.run(&[Step::Write(70), Step::Flush]).unwrap();
         assert_eq!(open(&world).unwrap(), "");
     }
+}
+
+#[test]
+fn seals_prove_the_times_around_lost_history_but_not_the_gap() {
+    let seals_of = |world: &World| timeline(world).archive().catalog().seals.clone();
+    let mut world = log(&[Sealing::AtOnce; 2]);
+    let lost_after = seals_of(&world).until;
+    let lost_until = lost_after.next();
+    let storage = world.shared();
+    world
+        .block_on(lost_history::record(&storage, lost_after, lost_until))
+        .unwrap();
+
+    world.run(&[Step::Write(70), Step::Flush]).unwrap();
+
+    let seals = seals_of(&world);
+    let around = [(seals.from, lost_after), (lost_until, seals.until)];
+    assert_eq!(seals.counted(), around);
+    assert_eq!(gaps(&world).verdict(), Verdict::Gaps);
+    assert!(open(&world).is_err());
 }
 
 const UNDATED: [Sealing; 2] = [
