@@ -29,7 +29,7 @@ pub enum TaskState {
         since: String,
         /// Failed attempts in a row.
         attempts: u64,
-        /// GC removed history that this task needs. Sidecars continue the log after the gap; otherwise a new log is needed.
+        /// GC removed history that this task needs. The coordinator continues the log after the gap.
         gap: bool,
     },
 }

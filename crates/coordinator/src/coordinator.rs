@@ -55,7 +55,7 @@ pub struct Options {
     /// What runs beside the coordinator of each task, if anything.
     pub beside: Option<Beside>,
     /// Whether those who tail the stores cannot tell when they read history that GC had removed: then
-    /// no checkpoint is raised once GC has passed it.
+    /// their progress does not raise a checkpoint that GC has passed.
     pub history_unwatched: bool,
     /// What seals the archives, where the stores write the log themselves. Their progress is checked against their counters then.
     pub sealers: Option<Sealers>,

@@ -56,7 +56,7 @@ pub trait TaskRecovery: Send + Sync {
     fn is_archive_writable<'a>(&'a self, task: &'a Task) -> BoxFuture<'a, bool>;
 
     /// Prepares the log to continue after history that GC has removed, and returns from which ts on. `None`: it must
-    /// stay where it is, or no sidecar lacks anything yet.
+    /// stay where it is, or no loss has been reported yet.
     fn skip_lost_history<'a>(
         &'a self,
         task: &'a Task,

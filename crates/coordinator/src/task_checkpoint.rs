@@ -138,6 +138,7 @@ impl TaskCheckpoint {
 
     /// PD holds this checkpoint now.
     pub fn set_stored(&mut self, checkpoint: Ts) {
+        self.history_lost &= checkpoint <= self.current();
         self.stored = Some(checkpoint);
         self.spans.told(&EncodedRange::ALL, checkpoint);
     }
@@ -163,7 +164,7 @@ impl TaskCheckpoint {
     }
 
     /// Returns whether everything after the checkpoint could still be read while GC stood at
-    /// `safe_point`. Once it could not, the answer stays no: the checkpoint must never rise again.
+    /// `safe_point`. Once it could not, the answer stays no until the checkpoint is moved past the gap.
     pub fn check_history(&mut self, safe_point: Ts) -> bool {
         self.history_lost |= is_history_lost(self.current(), safe_point);
         !self.history_lost
@@ -329,12 +330,17 @@ mod tests {
     }
 
     #[test]
-    fn after_gc_has_passed_the_checkpoint_history_counts_as_lost_for_ever() {
+    fn after_gc_has_passed_the_checkpoint_history_counts_as_lost_until_it_is_moved() {
         let mut task = task(Some(at(1)), at(2));
         assert!(task.check_history(at(1)));
         assert!(!task.check_history(at(2)));
+        task.set_stored(at(1));
         assert!(!task.check_history(Ts::ZERO));
         assert_eq!(task.gc_need(Duration::ZERO, false), Need::LetGo);
+
+        task.set_stored(at(2));
+        assert!(task.check_history(at(2)));
+        assert_eq!(task.gc_need(Duration::ZERO, false), Need::From(at(2)));
     }
 
     #[test]

@@ -8,7 +8,7 @@
 //! - by what a stock TiKV reports of an earlier task ([`crate::own_log`]);
 //! - by what a stock TiKV may not have flushed ([`crate::flush_guard`]);
 //! - beyond a pipelined transaction that a stock TiKV has logged only in part;
-//! - after GC has passed it, where only the coordinator would notice;
+//! - after GC has passed it, where only the coordinator would notice, until the archive has recorded the gap;
 //! - while whoever runs beside it holds it ([`Coordinated::hold`]).
 //!
 //! A reported flush raises the checkpoint at once, without waiting for a tick.
@@ -455,7 +455,7 @@ impl TaskCoordinator {
             .is_none_or(|retry| !matches!(retry.error, RaiseError::HistoryLost { .. }));
         if is_new {
             tracing::error!(task = self.task.name, %checkpoint, %safe_point,
-                "GC passed the checkpoint: it is not raised any more");
+                "GC passed the checkpoint: it is not raised until the gap is recorded");
         }
         Err(RaiseError::HistoryLost {
             checkpoint,
@@ -507,6 +507,11 @@ impl TaskCoordinator {
     async fn tick(&mut self) {
         self.publish_gc_need();
         let is_paused = *self.paused.borrow();
+        // TiKV reports progress even after GC has passed the checkpoint, so no lagging region would prompt this check.
+        if self.shared.options.history_unwatched && !is_paused && !self.checkpoint.is_finished() {
+            self.is_history_there(false).await;
+        }
+
         let all_report = self.page.stores.values().all(|store| store.health.tells());
         let actions = self
             .checkpoint
@@ -528,7 +533,7 @@ impl TaskCoordinator {
         let task = self.task.name.clone();
         match action {
             Action::PollRegions(ranges) => {
-                // Sidecars report when they miss history. A TiKV that writes its own log does not.
+                // Sidecars that miss history stop, so their regions lag.
                 if !*self.paused.borrow() && !self.shared.options.history_unwatched {
                     self.is_history_there(false).await;
                 }
@@ -661,6 +666,12 @@ impl TaskCoordinator {
     }
 
     async fn skip_lost_history(&mut self, lost: LostHistory) -> Result<bool, String> {
+        // A sidecar checks that the archive is its own before it reports a loss. TiKV does not.
+        let held = self.hold.borrow().clone();
+        if self.shared.options.history_unwatched && !held.is_empty() {
+            return Err(held);
+        }
+
         let shared = self.shared.clone();
         let (tasks, task) = (&shared.tasks, &self.task.name);
         let recovery = &shared.options.recovery;

@@ -11,8 +11,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_archive::{Archive, Env};
 use pitr_format::Ts;
+use pitr_format::finding::FindingKind;
 use pitr_format::meta::{decode_metadata, encode_metadata};
 use pitr_format::object_name::MetaName;
+use pitr_operations::snapshot::request::SNAPSHOT_DUE;
 use pitr_proto::kvrpcpb::ScanLockRequest;
 use pitr_proto::logbackup::log_backup_server::{LogBackup, LogBackupServer};
 use pitr_proto::logbackup::*;
@@ -37,6 +39,7 @@ const TRANSCRIPT: &str = include_str!("../../../tests/golden/log-backup-transcri
 const META: &[u8] = include_bytes!(
     "../../../tests/golden/log-basic/archive/v1/backupmeta/06880421935400010000000000000001-d0688042131A80001l0688042131A80002u068804217734001Dp0000000000000000.meta"
 );
+const GAP_REPORT: &str = "/tidb/br-stream/last-error/t/0";
 const GLOBAL: &str = "/tidb/br-stream/checkpoint/t/central_global";
 
 /// The events that a real TiKV sent first: regions that cover everything.
@@ -696,30 +699,113 @@ fn locked(world: &World) -> Vec<Bytes> {
     locks.into_iter().map(|lock| lock.key).collect()
 }
 
-#[test]
-fn gc_that_passes_the_checkpoint_breaks_the_task_and_everybody_is_told() {
-    let world = World::start("");
-    let reached = world.client.now();
-    world.tikv.flush(reached, reached);
-    wait_until("a checkpoint", || world.global() == Some(reached.get()));
-    crate::troubles::run_gc(&world.cluster, world.client.now());
+/// Flushes, and returns the new checkpoint.
+fn raise_checkpoint(world: &World) -> Ts {
+    let flushed = world.client.now();
+    wait_until("the checkpoint is raised", || {
+        world.tikv.flush(flushed, flushed);
+        world.global() == Some(flushed.get())
+    });
+    flushed
+}
+
+/// Lets GC pass the checkpoint of a task that an operator has paused. Returns the checkpoint and the safepoint.
+fn lose_history_while_paused(world: &World) -> (Ts, Ts) {
+    let reached = raise_checkpoint(world);
+    // TiKV writes it into the archive, and notes that in PD.
+    let file = world.archive.dir().join("v1/global_checkpoint/1.ts");
+    std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+    std::fs::write(file, reached.get().to_le_bytes()).unwrap();
+    let key = "/tidb/br-stream/storage-checkpoint/t/1".to_owned();
+    world.keys.put(key, reached.get().to_be_bytes().to_vec());
+
+    let pause = ["log", "pause", "--task-name", "t", "--json"];
+    world.cluster.run(&pause).json();
+    world.daemon.wait_status("\"state\":\"paused\"");
+
+    let safe_point = world.client.now();
+    run_gc(&world.cluster, safe_point);
     world.daemon.wait_status("broken at");
-    // What TiKV flushes from now on may have a hole before it: the archive ends at the checkpoint.
+    wait_until("PD has the report", || world.keys.get(GAP_REPORT).is_some());
+    (reached, safe_point)
+}
+
+/// Asserts that the catalog has one gap with these times, and that a snapshot is due or taken.
+fn assert_gap_is_recorded(world: &World, lost_after: Ts, safe_point: Ts) {
+    let storage = pitr_storage::open_url(&world.archive.url()).unwrap();
+    let opening = Archive::open(storage, Env::default());
+    let archive = Runtime::new().unwrap().block_on(opening).unwrap();
+    let findings = archive.catalog().findings().iter();
+    let gaps: Vec<_> = findings
+        .filter(|finding| finding.kind == FindingKind::HistoryLost)
+        .map(|finding| (finding.from, finding.to >= safe_point))
+        .collect();
+    assert_eq!(gaps, [(lost_after, true)]);
+
+    let is_due = !world.keys.list(SNAPSHOT_DUE).is_empty();
+    assert!(is_due || world.archive.dir().join("bases").exists());
+}
+
+fn wait_until_gap_report_ends(world: &World) {
+    wait_until("the report is withdrawn", || {
+        let shown = world.daemon.page("/status.json");
+        world.keys.get(GAP_REPORT).is_none() && !shown.contains("\"gap\":true")
+    });
+}
+
+#[test]
+fn tikvs_own_log_continues_after_gc_has_passed_its_checkpoint() {
+    let world = World::start("");
+    let reached = raise_checkpoint(&world);
+    let safe_point = world.client.now();
+    run_gc(&world.cluster, safe_point);
+
+    wait_until("the checkpoint passes the gap", || {
+        let now = world.client.now();
+        world.tikv.flush(now, now);
+        world.global() != Some(reached.get())
+    });
+    assert_gap_is_recorded(&world, reached, safe_point);
+    let counted = "tikv_log_backup_fatal_errors{type=\"PITR:Gap\"} 1\n";
+    assert!(world.daemon.page("/metrics").contains(counted));
+
+    wait_until_gap_report_ends(&world);
+    raise_checkpoint(&world);
+    world.daemon.stop();
+}
+
+#[test]
+fn tikvs_own_log_that_an_operator_paused_continues_only_if_the_gap_is_accepted() {
+    let world = World::start("");
+    let (reached, safe_point) = lose_history_while_paused(&world);
     let later = world.client.now();
     world.tikv.flush(later, later);
     world.daemon.wait_status("history after it may be missing");
     assert_eq!(world.global(), Some(reached.get()));
-    world.daemon.wait_status("\"gap\":true");
-    wait_until("PD knows it", || {
-        let errors = world.keys.get("/tidb/br-stream/last-error/t/0");
-        errors.is_some_and(|value| String::from_utf8_lossy(&value).contains("PITR:Gap"))
-    });
-    let metrics = world.daemon.page("/metrics");
-    let margin = metrics
-        .lines()
-        .find(|l| l.starts_with("tikv_pitr_gc_margin_seconds"));
-    assert!(
-        margin.is_some_and(|line| !line.ends_with(" 1")),
-        "{margin:?}"
-    );
+
+    let resume = ["log", "resume", "--task-name", "t", "--json"];
+    assert_eq!(world.cluster.run(&resume).error()["code"], "PITR1310");
+    let accept = [&resume[..], &["--accept-gaps"]].concat();
+    let resumed = world.cluster.run(&accept).json();
+    assert_eq!(resumed["lost_after"]["tso"], reached.get());
+    assert_gap_is_recorded(&world, reached, safe_point);
+
+    wait_until_gap_report_ends(&world);
+    raise_checkpoint(&world);
+    world.daemon.stop();
+}
+
+#[test]
+fn lost_history_that_another_advancer_has_passed_is_recorded() {
+    // The pause keeps the coordinator from being faster.
+    let world = World::start("");
+    let (reached, safe_point) = lose_history_while_paused(&world);
+
+    let advanced = world.client.now().get().to_be_bytes();
+    world.keys.put(GLOBAL.to_owned(), advanced.to_vec());
+
+    wait_until_gap_report_ends(&world);
+    assert_gap_is_recorded(&world, reached, safe_point);
+    assert!(world.keys.get("/tidb/br-stream/pause/t").is_some());
+    world.daemon.stop();
 }

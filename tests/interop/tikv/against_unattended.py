@@ -14,27 +14,27 @@ from interop.tikv.deployment import REPEATED_SNAPSHOT_MINUTES, SETTINGS, WithDep
 
 
 class LostHistory(WithDeployment):
-    """It has a cluster of its own, because a log that TiKV writes cannot continue after a gap."""
+    """It has a cluster of its own, because the gap remains in the archive."""
 
-    def test_it_is_reported_everywhere_and_never_offered(self) -> None:
+    def test_the_log_continues_and_the_gap_is_never_offered(self) -> None:
         it = self.it
         before = it.log("before-gc")
         it.stop_serve()
         lost = it.write("lost-to-gc")
         it.client.ask_pd("UpdateGCSafePoint", safe_point=it.client.now())
 
-        # TiKV continues to flush, but that must not move the checkpoint.
-        it.start_serve()
-        it.wait_unprotected("GC removed history")
-        known = it.log_files()
-        it.write("after-gc")
-        it.wait("TiKV flushes", lambda: it.log_files() - known)
-        self.assertFalse(it.offers(lost))
+        def has_passed_gap() -> bool:
+            self.assertFalse(it.offers(lost))
+            return bool(it.task()["checkpoint"] > lost)
 
-        it.place.tikv_pitr("log", "pause", "--task-name", "pitr", "-u", it.pd)
-        it.place.tikv_pitr("log", "resume", "--task-name", "pitr", "-u", it.pd, "--accept-gaps", ends=(22,))
+        it.start_serve()
+        it.wait("the checkpoint passes the gap", has_passed_gap)
+        self.assertIn('tikv_log_backup_fatal_errors{type="PITR:Gap"} 1', it.page("/metrics"))
+        self.assert_snapshot_follows(lost)
+
         self.assertFalse(it.offers(lost))
-        self.assertNotEqual(it.scan(lost)[0], 0)
+        self.assertEqual(it.scan(lost)[0], 22)
+        self.assertEqual(it.run("gaps", "-s", it.url, "--at", lost)[0], 22)
         self.assertEqual(it.scan(before)[1].count("before-gc/"), 20)
 
 

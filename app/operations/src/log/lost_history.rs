@@ -13,9 +13,10 @@ use pitr_foundation::{storage, time};
 use pitr_storage::SharedStorage;
 use pitr_timeline::{catalog, findings, lineage};
 
+use super::status::GAP_CODE;
 use crate::snapshot::request::{read, require_snapshot};
 
-/// How long GC is held at the new begin, until the sidecars hold it.
+/// How long GC is held at the new begin, until the writers of the log hold it.
 const HOLD_TTL: Duration = Duration::from_secs(1800);
 
 /// Prepares the log of a task to continue although GC has removed changes after `checkpoint`. Returns from when on: GC is
@@ -52,6 +53,35 @@ pub async fn skip(
     Ok(from)
 }
 
+/// Returns whether PD has a report that the log of a task lacks history.
+pub async fn is_reported(cluster: &Cluster, task: &Task) -> Result<bool, Failure> {
+    let errors = cluster.tasks.last_errors(&task.name).await?;
+    Ok(errors.iter().any(|(_, error)| error.error_code == GAP_CODE))
+}
+
+/// Calls [`skip`] for lost history that the checkpoint has already passed, unless the archive has that gap. The advancer of TiDB or BR
+/// raises the checkpoint of TiKV's own log without recording one.
+///
+/// Without `lost_after`, the gap starts where the seals end: the coordinator checks the GC safepoint before each seal.
+pub async fn ensure_recorded(
+    cluster: &Cluster,
+    archive: &SharedStorage,
+    task: &Task,
+    lost_after: Option<Ts>,
+) -> Result<(), Failure> {
+    let opened = catalog::open(archive).await?;
+    let sealed = opened.catalog().seals.until;
+    let lost_after = lost_after.unwrap_or(sealed.max(Ts::new(task.info.start_ts)));
+
+    let is_recorded = opened.catalog().findings().iter().any(|finding| {
+        finding.kind == FindingKind::HistoryLost && (finding.from..finding.to).contains(&lost_after)
+    });
+    if !is_recorded {
+        skip(cluster, archive, task, lost_after).await?;
+    }
+    Ok(())
+}
+
 /// Records that the log lacks the changes after `checkpoint` and up to `from`.
 pub async fn record(archive: &SharedStorage, checkpoint: Ts, from: Ts) -> Result<(), Failure> {
     let finding = Finding::new(
@@ -73,7 +103,7 @@ pub async fn notes(cluster: &Cluster, tasks: &[Task]) -> Result<Vec<String>, Fai
         let uri = storage::uri_of_task(&task.info);
         if let Some((due, _)) = read(cluster, &uri).await? {
             notes.push(format!(
-                "task {}: {}. The log continues; its sidecars take a new snapshot, and points in time after that can \
+                "task {}: {}. The log continues; `serve` takes a new snapshot, and points in time after that can \
                  be restored again",
                 task.name, due.reason
             ));

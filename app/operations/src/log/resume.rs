@@ -15,7 +15,7 @@ use pitr_storage::cloud::CloudAccess;
 
 use super::{Standing, find_task, not_registered, require_safe_change};
 use crate::log::lost_history;
-use crate::preflight::{Exception, own_log_backup};
+use crate::preflight::Exception;
 
 /// GC stays held for so long, until the sidecars hold it themselves.
 const RESUME_TTL: Duration = Duration::from_secs(1800);
@@ -88,11 +88,6 @@ async fn skip_gap(
     checkpoint: Ts,
     clouds: &CloudAccess,
 ) -> Result<Ts, Failure> {
-    let stores = cluster.tikv_stores().await?;
-    if own_log_backup::is_on_everywhere(cluster, &stores).await {
-        let what = "a log that TiKV writes itself cannot continue after a gap";
-        return Err(Failure::new(Code::HistoryGone, what));
-    }
     let found = cluster.tasks.find(name).await?;
     let (task, registered) = found.ok_or_else(|| not_registered(name))?;
     let archive = storage::open_task(&task.info, clouds)?;

@@ -124,16 +124,6 @@ pub struct TaskReport {
     pub job_reports: JobReports,
 }
 
-/// Returns whether TiKV writes the log itself, in which case it cannot continue after a gap.
-pub(crate) fn is_logged_by_tikv(stores: &[TaskOnStore]) -> bool {
-    stores.iter().any(|store| {
-        matches!(
-            store.state,
-            StateOnStore::LoggedByTikv | StateOnStore::NotCoordinated
-        )
-    })
-}
-
 impl TaskReport {
     /// Which moments can be restored.
     pub fn window(&self) -> RecoveryWindow {
@@ -165,9 +155,6 @@ impl TaskReport {
                 "note: GC has passed the checkpoint while the task was paused. The archive remains restorable up to {}; ",
                 self.checkpoint_time.local
             );
-            if is_logged_by_tikv(&self.stores) {
-                return advice![note, "a log that TiKV writes cannot continue, so start a new one in an empty storage"];
-            }
             advice![note, command!["log resume", Cluster, "--task-name NAME --accept-gaps"], " continues the log from now, with a new snapshot"]
         })
     }

@@ -502,8 +502,8 @@ fn of_history(report: &mut Report, task: &TaskReport, safe_point: Ts) {
     }
     let what = "GC has removed history that the log still needs";
     let failure = Failure::new(Code::NotProtected, what).action(
-        advice!["no action is needed if sidecars write the log: it continues after the gap, and a snapshot follows. If it is \
-                 paused: ", command!["log resume", Cluster, "--task-name NAME --accept-gaps"], ". If TiKV writes it: ", NextCommand::log_stop("NAME"), ", then ", command!["serve", Cluster, Archive], " with an empty storage"],
+        advice!["no action is needed while `serve` runs: the log continues after the gap, and a snapshot follows. If it is \
+                 paused: ", command!["log resume", Cluster, "--task-name NAME --accept-gaps"]],
     );
     report.unmet(name, &KEPT_HISTORY, false, &failure);
 }

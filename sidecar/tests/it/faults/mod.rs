@@ -158,11 +158,16 @@ static FAULTS: [Fault; 17] = [
         ),
     },
     Fault {
-        fault: "GC removed history that the log needs",
+        fault: "GC removed history that a paused log needs",
         mode: BUILTIN,
         stage: || {
             own_log(
-                |staged| run_gc(&staged.world.cluster, staged.world.client.now()),
+                |staged| {
+                    let cluster = &staged.world.cluster;
+                    let paused = cluster.run(&["log", "pause", "--task-name", "t"]);
+                    assert_eq!(paused.code, 0, "{}", paused.stderr);
+                    run_gc(cluster, staged.world.client.now());
+                },
                 Flushes::Hang,
             )
         },

@@ -4,14 +4,14 @@
 //! serve
 //! ├─ coordination     asks TiKV's log backup service, resolves locks, raises the checkpoint, holds GC
 //! ├─ task_watcher     reports how each task advances
-//! │  └─ flush_monitor   whether every TiKV flushes its log, and why not
+//! │  ├─ flush_monitor   whether every TiKV flushes its log, and why not
+//! │  └─ gap_report      whether GC has passed the checkpoint
 //! └─ announcement     publishes that in PD's etcd, for `status` and `check`
 //! ```
-//!
-//! If GC passes a checkpoint of TiKV's own log all the same, history may be missing, and the task is declared broken.
 
 mod announcement;
 mod flush_monitor;
+mod gap_report;
 mod store_flushes;
 mod task_watcher;
 

@@ -3,42 +3,25 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pitr_capture::broken_task;
 use pitr_capture::task_state::StateOnStore;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::{Task, TaskError, TaskEvent};
-use pitr_failure::{Advice, Code, Failure, advice, command};
+use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
 use pitr_foundation::cluster::task_state::{TaskState, TikvLog};
 use pitr_foundation::cluster::{Cluster, pause_key};
 use pitr_foundation::{Source, storage, time};
-use pitr_operations::log::status::GAP_CODE;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::flush_monitor::{FlushMonitor, FlushReport};
+use super::gap_report::GapReport;
 use crate::serve::reporting::task_reporter::TaskReporter;
 use crate::serve::reporting::{BackgroundTask, Reports};
 use crate::serve::{OpenStorage, stopped};
 
 /// How often the checkpoints are read.
 const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Stands for "no store" where a store id is asked for.
-const NO_STORE: u64 = 0;
-
-/// What an operator has to do where TiKV writes it.
-fn start_new_task() -> Advice {
-    advice![
-        "stop the task, and start a new one in an empty storage: ",
-        command![
-            "log start",
-            Cluster,
-            "--task-name NAME",
-            Archive,
-            "--with-snapshot"
-        ]
-    ]
-}
 
 /// Reports how the tasks advance.
 #[derive(Clone)]
@@ -104,7 +87,12 @@ impl TaskWatcher {
 
     /// Shows a task until it is gone.
     async fn watch(self, task: Task) {
-        let mut broken = false;
+        let mut gap = GapReport::new(
+            self.cluster.clone(),
+            self.open_storage.clone(),
+            TaskReporter::new(&self.cluster, &self.reports),
+            task.clone(),
+        );
         let mut monitor = FlushMonitor::new(
             self.cluster.clone(),
             self.open_storage.clone(),
@@ -116,23 +104,24 @@ impl TaskWatcher {
             self.show_pd(looked.as_ref().err());
             if looked.is_ok() && std::mem::take(&mut is_pd_away) {
                 self.show_again(&task.name).await;
-                // The task is shown as running now; one that is broken is declared again.
-                broken = false;
+                gap.repeat();
             }
-            match looked {
-                // These stores detect a gap themselves, and continue after it.
-                Ok(_) if self.source == Source::Embedded => self.show_stores(&task),
-                Ok(Some(reason)) if !broken => {
-                    broken = true;
-                    broken_task::declare(
-                        &self.cluster,
-                        &self.reporter(),
-                        &task,
-                        NO_STORE,
-                        (GAP_CODE, &reason),
-                    )
-                    .await;
+
+            // Embedded stores detect and report a gap themselves.
+            if self.source != Source::Embedded
+                && let Some(lost) = looked.as_ref().ok().copied()
+            {
+                if let Some((checkpoint, safe_point)) = lost {
+                    gap.open(checkpoint, safe_point).await;
+                } else if gap.close().await {
+                    self.reports.show_working(&task.name, task.info.start_ts);
+                    self.show_again(&task.name).await;
+                    self.copy_state_to_stores(&task.name);
                 }
+            }
+
+            match looked {
+                Ok(_) if self.source == Source::Embedded => self.show_stores(&task),
                 Ok(None) if self.is_written(&task.name) => match monitor.poll().await {
                     Ok(Some(report)) => self.show_flushes(&task, report),
                     Ok(None) => {}
@@ -140,11 +129,7 @@ impl TaskWatcher {
                 },
                 Ok(_) => {
                     monitor.reset();
-                    self.reports.board.task(&task.name, |status| {
-                        for log in &mut status.tikv_logs {
-                            log.state.clone_from(&status.state);
-                        }
-                    });
+                    self.copy_state_to_stores(&task.name);
                 }
                 Err(failure) => {
                     is_pd_away = true;
@@ -156,8 +141,12 @@ impl TaskWatcher {
         }
     }
 
-    fn reporter(&self) -> TaskReporter {
-        TaskReporter::new(&self.cluster, &self.reports)
+    fn copy_state_to_stores(&self, task: &str) {
+        self.reports.board.task(task, |status| {
+            for log in &mut status.tikv_logs {
+                log.state.clone_from(&status.state);
+            }
+        });
     }
 
     /// Shows a task as failing while a store that embeds the library reports a failure.
@@ -185,7 +174,7 @@ impl TaskWatcher {
         }
     }
 
-    /// Shows a task as PD has it, after PD was away.
+    /// Shows a task as PD has it.
     async fn show_again(&self, name: &str) {
         if let Ok((tasks, _)) = self.cluster.tasks.list().await
             && let Some(task) = tasks.iter().find(|task| task.name == name)
@@ -247,8 +236,8 @@ impl TaskWatcher {
         });
     }
 
-    /// How the task stands; why it is broken, if it is.
-    async fn look(&self, task: &Task) -> Result<Option<String>, Failure> {
+    /// Shows how the task stands. Returns its checkpoint and the GC safepoint if that has passed it.
+    async fn look(&self, task: &Task) -> Result<Option<(Ts, Ts)>, Failure> {
         let tasks = &self.cluster.tasks;
         let refused = |error: TaskError| Failure::from(error);
         let start = Ts::new(task.info.start_ts);
@@ -257,10 +246,11 @@ impl TaskWatcher {
             .await
             .map_err(refused)?;
         let archive = archives.into_iter().map(|(_, ts)| ts).max();
+        // In this order, a checkpoint that rises in between cannot appear to be lost.
+        let safe_point = self.cluster.pd.gc_safe_point().await?;
         let global = tasks.global_checkpoint(&task.name).await.map_err(refused)?;
         let global = global.unwrap_or(start).max(start);
         let now = self.cluster.now().await?;
-        let safe_point = self.cluster.pd.gc_safe_point().await?;
         let reached = archive.unwrap_or(start).max(start);
         // What comes after its end is nobody's lag.
         let now = now.min(task.end_ts());
@@ -286,8 +276,7 @@ impl TaskWatcher {
             board.set_state(&task.name, start.get(), TaskState::Finished);
         }
         let is_lost = is_history_lost(global, safe_point) && !is_finished;
-        Ok(is_lost
-            .then(|| broken_task::reason(&self.reporter(), global, safe_point, &start_new_task())))
+        Ok(is_lost.then_some((global, safe_point)))
     }
 }
 

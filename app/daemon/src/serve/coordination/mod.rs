@@ -38,7 +38,7 @@ use assigned_jobs::AssignedJobs;
 use import_gaps::ImportGaps;
 use pending_checkpoints::PendingCheckpoints;
 use precedence::Precedence;
-use task_recovery::SidecarRecovery;
+use task_recovery::LogRecovery;
 use unlogged_changes::with_unlogged_changes;
 
 /// How long leaving the election may take; the lease ends by itself.
@@ -84,10 +84,9 @@ impl Coordination {
                 lag_limit: config.pause_lag_limit.get(),
                 standstill: resolves_locks.then(|| config.lock_standstill.get()),
             },
-            recovery: Arc::new(SidecarRecovery {
+            recovery: Arc::new(LogRecovery {
                 cluster: cluster.clone(),
                 open_storage: storage::opener(config),
-                source: config.source,
                 pending: pending.clone(),
             }),
             locks: resolves_locks.then(|| {

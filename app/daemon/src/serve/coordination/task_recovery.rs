@@ -5,43 +5,35 @@ use pitr_cluster::tasks::Task;
 use pitr_coordinator::leadership::{LostHistory, PauseCause, TaskRecovery};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_foundation::Source;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::pause_key::Pause;
-use pitr_operations::log::status::GAP_CODE;
 use pitr_operations::log::{self, lost_history};
 use pitr_operations::preflight::hazards;
 
 use super::pending_checkpoints::PendingCheckpoints;
 use crate::serve::OpenStorage;
 
-pub(super) struct SidecarRecovery {
+pub(super) struct LogRecovery {
     pub cluster: Cluster,
     pub open_storage: OpenStorage,
-    pub source: Source,
     pub pending: PendingCheckpoints,
 }
 
-impl SidecarRecovery {
-    /// Lets the log continue where sidecars write it. A TiKV that writes its own log cannot be made to begin anew.
+impl LogRecovery {
+    /// Lets the log continue after lost history. Sidecars and TiKV both read on from the checkpoint in PD, so moving that is enough.
     async fn skip(&self, task: &Task, lost: LostHistory) -> Result<Option<Ts>, Failure> {
-        if self.source == Source::Builtin {
+        // Sidecars that have read everything in time miss nothing. For TiKV's own log, `serve` reports every case.
+        if !lost.is_paused && !lost_history::is_reported(&self.cluster, task).await? {
             return Ok(None);
         }
-        if !lost.is_paused {
-            // Sidecars that have read everything in time miss nothing.
-            let errors = self.cluster.tasks.last_errors(&task.name).await?;
-            if !errors.iter().any(|(_, error)| error.error_code == GAP_CODE) {
-                return Ok(None);
-            }
-        }
+
         let archive = (self.open_storage)(&task.info)?;
         let from = lost_history::skip(&self.cluster, &archive, task, lost.checkpoint).await?;
         Ok(Some(from))
     }
 }
 
-impl TaskRecovery for SidecarRecovery {
+impl TaskRecovery for LogRecovery {
     fn pause_value(&self, reason: &str) -> Vec<u8> {
         // A pause key without a value pauses all the same.
         Pause::by_failure(reason).encode().unwrap_or_default()

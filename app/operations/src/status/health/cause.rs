@@ -15,7 +15,6 @@ use pitr_timeline::recovery_window::{DamagedSnapshot, Defect};
 use super::facts::TaskFacts;
 use crate::log::job_reports::{JobSettings, JobStatus};
 use crate::log::status::StoreError;
-use crate::log::status::is_logged_by_tikv;
 use crate::preflight::hazards::Hazard;
 use crate::retention::pinned::PinnedData;
 
@@ -247,7 +246,6 @@ impl Cause<'_> {
 
         match self {
             Cause::Finished => advice!["run ", stop, ", then start a log without an end"],
-            Cause::HistoryLost if is_logged_by_tikv(task.tikvs) => new_log,
             Cause::HistoryLost => advice![command!["log resume", Cluster, "--task-name {name} --accept-gaps"], ": the log continues after the gap, with a new snapshot"],
             // A plain `log resume` would be refused.
             Cause::Paused(_) if task.lost_history => Cause::HistoryLost.action(task),
