@@ -94,22 +94,38 @@ class Recoveries(WithSharedDeployment):
         it.place.tikv_pitr("log", "resume", "--task-name", "pitr", "-u", it.pd)
 
     def test_a_dry_run_lists_the_worker_and_the_advice_of_the_restore_protects_the_target(self) -> None:
-        it = self.it
-        at = it.log("restored")
-        place = Workplace(it.place.path("target"))
-        self.addCleanup(place.stop_all)
-        target = Deployment(place)
-        self.addCleanup(target.stop)
-        worker = RestoreWorker(place, target.pd, target.tikv.store, it.url, "--source", "builtin")
-        self.addCleanup(end, worker.process, signal.SIGTERM)
-
-        self.assert_exit(0, "restore", "point", "-u", target.pd, "-s", it.url, "--at", at, "--dry-run", says=f"workers:  {worker.address}")
-        output = self.assert_restores(target.cluster, at)
+        target, _, output = self.restore_through_worker("target", "--source", "builtin")
 
         advice = re.search(r"to protect the restored cluster, run `tikv-pitr (serve .*?)`", output)
         assert advice, output
-        command = [target.url if word == "URL" else word for word in shlex.split(advice[1])]
         self.assertIn(target.pd, advice[1])
+        self.assert_protects(target, shlex.split(advice[1]))
+
+    def test_the_advice_for_a_worker_that_counts_as_a_sidecar_protects_the_target(self) -> None:
+        target, worker, output = self.restore_through_worker("target-of-sidecar")
+
+        advice = re.search(r"to protect the restored cluster, add `(.*?)`", output)
+        assert advice, output
+        end(worker.process, signal.SIGTERM)
+        self.assert_protects(target, ["serve", "-u", target.pd, "--store-address", target.tikv.store, *shlex.split(advice[1])])
+
+    def restore_through_worker(self, name: str, *flags: str) -> tuple[Deployment, RestoreWorker, str]:
+        """Returns a new cluster, its worker and the output of the restore."""
+        it = self.it
+        at = it.log("restored")
+        place = Workplace(it.place.path(name))
+        self.addCleanup(place.stop_all)
+        target = Deployment(place)
+        self.addCleanup(target.stop)
+        worker = RestoreWorker(place, target.pd, target.tikv.store, it.url, *flags)
+        self.addCleanup(end, worker.process, signal.SIGTERM)
+
+        self.assert_exit(0, "restore", "point", "-u", target.pd, "-s", it.url, "--at", at, "--dry-run", says=f"workers:  {worker.address}")
+        return target, worker, self.assert_restores(target.cluster, at)
+
+    def assert_protects(self, target: Deployment, advice: list[str]) -> None:
+        place = target.place
+        command = [target.url if word == "URL" else word for word in advice]
         serve = target.serve = place.spawn("serve", TARGET / "tikv-pitr", *command, "--status-addr", target.address)
 
         target.wait("the advised `serve` protects the target", lambda: serve.poll() is not None or "protected: yes" in target.status())
