@@ -116,7 +116,7 @@ async fn read_catalog(storage: &SharedStorage) -> Result<Catalog, Failure> {
     Ok(stored.catalog)
 }
 
-/// Only the coordinator runs the audit, so a pin that exists before a run was left by an interrupted one.
+/// Only one process runs the audit, so a pin that exists before a run was left by an interrupted one.
 async fn release_abandoned_pins(
     storage: SharedStorage,
     workspace: Workspace,

@@ -2,6 +2,7 @@
 //! lock in PD first. The lock has the lease of the process's place in the election, and ends with it.
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,10 +44,7 @@ impl AssignedJobs {
 
             tokio::select! {
                 Ok(()) = self.roles.changed() => {}
-                Some(ended) = running.join_next() => if ended.is_err() {
-                    // A job has panicked, and may do so again at once.
-                    sleep(BEAT).await;
-                },
+                Some(_) = running.join_next() => {}
                 else => std::future::pending::<()>().await,
             }
         }
@@ -60,10 +58,14 @@ impl AssignedJobs {
         };
         let is_withdrawn = |roles: &Roles| roles.assignments.get(&uri) != Some(&assignment);
 
+        let mut has_warned = false;
         while !is_withdrawn(&self.roles.borrow()) {
             // Not cancelled: a write that arrived after the release would block the next process.
             let is_held = lock.acquire(&self.daemon).await.unwrap_or_else(|error| {
-                tracing::debug!(%error, uri, "cannot lock the jobs of the archive");
+                if !has_warned {
+                    tracing::warn!(%error, uri, "the background jobs wait for their lock in PD");
+                }
+                has_warned = true;
                 false
             });
             if !is_held {
@@ -74,11 +76,14 @@ impl AssignedJobs {
             let task = assignment.task.clone();
             tracing::info!(task = task.name, "running the background jobs");
             let jobs = self.runner.clone().run_for_archive(task).boxed();
+            // A panic must not skip the release, or the next process would never get the lock.
+            let jobs = AssertUnwindSafe(jobs).catch_unwind();
             tokio::select! {
                 biased;
                 () = roles::wait_for(&mut self.roles, is_withdrawn) => {}
                 () = lock.wait_until_lost() => {}
-                () = jobs => {}
+                // A job has panicked, and may do so again at once.
+                () = jobs.map(drop) => sleep(BEAT).await,
             }
         }
 
