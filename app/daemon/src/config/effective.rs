@@ -53,6 +53,18 @@ pub fn of_config(config: &Config) -> Vec<Setting> {
     })
 }
 
+/// Repeats each renamed key under its released name, by which scripts look it up.
+pub fn with_aliases(mut settings: Vec<Setting>) -> Vec<Setting> {
+    for (alias, name) in keys::ALIASES {
+        let current = settings.iter().find(|setting| setting.key == name).cloned();
+        settings.extend(current.map(|setting| Setting {
+            key: alias.to_owned(),
+            ..setting
+        }));
+    }
+    settings
+}
+
 /// `stands` tells whether a key stood in the file, and in which line.
 fn settings(
     config: &Config,
