@@ -11,6 +11,7 @@ use pitr_format::{Ts, tidb_keys};
 use serde_json::Value;
 
 use crate::command::{Ran, tikv_pitr};
+use crate::small_objects::forget_heads;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
 const MINUTE_MS: u64 = 60 * 1000;
@@ -100,6 +101,7 @@ fn a_derived_snapshot_that_has_lost_its_head_does_not_pass_for_one_of_the_cluste
         std::fs::remove_file(scene.archive.dir().join(head))
     });
     assert!(heads.iter().any(Result::is_ok), "{derived}");
+    forget_heads(&scene.archive);
 
     scene.snapshot();
     scene.wait_for("the difference is found", |task| {

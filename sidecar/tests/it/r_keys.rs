@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::command::{Ran, tikv_pitr};
 use crate::pauses::Keys;
 use crate::recorder::Recorder;
-use crate::small_objects::change_catalog;
+use crate::small_objects::forget_heads;
 use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
 use crate::troubles::assert_restores;
 
@@ -320,11 +320,7 @@ fn a_snapshot_that_an_older_version_derived_from_the_log_is_unproven() {
     )
     .unwrap();
     // Nor does an older version copy the head into the catalog.
-    change_catalog(&archive, |catalog| {
-        let snapshots = std::mem::take(&mut catalog.snapshots);
-        catalog.prune_snapshot_heads();
-        catalog.snapshots = snapshots;
-    });
+    forget_heads(&archive);
     assert_eq!(gaps(&archive)["completeness"], "unknown");
     restore(&archive, &[]).fails_with(23, &["created the snapshot from a log"]);
 }

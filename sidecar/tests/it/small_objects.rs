@@ -149,19 +149,30 @@ impl Harm {
 fn file_of(archive: &Storage, object: &str) -> PathBuf {
     let path = match object.strip_prefix(SNAPSHOT) {
         Some(name) => {
-            let mut snapshots = fs::read_dir(archive.dir().join("bases")).unwrap();
-            snapshots.next().unwrap().unwrap().path().join(name)
+            // The oldest one, because the coordinator may add another.
+            let snapshots = fs::read_dir(archive.dir().join("bases")).unwrap();
+            let oldest = snapshots.map(|folder| folder.unwrap().path()).min();
+            oldest.unwrap().join(name)
         }
         None => archive.dir().join(object),
     };
     files_below(&path).pop().unwrap_or(path)
 }
 
-pub fn change_catalog(archive: &Storage, change: impl Fn(&mut Catalog)) {
+fn change_catalog(archive: &Storage, change: impl Fn(&mut Catalog)) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let storage = pitr_storage::open_url(&archive.url()).unwrap();
         let opened = catalog::open(&storage).await.unwrap();
         catalog::record(&opened, change).await.unwrap();
+    });
+}
+
+/// Drops the heads of snapshots from the catalog, as a released version does.
+pub fn forget_heads(archive: &Storage) {
+    change_catalog(archive, |catalog| {
+        let snapshots = std::mem::take(&mut catalog.snapshots);
+        catalog.prune_snapshot_heads();
+        catalog.snapshots = snapshots;
     });
 }
 
