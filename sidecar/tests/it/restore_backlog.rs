@@ -8,9 +8,8 @@ use pitr_cluster::etcd::{EtcdCalls, EtcdClient, EtcdError, compare, op};
 use pitr_playground::etcd::memory::MemoryEtcd;
 use pitr_proto::etcdserverpb as pb;
 use pitr_restore::ledger::Backlog;
+use pitr_test_support::pd_servers::PdServers;
 use tokio::task::block_in_place;
-
-use crate::pd_servers::PdServers;
 
 /// Counts the keys that etcd returns.
 #[derive(Default)]
