@@ -224,14 +224,16 @@ impl Seals {
             || self.losses.iter().any(|loss| loss.to > ts)
     }
 
-    /// Adds a time that begins no earlier than those before it.
+    /// Adds an interval, and joins it with all that do not end before it. Readers rely on their order.
     pub fn add_uncounted(&mut self, from: Ts, to: Ts, reason: String) {
-        match self.uncounted.last_mut() {
-            Some(last) if from <= last.to => {
-                (last.from, last.to) = (last.from.min(from), last.to.max(to));
-            }
-            _ => self.uncounted.push(Uncounted { from, to, reason }),
+        let mut added = Uncounted { from, to, reason };
+        while let Some(last) = self.uncounted.pop_if(|last| from <= last.to) {
+            added.from = added.from.min(last.from);
+            added.to = added.to.max(last.to);
+            added.reason = last.reason;
         }
+        self.uncounted.push(added);
+
         if self.uncounted.len() > MAX_STRETCHES {
             self.uncounted[1].from = self.uncounted[0].from;
             self.uncounted.remove(0);
@@ -439,6 +441,21 @@ mod tests {
         for (from, to) in [(9, 30), (10, 31), (39, 60), (40, 61), (69, 90), (70, 91)] {
             assert!(!proves(from, to), "{from} {to}");
         }
+    }
+
+    #[test]
+    fn an_uncounted_interval_around_several_others_is_not_proven() {
+        let mut seals = Seals {
+            from: Ts::new(10),
+            until: Ts::new(90),
+            ..Seals::default()
+        };
+        for (from, to) in [(30, 40), (50, 60), (20, 70)] {
+            seals.add_uncounted(Ts::new(from), Ts::new(to), String::new());
+        }
+
+        let around = [(10, 20), (70, 90)].map(|(from, to)| (Ts::new(from), Ts::new(to)));
+        assert_eq!(seals.counted(), around);
     }
 
     #[test]
