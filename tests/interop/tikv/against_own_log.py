@@ -89,6 +89,8 @@ class Faults(WithOwnLog):
         member.send_signal(signal.SIGCONT)
         self.wait_status("protected: yes", 120)
 
+        # A running log would continue after the gap within seconds.
+        self.place.tikv_pitr("log", "pause", "--task-name", "t", "-u", self.fleet.pd)
         self.client.ask_pd("UpdateGCSafePoint", safe_point=self.client.now())
         self.wait_status("GC removed history")
 
