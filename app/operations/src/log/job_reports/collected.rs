@@ -3,11 +3,14 @@
 use pitr_authority::election::COORDINATORS;
 use pitr_cluster::tasks::Task;
 use pitr_failure::Failure;
+use pitr_format::Ts;
 use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::members::{Member, StoreStatus};
+use pitr_foundation::time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::abandoned;
 use super::record::{JOBS, JobRecord, key, lock_key};
 use super::status::{JobSettings, JobStatus};
 
@@ -29,7 +32,7 @@ pub struct JobReports {
     /// The settings of the jobs, also after their process has ended; absent if the coordinator has not recorded them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job_settings: Option<JobSettings>,
-    /// The jobs of all running processes.
+    /// The jobs of all running processes, and those that are overdue because their process is gone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<JobStatus>,
 }
@@ -58,14 +61,10 @@ impl JobReports {
         let lock = records.iter().find(|record| record.key == lock_name);
 
         let mut reports = JobReports::default();
-        match (&leader, record_of(None)) {
-            (None, Some(record)) => reports.job_settings = Some(record.settings),
-            (_, Some(record)) if lock.is_some_and(|lock| lock.value == record.daemon) => {
-                reports.job_settings = Some(record.settings);
-                reports.jobs = record.jobs;
-            }
-            // A coordinator of an older version leaves the record of its predecessor in place.
-            _ => {}
+        if let Some(record) = record_of(None) {
+            let is_running = lock.is_some_and(|lock| lock.value == record.daemon);
+            reports =
+                JobReports::of_record(record, is_running, &key(task, None), time::local_now());
         }
 
         for store in stores {
@@ -91,6 +90,21 @@ impl JobReports {
         Ok(reports)
     }
 
+    /// A record stays in place if no process follows its own, or only one of an older version.
+    fn of_record(record: JobRecord, is_running: bool, key: &str, now: Ts) -> Self {
+        let jobs = if is_running {
+            record.jobs
+        } else {
+            abandoned::overdue_jobs(&record, key, now)
+        };
+
+        JobReports {
+            coordinator: None,
+            job_settings: Some(record.settings),
+            jobs,
+        }
+    }
+
     /// Describes the coordinator.
     pub fn coordinator_line(&self) -> String {
         match &self.coordinator {
@@ -104,5 +118,63 @@ impl JobReports {
     pub fn retention_line(&self) -> Option<String> {
         let period = self.job_settings.as_ref()?.retention();
         Some(period.unwrap_or_else(|| "not set, so nothing is deleted".to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::status::fixture::report;
+    use crate::status::health::{self, Cause, LAG_LIMIT, TaskFacts};
+
+    fn minute(minute: u64) -> Ts {
+        Ts::compose(1_800_000_000_000 + minute * 60_000, 0)
+    }
+
+    /// The first job succeeded at minute 0, and each further one a minute later.
+    fn reports(names: &[&str], is_running: bool, now: u64) -> JobReports {
+        let jobs = names.iter().zip(0..).map(|(name, at)| JobStatus {
+            name: (*name).to_owned(),
+            last_success: Some(time::show(minute(at))),
+            ..JobStatus::default()
+        });
+        let record = JobRecord {
+            settings: JobSettings {
+                host: "alpha".to_owned(),
+                retention_seconds: Some(7 * 24 * 3600),
+            },
+            jobs: jobs.collect(),
+            ..JobRecord::default()
+        };
+        JobReports::of_record(record, is_running, "/the/key", minute(now))
+    }
+
+    #[test]
+    fn jobs_without_a_process_are_overdue_an_hour_after_the_last_activity_of_any() {
+        let overdue = |is_running, now| {
+            let reports = reports(&["retention", "index"], is_running, now);
+            assert_eq!(reports.retention_line().as_deref(), Some("7d"));
+            reports.jobs.iter().filter(|job| job.overdue).count()
+        };
+
+        assert_eq!(overdue(false, 61), 0);
+        assert_eq!(overdue(false, 62), 2);
+        assert_eq!(overdue(true, 62), 0);
+    }
+
+    #[test]
+    fn jobs_without_a_process_are_one_warning_that_says_how_to_end_it() {
+        let mut task = report(5.0, None).remove(0);
+        task.job_reports = reports(&["retention", "index"], false, 62);
+
+        let facts = TaskFacts::of_report(&task);
+        let mut causes = health::assess(&facts, LAG_LIMIT);
+        causes.retain(|cause| matches!(cause, Cause::JobOverdue(_)));
+        assert_eq!(causes.len(), 1);
+
+        let text = format!("{}; {}", causes[0], causes[0].action(&facts));
+        for part in ["no process has reported", "host alpha", "/the/key"] {
+            assert!(text.contains(part), "{text}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The state of the background jobs of a task. The process that runs them records it in PD, so that every command and every other
 //! process finds it.
 
+mod abandoned;
 mod collected;
 mod record;
 mod status;

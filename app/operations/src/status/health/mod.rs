@@ -148,9 +148,13 @@ fn assess_archive<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
 }
 
 fn assess_jobs<'a>(task: &'a TaskFacts<'a>, causes: &mut Vec<Cause<'a>>) {
+    let mut reported = None;
     for job in &task.job_reports.jobs {
         let has_own_cause = job.name == SNAPSHOT_JOB && task.snapshot_problem.is_some();
-        if job.overdue && !has_own_cause {
+        // All jobs of a process that is gone have the same failure.
+        let is_repeated = reported.is_some() && reported == job.current_failure();
+        if job.overdue && !has_own_cause && !is_repeated {
+            reported = job.current_failure();
             causes.push(Cause::JobOverdue(job));
         }
     }
