@@ -143,6 +143,30 @@ fn a_log_that_no_snapshot_has_confirmed_for_eight_days_is_overdue() {
 }
 
 #[test]
+fn status_and_check_say_that_nothing_checks_a_log_until_serve_has_its_archive() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    let url = archive.url();
+    cluster.log_start(&url).json();
+    let unchecked = "nothing checks this log, and only a new snapshot audits it";
+
+    let plain = Sidecar::start(&cluster);
+    wait_until("the log is protected, but not checked", || {
+        let text = cluster.run(&["status"]).stdout;
+        text.starts_with("protected: yes") && text.contains(unchecked)
+    });
+    let text = cluster.run(&["check"]).stdout;
+    assert!(text.contains(unchecked), "{text}");
+    plain.stop();
+
+    let configured = Sidecar::start_with_args(&cluster, "", &["-s", &url]);
+    wait_until("the log is checked", || {
+        let text = cluster.run(&["status", "--verbose"]).stdout;
+        text.contains("completeness: ") && !text.contains("nothing checks")
+    });
+    configured.stop();
+}
+
+#[test]
 fn every_place_reports_a_cluster_whose_only_store_is_down() {
     let (cluster, archive) = (Cluster::start(), Storage::new());
     cluster.log_start(&archive.url()).json();

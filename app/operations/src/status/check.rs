@@ -538,22 +538,31 @@ fn of_archive(report: &mut Report, task: &TaskReport, now: u64) {
     }
     let name = format!("proof of {}", task.name);
     let action = format!("`tikv-pitr gaps -s {}`", storage::quoted(&task.storage));
+    let found = |text: &str| task.job_reports.with_missing_checks(text);
     match &task.archive.last_proof {
         Some(proof) if now.saturating_sub(seconds(&proof.at)) <= OLD_PROOF * HOUR => {
-            report.add(name, describe_proof(&proof.outcome, &proof.at));
+            report.add(name, found(&describe_proof(&proof.outcome, &proof.at)));
         }
         Some(proof) => report.mend(
             name,
             Verdict::Warn,
-            format!("the last check was at {}", proof.at),
+            found(&format!("the last check was at {}", proof.at)),
             action,
         ),
         None if now.saturating_sub(Ts::new(task.start_ts).physical_ms() / 1000)
             <= OLD_PROOF * HOUR =>
         {
-            report.add(name, format!("not checked yet; the first check is due within a day of the start of the log: {action}"));
+            let text = format!(
+                "not checked yet; the first check is due within a day of the start of the log: {action}"
+            );
+            report.add(name, found(&text));
         }
-        None => report.mend(name, Verdict::Warn, "the archive was never checked", action),
+        None => report.mend(
+            name,
+            Verdict::Warn,
+            found("the archive was never checked"),
+            action,
+        ),
     }
 }
 

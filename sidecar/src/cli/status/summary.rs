@@ -80,6 +80,7 @@ fn facts(task: &TaskReport) -> Vec<String> {
             Some(at) => format!("the cluster matched the log at {}", at.to_second()),
             None => "never".to_owned(),
         };
+        let confirmed = task.job_reports.with_missing_checks(&confirmed);
         lines.push(field("confirmed", confirmed));
     }
     if let Some(newest) = archive.snapshots.last() {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use pitr_operations::log::job_reports::SNAPSHOT_JOB;
+use pitr_operations::log::job_reports::{
+    AUDIT_JOB, COMPLETENESS_JOB, SNAPSHOT_JOB, VERIFICATION_JOB,
+};
 use pitr_operations::verification::audit_pin;
 
 /// The time limit of a job that reads only metadata.
@@ -64,9 +66,9 @@ impl Upkeep {
             Upkeep::ClusterSnapshots => (SNAPSHOT_JOB, DATA_LIMIT),
             Upkeep::Retention => ("retention", DATA_LIMIT),
             Upkeep::Copy => ("copy", DATA_LIMIT),
-            Upkeep::Audit => ("audit", audit_pin::LIFETIME),
-            Upkeep::Verification => ("verification", DATA_LIMIT),
-            Upkeep::Completeness => ("completeness", DATA_LIMIT),
+            Upkeep::Audit => (AUDIT_JOB, audit_pin::LIFETIME),
+            Upkeep::Verification => (VERIFICATION_JOB, DATA_LIMIT),
+            Upkeep::Completeness => (COMPLETENESS_JOB, DATA_LIMIT),
             Upkeep::Snapshots => ("snapshots", DATA_LIMIT),
             Upkeep::Summaries => ("summaries", DATA_LIMIT),
             Upkeep::Sorting => ("sorting", DATA_LIMIT),

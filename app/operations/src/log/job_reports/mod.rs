@@ -8,4 +8,6 @@ mod status;
 
 pub use collected::{ElectedProcess, JobReports};
 pub use record::{JobRecord, lock_key};
-pub use status::{JobFailure, JobSettings, JobStatus, SNAPSHOT_JOB};
+pub use status::{
+    AUDIT_JOB, COMPLETENESS_JOB, JobFailure, JobSettings, JobStatus, SNAPSHOT_JOB, VERIFICATION_JOB,
+};

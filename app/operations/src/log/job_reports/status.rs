@@ -9,6 +9,12 @@ use serde::{Deserialize, Serialize};
 
 /// The name of the job that takes snapshots of the cluster.
 pub const SNAPSHOT_JOB: &str = "cluster_snapshots";
+/// The name of the job that compares the log with the cluster.
+pub const AUDIT_JOB: &str = "audit";
+/// The name of the job that runs test restores.
+pub const VERIFICATION_JOB: &str = "verification";
+/// The name of the job that searches for gaps.
+pub const COMPLETENESS_JOB: &str = "completeness";
 
 /// One background job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
