@@ -207,15 +207,16 @@ async fn human_page(State(pages): State<Pages>, uri: Uri) -> Html<String> {
     }))
 }
 
-/// The header `Age` has the seconds since the archives were read. `?verbose` adds from when to when each can be restored.
+/// The header `Age` has the seconds since the oldest reading of an archive or of the cluster. `?verbose` adds the restorable times.
 async fn health_page(State(pages): State<Pages>, asked: Uri) -> impl IntoResponse {
     /// The text states an age above this.
     const OUTDATED: Duration = Duration::from_secs(60);
 
     pages.board.refresh().await;
     let page = pages.board.snapshot();
-    let age = page.archive_age().unwrap_or_default();
-    let age_line = format!("the archive was last read {} s ago\n", age.as_secs());
+    let archive_age = page.archive_age().unwrap_or_default();
+    let cluster_age = page.cluster_age().unwrap_or_default();
+    let age = archive_age.max(cluster_age);
     let (status, mut text) = match pages.board.health() {
         Ok(Some(reason)) => (StatusCode::OK, format!("ok, but {reason}\n")),
         Ok(None) if age > OUTDATED => (StatusCode::OK, "ok, but outdated\n".to_owned()),
@@ -227,8 +228,14 @@ async fn health_page(State(pages): State<Pages>, asked: Uri) -> impl IntoRespons
     if is_verbose {
         text.push_str(&page.windows());
     }
-    if age > OUTDATED || (is_verbose && page.archive_age().is_some()) {
-        text.push_str(&age_line);
+
+    let age_line =
+        |what: &str, age: Duration| format!("the {what} was last read {} s ago\n", age.as_secs());
+    if archive_age > OUTDATED || (is_verbose && page.archive_age().is_some()) {
+        text.push_str(&age_line("archive", archive_age));
+    }
+    if cluster_age > OUTDATED {
+        text.push_str(&age_line("cluster", cluster_age));
     }
     (status, [(header::AGE, age.as_secs().to_string())], text)
 }
@@ -335,6 +342,19 @@ mod tests {
                 .await
                 .contains("\r\nage: 0\r\n")
         );
+
+        let now = time::local_now();
+        board.task("t", |task| {
+            task.archive_read_at = Some(time::show(now));
+            task.cluster_read_at = Some(time::show(now.earlier(3_600_000)));
+        });
+        let health = fetch(server.addr(), "/healthz").await;
+        let (_, rest) = health.split_once("\r\nage: ").unwrap();
+        let age: u64 = rest.lines().next().unwrap().parse().unwrap();
+        assert!(age >= 3600, "{health}");
+        assert!(health.contains("the cluster was last read"), "{health}");
+        assert!(fetch(server.addr(), "/").await.contains("Cluster as of"));
+
         assert!(fetch(server.addr(), "/readyz").await.contains("200 OK"));
         let config = fetch(server.addr(), "/config").await;
         assert!(

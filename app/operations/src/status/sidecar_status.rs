@@ -96,6 +96,9 @@ pub struct TaskStatus {
     /// What PD and the stores say about it, in the process that has asked them.
     #[serde(skip)]
     pub cluster: ClusterFindings,
+    /// When the last successful reading of `cluster` and `job_reports` began; until there is one, when the first attempt did.
+    #[serde(skip)]
+    pub cluster_read_at: Option<time::Shown>,
 }
 
 /// Regions of a task on this store.
@@ -286,11 +289,17 @@ impl SidecarStatus {
 
     /// Returns the age of the oldest reading of an archive; `None` before the first.
     pub fn archive_age(&self) -> Option<Duration> {
-        let oldest = self
-            .tasks
-            .values()
-            .filter_map(|task| task.archive_read_at.as_ref().map(time::Shown::ts))
-            .min()?;
+        self.age(|task| task.archive_read_at.as_ref())
+    }
+
+    /// Returns the age of the oldest reading of PD and the stores; `None` before the first attempt.
+    pub fn cluster_age(&self) -> Option<Duration> {
+        self.age(|task| task.cluster_read_at.as_ref())
+    }
+
+    fn age(&self, read_at: fn(&TaskStatus) -> Option<&time::Shown>) -> Option<Duration> {
+        let times = self.tasks.values().filter_map(read_at);
+        let oldest = times.map(time::Shown::ts).min()?;
         Some(time::lag(time::local_now(), oldest))
     }
 

@@ -83,6 +83,9 @@ pub(super) fn draw(out: &mut Html, task: &TaskStatus) {
         task.archive_read_at.iter().map(Shown::to_second),
         "not yet",
     );
+    if let Some(at) = &task.cluster_read_at {
+        row(out, "Cluster as of", [at.to_second()], "");
+    }
     draw_jobs(out, &task.job_reports);
     out.markup("</dl>");
 }

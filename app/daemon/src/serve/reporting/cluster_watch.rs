@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pitr_foundation::cluster::Cluster;
+use pitr_foundation::time;
 use pitr_operations::status::cluster_findings::ClusterFindings;
 use tokio::time::sleep;
 
@@ -35,6 +36,15 @@ async fn watch(cluster: Cluster, reports: Reports, interval: Duration) {
             continue;
         }
 
+        // The age must also grow if no reading ever succeeds.
+        let started_at = time::show(time::local_now());
+        reports.board.update(|page| {
+            for task in page.tasks.values_mut() {
+                task.cluster_read_at
+                    .get_or_insert_with(|| started_at.clone());
+            }
+        });
+
         match ClusterFindings::read(&cluster).await {
             Ok(found) => {
                 for (task, findings, jobs) in found {
@@ -42,10 +52,11 @@ async fn watch(cluster: Cluster, reports: Reports, interval: Duration) {
                     reports.board.task(&task, |status| {
                         status.cluster = findings;
                         status.job_reports = jobs;
+                        status.cluster_read_at = Some(started_at.clone());
                     });
                 }
             }
-            // The page says by itself that PD does not answer.
+            // The previous findings stay, and the page and `/healthz` show their age.
             Err(failure) => tracing::debug!(reason = failure.one_line(), "cannot ask the cluster"),
         }
 
