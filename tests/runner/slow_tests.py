@@ -44,6 +44,7 @@ SLOW = (
     "sidecar servers::",
     "sidecar summaries::serve_summarizes",
     "sidecar troubles::",
+    "sidecar verifications::a_lock_is_neither",
     # The examples in the documentation.
     "test_manual Guides.",
     "workspace doctests",

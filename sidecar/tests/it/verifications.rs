@@ -1,8 +1,38 @@
 //! `verify restore` and `verify live`: whether an archive can be restored, and whether the cluster showed the same.
 
-use crate::command::tikv_pitr;
+use std::time::Duration;
+
+use pitr_format::Ts;
+use serde_json::Value;
+
+use crate::command::{in_background, tikv_pitr};
+use crate::recorder::Recorder;
 use crate::system::{Client, Cluster, Sidecar, Storage, load, wait_until};
 use crate::views::source;
+
+const SCAN: &str = "tikvpb.Tikv/KvScan";
+
+/// Starts a log, and returns its sidecar and a time with data that the archive has.
+fn log_one_key(cluster: &Cluster, archive: &Storage) -> (Sidecar, Ts) {
+    cluster.log_start(&archive.url()).json();
+    let (sidecar, client) = (Sidecar::start(cluster), Client::of(cluster));
+    client.put(b"key", b"value");
+
+    let at = client.now();
+    cluster.wait_checkpoint(at);
+    (sidecar, at)
+}
+
+/// Returns how far PD lets GC advance towards `target`.
+fn advance_gc(client: &Client, target: Ts) -> Ts {
+    client.ask(|pd| async move { pd.raise_txn_safe_point(target).await.unwrap() })
+}
+
+/// What `status` shows of comparisons with the cluster.
+fn recorded_results(cluster: &Cluster) -> [Value; 3] {
+    let task = &cluster.log_status()["tasks"][0];
+    ["confirmed_at", "difference", "verifications"].map(|field| task[field].clone())
+}
 
 #[test]
 fn any_moment_can_be_verified_and_the_result_is_shown_with_its_age() {
@@ -84,4 +114,88 @@ fn the_coordinator_verifies_a_random_moment_at_intervals() {
     assert!(metrics.contains(series), "{metrics}");
     assert!(sidecar.page("/").contains("verify restore passed in "));
     sidecar.stop();
+}
+
+#[test]
+fn a_live_comparison_holds_gc_until_it_passes_or_fails() {
+    for (has_gc_states, passes) in [(false, true), (true, false)] {
+        let mut cluster = Cluster::start_with(|config| config.gc_states = has_gc_states);
+        let (client, archive) = (Client::of(&cluster), Storage::new());
+        let (sidecar, at) = log_one_key(&cluster, &archive);
+        // Afterwards, nothing else holds GC.
+        sidecar.stop();
+        cluster
+            .run(&["log", "stop", "--task-name", "t", "--json"])
+            .json();
+
+        let proxy = Recorder::before(&mut cluster);
+        proxy.fail(SCAN, "the store is busy");
+        let (at_text, url) = (at.to_string(), archive.url());
+        let comparing = in_background(&cluster, &["verify", "live", "--at", &at_text, "-s", &url]);
+        proxy.wait_for(SCAN);
+        let now = client.now();
+        assert_eq!(advance_gc(&client, now), at.prev());
+
+        if passes {
+            proxy.mend();
+        } else {
+            proxy.refuse(SCAN);
+        }
+        let ended = comparing.join().unwrap();
+        assert_eq!(ended.code == 0, passes, "{}", ended.stderr);
+        assert_eq!(advance_gc(&client, now), now);
+    }
+}
+
+#[test]
+fn an_error_or_a_passed_safepoint_is_neither_a_difference_nor_a_confirmation() {
+    let (mut cluster, archive) = (Cluster::start(), Storage::new());
+    let (client, url) = (Client::of(&cluster), archive.url());
+    let (sidecar, removed) = log_one_key(&cluster, &archive);
+    let safe_point = client.now();
+    wait_until("the log lets GC pass the time", || {
+        advance_gc(&client, safe_point) == safe_point
+    });
+    sidecar.stop();
+    let before = recorded_results(&cluster);
+
+    cluster
+        .run(&["verify", "live", "--at", &removed.to_string(), "-s", &url])
+        .fails_with(22, &["PITR1310", "nothing was compared"]);
+    assert_eq!(recorded_results(&cluster), before);
+
+    let at = safe_point.to_string();
+    let verify = ["verify", "live", "--json", "--at", &at, "-s", &url];
+    let proxy = Recorder::before(&mut cluster);
+    proxy.refuse(SCAN);
+    let refused = cluster.run(&verify);
+    proxy.mend();
+    assert_ne!(refused.code, 0);
+    assert!(
+        refused.stderr.contains("the store refused KvScan"),
+        "{}",
+        refused.stderr
+    );
+    assert_eq!(recorded_results(&cluster), before);
+
+    cluster.run(&verify).json();
+    let [confirmed_at, ..] = recorded_results(&cluster);
+    assert_eq!(confirmed_at["tso"], safe_point.get());
+}
+
+/// A scan waits a minute for a lock.
+#[test]
+fn a_lock_is_neither_a_difference_nor_a_confirmation() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    let (sidecar, at) = log_one_key(&cluster, &archive);
+    // The lock would have held the checkpoint.
+    sidecar.stop();
+    Client::of(&cluster).lock_at("locked", at.prev(), Duration::from_secs(3600));
+    let before = recorded_results(&cluster);
+
+    let (at, url) = (at.to_string(), archive.url());
+    cluster
+        .run(&["verify", "live", "--at", &at, "-s", &url])
+        .fails_with(11, &["PITR1104"]);
+    assert_eq!(recorded_results(&cluster), before);
 }
