@@ -172,6 +172,20 @@ fn every_place_reports_a_cluster_whose_only_store_is_down() {
     cluster.log_start(&archive.url()).json();
     let serve = Sidecar::start_builtin(&cluster, "");
     serve.wait_status("\"name\":\"t\"");
+    assert_stopped_store_is_reported(&cluster, &serve);
+}
+
+#[test]
+fn every_place_reports_a_cluster_whose_only_store_is_down_with_a_sidecar() {
+    let (cluster, archive) = (Cluster::start(), Storage::new());
+    cluster.log_start(&archive.url()).json();
+    let serve = Sidecar::start(&cluster);
+    serve.wait_status("\"has_flushed\":true");
+    assert_stopped_store_is_reported(&cluster, &serve);
+}
+
+/// Stops the only store.
+fn assert_stopped_store_is_reported(cluster: &Cluster, serve: &Sidecar) {
     cluster.playground.stop_store(1).unwrap();
 
     let down = "no TiKV can be reached";

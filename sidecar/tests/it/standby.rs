@@ -165,6 +165,16 @@ impl Sites {
         (at, report)
     }
 
+    /// Whether `status` of the source offers this time.
+    fn is_offered(&self, at: Ts) -> bool {
+        let status = self.source.log_status();
+        let periods = status["tasks"][0]["restorable"].as_array();
+        periods.into_iter().flatten().any(|period| {
+            (period["from"]["tso"].as_u64()..=period["to"]["tso"].as_u64())
+                .contains(&Some(at.get()))
+        })
+    }
+
     fn wait_for_counters(&self) {
         let counters = format!("/tikv-pitr/v1/store-counters/{}", self.archive.url());
         wait_until("the counters are stored", || {
@@ -405,6 +415,9 @@ fn a_gap_is_never_crossed_and_a_snapshot_leads_past_it() {
     sites.sidecar = Sidecar::start_with(&sites.source, "coordinator = false");
     sites.sidecar.wait_status("\"has_flushed\":true");
     sites.promote(&[]).fails_with(11, &["PITR1808", "missing"]);
+    let last_check = &sites.source.log_status()["tasks"][0]["last_proof"];
+    assert_eq!(last_check["outcome"], "gaps", "{last_check}");
+    assert!(!sites.is_offered(lost));
     sites
         .promote(&["--at", &lost.to_string()])
         .fails_with(11, &["PITR1808", "missing"]);
@@ -581,13 +594,15 @@ fn a_damaged_object_stops_the_promotion_and_its_advice_keeps_everything_before_i
     sites.wait_for(sites.write(2));
     drop(follower);
     let (intact, known) = (sites.write(3), sites.logs());
-    sites.write(4);
+    let lost = sites.write(4);
+    wait_until("the time is offered", || sites.is_offered(lost));
     for log in sites.logs().iter().filter(|log| !known.contains(log)) {
         std::fs::write(log, noise(1, std::fs::read(log).unwrap().len())).unwrap();
     }
     let refused = sites.promote(&[]);
     let position = sites.position();
     refused.fails_with(11, &["PITR1808", "damaged", &format!("--at {position}")]);
+    assert!(!sites.is_offered(lost));
     assert!(position >= intact);
     sites.assert_promoted(&["--at", &position.to_string()]);
 }
