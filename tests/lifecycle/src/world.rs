@@ -463,7 +463,7 @@ impl World {
 }
 
 /// The runtime of a step that talks to a cluster, and after how long that hangs.
-fn real_time() -> (Rc<Runtime>, Duration) {
+pub(crate) fn real_time() -> (Rc<Runtime>, Duration) {
     let runtime = Builder::new_current_thread().enable_all().build();
     (Rc::new(runtime.unwrap()), HANG_IN_REAL_TIME)
 }

@@ -11,6 +11,7 @@ mod progress;
 mod report;
 mod serve;
 mod size;
+mod workers;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,7 +26,8 @@ pub use self::plan::{Fault, SmallObject, Year};
 pub use self::report::YearReport;
 use self::serve::Serve;
 use self::size::Writes;
-use crate::steps::{Request, RequestedTime, Sealing, Step, Time};
+use self::workers::restore_latest;
+use crate::steps::Sealing;
 use crate::world::{HANG, in_time};
 use crate::{Bug, Violation, World};
 
@@ -62,6 +64,10 @@ struct Run<'a> {
     last_turn: Ts,
     /// The fault after which the cluster has not been protected yet.
     unprotected_since: Option<Ts>,
+    /// The time with which protection has just returned.
+    recovered: Option<Ts>,
+    /// A worker restores no recovery before this.
+    next_worker_restore: Ts,
     writes: Writes,
     report: YearReport,
 }
@@ -78,28 +84,18 @@ impl Year {
             runtime.block_on(run.pass(step));
 
             let round = format!("day {}, at {}", run.day(), run.now());
-            runtime.block_on(in_time(round, HANG, Box::pin(run.round())))?;
+            runtime.block_on(in_time(round.clone(), HANG, Box::pin(run.write_log())))?;
+            // Between the halves of the round, because it runs in real time.
+            run.restore_recovery(&round)?;
+            runtime.block_on(in_time(round, HANG, Box::pin(run.maintain())))?;
         }
 
         let mut report = run.report;
         if self.setup.has_target_cluster {
-            report.restores_by_workers = restore_with_worker(&mut world)?;
+            report.restores_by_workers += restore_latest(&mut world)?;
         }
         Ok(report)
     }
-}
-
-/// Restores the latest time into a cluster. Returns whether a worker took part, as a count.
-fn restore_with_worker(world: &mut World) -> Result<u64, Violation> {
-    while !world.offers_worker() {
-        world.tick();
-    }
-    world.run(&[Step::Restore(Request {
-        time: RequestedTime::At(Time::End),
-        is_part: false,
-        is_other_archive: false,
-    })])?;
-    Ok(world.counts.get_mut().steps["RestoreWorker"].0)
 }
 
 impl<'a> Run<'a> {
@@ -123,13 +119,16 @@ impl<'a> Run<'a> {
             copier: world.copier(),
             last_turn: start,
             unprotected_since: None,
+            recovered: None,
+            next_worker_restore: start,
             writes: Writes::default(),
             report: YearReport::default(),
             world,
         }
     }
 
-    async fn round(&mut self) -> Result<(), Violation> {
+    /// The first half of a round.
+    async fn write_log(&mut self) -> Result<(), Violation> {
         self.report.rounds += 1;
         self.write();
         self.world.storage.contents().denies_deletions = self.now() < self.deletions_denied_until;
@@ -146,8 +145,11 @@ impl<'a> Run<'a> {
         }
         let offers = self.check_offers(self.world.storage.clone()).await?;
         self.check_protection(&offers)?;
-        self.check_window(&offers, "the archive")?;
+        self.check_window(&offers, "the archive")
+    }
 
+    /// The second half of a round.
+    async fn maintain(&mut self) -> Result<(), Violation> {
         Box::pin(self.run_jobs()).await?;
         self.last_turn = self.now();
         if self.year.has_copy {

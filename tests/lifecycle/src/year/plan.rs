@@ -11,7 +11,7 @@ use crate::steps::Setup;
 pub struct Year {
     /// Decides what clients write, and which times are restored.
     pub seed: u64,
-    /// How the archive begins. With a target cluster, the last state is restored into that, with a worker.
+    /// How the archive begins. With a target cluster, a worker restores into that after some faults, and at the end.
     pub setup: Setup,
     /// The least duration.
     pub days: u16,

@@ -31,6 +31,7 @@ impl Run<'_> {
                     &mut report.longest_unprotected
                 };
                 *longest = lasted.max(*longest);
+                self.recovered = offers.exact_end.filter(|_| self.report.faults > 0);
             }
             return Ok(());
         }

@@ -56,6 +56,8 @@ impl Serve {
             derived_snapshots: Scheduled::new(DerivedSnapshots::new(1, 1, FLUSH_INTERVAL), now)
                 .at_most_every(DAY),
             summaries: Scheduled::new(Summaries::default(), now),
+            // A live audit needs a playground, whose sockets do not work with the simulated clock, and daily snapshots confirm the log
+            // before one is due. The sequences run it, as `Step::LiveAuditJob`.
             audit: Scheduled::new(Audit::new(Duration::ZERO, false), now),
             // The job measures its interval by the clock of the machine.
             verifications: Scheduled::new(Verifications::new(Duration::ZERO), now)

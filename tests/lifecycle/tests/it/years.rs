@@ -50,6 +50,17 @@ fn protection_and_retention_return_without_a_command() {
 }
 
 #[test]
+fn a_worker_restores_as_soon_as_protection_has_returned() {
+    for is_written_by_tikv in [false, true] {
+        let mut year = days(is_written_by_tikv, &[(1, Fault::GcDuringOutage(4))]);
+        year.setup.has_target_cluster = true;
+
+        // The second restore is that at the end.
+        assert_eq!(year.run(None).unwrap().restores_by_workers, 2);
+    }
+}
+
+#[test]
 fn a_loss_that_has_expired_does_not_widen_the_next_one() {
     let year = days(false, &[(2, Fault::LostLogFile), (12, Fault::LostLogFile)]);
     year.run(None).unwrap();
