@@ -1,11 +1,16 @@
-"""The code in tests/released stands for that of library users: it must stay unchanged, and cover every released trait."""
+"""The archives of every release stay readable, and the code in tests/released, which stands for that of library users, stays unchanged and complete."""
 
 import hashlib
+import json
 import pathlib
 import re
 import shutil
 import subprocess
+import tempfile
 import unittest
+
+from harness.releases import RECORDINGS, RELEASES, scan
+from harness.workplace import Workplace
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 RELEASED = ROOT / "tests" / "released"
@@ -66,6 +71,34 @@ class Released(unittest.TestCase):
             declared = declared_traits(commit)
             self.assertIn("storage", declared, f"the search does not find the libraries of {commit}")
             self.assertEqual(declared - implemented, set(), f"not implemented for {commit}")
+
+
+class ReleasedArchives(unittest.TestCase):
+    def test_every_release_in_the_changelog_is_listed(self) -> None:
+        commits = re.findall(r"^\|.*\| `([0-9a-f]{12})` \|$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+        self.assertCountEqual([commit[:7] for commit in commits], [release[:7] for release in RELEASES])
+
+    def test_the_archive_of_every_release_is_intact_and_has_what_its_client_wrote(self) -> None:
+        for release in RELEASES:
+            with self.subTest(release=release), tempfile.TemporaryDirectory(prefix="tikv-pitr-released-") as folder:
+                recording = RECORDINGS / release
+                self.assertTrue(recording.is_dir(), f"{recording} is missing; record it as docs/developing.md describes")
+                expected = json.loads((recording / "expected.json").read_text())
+                self.assertGreater(len(expected), 1)
+
+                # Commands record their results in the archive.
+                place = Workplace(folder)
+                archive = shutil.copytree(recording / "archive", place.path("archive"))
+                self.assert_reads(place, archive, expected)
+
+                # It may also migrate or repair objects.
+                place.tikv_pitr("verify", "data", "-s", f"local://{archive}")
+                self.assert_reads(place, archive, expected)
+
+    def assert_reads(self, place: Workplace, archive: pathlib.Path, expected: dict[str, dict[str, str]]) -> None:
+        for at, data in expected.items():
+            found = {key.decode(): value.decode() for key, value in scan(place, archive, int(at)).items()}
+            self.assertEqual(found, data, f"at {at}")
 
 
 if __name__ == "__main__":
