@@ -14,19 +14,11 @@ import unittest
 
 from google.protobuf.message import Message
 
-from harness.import_client import GOLDEN, WIRE, new
+from harness.etcd import read_folder
+from harness.import_client import GOLDEN, WIRE
 from harness.parts import Cluster, Sidecar
-from harness.txn_client import TxnClient, add_messages
+from harness.txn_client import TxnClient
 from harness.workplace import Workplace
-
-add_messages("etcdserverpb", """
-RangeRequest key 1 singular bytes
-RangeRequest range_end 2 singular bytes
-RangeResponse kvs 2 repeated message etcdserverpb.KeyValue
-KeyValue key 1 singular bytes
-KeyValue value 5 singular bytes
-""")
-WIRE.methods["/etcdserverpb.KV/Range"] = ["etcdserverpb.RangeRequest", "etcdserverpb.RangeResponse"]
 
 BR_LOG = GOLDEN / "br-log"
 BR_SNAPSHOT = GOLDEN / "txn-snapshot" / "archive"
@@ -88,8 +80,7 @@ class WithCluster(unittest.TestCase):
 
 class Tasks(WithCluster):
     def pd_keys(self) -> dict[str, bytes]:
-        request = new("etcdserverpb.RangeRequest", key=b"/tidb/br-stream/", range_end=b"/tidb/br-stream0")
-        return {pair.key.decode(): pair.value for pair in self.client.unary(self.client.pd, "/etcdserverpb.KV/Range", request).kvs}
+        return read_folder(self.client, "/tidb/br-stream")
 
     def test_the_commands_write_and_remove_the_keys_that_br_does(self) -> None:
         lines = re.findall(r'^PUT "(\S+/pitr\b\S*)" (\w+)$', (GOLDEN / "br-pd-keys.txt").read_text(), re.M)

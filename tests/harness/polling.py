@@ -22,6 +22,17 @@ def commit(client: TxnClient, changes: dict[bytes, bytes | None]) -> int:
     return int(txn.commit(keys))
 
 
+def read_all(client: TxnClient, ts: int) -> State:
+    state: State = {}
+    start = b""
+    while True:
+        state |= {pair.key: pair.value for pair in must(client.call("KvScan", start, start_key=start, limit=100_000, version=ts)).pairs}
+        end = client.ask_pd("GetRegion", region_key=encode_key(start)).region.end_key
+        if not end:
+            return state
+        start = decode_key(end)
+
+
 def incremental_backup(client: TxnClient, key: bytes, after: int, until: int) -> list[object]:
     """The responses for one key, and for a second sub-range that is always empty."""
     ranges = [new("kvrpcpb.KeyRange", start_key=start, end_key=start + b"\0") for start in (key, b"rz")]
@@ -97,14 +108,9 @@ class LoggedCluster:
     def restored(self, ts: int) -> State:
         target = Cluster(self.place, "target").start()
         target.restore(self.archive, ts)
-        client, state, start = TxnClient(target.pd), {}, b""
-        while True:
-            state |= {pair.key: pair.value for pair in must(client.call("KvScan", start, start_key=start, limit=100_000, version=ts)).pairs}
-            end = client.ask_pd("GetRegion", region_key=encode_key(start)).region.end_key
-            if not end:
-                target.destroy()
-                return state
-            start = decode_key(end)
+        state = read_all(TxnClient(target.pd), ts)
+        target.destroy()
+        return state
 
 
 def check_every_version_is_logged(test: unittest.TestCase, logged: LoggedCluster) -> None:

@@ -1,0 +1,19 @@
+"""Reads the etcd of a PD, or that of the playground."""
+
+from harness.import_client import WIRE, new
+from harness.txn_client import TxnClient, add_messages
+
+add_messages("etcdserverpb", """
+RangeRequest key 1 singular bytes
+RangeRequest range_end 2 singular bytes
+RangeResponse kvs 2 repeated message etcdserverpb.KeyValue
+KeyValue key 1 singular bytes
+KeyValue value 5 singular bytes
+""")
+WIRE.methods["/etcdserverpb.KV/Range"] = ["etcdserverpb.RangeRequest", "etcdserverpb.RangeResponse"]
+
+
+def read_folder(client: TxnClient, folder: str) -> dict[str, bytes]:
+    """Returns the keys below `folder`, which has no slash at its end."""
+    request = new("etcdserverpb.RangeRequest", key=f"{folder}/".encode(), range_end=f"{folder}0".encode())
+    return {pair.key.decode(): pair.value for pair in client.unary(client.pd, "/etcdserverpb.KV/Range", request).kvs}
