@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use pitr_authority::election::{BEAT, COORDINATORS, Candidate, Leader};
 use pitr_cluster::backoff::Backoff;
-use pitr_cluster::etcd::{EtcdClient, EtcdError};
+use pitr_cluster::etcd::EtcdClient;
 use pitr_cluster::pd::PdClient;
 use pitr_cluster::tasks::{TaskEvent, TaskRegistry};
 use tokio::sync::{mpsc, watch};
@@ -123,17 +123,14 @@ impl Coordinator {
             match stood {
                 Ok(mut candidate) => {
                     backoff.reset();
-                    let ended = tokio::select! {
-                        ended = self.candidate(&mut candidate) => ended,
+                    tokio::select! {
+                        () = self.candidate(&mut candidate) => {}
                         () = stopped(&mut stop) => {
                             self.show(String::new(), false);
                             return candidate.resign().await;
                         }
-                    };
-                    self.show(String::new(), false);
-                    if let Err(error) = ended {
-                        tracing::info!(%error, "standing for election again");
                     }
+                    self.show(String::new(), false);
                     candidate.resign().await;
                 }
                 Err(error) => tracing::debug!(%error, "cannot stand for election"),
@@ -146,22 +143,24 @@ impl Coordinator {
     }
 
     /// Until the candidate is out of the queue.
-    async fn candidate(&self, candidate: &mut Candidate) -> Result<(), EtcdError> {
+    async fn candidate(&self, candidate: &mut Candidate) {
         loop {
-            match candidate.leader().await? {
-                Some(Leader::Us) => {
+            match candidate.leader().await {
+                Ok(Some(Leader::Us)) => {
                     self.show(self.options.id.clone(), true);
                     tracing::info!(id = self.options.id, "elected as coordinator");
                     let why = self.lead(candidate).await;
                     tracing::warn!(why, "no longer the coordinator");
-                    return Ok(());
+                    return;
                 }
-                Some(Leader::Other(who)) => self.show(who, false),
-                None => return Ok(()),
+                Ok(Some(Leader::Other(who))) => self.show(who, false),
+                Ok(None) => return,
+                // The lease may also hold the lock of an archive's jobs, which a brief error must not restart.
+                Err(error) => tracing::debug!(%error, "cannot read the election"),
             }
             candidate.wait().await;
             if !candidate.beat().await {
-                return Ok(());
+                return;
             }
         }
     }
