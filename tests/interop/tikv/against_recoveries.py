@@ -107,7 +107,8 @@ class Recoveries(WithSharedDeployment):
         advice = re.search(r"to protect the restored cluster, add `(.*?)`", output)
         assert advice, output
         end(worker.process, signal.SIGTERM)
-        self.assert_protects(target, ["serve", "-u", target.pd, "--store-address", target.tikv.store, *shlex.split(advice[1])])
+        as_worker = ["--store-address", target.tikv.store, "--restore-addr", worker.address, "--restore-from", self.it.url]
+        self.assert_protects(target, ["serve", "-u", target.pd, *as_worker, *shlex.split(advice[1])])
 
     def restore_through_worker(self, name: str, *flags: str) -> tuple[Deployment, RestoreWorker, str]:
         """Returns a new cluster, its worker and the output of the restore."""
