@@ -12,7 +12,8 @@ use crate::storage::ModelStorage;
 use crate::{Invariant, Violation};
 
 /// For the catalog, the claim, seals, the index and all other objects that are no data. They must not grow with the age of an archive.
-const OVERHEAD_BYTES: usize = 48 << 10;
+/// A second copy stores its catalog eight times, each with the heads of about ten snapshots.
+const OVERHEAD_BYTES: usize = 64 << 10;
 
 /// When each object with data was first seen in the archive, and its size.
 #[derive(Default)]
