@@ -149,14 +149,17 @@ fn a_live_comparison_holds_gc_until_it_passes_or_fails() {
 
 #[test]
 fn an_error_or_a_passed_safepoint_is_neither_a_difference_nor_a_confirmation() {
-    let (mut cluster, archive) = (Cluster::start(), Storage::new());
+    let mut cluster = Cluster::start_with(|config| config.gc_states = false);
+    let archive = Storage::new();
     let (client, url) = (Client::of(&cluster), archive.url());
     let (sidecar, removed) = log_one_key(&cluster, &archive);
     let safe_point = client.now();
-    wait_until("the log lets GC pass the time", || {
-        advance_gc(&client, safe_point) == safe_point
-    });
+    let readable = client.now();
+    cluster.wait_checkpoint(readable);
     sidecar.stop();
+
+    // As JuiceFS does: `log start` still holds GC, but this PD does not enforce that.
+    client.ask(|pd| async move { pd.raise_gc_safe_point(safe_point).await.unwrap() });
     let before = recorded_results(&cluster);
 
     cluster
@@ -164,7 +167,7 @@ fn an_error_or_a_passed_safepoint_is_neither_a_difference_nor_a_confirmation() {
         .fails_with(22, &["PITR1310", "nothing was compared"]);
     assert_eq!(recorded_results(&cluster), before);
 
-    let at = safe_point.to_string();
+    let at = readable.to_string();
     let verify = ["verify", "live", "--json", "--at", &at, "-s", &url];
     let proxy = Recorder::before(&mut cluster);
     proxy.refuse(SCAN);
@@ -180,7 +183,7 @@ fn an_error_or_a_passed_safepoint_is_neither_a_difference_nor_a_confirmation() {
 
     cluster.run(&verify).json();
     let [confirmed_at, ..] = recorded_results(&cluster);
-    assert_eq!(confirmed_at["tso"], safe_point.get());
+    assert_eq!(confirmed_at["tso"], readable.get());
 }
 
 /// A scan waits a minute for a lock.
