@@ -24,8 +24,8 @@ use pitr_foundation::time;
 use pitr_timeline::archive::refuse_lost_ranges;
 use pitr_timeline::truncation_point;
 
-use crate::forks;
 use crate::transfer::{Transfer, Write};
+use crate::{findings, forks};
 
 /// Both archives as they were at one time.
 pub(crate) struct Pair {
@@ -96,6 +96,7 @@ pub(crate) async fn prepare(
     })
     .await?;
     let copy = open_copy(transfer).await?;
+    findings::back_up(transfer, copy.catalog()).await?;
     copy_claim(transfer, &source).await?;
     Ok(Pair { source, copy })
 }

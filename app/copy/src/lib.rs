@@ -9,12 +9,13 @@
 //! └─ checkpoint    proves the new part of the copy as a restore would, then writes a checkpoint under a new name
 //! ```
 //!
-//! Each object is written before anything that refers to it, so the copy can be restored after any step. No intact object is
-//! overwritten, and the source is only read.
+//! Each object is written before anything that refers to it, so the copy can be restored after any step. No pass depends on
+//! overwriting an intact object, and the source is only read.
 
 mod checkpoint;
 mod copier;
 mod destination;
+mod findings;
 mod forks;
 mod log;
 mod losses;
