@@ -11,6 +11,7 @@ use pitr_archive::inventory::{LastCheck, gaps};
 pub use pitr_archive::verdict::Grade;
 use pitr_archive::verdict::{Cause, Facts, Gap, Origin};
 use pitr_format::Ts;
+use pitr_foundation::plural::counted;
 use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -308,8 +309,12 @@ impl RecoveryWindow {
         } else {
             ""
         };
-        let named = &stretches[stretches.len().saturating_sub(NAMED_STRETCHES)..];
-        format!("You can restore {}{with}.", in_words(named))
+        let (earlier, named) = stretches.split_at(stretches.len().saturating_sub(NAMED_STRETCHES));
+        let more = match earlier.len() {
+            0 => String::new(),
+            count => format!(", and in {}", counted(count, "earlier period")),
+        };
+        format!("You can restore {}{more}{with}.", in_words(named))
     }
 }
 

@@ -196,7 +196,7 @@ fn a_sentence_names_the_newest_stretches() {
     let sentence = archive.state().window().sentence(None);
     let second = |second| at(second).to_second();
     let expected = format!(
-        "You can restore to any second from {} to {}, and from {} to {}, and from {} to {}.",
+        "You can restore to any second from {} to {}, and from {} to {}, and from {} to {}, and in 1 earlier period.",
         second(35),
         second(40),
         second(55),
