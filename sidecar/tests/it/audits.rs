@@ -159,11 +159,32 @@ fn a_snapshot_confirms_a_complete_log_and_exposes_one_that_lacks_transactions() 
     }
     scene.sidecar.stop();
 
+    let copy = Storage::new();
+    tikv_pitr(&["archive", "copy", "-s", &url, "--to", &copy.url(), "--json"]).json();
+
     // The finding outlasts the catalog, and the one that is rebuilt has it again.
-    std::fs::remove_dir_all(scene.archive.dir().join(CATALOG_DIR)).unwrap();
-    tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]).fails_with(23, &["differ"]);
-    tikv_pitr(&["verify", "data", "-s", &url]);
-    tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]).fails_with(23, &["differ"]);
+    for archive in [&scene.archive, &copy] {
+        let url = archive.url();
+        std::fs::remove_dir_all(archive.dir().join(CATALOG_DIR)).unwrap();
+        tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]).fails_with(23, &["differ"]);
+        tikv_pitr(&["verify", "data", "-s", &url]);
+        tikv_pitr(&["verify", "restore", "--at", &at, "-s", &url]).fails_with(23, &["differ"]);
+    }
+}
+
+#[test]
+fn the_first_audit_also_compares_the_snapshots_before_the_newest() {
+    let scene = Protected::start("");
+    scene.hidden.put(b"a0", b"lost");
+    let lost = scene.client.now();
+    scene.snapshot();
+    let newest = scene.snapshot();
+
+    scene.wait_for("the log is confirmed", |task| {
+        task["confirmed_at"]["tso"] == newest
+    });
+    scene.verify(lost).fails_with(23, &["differ"]);
+    scene.sidecar.stop();
 }
 
 #[test]

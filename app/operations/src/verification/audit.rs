@@ -19,6 +19,9 @@ use super::difference::is_explained;
 use super::differing_keys::{Differences, DifferingKeys};
 use super::replayed_state::{compare_keys, has_same_digest};
 
+/// How far back the first audit begins. An older archive may have years of snapshots, and retention waits while they are compared.
+const FIRST_AUDIT_REACH_MS: u64 = 8 * 24 * 60 * 60 * 1000;
+
 /// The result for one snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -85,11 +88,11 @@ fn next_snapshot(timeline: &Timeline, inventory: &Inventory, settled: Ts) -> Opt
     choose_next(&pending, examined, settled)
 }
 
-/// The first audit of an older archive skips to the newest settled snapshot. If snapshots are frequent, the very newest is never settled.
 fn choose_next(pending: &[Origin], examined: Ts, settled: Ts) -> Option<Origin> {
+    let oldest = settled.earlier(FIRST_AUDIT_REACH_MS);
     pending
         .iter()
-        .rfind(|origin| examined.is_zero() && origin.read_until <= settled)
+        .rfind(|origin| examined.is_zero() && origin.read_until <= oldest)
         .or(pending.first())
         .copied()
 }
@@ -286,16 +289,17 @@ mod tests {
     }
 
     #[test]
-    fn the_first_audit_begins_with_the_newest_settled_snapshot_and_later_ones_skip_none() {
-        let pending = [10, 20, 30].map(|at| Origin::snapshot(Ts::new(at), Ts::new(at + 5)));
+    fn the_first_audit_goes_back_eight_days_and_later_ones_skip_no_snapshot() {
+        let day = |day: u64| Ts::compose(day * 24 * 60 * 60 * 1000, 0);
+        let pending = [10, 20, 22].map(|at| Origin::snapshot(day(at), day(at).next()));
         let next = |examined, settled| {
-            choose_next(&pending, Ts::new(examined), Ts::new(settled)).map(|next| next.at.get())
+            choose_next(&pending, day(examined), day(settled)).map(|next| next.at)
         };
 
-        assert_eq!(next(0, 34), Some(20));
-        assert_eq!(next(0, 35), Some(30));
-        assert_eq!(next(0, 14), Some(10));
-        assert_eq!(next(5, 35), Some(10));
+        assert_eq!(next(0, 23), Some(day(10)));
+        assert_eq!(next(0, 29), Some(day(20)));
+        assert_eq!(next(0, 9), Some(day(10)));
+        assert_eq!(next(5, 35), Some(day(10)));
     }
 
     #[test]
