@@ -71,6 +71,8 @@ class WithReleased(unittest.TestCase):
         self.assertEqual(older.scan_digest(ts), expected)
 
     def test_it_restores_an_archive_that_this_version_has_tidied_up_and_removes_nothing_that_snapshots_share(self):
+        if "gaps" not in self.place.run(self.released, "--help"):
+            self.skipTest("the first release does not read the snapshots in an archive")
         source = Cluster(self.place, "source").start()
         archive = f"local://{self.place.path('archive')}"
         volume = Volume(self.place, source, "vol")

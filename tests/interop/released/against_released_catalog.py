@@ -48,7 +48,9 @@ class ReleasedCatalog(unittest.TestCase):
         self.assertNotIn(b'"findings"', place.path("archive/tikv-pitr/catalog/current").read_bytes())
 
         verify = "verify", "restore", "-s", url, "--at", wrong
-        place.run(released, *verify, ends=(23,))
+        # Both releases take it for an ingest, of which 0.2.0 only warns.
+        only_warns = "0.2.0" in place.run(released, "--version")
+        place.run(released, *verify, ends=(0,) if only_warns else (23,))
         for _ in range(2):
             place.tikv_pitr(*verify, ends=(23,))
             self.assertIn('in the key "hidden"', sidecar.log_status()["tasks"][0]["difference"])

@@ -101,11 +101,13 @@ class WithBothVersions(unittest.TestCase):
         self.shares_election = "gaps" in commands
         self.released_takes_storage = "standby" in commands
 
-    def start_log_and_load(self, pd: str, *flags: str) -> None:
+    def start_log(self, pd: str, *flags: str) -> None:
         self.pd, self.client = pd, TxnClient(pd)
         ranges = log_start_flags(self.place, self.released)
         self.place.run(self.released, "log", "start", "-u", pd, "--task-name", "demo", "-s", self.url, *ranges, *flags)
-        self.load = Load(pd)
+
+    def start_load(self) -> None:
+        self.load = Load(self.pd)
         self.addCleanup(self.load.stop)
 
     def start(self, program: str, settings: str) -> Serve:
@@ -193,9 +195,9 @@ class WithBothVersions(unittest.TestCase):
 
 class RollingSidecars(WithBothVersions):
     def test_an_upgrade_and_a_downgrade_of_one_store_at_a_time_lose_nothing(self) -> None:
-        pd, stores = self.start_two_stores()
+        stores = self.start_two_stores()
         left_settings, right_settings = (f'store-id = {store}\n[log-backup]\nmax-flush-interval = "2s"\n' for store in stores)
-        self.start_log_and_load(pd)
+        self.start_load()
         left = self.start(self.released, left_settings)
         right = self.start(self.released, right_settings)
         self.assert_leads(left)
@@ -219,13 +221,15 @@ class RollingSidecars(WithBothVersions):
 
         self.assert_restores_the_load()
 
-    def start_two_stores(self) -> tuple[str, list[int]]:
-        """Returns the address of PD, and the stores that lead LEFT and RIGHT."""
+    def start_two_stores(self) -> list[int]:
+        """Starts the log too. Returns the stores that lead LEFT and RIGHT."""
         pd, admin = (f"127.0.0.1:{free_port()}" for _ in range(2))
         addresses = "--pd-addr", pd, "--admin-addr", admin, "--store-addr", "127.0.0.1:0"
         self.place.spawn("source", Cluster.program, "--data-dir", self.place.path("source"), "--stores", 2, *addresses)
         log = self.place.path("source.log")
         wait_until(f"the playground serves; see {log}", START_SECONDS, lambda: '"admin_addr"' in log.read_text())
+        # Before the split: the first release cannot start a log whose keys span two regions.
+        self.start_log(pd)
         client = TxnClient(pd)
         stores = [store["id"] for store in json.loads(http(f"http://{admin}/stores"))]
 
@@ -241,7 +245,7 @@ class RollingSidecars(WithBothVersions):
         wait_until("PD knows of the split", START_SECONDS, lambda: locate(LEFT).region.id != locate(RIGHT).region.id)
         move(LEFT, stores[0])
         move(RIGHT, stores[1])
-        return pd, stores
+        return stores
 
 
 class RollingCoordinators(WithBothVersions):
@@ -250,7 +254,8 @@ class RollingCoordinators(WithBothVersions):
         deployment = Deployment(self.place)
         self.addCleanup(deployment.stop)
         settings = 'source = "builtin"\n[log-backup]\nmax-flush-interval = "10s"\n'
-        self.start_log_and_load(deployment.pd, "--source", "builtin", *deployment.cluster.log_start_flags)
+        self.start_log(deployment.pd, "--source", "builtin", *deployment.cluster.log_start_flags)
+        self.start_load()
         released = self.start(self.released, settings)
         self.assert_leads(released)
 

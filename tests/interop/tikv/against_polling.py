@@ -48,7 +48,7 @@ class Polling(WithTikv):
         writer.ttl = ttl
         writer.prewrite(b"rz", b"1", b"rz")
         commit_ts = client.now()
-        page = must(client.call("KvScanLock", b"ra", max_version=commit_ts, start_key=b"r", end_key=b"s", limit=page_locks)).locks
+        page = must(client.call("KvScanLock", b"ra", max_version=commit_ts, start_key=b"ra", end_key=b"s", limit=page_locks)).locks
         self.assertEqual((len(page), len(page[0].shared_lock_infos)), (page_locks - 1, 2))
 
         # The checkpoint reaches this time only through a poll that begins after the commit time was chosen.
