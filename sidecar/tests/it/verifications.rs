@@ -184,6 +184,19 @@ fn an_error_or_a_passed_safepoint_is_neither_a_difference_nor_a_confirmation() {
     cluster.run(&verify).json();
     let [confirmed_at, ..] = recorded_results(&cluster);
     assert_eq!(confirmed_at["tso"], readable.get());
+
+    // GC passes the time during the comparison.
+    let before = recorded_results(&cluster);
+    let proxy = Recorder::before(&mut cluster);
+    proxy.fail(SCAN, "the store is busy");
+    let comparing = in_background(&cluster, &verify);
+    proxy.wait_for(SCAN);
+    let now = client.now();
+    client.ask(|pd| async move { pd.raise_gc_safe_point(now).await.unwrap() });
+    proxy.mend();
+    let ended = comparing.join().unwrap();
+    ended.fails_with(22, &["PITR1310", "nothing was compared"]);
+    assert_eq!(recorded_results(&cluster), before);
 }
 
 /// A scan waits a minute for a lock.

@@ -220,20 +220,34 @@ async fn while_gc_is_held<T>(
 ) -> Result<T, Failure> {
     let id = format!("tikv-pitr-verify-{}", Uuid::new_v4());
     let reached = gc_holds::hold_after(&cluster.pd, &id, GC_TTL, at).await?;
-    if reached > at {
-        let what = format!("GC has removed the cluster's data as of {}", time::line(at));
-        return Err(Failure::new(Code::HistoryGone, what)
-            .effect("nothing was compared")
-            .action("choose a later point in time"));
-    }
+
+    // Some clients, such as JuiceFS, run GC regardless of the hold. The versions that it removes would look like a difference.
+    let checked_work = async {
+        refuse_collected(at, reached.max(cluster.pd.gc_safe_point().await?))?;
+        let done = work.await;
+        refuse_collected(at, cluster.pd.gc_safe_point().await?)?;
+        Ok(done)
+    };
     let done = tokio::select! {
-        done = work => done,
+        done = Box::pin(checked_work) => done,
         never = renew_hold(cluster, &id, at) => match never {},
     };
+
     if let Err(error) = cluster.pd.release_gc(&id).await {
         tracing::info!(%error, "GC is blocked for at most another hour");
     }
-    Ok(done)
+    done
+}
+
+fn refuse_collected(at: Ts, safe_point: Ts) -> Result<(), Failure> {
+    if safe_point <= at {
+        return Ok(());
+    }
+
+    let what = format!("GC has removed the cluster's data as of {}", time::line(at));
+    Err(Failure::new(Code::HistoryGone, what)
+        .effect("nothing was compared")
+        .action("choose a later point in time"))
 }
 
 async fn renew_hold(cluster: &Cluster, id: &str, at: Ts) -> Infallible {
