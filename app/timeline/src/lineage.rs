@@ -8,6 +8,7 @@ use pitr_authority::history;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Code, Failure};
 use pitr_format::Ts;
+use pitr_format::catalog::digest;
 use pitr_format::claim::Claim;
 use pitr_format::place::is_same_place;
 use pitr_foundation::cluster::Cluster;
@@ -17,7 +18,8 @@ use pitr_proto::backup::StreamBackupTaskInfo;
 use pitr_restore_worker::base::Base;
 use pitr_storage::{SharedStorage, backend_of_url};
 
-use super::{catalog, snapshot_folders};
+use super::catalog;
+use super::snapshot_folders::{self, list_path};
 
 /// What [`check_cluster`] has found, if nothing contradicts a common history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,7 +124,7 @@ pub async fn check_snapshot(
         let what = "a take-over has removed the snapshot, because a clone of the cluster wrote it";
         return Err(other_history(what, at, log));
     }
-    if log.catalog().snapshot(&folder).is_some() {
+    if is_in_catalog(base, &folder, log).await? {
         return Ok(None);
     }
     let Some(home) = home else {
@@ -144,6 +146,17 @@ pub async fn check_snapshot(
         _ => return Ok(None),
     };
     Err(other_history(what, at, log))
+}
+
+/// The time alone does not identify a snapshot: a clone can back up the same time, and its PD begins with the same timestamps.
+async fn is_in_catalog(base: &Base, folder: &str, log: &Archive) -> Result<bool, Failure> {
+    let entry = log.catalog().snapshot(folder);
+    let Some(recorded) = entry.and_then(|entry| entry.list_digest.as_ref()) else {
+        return Ok(false);
+    };
+
+    let list = catalog::read_optional(&base.storage, &list_path(&base.folder)).await?;
+    Ok(list.is_some_and(|list| digest(&list) == *recorded))
 }
 
 /// A snapshot that shares no flush with the log is compared as a running cluster is: by the addresses of its PD.

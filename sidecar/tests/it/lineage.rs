@@ -1,6 +1,7 @@
 //! Copies, repairs, snapshots and caches after a rollback of the archive, with or without its cluster.
 
 use std::fs;
+use std::time::Duration;
 
 use pitr_format::Ts;
 use pitr_format::claim::CLAIM_DIR;
@@ -156,13 +157,23 @@ fn the_snapshot_of_a_clone_is_not_combined_with_the_log_of_its_original() {
             .json();
         snapshot
     });
-    cluster.run(&["snapshot", "create", "--json"]).json();
+    let created = cluster.run(&["snapshot", "create", "--json"]).json();
     let newer = log(&cluster, "newer");
+
+    // This one has exactly the time of the snapshot in the archive.
+    let (twin, at) = (Storage::new(), created["at"]["tso"].to_string());
+    while Client::of(&clone).now() < newer {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    clone
+        .run(&["backup", "txn", "-s", &twin.url(), "--at", &at, "--json"])
+        .json();
 
     let url = archive.url();
     let scan = |snapshot: &Storage| tikv_pitr(&["scan", "-s", &url, "--snapshot", &snapshot.url()]);
     assert!(scan(&own).stdout.contains("newer"));
     scan(&foreign).fails_with(11, &["PITR1412", "clone"]);
+    scan(&twin).fails_with(11, &["PITR1412", "clone"]);
 
     // After PD has moved, the archive's own snapshot still shows where it was.
     set_in_claim(&archive, "pd", &json!(["http://moved.invalid:2379"]));
