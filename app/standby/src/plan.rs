@@ -98,7 +98,10 @@ pub(crate) async fn first_bypass(
     position: &Position,
 ) -> Result<Option<Bypass>, Failure> {
     let facts = gaps::of_records(timeline.archive(), timeline.ranges()).await?;
-    let later = facts.from_origin(Origin::state(position.since), Ts::MAX);
+    let mut origin = Origin::state(position.since);
+    origin.based_on = position.based_on.map_or(position.since, Ts::new);
+
+    let later = facts.from_origin(origin, Ts::MAX);
     Ok(later.gaps().min_by_key(|gap| gap.after).map(|gap| Bypass {
         after: gap.after,
         what: doubts::describe(gap),
@@ -159,6 +162,12 @@ pub(crate) async fn reload_target(
 /// The time of the snapshot with which a state begins; zero for the log alone.
 pub(crate) fn snapshot_of(state: &CheckedState) -> Ts {
     state.base.as_ref().map_or(Ts::ZERO, |base| base.ts)
+}
+
+/// See [`Position::based_on`].
+pub(crate) fn based_on(state: &CheckedState) -> Option<u64> {
+    let based_on = state.verdict()?.origin?.based_on;
+    (based_on < snapshot_of(state)).then(|| based_on.get())
 }
 
 /// Why nothing proves that a state is complete.

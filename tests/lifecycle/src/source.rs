@@ -14,7 +14,7 @@ use pitr_timeline::{LogSource, When, catalog, ingest_notes, snapshot_folders};
 
 use crate::oracle::{Base, Bypass, Interval, Quality};
 use crate::snapshot::{Version, write_files, write_head};
-use crate::steps::Sealing;
+use crate::steps::{Sealing, Step};
 use crate::storage::ModelStorage;
 use crate::writer::{Writer, records_of};
 use crate::{Invariant, Violation, World};
@@ -324,6 +324,22 @@ impl World {
         let at = self.tick();
         self.flush(Sealing::AtOnce).await;
         let (compared, now) = (self.checkpoint, self.tick());
+        self.record_difference(at, compared, now).await
+    }
+
+    /// As [`Step::FindDifference`], but other steps run between the comparison and its record.
+    pub fn find_difference_during(&mut self, steps: &[Step]) -> Result<(), Violation> {
+        let at = self.tick();
+        self.run(&[Step::Flush])?;
+        let (compared, now) = (self.checkpoint, self.tick());
+
+        self.run(steps)?;
+        let runtime = self.runtime.clone();
+        runtime.block_on(Box::pin(self.record_difference(at, compared, now)))
+    }
+
+    /// Records the loss of a transaction that committed `at`.
+    async fn record_difference(&mut self, at: Ts, compared: Ts, now: Ts) -> Result<(), Violation> {
         if compared < at || self.model.oracle.future() >= Quality::Inexact {
             return Ok(());
         }

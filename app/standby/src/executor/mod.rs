@@ -286,6 +286,7 @@ async fn position_of(timeline: &Timeline, state: &CheckedState) -> Result<Positi
         at,
         read_at: at,
         since,
+        based_on: plan::based_on(state),
         history: Some(Box::new(
             evidence::record(timeline.archive(), at, None).await?,
         )),

@@ -114,6 +114,7 @@ impl Promoter<'_> {
                 start = Some(Position {
                     at: origin.at,
                     since,
+                    based_on: plan::based_on(&state),
                     ..Position::default()
                 });
                 break;

@@ -45,9 +45,13 @@ pub struct Position {
     /// The timestamp at which the standby shows it. It is later than `at` if newer versions had to be hidden.
     #[serde(with = "tso")]
     pub read_at: Ts,
-    /// The snapshot with which the data begins; zero for the log alone. It contains every earlier change that bypassed the log.
+    /// The snapshot with which the data begins; zero for the log alone. It contains every earlier change that bypassed the log,
+    /// unless it is derived.
     #[serde(with = "tso")]
     pub since: Ts,
+    /// If that snapshot is derived, the time of the cluster's snapshot behind it. The data lacks what the log has missed since then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub based_on: Option<u64>,
     /// Version `f2dccb1b` did not store it.
     pub history: Option<Box<History>>,
     /// See [`pitr_archive::lineage::take_overs`].

@@ -8,8 +8,8 @@ use pitr_standby::state::State;
 const KILLED_IN_STEP: u8 = 9;
 const FOLLOW: Step = Step::Follow(Time::End, None);
 
-/// A standby that is up to date, in each mode.
-fn worlds() -> impl Iterator<Item = World> {
+/// An archive with a snapshot and some log, in each mode.
+fn archives() -> impl Iterator<Item = World> {
     [false, true].into_iter().map(|is_written_by_tikv| {
         let mut world = World::new(Setup {
             has_older_data: true,
@@ -18,8 +18,16 @@ fn worlds() -> impl Iterator<Item = World> {
             ..Setup::default()
         });
         world
-            .run(&[Step::Snapshot, Step::Write(64), Step::Flush, FOLLOW])
+            .run(&[Step::Snapshot, Step::Write(64), Step::Flush])
             .unwrap();
+        world
+    })
+}
+
+/// A standby that is up to date, in each mode.
+fn worlds() -> impl Iterator<Item = World> {
+    archives().map(|mut world| {
+        world.run(&[FOLLOW]).unwrap();
         assert_eq!(state(&world).at(), Some(world.checkpoint));
         world
     })
@@ -88,6 +96,33 @@ fn the_standby_stops_before_a_change_that_bypassed_the_log_and_reloads_from_the_
                 "{bypass:?}"
             );
         }
+    }
+}
+
+#[test]
+fn a_difference_that_a_derived_snapshot_inherited_is_found_after_the_standby_has_loaded_it() {
+    for mut world in archives() {
+        world
+            .find_difference_during(&[
+                Step::Write(33),
+                Step::Flush,
+                Step::Run(Command::MakeBase(Time::End)),
+                Step::Write(66),
+                Step::Flush,
+                FOLLOW,
+            ])
+            .unwrap();
+        let loaded = state(&world);
+        assert!(loaded.data.position().unwrap().based_on.is_some());
+
+        world.run(&[FOLLOW]).unwrap();
+        assert!(!state(&world).data.doubts.is_empty());
+
+        world
+            .run(&[Step::Snapshot, Step::Write(39), Step::Flush, FOLLOW])
+            .unwrap();
+        assert_eq!(state(&world).at(), Some(world.checkpoint));
+        assert!(state(&world).data.doubts.is_empty());
     }
 }
 
