@@ -16,13 +16,14 @@ use crate::system::{Client, Cluster, Sidecar, Storage, load};
 const LIST: &str = include_str!("../../../docs/writes.md");
 
 /// Calls that change nothing.
-const READS: [&str; 19] = [
+const READS: [&str; 20] = [
     "cdcpb.ChangeData/EventFeedV2",
     "etcdserverpb.Cluster/MemberList",
     "etcdserverpb.KV/Range",
     "etcdserverpb.Watch/Watch",
     "pd/api/v1/config/replicate",
     "pd/api/v1/stats/region",
+    "pdpb.PD/BatchScanRegions",
     "pdpb.PD/GetAllStores",
     "pdpb.PD/GetGCSafePoint",
     "pdpb.PD/GetGCState",

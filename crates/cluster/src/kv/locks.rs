@@ -106,7 +106,7 @@ fn is_pessimistic(lock: &LockInfo) -> bool {
     )
 }
 
-/// Judges and clears locks. One for each run over a key range, whose regions come one after the other.
+/// Judges and clears locks. One for each sequence of regions that are handled one after the other.
 pub(super) struct Resolver {
     pub client: KvClient,
     /// The reader's timestamp; zero pushes nobody.

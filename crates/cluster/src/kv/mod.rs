@@ -20,6 +20,7 @@ mod scan_page;
 mod split;
 mod tidb;
 mod versions;
+mod visit;
 mod write;
 mod written_since;
 
@@ -31,7 +32,8 @@ pub use leftovers::{Leftover, LeftoverKind};
 pub use raw::{RawKey, RawScope, RawSearch, SHORT_KEY, find_raw_keys};
 pub(crate) use region_call::RegionAnswer;
 pub(crate) use resolve::holds_resolved_ts;
-pub use resolve::{HeldLock, LockMode, LockReport, resolve_locks};
+pub use resolve::{HeldLock, LockMode, LockReport, LockResolution, resolve_locks};
 pub use scan::{KvClient, Scan};
 pub use tidb::TidbSchema;
+pub use visit::{RegionVisit, Visited};
 pub use written_since::NewerWrite;

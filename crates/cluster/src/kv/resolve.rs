@@ -10,28 +10,34 @@
 //! its end, so it looks again where it found any.
 //! Source: pingcap/ticdc `logservice/txnutil/lock_resolver.go`, tikv/client-go `tikv/gc.go`.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_format::{EncodedRange, Ts};
-use pitr_proto::kvrpcpb::{LockInfo, Op};
+use pitr_format::{EncodedKey, EncodedRange, Ts};
+use pitr_proto::kvrpcpb::{Context, LockInfo, Op};
+use tokio::sync::Semaphore;
 use tokio::time::sleep;
+use tonic::transport::Channel;
 
 use super::error::{KvError, refused};
 use super::lock_page;
 use super::locks::{Resolver, TxnLocks, Verdict};
-use super::region_call::start_behind;
+use super::region_call::Stub;
 use super::scan::KvClient;
+use super::visit::{RegionVisit, Visited};
 use crate::backoff::Backoff;
 use crate::pd::Region;
-use crate::stores::StoreChannels;
+use crate::stores::{MAX_MESSAGE, StoreChannels};
 
 /// Times that a page is asked for again while a prewrite is under way in its range.
 const PREWRITES: u32 = 10;
 /// Times that a range is cleared for GC before the locks in it count as left. A client that lives may
 /// lock keys again in the meantime.
 const GC_PASSES: u32 = 3;
+/// Pages whose locks are settled at a time. All pages of a large transaction query the same primary key.
+const SETTLING_PAGES: usize = 16;
 
 /// What happens to a transaction that is alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,76 +85,139 @@ pub async fn resolve_locks(
     max_version: Ts,
     mode: LockMode,
 ) -> Result<LockReport, KvError> {
-    let client = KvClient::with_stores(stores.clone());
-    let mut work = Work {
-        resolver: Resolver::new(client.clone(), Ts::ZERO),
-        client,
-        max_version,
-        mode,
-        only_count: false,
-        report: LockReport::default(),
-    };
-    let mut ranges: Vec<_> = range.user_keys().into_iter().collect();
-    if mode == LockMode::LeaveAlive {
-        work.clear(&ranges).await?;
-        return Ok(work.report);
-    }
-    for _ in 0..GC_PASSES {
-        ranges = work.clear(&ranges).await?;
-        if ranges.is_empty() {
-            return Ok(work.report);
-        }
-    }
-    work.only_count = true;
-    work.clear(&ranges).await?;
-    Ok(work.report)
+    let mut resolution = LockResolution::new([range], max_version, mode);
+    resolution.run(stores).await
 }
 
-/// Raw bounds; an empty end is none.
-type RawRange = (Bytes, Bytes);
+/// [`resolve_locks`] for many ranges, in a form that can be resumed.
+#[derive(Clone, Debug)]
+pub struct LockResolution {
+    visit: RegionVisit,
+    max_version: Ts,
+    mode: LockMode,
+    completed_passes: u32,
+    /// For GC: the ranges in which this pass has found locks.
+    locked: Vec<EncodedRange>,
+    report: LockReport,
+}
+
+impl LockResolution {
+    /// Prepares the resolution; see [`resolve_locks`].
+    pub fn new(
+        ranges: impl IntoIterator<Item = EncodedRange>,
+        max_version: Ts,
+        mode: LockMode,
+    ) -> Self {
+        LockResolution {
+            visit: RegionVisit::new(ranges),
+            max_version,
+            mode,
+            completed_passes: 0,
+            locked: Vec::new(),
+            report: LockReport::default(),
+        }
+    }
+
+    /// Runs to the end, and reports on all ranges. After an error or a cancellation, another run continues with the regions that
+    /// remain.
+    pub async fn run(&mut self, stores: &Arc<StoreChannels>) -> Result<LockReport, KvError> {
+        loop {
+            let work = &Work {
+                client: KvClient::with_stores(stores.clone()),
+                max_version: self.max_version,
+                mode: self.mode,
+                only_count: self.completed_passes >= GC_PASSES,
+                settling: Semaphore::new(SETTLING_PAGES),
+            };
+            let (report, locked) = (&mut self.report, &mut self.locked);
+            let visit = move |region: Region, part: EncodedRange| work.clear_page(region, part);
+            let collect = |page: ClearedPage| {
+                report.add(page.report);
+                locked.extend(page.recheck);
+                ControlFlow::Continue(())
+            };
+            self.visit
+                .run(stores.pd(), "KvScanLock", visit, collect)
+                .await?;
+
+            if self.locked.is_empty() {
+                return Ok(self.report.clone());
+            }
+            self.visit = RegionVisit::new(std::mem::take(&mut self.locked));
+            self.completed_passes += 1;
+        }
+    }
+}
+
+#[derive(Default)]
+struct ClearedPage {
+    report: LockReport,
+    /// The range of the page, if it must be scanned again.
+    recheck: Option<EncodedRange>,
+}
 
 struct Work {
     client: KvClient,
-    resolver: Resolver,
     max_version: Ts,
     mode: LockMode,
     /// Nothing is cleared any more.
     only_count: bool,
-    report: LockReport,
+    settling: Semaphore,
 }
 
 impl Work {
-    /// Clears ranges, and gives those parts in which there were locks.
-    async fn clear(&mut self, ranges: &[RawRange]) -> Result<Vec<RawRange>, KvError> {
-        let mut locked = Vec::new();
-        for (start, end) in ranges {
-            let mut next = Some(start.clone());
-            while let Some(start) = next {
-                let (locks, region) = self.page(&start, end).await?;
-                next = lock_page::next_start(&locks).or_else(|| start_behind(&region, end));
-                if !locks.is_empty() {
-                    locked.push((start, next.clone().unwrap_or_else(|| end.clone())));
-                    self.settle(locks).await?;
-                }
-            }
+    /// Clears the first page of locks in a part of a region.
+    async fn clear_page(
+        &self,
+        region: Region,
+        mut part: EncodedRange,
+    ) -> Result<Visited<ClearedPage>, KvError> {
+        let Some((start, end)) = part.user_keys() else {
+            return Ok(Visited::Done(ClearedPage::default()));
+        };
+        let locks = match self.page(&region, &start, &end).await? {
+            Ok(locks) if locks.is_empty() => return Ok(Visited::Done(ClearedPage::default())),
+            Ok(locks) => locks,
+            Err(reason) => return Ok(Visited::Retry(reason)),
+        };
+
+        let next = lock_page::next_start(&locks).map(|key| EncodedKey::encode(&key).into_bytes());
+        let next = next.filter(|key| part.contains(key));
+        if let Some(key) = &next {
+            part.end = key.clone();
         }
-        Ok(locked)
+
+        let page = ClearedPage {
+            report: self.settle(locks).await?,
+            recheck: (self.mode == LockMode::GcRollback && !self.only_count).then_some(part),
+        };
+        Ok(match next {
+            Some(key) => Visited::Until(key, page),
+            None => Visited::Done(page),
+        })
     }
 
-    /// Locks from `start` (raw) to the end of its region, at most a page of them.
-    async fn page(&self, start: &Bytes, end: &Bytes) -> Result<(Vec<LockInfo>, Region), KvError> {
+    /// At most a page of the locks between two raw keys. The inner error says why the region must be looked up again.
+    async fn page(
+        &self,
+        region: &Region,
+        start: &Bytes,
+        end: &Bytes,
+    ) -> Result<Result<Vec<LockInfo>, String>, KvError> {
+        let scan = |channel: Channel, context: Context, region: &Region| {
+            let request = lock_page::request(Some(context), region, start, end, self.max_version);
+            let mut stub = Stub::new(channel).max_decoding_message_size(MAX_MESSAGE);
+            async move { stub.kv_scan_lock(request).await }
+        };
+
         let mut backoff = Backoff::for_regions(self.max_version.get());
         loop {
-            let asked = self
-                .client
-                .call("KvScanLock", start, |mut stub, context, region| {
-                    let request =
-                        lock_page::request(Some(context), region, start, end, self.max_version);
-                    async move { stub.kv_scan_lock(request).await }
-                });
-            let (answer, region) = asked.await?;
+            let answer = match self.client.attempt("KvScanLock", region, &scan).await? {
+                Ok(answer) => answer,
+                Err(reason) => return Ok(Err(reason)),
+            };
             match answer.error {
-                None => return Ok((answer.locks, region)),
+                None => return Ok(Ok(answer.locks)),
                 // A prewrite that has its lock in memory only, for milliseconds.
                 Some(error) if error.locked.is_some() && backoff.attempts() < PREWRITES => {
                     sleep(backoff.next_delay()).await;
@@ -159,35 +228,43 @@ impl Work {
     }
 
     /// Judges each transaction of a page and clears what is over.
-    async fn settle(&mut self, locks: Vec<LockInfo>) -> Result<(), KvError> {
+    async fn settle(&self, locks: Vec<LockInfo>) -> Result<LockReport, KvError> {
+        let _slot = self.settling.acquire().await;
         let now = self.client.pd().tso().await?;
+        let mut resolver = Resolver::new(self.client.clone(), Ts::ZERO);
+        let mut report = LockReport::default();
         for txn in TxnLocks::group(locks) {
             let count = txn.locks.len() as u64;
             if self.only_count {
-                self.report.leave(&txn, self.mode, now);
+                report.leave(&txn, self.mode, now);
                 continue;
             }
-            self.report.found += count;
-            if self.settle_txn(&txn, now).await? {
-                self.report.resolved += count;
+            report.found += count;
+            if self.settle_txn(&mut resolver, &txn, now).await? {
+                report.resolved += count;
             } else if self.mode == LockMode::LeaveAlive {
-                self.report.leave(&txn, self.mode, now);
+                report.leave(&txn, self.mode, now);
             }
         }
-        Ok(())
+        Ok(report)
     }
 
     /// Whether the locks are gone now.
-    async fn settle_txn(&mut self, txn: &TxnLocks, now: Ts) -> Result<bool, KvError> {
+    async fn settle_txn(
+        &self,
+        resolver: &mut Resolver,
+        txn: &TxnLocks,
+        now: Ts,
+    ) -> Result<bool, KvError> {
         let judged_at = match self.mode {
             LockMode::LeaveAlive if txn.pessimistic => return Ok(false),
             LockMode::LeaveAlive => now,
             LockMode::GcRollback => Ts::MAX,
         };
-        let verdict = self.resolver.judge(txn, judged_at).await?;
+        let verdict = resolver.judge(txn, judged_at).await?;
         if txn.pessimistic {
             // Whatever the verdict: it holds no value that could be committed.
-            self.resolver.roll_back_pessimistic(txn, now).await?;
+            resolver.roll_back_pessimistic(txn, now).await?;
             return Ok(true);
         }
         let commit_ts = match verdict {
@@ -195,12 +272,22 @@ impl Work {
             Verdict::RolledBack => Ts::ZERO,
             Verdict::Alive { .. } | Verdict::Abandoned => return Ok(false),
         };
-        self.resolver.resolve(txn, commit_ts, now).await?;
+        resolver.resolve(txn, commit_ts, now).await?;
         Ok(true)
     }
 }
 
 impl LockReport {
+    /// Adds the report on other keys. Of equally old locks, the first in key order is named, whichever was found first.
+    fn add(&mut self, other: LockReport) {
+        self.found += other.found;
+        self.resolved += other.resolved;
+        self.alive += other.alive;
+
+        let candidates = self.oldest.take().into_iter().chain(other.oldest);
+        self.oldest = candidates.min_by_key(|lock| (lock.start_ts, lock.key.clone()));
+    }
+
     /// The locks of a transaction are left.
     fn leave(&mut self, txn: &TxnLocks, mode: LockMode, now: Ts) {
         self.alive += txn.locks.len() as u64;

@@ -1,27 +1,24 @@
 //! The calls of PD that we use, one method each.
 
 use bytes::Bytes;
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::Ts;
 use pitr_proto::{metapb, pdpb};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
 use super::client::{PdClient, has_header};
-use super::{PdError, Region, contiguous_prefix};
+use super::{PdError, Region};
 
 /// Regions that are scattered under one name are spread evenly among themselves.
 const SCATTER_GROUP: &str = "tikv-pitr";
 /// How often PD tries to scatter a region that is not ready yet.
 const SCATTER_ATTEMPTS: u64 = 3;
-/// Regions asked for at once.
-const PAGE: i32 = 1024;
 
 has_header!(
     GetAllStoresResponse,
     GetStoreResponse,
     GetOperatorResponse,
     GetRegionResponse,
-    ScanRegionsResponse,
     ScatterRegionResponse,
     TsoResponse,
 );
@@ -59,68 +56,6 @@ impl PdClient {
                 call: "Tso",
                 what: "no timestamp",
             }),
-        }
-    }
-
-    /// Regions that overlap `[start, end)` (encoded keys, empty end = no bound), ascending, at
-    /// most `limit` (0 = all). May have holes while splits are being reported, see
-    /// [`contiguous_prefix`].
-    pub async fn scan_regions(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        limit: usize,
-    ) -> Result<Vec<Region>, PdError> {
-        let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
-        let limit = i32::try_from(limit).unwrap_or(i32::MAX);
-        let answer = self
-            .call("ScanRegions", |mut stub| {
-                let request = pdpb::ScanRegionsRequest {
-                    header: self.header(),
-                    start_key: start.clone(),
-                    limit,
-                    end_key: end.clone(),
-                };
-                async move { stub.scan_regions(request).await }
-            })
-            .await?;
-        if answer.regions.is_empty() {
-            // Old servers fill only the two parallel lists.
-            let leaders = answer.leaders.into_iter().map(Some);
-            let leaders = leaders.chain(std::iter::repeat(None));
-            let metas = answer.region_metas.into_iter();
-            return Ok(metas.zip(leaders).map(|(m, l)| Region::new(m, l)).collect());
-        }
-        let entries = answer.regions.into_iter();
-        Ok(entries
-            .filter_map(|entry| Some(Region::new(entry.region?, entry.leader)))
-            .collect())
-    }
-
-    /// All regions that overlap `range`, page by page. The list has no hole; where PD has one at
-    /// the moment it ends there, and the second value is the part that is still unknown.
-    pub async fn regions_in(
-        &self,
-        range: &EncodedRange,
-    ) -> Result<(Vec<Region>, Option<EncodedRange>), PdError> {
-        let mut all = Vec::new();
-        let mut from = range.start.clone();
-        loop {
-            let page = self.scan_regions(&from, &range.end, PAGE as usize).await?;
-            let page = contiguous_prefix(page, &from);
-            let Some(last) = page.last() else {
-                return Ok((all, Some(EncodedRange::new(from, range.end.clone()))));
-            };
-            let reached = last.meta.end_key.clone();
-            all.extend(page);
-            if reached.is_empty() || (!range.end.is_empty() && reached >= range.end) {
-                return Ok((all, None));
-            }
-            if reached <= from {
-                let rest = EncodedRange::new(from, range.end.clone());
-                return Ok((all, Some(rest)));
-            }
-            from = reached;
         }
     }
 

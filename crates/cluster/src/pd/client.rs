@@ -64,6 +64,10 @@ pub struct PdClient {
     leader: Mutex<Option<Leader>>,
     /// Whether the leader has rejected `GetGCState` since it was last looked up. The next one may be of another version.
     pub(super) lacks_gc_states: AtomicBool,
+    /// The same for `BatchScanRegions`.
+    pub(super) lacks_batch_scan: AtomicBool,
+    /// Held while a page of regions is requested, so that concurrent listings take turns.
+    pub(super) listing_turn: tokio::sync::Mutex<()>,
 }
 
 impl PdClient {
@@ -92,6 +96,8 @@ impl PdClient {
             members,
             leader: Mutex::new(Some(found)),
             lacks_gc_states: AtomicBool::new(false),
+            lacks_batch_scan: AtomicBool::new(false),
+            listing_turn: tokio::sync::Mutex::new(()),
         });
         tokio::spawn(keep_up(Arc::downgrade(&client), client.options.refresh));
         Ok(client)
@@ -131,6 +137,11 @@ impl PdClient {
     /// How often the members are looked up while nothing fails.
     pub(crate) fn refresh(&self) -> Duration {
         self.options.refresh
+    }
+
+    /// The time limit of one attempt of one call.
+    pub(super) fn call_timeout(&self) -> Duration {
+        self.options.call_timeout
     }
 
     /// The leader's channel, for a stream that the caller keeps: when it fails, the caller forgets
@@ -239,6 +250,7 @@ impl PdClient {
         let leader = found.await?;
         *self.leader.lock() = Some(leader.clone());
         self.lacks_gc_states.store(false, Ordering::Relaxed);
+        self.lacks_batch_scan.store(false, Ordering::Relaxed);
         Ok(leader)
     }
 }
