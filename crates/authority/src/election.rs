@@ -9,15 +9,18 @@
 //! The revision of that creation is the fence: everything a leader writes is a transaction with
 //! the condition that its key was created there. Not reaching etcd proves nothing for one lease;
 //! after that another may lead, and this one stops.
+//!
+//! A waiting candidate follows the queue with a watch. Only the leader lists it regularly, so the load on PD is linear in the number of
+//! candidates.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_cluster::etcd::{EtcdClient, EtcdError, Lease, Watcher, compare, op};
+use pitr_cluster::etcd::{EtcdClient, EtcdError, Lease, WatchedKeys, compare, op};
 use pitr_cluster::tasks::TaskError;
 use pitr_proto::etcdserverpb as pb;
 use pitr_proto::mvccpb::KeyValue;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::checkpoints::CheckpointPermit;
 use crate::mark::{COORDINATOR, Mark};
@@ -30,6 +33,8 @@ pub const ADVANCERS: &str = "/tidb/br-stream/owner/";
 pub const LEASE: Duration = Duration::from_secs(6);
 /// How often the lease is renewed; three failures in a row end a leadership.
 pub const BEAT: Duration = Duration::from_secs(2);
+/// A watch may break silently. So a candidate checks its place after one beat for each candidate ahead of it, and after this many at most.
+const MAX_BEATS_BETWEEN_CHECKS: usize = 15;
 
 /// Who leads, as a candidate sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,12 +75,13 @@ impl LeaderAuthority {
 /// A candidate that stands for election.
 pub struct Candidate {
     etcd: Arc<EtcdClient>,
-    election: &'static str,
     lease: Lease,
     key: String,
     /// When the key was created: its place in the queue, and the fence.
     revision: i64,
-    bell: Option<Watcher>,
+    queue: WatchedKeys,
+    /// When PD last confirmed the place in the queue.
+    checked_at: Instant,
 }
 
 impl Candidate {
@@ -95,12 +101,12 @@ impl Candidate {
         let found = answer.read(0).first();
         let revision = found.map_or(answer.revision, |kv| kv.create_revision);
         Ok(Candidate {
+            queue: WatchedKeys::new(etcd.clone(), election),
+            checked_at: Instant::now(),
             etcd,
-            election,
             lease,
             key,
             revision,
-            bell: None,
         })
     }
 
@@ -121,38 +127,74 @@ impl Candidate {
         })
     }
 
-    /// Who leads; nothing if this candidate's own key is gone, and it must stand again.
+    /// Who leads; nothing if this candidate's own key is gone, and it must stand again. [`Leader::Us`] always comes from a new listing.
     pub async fn leader(&mut self) -> Result<Option<Leader>, EtcdError> {
-        let (keys, revision) = self.etcd.get_prefix(self.election.as_bytes()).await?;
-        if self.bell.is_none() {
-            let watch = self
-                .etcd
-                .watch_prefix(self.election.as_bytes(), revision + 1);
-            self.bell = watch.await.ok();
+        if self.is_still_waiting().await? {
+            return Ok(self.known_leader());
         }
-        let created = |kv: &KeyValue| kv.key == self.key && kv.create_revision == self.revision;
-        if !keys.iter().any(created) {
-            return Ok(None);
+
+        self.queue.list().await?;
+        self.checked_at = Instant::now();
+
+        // A leader does not read a watch, so its events would pile up.
+        let leader = self.known_leader();
+        if matches!(leader, Some(Leader::Other(_))) {
+            self.queue.watch().await;
         }
-        let first = keys.iter().min_by_key(|kv| kv.create_revision);
-        Ok(first.map(|kv| {
-            if created(kv) {
-                Leader::Us
-            } else {
-                Leader::Other(String::from_utf8_lossy(&kv.value).into_owned())
-            }
-        }))
+        Ok(leader)
     }
 
-    /// Waits until the queue changes, or a beat.
+    /// Whether the watched queue can be trusted, and has this candidate behind another one.
+    async fn is_still_waiting(&mut self) -> Result<bool, EtcdError> {
+        if !self.queue.is_watching() || !self.is_queued() {
+            return Ok(false);
+        }
+        let first = self.ahead().min_by_key(|kv| kv.create_revision);
+        let previous = self.ahead().max_by_key(|kv| kv.create_revision);
+        let (Some(first), Some(previous)) = (first, previous) else {
+            return Ok(false);
+        };
+
+        let beats = self.ahead().count().min(MAX_BEATS_BETWEEN_CHECKS) as u32;
+        if self.checked_at.elapsed() < BEAT * beats {
+            return Ok(true);
+        }
+
+        let exists = |kv: &KeyValue| compare::created_at(kv.key.clone(), kv.create_revision);
+        let conditions = vec![exists(first), exists(previous), self.condition()];
+        let answer = self.etcd.txn(conditions, Vec::new()).await?;
+        self.checked_at = Instant::now();
+        Ok(answer.succeeded)
+    }
+
+    fn is_queued(&self) -> bool {
+        self.queue
+            .iter()
+            .any(|kv| kv.key == self.key && kv.create_revision == self.revision)
+    }
+
+    fn ahead(&self) -> impl Iterator<Item = &KeyValue> {
+        let own = self.revision;
+        self.queue.iter().filter(move |kv| kv.create_revision < own)
+    }
+
+    fn known_leader(&self) -> Option<Leader> {
+        let leader = match self.ahead().min_by_key(|kv| kv.create_revision) {
+            Some(first) => Leader::Other(String::from_utf8_lossy(&first.value).into_owned()),
+            None => Leader::Us,
+        };
+        self.is_queued().then_some(leader)
+    }
+
+    /// Waits until the leader changes or this candidate is out of the queue, and a beat at most. Other changes cause no request: all
+    /// candidates would send it at once.
     pub async fn wait(&mut self) {
-        match &mut self.bell {
-            Some(bell) => {
-                if let Ok(Err(_)) = timeout(BEAT, bell.next()).await {
-                    self.bell = None;
-                }
+        let deadline = Instant::now() + BEAT;
+        let before = self.known_leader();
+        while timeout_at(deadline, self.queue.changed()).await.is_ok() {
+            if !self.queue.is_watching() || self.known_leader() != before {
+                return;
             }
-            None => tokio::time::sleep(BEAT).await,
         }
     }
 

@@ -19,6 +19,7 @@ mod checks;
 mod command;
 mod coordination;
 mod derived_snapshots;
+mod elections;
 mod embedded_log;
 mod embedded_stores;
 mod encryption;

@@ -13,6 +13,7 @@ mod lease;
 mod members;
 mod request;
 mod watch;
+mod watched_keys;
 
 pub use calls::EtcdCalls;
 pub use client::{EtcdClient, TxnOutcome, compare, op};
@@ -20,6 +21,7 @@ pub use error::EtcdError;
 pub use lease::Lease;
 pub use request::prefix_end;
 pub use watch::{WatchBatch, Watcher};
+pub use watched_keys::WatchedKeys;
 
 /// The limit for the comparisons of a transaction, and for each of its two lists of operations. It is etcd's `max-txn-ops`, which PD
 /// does not change.

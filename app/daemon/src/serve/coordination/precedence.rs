@@ -170,7 +170,7 @@ fn update_tasks(tasks: &mut BTreeMap<String, Task>, event: TaskEvent) {
 /// Ignores values that cannot be decoded.
 fn decode_ranks(keys: &CachedKeys) -> BTreeMap<String, Ranks> {
     let mut all = BTreeMap::<String, Ranks>::new();
-    for key in keys.values() {
+    for key in keys {
         if let Ok(found) = serde_json::from_slice::<Announcement>(&key.value) {
             all.entry(found.daemon).or_default().extend(found.ranks);
         }
@@ -179,7 +179,7 @@ fn decode_ranks(keys: &CachedKeys) -> BTreeMap<String, Ranks> {
 }
 
 fn decode_queue(keys: &CachedKeys) -> Vec<Place> {
-    let mut candidates: Vec<_> = keys.values().collect();
+    let mut candidates: Vec<_> = keys.iter().collect();
     candidates.sort_by_key(|key| key.create_revision);
     candidates
         .into_iter()
