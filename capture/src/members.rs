@@ -16,6 +16,16 @@ use crate::{CaptureError, Clients, time};
 /// Keys of the processes that coordinate logs which TiKV writes (`source = "builtin"`): id → [`Member`]. Each ends with its process.
 pub const TIKV_LOG_COORDINATORS: &str = "/tikv-pitr/v1/tikv-log-coordinator/";
 
+/// Up to this many sidecars, all of them use the shortest intervals.
+const SIDECARS_AT_FULL_RATE: usize = 10;
+
+/// Returns the factor by which a sidecar lengthens the interval of a step whose cost grows with the number of stores. Every sidecar
+/// takes that step, so the total would otherwise grow with the square of that number.
+pub fn interval_factor(stores: &[StoreStatus]) -> u32 {
+    let sidecars = stores.iter().filter(|store| store.sidecar.is_some());
+    sidecars.count().div_ceil(SIDECARS_AT_FULL_RATE).max(1) as u32
+}
+
 /// The key of one of them.
 pub fn coordinator_key(daemon: &str) -> String {
     format!("{TIKV_LOG_COORDINATORS}{daemon}")
@@ -208,14 +218,38 @@ pub fn task_on_stores(stores: &[StoreStatus], name: &str) -> Vec<TaskOnStore> {
 
 /// Every store that PD or a sidecar knows, by id.
 pub async fn stores(cluster: &Clients) -> Result<Vec<StoreStatus>, CaptureError> {
-    let known = cluster.tikv_stores().await?;
-    let holders = seat::holders(&cluster.etcd).await?;
-    let stores = known.into_iter().map(|store| (store.id, store.address));
-    let members = holders.into_iter();
-    let members = members.map(|(id, value)| (id, Member::decode(&value)));
-    let mut joined = join(stores.collect(), members.collect());
-    add_tikv_logs(&mut joined, coordinators(&cluster.etcd).await?);
-    Ok(joined)
+    let listing = StoreListing::read(cluster).await?;
+    Ok(listing.with_seats(seat::holders(&cluster.etcd).await?))
+}
+
+/// What is known of the stores apart from their seats.
+pub(crate) struct StoreListing {
+    addresses: BTreeMap<u64, String>,
+    coordinators: Vec<Member>,
+}
+
+impl StoreListing {
+    pub(crate) async fn read(cluster: &Clients) -> Result<Self, CaptureError> {
+        let known = cluster.tikv_stores().await?;
+        let addresses = known.into_iter().map(|store| (store.id, store.address));
+        Ok(StoreListing {
+            addresses: addresses.collect(),
+            coordinators: coordinators(&cluster.etcd).await?,
+        })
+    }
+
+    /// Returns every store that is listed or has a seat, by id.
+    pub(crate) fn with_seats<V: AsRef<[u8]>>(
+        &self,
+        holders: impl IntoIterator<Item = (u64, V)>,
+    ) -> Vec<StoreStatus> {
+        let members = holders
+            .into_iter()
+            .map(|(id, value)| (id, Member::decode(value.as_ref())));
+        let mut joined = join(self.addresses.clone(), members.collect());
+        add_tikv_logs(&mut joined, self.coordinators.clone());
+        joined
+    }
 }
 
 /// Several processes may coordinate, of which one leads. All see the same flushes, so the worst that one reports counts.
@@ -367,6 +401,17 @@ mod tests {
             StateOnStore::NoSidecar,
         ];
         assert_eq!(states.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn intervals_grow_with_the_sidecars_and_not_with_stores_that_have_none() {
+        let factor = |sidecars: u64| {
+            let stores = (0..100).map(|id| (id, String::new()));
+            let members = (0..sidecars).map(|id| (id, Member::default()));
+            interval_factor(&join(stores.collect(), members.collect()))
+        };
+
+        assert_eq!([0, 10, 11, 100].map(factor), [1, 1, 2, 10]);
     }
 
     #[test]

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use pitr_authority::StoreAuthority;
 use pitr_authority::process::ProcessName;
-use pitr_authority::seat::{Seat, SeatError};
+use pitr_authority::seat::{self, Seat, SeatError};
 use pitr_authority::store_authority::SEAT_TTL;
+use pitr_cluster::etcd::WatchedKeys;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::members::{self, Member, StoreStatus};
+use crate::members::{self, Member, StoreListing, StoreStatus};
 use crate::reporter::Reporter;
 use crate::{CaptureError, Clients};
 
@@ -18,9 +19,9 @@ use crate::{CaptureError, Clients};
 const LEASE_EXPIRY_DELAY: Duration = Duration::from_secs(2);
 /// Poll interval while waiting for the previous sidecar's lease to expire.
 const SEAT_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the seat is kept and the state of this process is published.
+/// How often the seat is renewed, and how often the state of this process is published in a small cluster.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the other stores are read.
+/// How often the stores of a small cluster are listed. In between, a watch reports the changes of their seats.
 const STORE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A store counts as removed when it is missing from this many consecutive listings.
 const MISSING_LISTINGS: u32 = 2;
@@ -139,12 +140,29 @@ impl StoreSeat {
 
     /// Keeps the seat, and the list of all stores up to date, until another sidecar has the store.
     pub(crate) async fn keep(self: Arc<Self>) {
-        let mut listed: Option<Instant> = None;
+        tokio::select! {
+            () = self.renew() => {}
+            () = self.follow_stores() => {}
+        }
+    }
+
+    async fn renew(&self) {
         let mut marked: Option<Instant> = None;
         let mut is_pd_away = false;
+        let mut state = self.me.encode();
+        let mut next_change = Instant::now();
         loop {
-            let me = self.reporter.complete(self.me.clone());
-            match self.authority.renew(me.encode().into()).await {
+            // Every sidecar receives each change, and all of them report a checkpoint that is held back.
+            if Instant::now() >= next_change {
+                let current = self.reporter.complete(self.me.clone()).encode();
+                if current != state {
+                    let factor = members::interval_factor(&self.stores());
+                    next_change = Instant::now() + RENEWAL_INTERVAL * factor;
+                    state = current;
+                }
+            }
+
+            match self.authority.renew(state.clone().into()).await {
                 Ok(()) => {
                     if std::mem::take(&mut is_pd_away) {
                         self.reporter.waiting_for("");
@@ -164,23 +182,56 @@ impl StoreSeat {
                     Err(error) => tracing::debug!(%error, "cannot renew the store's mark"),
                 }
             }
-            if !is_pd_away && listed.is_none_or(|at| at.elapsed() >= STORE_POLL_INTERVAL) {
-                listed = Some(Instant::now());
-                self.list_stores().await;
-            }
             sleep(RENEWAL_INTERVAL).await;
         }
     }
 
-    async fn list_stores(&self) {
-        match members::stores(&self.cluster).await {
-            Ok(stores) => {
-                self.look_for_own(&stores);
-                self.reporter.stores_listed(&stores);
-                self.stores.send_replace(Arc::new(stores));
+    async fn follow_stores(&self) {
+        let mut seats = WatchedKeys::new(self.cluster.etcd.clone(), seat::HOLDERS);
+        loop {
+            if let Err(error) = self.list_and_watch(&mut seats).await {
+                tracing::debug!(%error, "cannot list the other stores");
+                sleep(STORE_POLL_INTERVAL).await;
             }
-            Err(error) => tracing::debug!(%error, "cannot list the other stores"),
         }
+    }
+
+    /// Lists the stores, and follows their seats until the next listing is due.
+    async fn list_and_watch(&self, seats: &mut WatchedKeys) -> Result<(), CaptureError> {
+        let listing = StoreListing::read(&self.cluster).await?;
+        seats.list().await?;
+        let listed_at = Instant::now();
+
+        let mut stores = listing.with_seats(seats.iter().filter_map(seat::holder_of));
+        self.look_for_own(&stores);
+        self.publish_stores(&stores);
+        seats.watch().await;
+
+        let unlisted = count_unlisted(&stores);
+        loop {
+            let is_outdated = !seats.is_watching()
+                || count_unlisted(&stores) > unlisted
+                || *self.missing.borrow() > 0;
+            let interval = if is_outdated {
+                STORE_POLL_INTERVAL
+            } else {
+                STORE_POLL_INTERVAL * members::interval_factor(&stores)
+            };
+            if timeout_at(listed_at + interval, seats.changed())
+                .await
+                .is_err()
+            {
+                return Ok(());
+            }
+
+            stores = listing.with_seats(seats.iter().filter_map(seat::holder_of));
+            self.publish_stores(&stores);
+        }
+    }
+
+    fn publish_stores(&self, stores: &[StoreStatus]) {
+        self.reporter.stores_listed(stores);
+        self.stores.send_replace(Arc::new(stores.to_vec()));
     }
 
     /// Gives the store up, so that a successor need not wait.
@@ -193,4 +244,12 @@ impl StoreSeat {
             Err(_) => tracing::info!("the store's key remains in PD until its lease expires"),
         }
     }
+}
+
+/// Counts the seats of stores that PD has not listed. A further one belongs to a new store.
+fn count_unlisted(stores: &[StoreStatus]) -> usize {
+    stores
+        .iter()
+        .filter(|store| store.store_address.is_empty())
+        .count()
 }

@@ -326,10 +326,12 @@ fn read(answer: TxnOutcome) -> (Option<KeyValue>, Option<KeyValue>) {
 /// What every holder says of itself, by store.
 pub async fn holders(etcd: &EtcdClient) -> Result<Vec<(u64, Bytes)>, EtcdError> {
     let (kvs, _) = etcd.get_prefix(HOLDERS.as_bytes()).await?;
-    let parse = |kv: KeyValue| {
-        let id = kv.key.strip_prefix(HOLDERS.as_bytes())?;
-        let id = std::str::from_utf8(id).ok()?.parse().ok()?;
-        Some((id, kv.value))
-    };
-    Ok(kvs.into_iter().filter_map(parse).collect())
+    Ok(kvs.iter().filter_map(holder_of).collect())
+}
+
+/// Returns the store of a key below [`HOLDERS`], and its holder's description of itself.
+pub fn holder_of(kv: &KeyValue) -> Option<(u64, Bytes)> {
+    let id = kv.key.strip_prefix(HOLDERS.as_bytes())?;
+    let id = std::str::from_utf8(id).ok()?.parse().ok()?;
+    Some((id, kv.value.clone()))
 }
