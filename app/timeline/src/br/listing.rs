@@ -72,11 +72,13 @@ pub(super) enum Kind {
     Unreadable,
 }
 
-/// `excluded` is the folder of the archive, whose snapshots look like backups.
+/// `excluded` is the folder of the archive, whose snapshots look like backups. Unless `is_exhaustive`, the folders of the stores
+/// within a cached backup are skipped, and with them a new backup there whose name begins with a digit.
 pub(super) async fn folders(
     storage: &SharedStorage,
     excluded: Option<&str>,
     cached: &[Folder],
+    is_exhaustive: bool,
 ) -> Result<Vec<Folder>, Failure> {
     let excluded_by = |path: &str| {
         excluded.filter(|folder| {
@@ -136,10 +138,27 @@ pub(super) async fn folders(
         }
         after = match split(&last.object.path) {
             // The names of data files begin with a digit, and `:` follows `9`.
-            (path, name) if name.ends_with(".sst") && name < ":" => format!("{path}:"),
+            (path, name) if name.ends_with(".sst") && name < ":" => {
+                let backup = backup_of_store_folder(path, cached).filter(|_| !is_exhaustive);
+                format!("{}:", backup.unwrap_or(path))
+            }
             _ => last.object.path.clone(),
         };
     }
+}
+
+/// On S3 and in directories, BR writes a folder for each store. Returns the backup that `path` is such a folder of, if that is cached
+/// and is not the root or the parent of another backup.
+fn backup_of_store_folder<'a>(path: &'a str, cached: &[Folder]) -> Option<&'a str> {
+    let (backup, store) = split(path.strip_suffix('/')?);
+    let is_store = store.bytes().all(|byte| byte.is_ascii_digit());
+    let within: Vec<&str> = cached
+        .iter()
+        .map(|folder| folder.path.as_str())
+        .filter(|folder| folder.starts_with(backup))
+        .collect();
+
+    (is_store && !backup.is_empty() && within == [backup]).then_some(backup)
 }
 
 fn split(path: &str) -> (&str, &str) {
@@ -189,6 +208,17 @@ mod tests {
     use prost::Message;
 
     use super::*;
+
+    #[test]
+    fn only_the_store_folders_of_a_known_backup_without_nested_ones_are_skipped() {
+        let cached = ["", "a/", "b/", "b/2026/"].map(|path| Folder::new(path, None, Kind::Other));
+
+        assert_eq!(backup_of_store_folder("a/17/", &cached), Some("a/"));
+        for path in ["", "17/", "a/", "a/2026-01/", "b/17/", "new/17/"] {
+            assert_eq!(backup_of_store_folder(path, &cached), None, "{path}");
+        }
+        assert_eq!(backup_of_store_folder("17/", &cached[..1]), None);
+    }
 
     #[tokio::test]
     async fn backups_are_found_behind_their_files_and_classified() {
@@ -244,7 +274,7 @@ mod tests {
         let denied = Fault::Error(When::Before, StorageErrorKind::PermissionDenied);
         let rule = Rule::always(Call::Read, denied).on_names(|path| path.starts_with("g/"));
         let storage: SharedStorage = FaultyStorage::new(storage, FaultPlan::none().with(rule));
-        let kinds: Vec<_> = folders(&storage, Some("c"), &[])
+        let kinds: Vec<_> = folders(&storage, Some("c"), &[], true)
             .await
             .unwrap()
             .iter()

@@ -30,6 +30,8 @@ pub const PIN_PREFIX: &str = "br-full-backup-";
 const PATH: &str = "tikv-pitr/br-backups.json";
 /// An older listing allows no deletion, and promises nothing.
 const MAX_AGE: Duration = Duration::from_secs(3600);
+/// Once in this period, the listing also looks for backups that were written into the folder of another one.
+const EXHAUSTIVE_PERIOD_MS: u64 = 24 * 3_600_000;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Listing {
@@ -149,10 +151,14 @@ pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
     let cached = previous
         .as_ref()
         .filter(|previous| previous.url == update.url);
+    let period = |at: Ts| at.physical_ms() / EXHAUSTIVE_PERIOD_MS;
+    let is_exhaustive = update.is_first
+        || cached.is_none_or(|listing| period(Ts::new(listing.listed_at)) != period(update.now));
     let mut folders = match listing::folders(
         &update.backups,
         own_folder.as_deref(),
         cached.map_or(&[], |listing| &listing.folders),
+        is_exhaustive,
     )
     .await
     {
