@@ -1,11 +1,12 @@
 //! The state that `/status.json` and `/healthz` show. Written by the task runners of `serve`,
-//! read by the HTTP server; nothing decides anything by reading it.
+//! read by the HTTP server; nothing but the reporting decides anything by reading it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pitr_foundation::cluster::members;
 use pitr_foundation::cluster::pause_key::Pause;
 use pitr_foundation::cluster::task_state::TaskState;
 use pitr_operations::status::health::{self, Severity, TaskFacts};
@@ -93,6 +94,17 @@ impl Board {
         }
     }
 
+    /// Returns the factor by which this process lengthens the intervals between its readings of the archives and the cluster. Each
+    /// reading has a part for every store, so in a large cluster only the coordinator uses the shortest intervals.
+    pub fn interval_factor(&self) -> u32 {
+        let page = self.page.lock();
+        if page.coordinator.as_ref().is_some_and(|own| own.leads) {
+            1
+        } else {
+            members::interval_factor(&page.stores)
+        }
+    }
+
     /// Asks for the archives to be read again soon.
     pub fn request_refresh(&self) {
         self.wants_refresh.store(true, Relaxed);
@@ -102,7 +114,8 @@ impl Board {
     /// Asks for that, and waits briefly if the last reading is outdated.
     pub async fn refresh(&self) {
         self.request_refresh();
-        let is_outdated = || self.page.lock().archive_age() > Some(REFRESH_INTERVAL);
+        let max_age = REFRESH_INTERVAL * self.interval_factor();
+        let is_outdated = || self.page.lock().archive_age() > Some(max_age);
         let refreshed = async {
             while is_outdated() {
                 sleep(REFRESH_POLL_INTERVAL).await;
@@ -295,6 +308,31 @@ mod tests {
         read_at(7.into());
         board.refresh().await;
         assert!(!is_current());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn in_a_large_cluster_only_the_coordinator_reads_at_the_full_rate() {
+        let board = Board::new(LIMIT);
+        let store = |store_id| members::StoreStatus {
+            store_id,
+            store_address: String::new(),
+            sidecar: Some(members::Member::default()),
+            tikv_logs: BTreeMap::new(),
+        };
+        board.update(|page| page.stores = (0..100).map(store).collect());
+        board.set_state("t", 7, TaskState::Running);
+        let read_at = time::show(time::local_now().earlier(60_000));
+        board.task("t", |task| task.archive_read_at = Some(read_at));
+
+        let began = Instant::now();
+        board.refresh().await;
+        assert_eq!(board.interval_factor(), 10);
+        assert_eq!(began.elapsed(), Duration::ZERO);
+
+        board.update(|page| page.coordinator.get_or_insert_default().leads = true);
+        board.refresh().await;
+        assert_eq!(board.interval_factor(), 1);
+        assert!(began.elapsed() >= REFRESH_TIMEOUT);
     }
 
     #[test]

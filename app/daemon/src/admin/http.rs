@@ -209,7 +209,7 @@ async fn human_page(State(pages): State<Pages>, uri: Uri) -> Html<String> {
 
 /// The header `Age` has the seconds since the oldest reading of an archive or of the cluster. `?verbose` adds the restorable times.
 async fn health_page(State(pages): State<Pages>, asked: Uri) -> impl IntoResponse {
-    /// The text states an age above this.
+    /// The text states an age above this, in a small cluster.
     const OUTDATED: Duration = Duration::from_secs(60);
 
     pages.board.refresh().await;
@@ -217,9 +217,10 @@ async fn health_page(State(pages): State<Pages>, asked: Uri) -> impl IntoRespons
     let archive_age = page.archive_age().unwrap_or_default();
     let cluster_age = page.cluster_age().unwrap_or_default();
     let age = archive_age.max(cluster_age);
+    let max_age = OUTDATED * pages.board.interval_factor();
     let (status, mut text) = match pages.board.health() {
         Ok(Some(reason)) => (StatusCode::OK, format!("ok, but {reason}\n")),
-        Ok(None) if age > OUTDATED => (StatusCode::OK, "ok, but outdated\n".to_owned()),
+        Ok(None) if age > max_age => (StatusCode::OK, "ok, but outdated\n".to_owned()),
         health => yes_or_no(health.map(drop)),
     };
 
@@ -231,10 +232,10 @@ async fn health_page(State(pages): State<Pages>, asked: Uri) -> impl IntoRespons
 
     let age_line =
         |what: &str, age: Duration| format!("the {what} was last read {} s ago\n", age.as_secs());
-    if archive_age > OUTDATED || (is_verbose && page.archive_age().is_some()) {
+    if archive_age > max_age || (is_verbose && page.archive_age().is_some()) {
         text.push_str(&age_line("archive", archive_age));
     }
-    if cluster_age > OUTDATED {
+    if cluster_age > max_age {
         text.push_str(&age_line("cluster", cluster_age));
     }
     (status, [(header::AGE, age.as_secs().to_string())], text)

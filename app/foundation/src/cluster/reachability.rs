@@ -10,8 +10,60 @@ use pitr_proto::metapb::Store;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::time;
+
 /// How long a store may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Up to this many stores, a [`StoreProbe`] connects to all of them.
+const MAX_FULLY_PROBED: usize = 10;
+/// A store sends PD a heartbeat every 10 s. After this long without one, PD calls it disconnected.
+const MAX_HEARTBEAT_AGE: Duration = Duration::from_secs(20);
+
+/// Looks for unreachable stores repeatedly, without opening a connection to each store of a large cluster every time.
+#[derive(Debug, Default)]
+pub struct StoreProbe {
+    /// The position of the first store of the next sample.
+    next: usize,
+    unreachable: BTreeMap<u64, String>,
+}
+
+impl StoreProbe {
+    /// Like [`find_unreachable`]. Of a large cluster it probes the stores without a recent heartbeat, those that were unreachable last
+    /// time, and `sample` stores in rotation. If one of the sample fails unexpectedly, it probes all.
+    pub async fn find_unreachable(
+        &mut self,
+        stores: &[Store],
+        sample: usize,
+    ) -> BTreeMap<u64, String> {
+        if stores.len() <= MAX_FULLY_PROBED {
+            return find_unreachable(stores).await;
+        }
+
+        // PD returns the stores in any order.
+        let mut sorted = stores.to_vec();
+        sorted.sort_by_key(|store| store.id);
+        let (mut probed, healthy): (Vec<Store>, Vec<Store>) =
+            sorted.into_iter().partition(|store| self.is_suspect(store));
+
+        self.next %= healthy.len().max(1);
+        let rotation = healthy.iter().cycle().skip(self.next);
+        probed.extend(rotation.take(sample).cloned());
+        self.next += sample;
+
+        let mut found = find_unreachable(&probed).await;
+        if healthy.iter().any(|store| found.contains_key(&store.id)) {
+            found = find_unreachable(stores).await;
+        }
+        self.unreachable.clone_from(&found);
+        found
+    }
+
+    fn is_suspect(&self, store: &Store) -> bool {
+        let heartbeat = Duration::from_nanos(store.last_heartbeat.max(0) as u64);
+        let now = Duration::from_millis(time::local_now().physical_ms());
+        now.abs_diff(heartbeat) > MAX_HEARTBEAT_AGE || self.unreachable.contains_key(&store.id)
+    }
+}
 
 /// Returns the stores that do not accept a connection, and why.
 pub async fn find_unreachable(stores: &[Store]) -> BTreeMap<u64, String> {
@@ -62,6 +114,29 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_large_cluster_is_probed_only_where_a_heartbeat_is_missing_until_a_sample_fails() {
+        // All stores refuse connections, so the result shows which ones were probed.
+        let nobody = TcpSocket::new_v4().unwrap();
+        nobody.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let now = time::local_now().physical_ms() as i64 * 1_000_000;
+        let stores: Vec<_> = (0..20)
+            .map(|id| Store {
+                id,
+                address: nobody.local_addr().unwrap().to_string(),
+                last_heartbeat: if id == 7 { 0 } else { now },
+                ..Store::default()
+            })
+            .collect();
+        let mut probe = StoreProbe::default();
+
+        let found = probe.find_unreachable(&stores, 0).await;
+        assert_eq!(found.keys().collect::<Vec<_>>(), [&7]);
+
+        assert_eq!(probe.find_unreachable(&stores, 1).await.len(), 20);
+        assert_eq!(probe.find_unreachable(&stores, 0).await.len(), 20);
+    }
 
     #[tokio::test]
     async fn only_a_store_that_refuses_connections_is_unreachable_and_is_named_with_its_address() {

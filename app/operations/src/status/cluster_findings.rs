@@ -1,9 +1,10 @@
 //! What a `serve` process has to ask PD and the stores about a task, so that it judges the task as `status` does.
 
 use pitr_failure::Failure;
+use pitr_foundation::cluster::Cluster;
 use pitr_foundation::cluster::members::{self, StoreStatus};
+use pitr_foundation::cluster::reachability::StoreProbe;
 use pitr_foundation::cluster::task_state::TaskOnStore;
-use pitr_foundation::cluster::{Cluster, reachability};
 use pitr_foundation::ranges;
 
 use crate::log::job_reports::JobReports;
@@ -23,15 +24,15 @@ pub struct ClusterFindings {
 }
 
 impl ClusterFindings {
-    /// Returns how many stores were asked.
-    pub fn store_count(&self) -> usize {
-        self.stores.len()
-    }
-
-    /// Returns the name, the findings and the jobs of every task.
-    pub async fn read(cluster: &Cluster) -> Result<Vec<(String, Self, JobReports)>, Failure> {
+    /// Returns the name, the findings and the jobs of every task. `sample` is that of [`StoreProbe::find_unreachable`].
+    pub async fn read(
+        cluster: &Cluster,
+        probe: &mut StoreProbe,
+        sample: usize,
+    ) -> Result<Vec<(String, Self, JobReports)>, Failure> {
         // First, because it may take seconds, in which the state in PD would become outdated.
-        let unreachable = reachability::find_unreachable(&cluster.tikv_stores().await?).await;
+        let tikvs = cluster.tikv_stores().await?;
+        let unreachable = probe.find_unreachable(&tikvs, sample).await;
         let stores = members::stores(cluster).await?;
         let coordinators = members::coordinators(&cluster.etcd).await?;
         let safe_point = cluster.pd.gc_safe_point().await?;

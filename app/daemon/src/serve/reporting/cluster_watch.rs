@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pitr_foundation::cluster::Cluster;
+use pitr_foundation::cluster::reachability::StoreProbe;
 use pitr_foundation::time;
 use pitr_operations::status::cluster_findings::ClusterFindings;
 use tokio::time::sleep;
@@ -11,11 +12,9 @@ use super::{BackgroundTask, Reports};
 use crate::config::Config;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// Each reading opens a connection to every store.
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
-/// A process that does not coordinate waits one interval for each this many stores. Otherwise the load on PD and the stores would grow
-/// with the square of their number.
-const STORES_PER_INTERVAL: usize = 30;
+/// How many stores with heartbeats the coordinator of a large cluster probes in each reading. The other processes rely on the heartbeats.
+const SAMPLED_STORES: usize = 4;
 
 /// Asks the cluster until the result is dropped.
 pub(in crate::serve) fn start(
@@ -29,7 +28,7 @@ pub(in crate::serve) fn start(
 }
 
 async fn watch(cluster: Cluster, reports: Reports, interval: Duration) {
-    let mut stores = 0;
+    let mut probe = StoreProbe::default();
     loop {
         if reports.board.snapshot().tasks.is_empty() {
             sleep(MIN_INTERVAL).await;
@@ -45,10 +44,12 @@ async fn watch(cluster: Cluster, reports: Reports, interval: Duration) {
             }
         });
 
-        match ClusterFindings::read(&cluster).await {
+        let coordinator = reports.board.snapshot().coordinator;
+        let leads = coordinator.is_some_and(|own| own.leads);
+        let sample = if leads { SAMPLED_STORES } else { 0 };
+        match ClusterFindings::read(&cluster, &mut probe, sample).await {
             Ok(found) => {
                 for (task, findings, jobs) in found {
-                    stores = findings.store_count();
                     reports.board.task(&task, |status| {
                         status.cluster = findings;
                         status.job_reports = jobs;
@@ -60,27 +61,11 @@ async fn watch(cluster: Cluster, reports: Reports, interval: Duration) {
             Err(failure) => tracing::debug!(reason = failure.one_line(), "cannot ask the cluster"),
         }
 
-        for _ in 0..intervals_between_readings(stores) {
+        // The factor drops when this process is elected.
+        let mut waited = 0;
+        while waited < reports.board.interval_factor() {
             sleep(interval).await;
-            let coordinator = reports.board.snapshot().coordinator;
-            if coordinator.is_some_and(|own| own.leads) {
-                break;
-            }
+            waited += 1;
         }
-    }
-}
-
-fn intervals_between_readings(stores: usize) -> usize {
-    stores.div_ceil(STORES_PER_INTERVAL).max(1)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_larger_cluster_is_asked_less_often() {
-        let intervals = [0, 30, 31, 300].map(intervals_between_readings);
-        assert_eq!(intervals, [1, 1, 2, 10]);
     }
 }

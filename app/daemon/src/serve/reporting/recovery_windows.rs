@@ -33,7 +33,7 @@ struct LastRead {
 }
 
 impl LastRead {
-    fn is_outdated(&self, task: &TaskStatus) -> bool {
+    fn is_outdated(&self, task: &TaskStatus, interval_factor: u32) -> bool {
         let has_checkpoint = task
             .checkpoint
             .as_ref()
@@ -42,7 +42,7 @@ impl LastRead {
         let has_changed = task
             .has_flushed
             .is_none_or(|has_flushed| has_checkpoint && !has_flushed);
-        has_changed || self.at.elapsed() >= self.interval
+        has_changed || self.at.elapsed() >= self.interval * interval_factor
     }
 }
 
@@ -89,7 +89,12 @@ impl RecoveryWindows {
                 }
                 (checkpoints, gaps) = (reached, open);
             }
-            due.retain(|name, task| reads.get(name).is_none_or(|read| read.is_outdated(task)));
+            let factor = self.reports.board.interval_factor();
+            due.retain(|name, task| {
+                reads
+                    .get(name)
+                    .is_none_or(|read| read.is_outdated(task, factor))
+            });
             if !due.is_empty()
                 && let Ok((tasks, _)) = self.cluster.tasks.list().await
             {
