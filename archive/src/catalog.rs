@@ -10,7 +10,7 @@ mod generations;
 
 use pitr_env::{Clock, back_off};
 use pitr_format::catalog::{self, ADDITIONS, CATALOG_DIR, CURRENT, Catalog, CatalogError};
-use pitr_storage::{Storage, StorageErrorKind};
+use pitr_storage::{Storage, StorageError, StorageErrorKind};
 
 pub(crate) use self::generations::contended;
 use self::generations::{Generations, newest};
@@ -20,6 +20,8 @@ use crate::fetch::{ATTEMPTS, get};
 
 /// Attempts of a read or a change that other writers get in the way of.
 const CONTENDED_ATTEMPTS: u32 = 16;
+/// Folder of the numbered successors of [`ADDITIONS`] in a copy, which cannot overwrite that object. Each has the same form.
+pub const FINDINGS_DIR: &str = "tikv-pitr/findings/";
 
 /// The catalog as it was found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,12 +48,42 @@ async fn recover_additions(
     clock: &dyn Clock,
     catalog: &mut Catalog,
 ) -> Result<(), ArchiveError> {
-    let additions = match read_copy(storage, clock, ADDITIONS).await? {
+    let stored = read_copy(storage, clock, ADDITIONS).await?;
+    let may_have_successors =
+        stored.is_some() && (catalog.copy.is_some() || catalog.generation == 0);
+    let mut additions = match stored {
         Some(Ok(additions)) => additions,
         _ => catalog.additions(),
     };
+
+    if may_have_successors {
+        for (_, path) in list_findings(storage).await?.iter().rev() {
+            if let Some(Ok(newer)) = read_copy(storage, clock, path).await? {
+                // Merged, because a copy that has become an archive overwrites `ADDITIONS`, which is then the newer one.
+                for finding in newer.findings() {
+                    additions.put_finding(finding);
+                }
+                break;
+            }
+        }
+    }
+
     catalog.adopt_additions(&additions);
     Ok(())
+}
+
+/// Returns the numbers and paths of the objects in [`FINDINGS_DIR`], oldest first.
+pub async fn list_findings(storage: &dyn Storage) -> Result<Vec<(u64, String)>, StorageError> {
+    let listed = match storage.list(FINDINGS_DIR).await {
+        Err(error) if error.is_not_found() => Vec::new(),
+        listed => listed?,
+    };
+
+    let numbered = listed.into_iter().filter_map(|object| {
+        let number: u64 = object.path.strip_prefix(FINDINGS_DIR)?.parse().ok()?;
+        Some((number, object.path))
+    });
+    Ok(numbered.collect())
 }
 
 async fn read_newest(

@@ -23,7 +23,7 @@ use crate::destination::{self, open_copy};
 use crate::losses::{self, RecentObjects};
 use crate::report::{CopyReport, MAX_NAMED};
 use crate::transfer::{Options, Progress, Transfer};
-use crate::{checkpoint, log, other_tools, remaining, snapshots};
+use crate::{checkpoint, findings, log, other_tools, remaining, snapshots};
 
 /// How often a running copy compares the names of all metas instead of the recent ones, and proves the whole copy.
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(3600);
@@ -187,7 +187,8 @@ impl Copier {
                 storage.delete(&object.path).await?;
             }
         }
-        Ok(())
+
+        Box::pin(findings::remove_expired(&self.transfer)).await
     }
 
     /// The points in time that the copy alone can restore, by its own objects.

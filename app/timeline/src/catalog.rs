@@ -349,7 +349,7 @@ pub async fn describe_snapshot(
 }
 
 /// `None` if the object is missing, or in a tier that cannot be read.
-pub(super) async fn read_optional(
+pub async fn read_optional(
     storage: &SharedStorage,
     path: &str,
 ) -> Result<Option<Bytes>, StorageError> {

@@ -4,7 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pitr_format::catalog::{CURRENT, Catalog};
+use pitr_format::catalog::{ADDITIONS, CATALOG_DIR, CURRENT, Catalog};
+use pitr_format::finding::{Finding, FindingKind};
 use pitr_format::ingested::{INGESTED_DIR, Ingested};
 use pitr_format::object_name::{CHECKPOINT_DIR, SNAPSHOT_HEAD};
 use pitr_format::{Ts, backup_meta, checkpoint_ts, claim};
@@ -68,6 +69,15 @@ const OBJECTS_OF_COPY: [(&str, &str); 3] = [
     ("v1/global_checkpoint/copy-<ts>.ts", ".ts"),
     ("copy-<ts>.ts.twin", ".ts.twin"),
     (SNAPSHOT_HEAD, SNAPSHOT_HEAD),
+];
+
+/// The backup of a copy's findings, with the paths after two changes. The next pass makes up for the loss of either.
+const FINDINGS_OF_COPY: [(&str, &str); 2] = [
+    (ADDITIONS, ADDITIONS),
+    (
+        "tikv-pitr/findings/<n>",
+        "tikv-pitr/findings/0000000000000001",
+    ),
 ];
 
 /// The objects of `STORED_FORMS.md` that are not in the table, and why.
@@ -226,6 +236,36 @@ fn logged(cluster: &Cluster, archive: &Storage) -> String {
     at
 }
 
+/// Gives the copy `second` two findings after `now`, one per pass, and harms each object of their backup.
+fn assert_findings_outlast_harm(archive: &Storage, second: &Storage, now: Ts) {
+    let findings = [now, now.next().next()]
+        .map(|from| Finding::new(FindingKind::Unmonitored, (from, from.next()), ""));
+    for finding in &findings {
+        change_catalog(second, |catalog| catalog.put_finding(finding));
+        copy(&archive.url(), &second.url()).json();
+    }
+
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    for (object, path) in FINDINGS_OF_COPY {
+        assert!(second.dir().join(path).exists(), "{object}");
+
+        for harm in HARMS {
+            let harmed = image_of(second);
+            harm.inflict(&harmed.dir().join(path));
+            copy(&archive.url(), &harmed.url()).json();
+
+            fs::remove_dir_all(harmed.dir().join(CATALOG_DIR)).unwrap();
+            let storage = pitr_storage::open_url(&harmed.url()).unwrap();
+            let opened = runtime.block_on(catalog::open(&storage)).unwrap();
+            let recovered = opened.catalog().findings();
+            assert!(
+                findings.iter().all(|finding| recovered.contains(finding)),
+                "{object} of the copy, {harm:?}: {recovered:?}"
+            );
+        }
+    }
+}
+
 #[test]
 fn every_stored_object_is_in_the_table_or_an_exception() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../format/STORED_FORMS.md");
@@ -249,7 +289,8 @@ fn every_stored_object_is_in_the_table_or_an_exception() {
                 .map_or(object == *name, |(prefix, _)| object.starts_with(prefix))
         });
         let is_exception = EXCEPTIONS.iter().any(|(object, _)| object == name);
-        let is_of_copy = OBJECTS_OF_COPY.iter().any(|(object, _)| object == name);
+        let mut of_copy = OBJECTS_OF_COPY.iter().chain(&FINDINGS_OF_COPY);
+        let is_of_copy = of_copy.any(|(object, _)| object == name);
         assert!(
             is_in_table || is_of_copy || is_exception,
             "add `{name}` to `OBJECTS`"
@@ -324,6 +365,8 @@ fn no_small_object_stops_a_reader_or_the_log() {
             );
         }
     }
+
+    assert_findings_outlast_harm(&archive, &second, client.now());
 
     // All at once, except for one of the two copies of the catalog.
     for harm in HARMS {

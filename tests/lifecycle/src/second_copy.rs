@@ -10,7 +10,6 @@ use futures::future::LocalBoxFuture;
 use pitr_copy::{Copier, CopyReport, Options, Schedule, repair};
 use pitr_failure::Failure;
 use pitr_format::Ts;
-use pitr_format::catalog::ADDITIONS;
 use pitr_foundation::time;
 use pitr_timeline::Begin;
 use pitr_timeline::recovery_window::ArchiveFacts;
@@ -132,8 +131,6 @@ impl World {
                 .contents()
                 .objects
                 .iter()
-                // It is replaced where the bucket allows that.
-                .filter(|(path, _)| *path != ADDITIONS)
                 .find(|(_, object)| {
                     object
                         .older
