@@ -4,11 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use pitr_cluster::pd::{PdError, Region};
 use pitr_format::EncodedRange;
 use pitr_foundation::cluster::{Cluster, pages};
 use pitr_proto::metapb::{Peer, PeerRole};
 use serde_json::{Value, json};
+
+/// Moves that are requested at a time.
+const REQUESTED_AT_ONCE: usize = 8;
 
 /// A leader or a replica that moves to another store.
 #[derive(Debug, PartialEq, Eq)]
@@ -46,16 +50,20 @@ pub(super) async fn replicas(
 
 /// Returns the regions for which PD has accepted the operator.
 async fn request(cluster: &Cluster, moves: Vec<Move>, operator: fn(&Move) -> Value) -> Vec<u64> {
-    let mut moving = Vec::new();
-    for wanted in moves {
+    let post = |wanted: Move| async move {
         let mut operator = operator(&wanted);
         operator["region_id"] = wanted.region.into();
         match pages::post_to_pd(cluster, "/pd/api/v1/operators", &operator).await {
-            Ok(_) => moving.push(wanted.region),
-            Err(error) => tracing::debug!(%operator, error, "PD does not accept the move"),
+            Ok(_) => Some(wanted.region),
+            Err(error) => {
+                tracing::debug!(%operator, error, "PD does not accept the move");
+                None
+            }
         }
-    }
-    moving
+    };
+
+    let answers = stream::iter(moves).map(post).buffered(REQUESTED_AT_ONCE);
+    answers.filter_map(std::future::ready).collect().await
 }
 
 /// The moves after which the stores lead equally many regions, as far as their replicas allow it.

@@ -104,10 +104,9 @@ pub(super) struct Verifier {
 
 impl Verifier {
     pub fn new(method: Method) -> Self {
-        let processors = available_parallelism().map_or(1, NonZero::get);
         Verifier {
             method,
-            read_backs: Semaphore::new(READ_BACKS_PER_PROCESSOR * processors),
+            read_backs: Semaphore::new(concurrent_read_backs()),
             has_warned: AtomicBool::new(false),
         }
     }
@@ -140,6 +139,11 @@ impl Verifier {
         }
         read_back_with_sha256(cluster, restored).await
     }
+}
+
+/// Returns how many partitions this machine reads back at a time.
+pub(super) fn concurrent_read_backs() -> usize {
+    READ_BACKS_PER_PROCESSOR * available_parallelism().map_or(1, NonZero::get)
 }
 
 /// The error is the reason why the checksum does not confirm the data.

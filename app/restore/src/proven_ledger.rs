@@ -19,13 +19,13 @@ use tokio::time::{Instant, sleep};
 
 use super::StopSignal;
 use super::juicefs_counters;
-use super::proof::{Proof, ProvenRanges, Verifier};
+use super::proof::{Proof, ProvenRanges, Verifier, concurrent_read_backs};
 use super::stalls::{RETRY_INTERVAL, STALLED_AFTER, Stalls};
 
 /// How long a target is waited for that cannot be read: a store may restart, or be away for a while.
 const WAIT_FOR_TARGET: Duration = Duration::from_secs(15 * 60);
-/// Finished partitions that are read back at a time.
-const READ_BACK_AT_A_TIME: usize = 8;
+/// Finished partitions that even a small machine checks at a time, because the stores may do the work.
+const MIN_CONCURRENT_CHECKS: usize = 8;
 
 /// A ledger that keeps what the proof of each partition found.
 #[async_trait]
@@ -161,7 +161,7 @@ impl ProvenLedger<'_> {
         };
         let checks = stream::iter(done).map(check);
         checks
-            .buffer_unordered(READ_BACK_AT_A_TIME)
+            .buffer_unordered(concurrent_read_backs().max(MIN_CONCURRENT_CHECKS))
             .try_collect()
             .await
     }

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_format::Class;
 use pitr_foundation::cluster::{Cluster, reachability};
+use pitr_proto::metapb::Store;
 use pitr_restore_worker::target::TargetError;
 use tokio::time::{Instant, sleep};
 
@@ -17,6 +19,8 @@ pub(super) const TARGET_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Elections and splits cause failures for less than this.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(15);
+/// How long the stores are not probed again. Less than [`STALLED_AFTER`], so that a survey is newer than the stall that it explains.
+const SURVEY_LIFETIME: Duration = Duration::from_secs(10);
 /// What to do about a store that is down.
 pub(super) const STORE_DOWN_REMEDY: &str = "start the store; if it is lost, remove it with `pd-ctl store delete ID` (add a store first if \
      fewer than `max-replicas` would remain), and wait until PD has moved its replicas";
@@ -37,6 +41,26 @@ pub(super) struct Stalls {
     failing: Mutex<BTreeMap<Bytes, Instant>>,
     /// The warnings so far, by store and cause.
     warnings: Mutex<BTreeMap<String, String>>,
+    /// The last survey, and when it began.
+    survey: tokio::sync::Mutex<Option<(Instant, Arc<Survey>)>>,
+}
+
+/// The stores of the target, and why some cannot be reached.
+#[derive(Default)]
+struct Survey {
+    stores: Vec<Store>,
+    unreachable: BTreeMap<u64, String>,
+}
+
+impl Survey {
+    async fn of(cluster: &Cluster) -> Self {
+        let stores = cluster.tikv_stores().await.unwrap_or_default();
+        let unreachable = reachability::find_unreachable(&stores).await;
+        Survey {
+            stores,
+            unreachable,
+        }
+    }
 }
 
 impl Stalls {
@@ -90,9 +114,28 @@ impl Stalls {
         is_due
     }
 
+    /// Returns a recent survey, or else the `new` one. One store that is down stalls hundreds of ranges, which must not each connect
+    /// to every store.
+    async fn recent_survey(&self, new: impl Future<Output = Survey>) -> Arc<Survey> {
+        // Taken before the lock, so that those who wait for a slow survey share it.
+        let asked_at = Instant::now();
+        let mut last = self.survey.lock().await;
+        if let Some((began, survey)) = &*last
+            && asked_at < *began + SURVEY_LIFETIME
+        {
+            return Arc::clone(survey);
+        }
+
+        let began = Instant::now();
+        let survey = Arc::new(new.await);
+        *last = Some((began, Arc::clone(&survey)));
+        survey
+    }
+
     /// Finds the cause of a lasting error, and warns of it.
     pub async fn diagnose(&self, cluster: &Cluster, error: &str) {
-        let stores = cluster.tikv_stores().await.unwrap_or_default();
+        let survey = self.recent_survey(Survey::of(cluster)).await;
+        let (stores, unreachable) = (&survey.stores, &survey.unreachable);
         let name = |id: Option<u64>| match stores.iter().find(|store| Some(store.id) == id) {
             Some(store) => format!("store {} at {}", store.id, store.address),
             None => "the target".to_owned(),
@@ -111,8 +154,7 @@ impl Stalls {
                 "free space on its disk, or enlarge it",
             );
         }
-        let unreachable = reachability::find_unreachable(&stores).await;
-        for (id, why) in &unreachable {
+        for (id, why) in unreachable {
             warn(Some(*id), UNREACHABLE, why, STORE_DOWN_REMEDY);
         }
         if unreachable.is_empty() {
@@ -168,7 +210,27 @@ fn store_in(message: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
+    use futures::future::join_all;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_ranges_share_one_survey_of_the_stores() {
+        let (stalls, surveys) = (Stalls::default(), &Cell::new(0));
+        let survey = move || async move {
+            surveys.set(surveys.get() + 1);
+            sleep(RETRY_INTERVAL).await;
+            Survey::default()
+        };
+
+        for expected in [1, 2] {
+            join_all((0..500).map(|_| stalls.recent_survey(survey()))).await;
+            assert_eq!(surveys.get(), expected);
+            sleep(STALLED_AFTER).await;
+        }
+    }
 
     #[test]
     fn a_full_store_is_recognized_in_every_form() {

@@ -33,7 +33,7 @@ use super::checks;
 use super::registration::Registration;
 use super::scheduling::PausedScheduling;
 use super::snapshot_fetch::SnapshotFetch;
-use super::spread_regions;
+use super::spread_regions::Spreader;
 use super::staging::{Staged, unreadable};
 use super::stalls::Stalls;
 use super::store_access::sst_meta;
@@ -69,6 +69,7 @@ pub struct ClusterTarget<'a> {
     import: ImportClient,
     registration: &'a Registration,
     options: TargetOptions<'a>,
+    pub(super) spreader: Spreader<'a>,
     looked_at: OnceCell<()>,
     scheduling: OnceCell<PausedScheduling>,
     refusal: OnceLock<Failure>,
@@ -88,6 +89,7 @@ impl<'a> ClusterTarget<'a> {
             import,
             registration,
             options,
+            spreader: Spreader::new(cluster),
             looked_at: OnceCell::new(),
             scheduling: OnceCell::new(),
             refusal: OnceLock::new(),
@@ -237,7 +239,7 @@ impl Target for ClusterTarget<'_> {
         // PD spreads regions also then, and does not move their leaders back meanwhile.
         let pause = || PausedScheduling::begin(self.cluster, ranges);
         self.scheduling.get_or_init(pause).await;
-        spread_regions::prepare(self.cluster, starts, own_ranges, even_ranges).await;
+        self.spreader.prepare(starts, own_ranges, even_ranges).await;
         Ok(())
     }
 

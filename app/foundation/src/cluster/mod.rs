@@ -34,6 +34,8 @@ const NOW_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Cluster {
     clients: Clients,
+    /// Shared, so that a caller that runs once per region or partition does not connect to the stores each time.
+    kv_client: KvClient,
     /// The metrics of its stores.
     pub metrics: StoreMetrics,
 }
@@ -41,8 +43,10 @@ pub struct Cluster {
 impl Cluster {
     /// Connects; fails with code 75 when nobody answers within some seconds.
     pub async fn connect(endpoints: &[String], security: &Security) -> Result<Self, Failure> {
+        let clients = Clients::connect(endpoints, security).await?;
         Ok(Cluster {
-            clients: Clients::connect(endpoints, security).await?,
+            kv_client: KvClient::new(clients.pd.clone()),
+            clients,
             metrics: StoreMetrics::new(security.clone()),
         })
     }
@@ -54,7 +58,7 @@ impl Cluster {
 
     /// A client for reads and transactions.
     pub fn kv(&self) -> KvClient {
-        KvClient::new(self.pd.clone())
+        self.kv_client.clone()
     }
 
     /// The regions that PD knows in these ranges.

@@ -221,7 +221,6 @@ impl Session<'_> {
         };
         let target = WorkerTarget {
             target: ClusterTarget::new(cluster, &registration, import, target_options),
-            cluster,
             command: &self.command,
             stores_fetch: start.stores_fetch,
             prepared: OnceCell::new(),

@@ -3,7 +3,6 @@
 use async_trait::async_trait;
 use bytes::Bytes;
 use pitr_format::{Class, EncodedRange};
-use pitr_foundation::cluster::Cluster;
 use pitr_proto::backup::File;
 use pitr_restore_worker::base::Base;
 use pitr_restore_worker::sst::SstFile;
@@ -13,14 +12,12 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::Connection;
 use super::protocol::Step;
-use crate::spread_regions;
 use crate::stalls::{RETRY_INTERVAL, TARGET_TIMEOUT};
 use crate::target::ClusterTarget;
 
 /// The cluster, which is changed only after the command has allowed it.
 pub(super) struct WorkerTarget<'a> {
     pub target: ClusterTarget<'a>,
-    pub cluster: &'a Cluster,
     pub command: &'a Connection,
     pub stores_fetch: bool,
     pub prepared: OnceCell<()>,
@@ -33,7 +30,7 @@ impl Target for WorkerTarget<'_> {
     async fn prepare(&self, starts: &[Bytes]) -> Result<(), TargetError> {
         // The first call is for the bounds of all partitions, which the command prepares. Later ones divide one partition.
         if self.prepared.initialized() {
-            spread_regions::prepare(self.cluster, starts, &[], &[]).await;
+            self.target.spreader.prepare(starts, &[], &[]).await;
         }
         self.prepared
             .get_or_init(|| self.command.ask(Step::Prepare))
