@@ -176,6 +176,7 @@ impl Copier {
             *self.deleted_before.lock(),
         );
         let deleted_before = delete_expired(timeline, period, None, known).await?;
+        Box::pin(findings::remove_expired(&self.transfer)).await?;
         *self.deleted_before.lock() = deleted_before;
         if deleted_before == known {
             return Ok(());
@@ -187,8 +188,7 @@ impl Copier {
                 storage.delete(&object.path).await?;
             }
         }
-
-        Box::pin(findings::remove_expired(&self.transfer)).await
+        Ok(())
     }
 
     /// The points in time that the copy alone can restore, by its own objects.

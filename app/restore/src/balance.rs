@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use pitr_cluster::pd::{PdError, Region};
+use pitr_cluster::pd::{PdError, Region, RegionListing};
 use pitr_format::EncodedRange;
 use pitr_foundation::cluster::{Cluster, pages};
-use pitr_proto::metapb::{Peer, PeerRole};
+use pitr_proto::metapb::PeerRole;
 use serde_json::{Value, json};
 
 /// Moves that are requested at a time.
@@ -22,13 +22,38 @@ struct Move {
     to: u64,
 }
 
+/// Which store leads a region, and which ones could. A million of these need far less memory than the regions.
+struct Leadership {
+    region: u64,
+    leader: Option<u64>,
+    voters: Vec<u64>,
+}
+
+impl Leadership {
+    fn of(region: &Region) -> Self {
+        let peers = region.meta.peers.iter();
+        let voters = peers.filter(|peer| peer.role == PeerRole::Voter as i32 && !peer.is_witness);
+        Leadership {
+            region: region.meta.id,
+            leader: region.leader.as_ref().map(|leader| leader.store_id),
+            voters: voters.map(|peer| peer.store_id).collect(),
+        }
+    }
+}
+
 /// Lets all stores lead equally many regions of these ranges: a leader proposes what is ingested, and answers whoever reads it.
 /// Returns the regions whose leader moves.
 pub(super) async fn leaders(
     cluster: &Cluster,
     ranges: &[EncodedRange],
 ) -> Result<Vec<u64>, PdError> {
-    let moves = leader_moves(&cluster.regions_in(ranges).await?);
+    let mut regions = Vec::new();
+    let mut listing = RegionListing::new(ranges.to_vec());
+    while let Some(page) = listing.next_page(&cluster.pd).await? {
+        regions.extend(page.regions.iter().map(Leadership::of));
+    }
+
+    let moves = leader_moves(&regions);
     let operator = |it: &Move| json!({ "name": "transfer-leader", "to_store_id": it.to });
     Ok(request(cluster, moves, operator).await)
 }
@@ -42,8 +67,19 @@ pub(super) async fn replicas(
     stores: &[u64],
 ) -> Result<Vec<u64>, PdError> {
     let starts: BTreeSet<_> = starts.iter().collect();
-    let mut regions = cluster.regions_in(ranges).await?;
-    regions.retain(|region| starts.contains(&region.meta.start_key));
+    let mut regions = Vec::new();
+    let mut listing = RegionListing::new(ranges.to_vec());
+    while let Some(mut page) = listing.next_page(&cluster.pd).await? {
+        page.regions
+            .retain(|it| starts.contains(&it.meta.start_key));
+        let is_replicated = page.regions.iter().any(|it| it.meta.peers.len() > 1);
+        regions.extend(page.regions);
+        // Nothing will move, so the rest need not be listed.
+        if is_replicated {
+            break;
+        }
+    }
+
     let operator = |it: &Move| json!({ "name": "transfer-peer", "from_store_id": it.from, "to_store_id": it.to });
     Ok(request(cluster, replica_moves(&regions, stores), operator).await)
 }
@@ -67,42 +103,33 @@ async fn request(cluster: &Cluster, moves: Vec<Move>, operator: fn(&Move) -> Val
 }
 
 /// The moves after which the stores lead equally many regions, as far as their replicas allow it.
-fn leader_moves(regions: &[Region]) -> Vec<Move> {
+fn leader_moves(regions: &[Leadership]) -> Vec<Move> {
     let mut led: BTreeMap<u64, u64> = BTreeMap::new();
     for region in regions {
-        for peer in voters(region) {
-            led.entry(peer.store_id).or_default();
+        for store in &region.voters {
+            led.entry(*store).or_default();
         }
-        if let Some(leader) = &region.leader {
-            *led.entry(leader.store_id).or_default() += 1;
+        if let Some(leader) = region.leader {
+            *led.entry(leader).or_default() += 1;
         }
     }
     let mut moves = Vec::new();
     for region in regions {
-        let Some(leader) = &region.leader else {
+        let fewest = region.voters.iter().copied().min_by_key(|store| led[store]);
+        let (Some(leader), Some(fewest)) = (region.leader, fewest) else {
             continue;
         };
-        let fewest = voters(region).min_by_key(|peer| led[&peer.store_id]);
-        let Some(fewest) = fewest.map(|peer| peer.store_id) else {
-            continue;
-        };
-        if led[&leader.store_id] > led[&fewest] + 1 {
-            *led.entry(leader.store_id).or_default() -= 1;
+        if led[&leader] > led[&fewest] + 1 {
+            *led.entry(leader).or_default() -= 1;
             *led.entry(fewest).or_default() += 1;
             moves.push(Move {
-                region: region.meta.id,
-                from: leader.store_id,
+                region: region.region,
+                from: leader,
                 to: fewest,
             });
         }
     }
     moves
-}
-
-/// The replicas that can lead a region.
-fn voters(region: &Region) -> impl Iterator<Item = &Peer> {
-    let peers = region.meta.peers.iter();
-    peers.filter(|peer| peer.role == PeerRole::Voter as i32 && !peer.is_witness)
 }
 
 /// The moves after which all stores hold equally many of the regions; none if some have several replicas.
@@ -136,7 +163,7 @@ fn replica_moves(regions: &[Region], stores: &[u64]) -> Vec<Move> {
 
 #[cfg(test)]
 mod tests {
-    use pitr_proto::metapb;
+    use pitr_proto::metapb::{self, Peer};
 
     use super::*;
 
@@ -158,11 +185,15 @@ mod tests {
         Region::new(meta, Some(peer(leader)))
     }
 
+    fn leader_moves_of(regions: &[Region]) -> Vec<Move> {
+        leader_moves(&regions.iter().map(Leadership::of).collect::<Vec<_>>())
+    }
+
     #[test]
     fn stores_lead_equally_many_regions() {
         let mut regions: Vec<_> = (0..60).map(|id| region(id, 1, &[4, 5])).collect();
         regions.extend((60..68).map(|id| region(id, 4, &[1, 5])));
-        for moved in leader_moves(&regions) {
+        for moved in leader_moves_of(&regions) {
             let region = &mut regions[moved.region as usize];
             region.leader = Some(peer(moved.to));
         }
@@ -173,7 +204,7 @@ mod tests {
             led.count()
         });
         assert_eq!(led.into_iter().collect::<BTreeSet<_>>(), [22, 23].into());
-        assert_eq!(leader_moves(&regions), []);
+        assert_eq!(leader_moves_of(&regions), []);
     }
 
     #[test]
@@ -182,8 +213,8 @@ mod tests {
         for region in &mut regions {
             region.meta.peers[1].role = PeerRole::Learner as i32;
         }
-        assert_eq!(leader_moves(&regions), []);
-        assert_eq!(leader_moves(&[region(1, 1, &[]), region(2, 1, &[])]), []);
+        assert_eq!(leader_moves_of(&regions), []);
+        assert_eq!(leader_moves_of(&[region(1, 1, &[]), region(2, 1, &[])]), []);
     }
 
     #[test]

@@ -3,14 +3,17 @@
 //! behind every read), without a log, which would not have what is ingested, and truly empty: a
 //! delete that is newer than the restored ts would hide what is put under it.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
-use pitr_cluster::kv::{Leftover, LeftoverKind};
+use pitr_cluster::kv::{KvError, Leftover, LeftoverKind, RegionVisit, Visited};
+use pitr_cluster::pd::{Region, RegionListing};
 use pitr_cluster::tasks::imports;
 use pitr_failure::{Code, Failure};
 use pitr_format::write_cf::WriteType;
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::{Cluster, reachability};
+use pitr_proto::metapb;
 use pitr_timeline::time_gate::Limit;
 use tokio::time::sleep;
 
@@ -24,11 +27,15 @@ const RECONNECTS: u32 = 3;
 /// Refuses a target in which a replica of these ranges is unreachable: every replica needs each file before it is ingested.
 pub async fn reachable(cluster: &Cluster, ranges: &[EncodedRange]) -> Result<(), Failure> {
     let mut stores = cluster.tikv_stores().await?;
-    let regions = cluster.regions_in(ranges).await?;
-    let peers = regions.iter().flat_map(|region| &region.meta.peers);
-    let needed: BTreeSet<_> = peers.map(|peer| peer.store_id).collect();
-    stores.retain(|store| needed.contains(&store.id));
     let mut unreachable = reachability::find_unreachable(&stores).await;
+    // Every worker calls this, so the regions are listed only if the result depends on them.
+    if unreachable.is_empty() {
+        return Ok(());
+    }
+
+    let needed = region_of_each_store(cluster, ranges).await?;
+    stores.retain(|store| needed.contains_key(&store.id));
+    unreachable.retain(|store_id, _| needed.contains_key(store_id));
     for _ in 0..RECONNECTS {
         if unreachable.is_empty() {
             break;
@@ -43,6 +50,24 @@ pub async fn reachable(cluster: &Cluster, ranges: &[EncodedRange]) -> Result<(),
     Err(refused(Code::ClusterUnreachable, what)
         .at(place)
         .action(format!("{STORE_DOWN_REMEDY}. Then run the command again")))
+}
+
+/// Returns the stores that have a replica of these ranges, each with the first such region.
+pub(super) async fn region_of_each_store(
+    cluster: &Cluster,
+    ranges: &[EncodedRange],
+) -> Result<BTreeMap<u64, metapb::Region>, Failure> {
+    let mut found = BTreeMap::new();
+    let mut listing = RegionListing::new(ranges.to_vec());
+    while let Some(page) = listing.next_page(&cluster.pd).await? {
+        for region in &page.regions {
+            for peer in &region.meta.peers {
+                let store = found.entry(peer.store_id);
+                store.or_insert_with(|| region.meta.clone());
+            }
+        }
+    }
+    Ok(found)
 }
 
 /// Refuses a target that must not be written to. Others may work on the restore of `subject`, which has begun if `is_resumed`.
@@ -98,14 +123,52 @@ pub(crate) async fn ahead_of(cluster: &Cluster, restored: Ts) -> Result<(), Fail
 
 /// Refuses a target in which transactions left anything, whether a read shows it or not.
 pub async fn empty(cluster: &Cluster, ranges: &[EncodedRange]) -> Result<(), Failure> {
-    let client = cluster.kv();
-    for (start, end) in ranges.iter().filter_map(EncodedRange::user_keys) {
-        if let Some(leftover) = client.leftover(start, end).await? {
+    let (mut unsearched, mut first) = (ranges.to_vec(), None);
+    // Regions respond in any order. The keys before a result are searched too, so that the error always names the same one.
+    while !unsearched.is_empty() {
+        let mut visit = RegionVisit::new(unsearched);
+        let Some((part, leftover)) = any_leftover(cluster, &mut visit).await? else {
+            break;
+        };
+        first = Some(leftover);
+        unsearched = visit.remaining();
+        unsearched.retain(|range| range.start < part.start);
+    }
+
+    match first {
+        None => Ok(()),
+        Some(leftover) => {
             let what = "the target is not empty";
-            return Err(refused(Code::TargetNotEmpty, what).at(describe(&leftover)));
+            Err(refused(Code::TargetNotEmpty, what).at(describe(&leftover)))
         }
     }
-    Ok(())
+}
+
+/// Continues a visit until a part of a region has a leftover.
+async fn any_leftover(
+    cluster: &Cluster,
+    visit: &mut RegionVisit,
+) -> Result<Option<(EncodedRange, Leftover)>, Failure> {
+    let client = &cluster.kv();
+    let search = move |_: Region, part: EncodedRange| async move {
+        let leftover = match part.user_keys() {
+            Some((start, end)) => client.leftover(start, end).await?,
+            None => None,
+        };
+        Ok::<_, KvError>(Visited::Done(leftover.map(|leftover| (part, leftover))))
+    };
+
+    let mut found = None;
+    let collect = |result: Option<(EncodedRange, Leftover)>| {
+        if result.is_none() {
+            return ControlFlow::Continue(());
+        }
+        found = result;
+        ControlFlow::Break(())
+    };
+
+    visit.run(&cluster.pd, "RawScan", search, collect).await?;
+    Ok(found)
 }
 
 fn describe(leftover: &Leftover) -> String {

@@ -1,6 +1,5 @@
 //! A storage from which the stores of a target fetch files themselves, with TiKV's `Download`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +20,8 @@ use pitr_storage::cloud::CloudAccess;
 use prost::Message;
 use tokio::time::timeout;
 use uuid::Uuid;
+
+use super::checks::region_of_each_store;
 
 /// How long a store may take for its first answer.
 const FIRST_ANSWER: Duration = Duration::from_secs(60);
@@ -154,12 +155,7 @@ impl StoreAccess {
         ranges: &[EncodedRange],
         probe: Probe<'_>,
     ) -> Result<Option<String>, Failure> {
-        let mut regions = BTreeMap::new();
-        for region in cluster.regions_in(ranges).await? {
-            for peer in &region.meta.peers {
-                regions.entry(peer.store_id).or_insert(region.meta.clone());
-            }
-        }
+        let regions = region_of_each_store(cluster, ranges).await?;
         let asked = regions.into_iter().map(async |(store_id, region)| {
             let meta = SstMeta {
                 cipher_iv: probe.iv.clone(),

@@ -730,17 +730,21 @@ fn lose_history_while_paused(world: &World) -> (Ts, Ts) {
     (reached, safe_point)
 }
 
-/// Asserts that the catalog has one gap with these times, and that a snapshot is due or taken.
-fn assert_gap_is_recorded(world: &World, lost_after: Ts, safe_point: Ts) {
+/// Returns where each gap in the catalog begins, and whether it reaches `safe_point`.
+fn recorded_gaps(world: &World, safe_point: Ts) -> Vec<(Ts, bool)> {
     let storage = pitr_storage::open_url(&world.archive.url()).unwrap();
     let opening = Archive::open(storage, Env::default());
     let archive = Runtime::new().unwrap().block_on(opening).unwrap();
     let findings = archive.catalog().findings().iter();
-    let gaps: Vec<_> = findings
+    findings
         .filter(|finding| finding.kind == FindingKind::HistoryLost)
         .map(|finding| (finding.from, finding.to >= safe_point))
-        .collect();
-    assert_eq!(gaps, [(lost_after, true)]);
+        .collect()
+}
+
+/// Asserts that the catalog has one gap with these times, and that a snapshot is due or taken.
+fn assert_gap_is_recorded(world: &World, lost_after: Ts, safe_point: Ts) {
+    assert_eq!(recorded_gaps(world, safe_point), [(lost_after, true)]);
 
     let is_due = !world.keys.list(SNAPSHOT_DUE).is_empty();
     assert!(is_due || world.archive.dir().join("bases").exists());
@@ -792,6 +796,33 @@ fn tikvs_own_log_that_an_operator_paused_continues_only_if_the_gap_is_accepted()
 
     wait_until_gap_report_ends(&world);
     raise_checkpoint(&world);
+    world.daemon.stop();
+}
+
+#[test]
+fn a_gap_report_that_outlived_its_coordinator_is_withdrawn_by_the_next() {
+    let mut world = World::start("");
+    let (reached, safe_point) = lose_history_while_paused(&world);
+    let report = world.keys.get(GAP_REPORT).unwrap();
+    world.daemon.stop();
+
+    // The state after a crash between moving the checkpoint and removing the report.
+    let resume = [
+        "log",
+        "resume",
+        "--task-name",
+        "t",
+        "--accept-gaps",
+        "--json",
+    ];
+    world.cluster.run(&resume).json();
+    world.keys.put(GAP_REPORT.to_owned(), report);
+
+    world.daemon = Sidecar::start_builtin(&world.cluster, "");
+    wait_until_gap_report_ends(&world);
+    assert!(world.global() >= Some(safe_point.get()));
+    // There may be a second gap, for the time that was not sealed yet.
+    assert!(recorded_gaps(&world, safe_point).contains(&(reached, true)));
     world.daemon.stop();
 }
 

@@ -18,10 +18,9 @@ use std::time::Duration;
 use pitr_capture::Clients;
 pub use pitr_capture::{members, task_state};
 use pitr_cluster::kv::KvClient;
-use pitr_cluster::pd::{PdError, Region};
 use pitr_cluster::tls::Security;
 use pitr_failure::Failure;
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::Ts;
 use tokio::time::timeout;
 
 use self::store_metrics::StoreMetrics;
@@ -59,15 +58,6 @@ impl Cluster {
     /// A client for reads and transactions.
     pub fn kv(&self) -> KvClient {
         self.kv_client.clone()
-    }
-
-    /// The regions that PD knows in these ranges.
-    pub async fn regions_in(&self, ranges: &[EncodedRange]) -> Result<Vec<Region>, PdError> {
-        let mut regions = Vec::new();
-        for range in ranges {
-            regions.extend(self.pd.regions_in(range).await?.0);
-        }
-        Ok(regions)
     }
 }
 
