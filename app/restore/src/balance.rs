@@ -86,10 +86,11 @@ pub(super) async fn replicas(
 
 /// Returns the regions for which PD has accepted the operator.
 async fn request(cluster: &Cluster, moves: Vec<Move>, operator: fn(&Move) -> Value) -> Vec<u64> {
+    let api = &pages::PdApi::new(cluster);
     let post = |wanted: Move| async move {
         let mut operator = operator(&wanted);
         operator["region_id"] = wanted.region.into();
-        match pages::post_to_pd(cluster, "/pd/api/v1/operators", &operator).await {
+        match api.post("/pd/api/v1/operators", &operator).await {
             Ok(_) => Some(wanted.region),
             Err(error) => {
                 tracing::debug!(%operator, error, "PD does not accept the move");

@@ -15,7 +15,7 @@ use flate2::bufread::MultiGzDecoder;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use pitr_cluster::net::normalize;
-use pitr_cluster::tls::Security;
+use pitr_cluster::tls::{Connector, Security};
 use pitr_failure::{Code, Failure};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -63,25 +63,47 @@ pub async fn get_from_pd<T: DeserializeOwned>(cluster: &Cluster, path: &str) -> 
     serde_json::from_slice(&page).ok()
 }
 
+/// Changes something through PD's API. Its requests share their connections.
+pub struct PdApi<'a> {
+    cluster: &'a Cluster,
+    client: Client<Connector, Body>,
+}
+
+impl<'a> PdApi<'a> {
+    /// Connects with the first request.
+    pub fn new(cluster: &'a Cluster) -> Self {
+        let client = http_client(cluster.pd.security());
+        PdApi { cluster, client }
+    }
+
+    /// Sends a JSON document.
+    pub async fn post(&self, path: &str, document: &Value) -> Result<Bytes, String> {
+        let request = Request::post(path).header(CONTENT_TYPE, "application/json");
+        self.send(request.body(document.to_string().into())).await
+    }
+
+    /// Any member of PD passes a request on to the leader.
+    async fn send(&self, request: axum::http::Result<Request<Body>>) -> Result<Bytes, String> {
+        let pd = &self.cluster.pd;
+        let address = pd.urls().into_iter().next().unwrap_or_default();
+        let answer = exchange(&self.client, LARGEST, pd.security(), &address, request);
+        limited(PATIENCE, answer).await
+    }
+}
+
 /// Sends a JSON document to PD's API.
 pub async fn post_to_pd(cluster: &Cluster, path: &str, document: &Value) -> Result<Bytes, String> {
-    let request = Request::post(path).header(CONTENT_TYPE, "application/json");
-    send_to_pd(cluster, request.body(document.to_string().into())).await
+    PdApi::new(cluster).post(path, document).await
 }
 
 /// Deletes what is at `path` of PD's API.
 pub async fn delete_in_pd(cluster: &Cluster, path: &str) -> Result<Bytes, String> {
-    send_to_pd(cluster, Request::delete(path).body(Body::empty())).await
+    let request = Request::delete(path).body(Body::empty());
+    PdApi::new(cluster).send(request).await
 }
 
-/// Any member of PD passes a request on to the leader.
-async fn send_to_pd(
-    cluster: &Cluster,
-    request: axum::http::Result<Request<Body>>,
-) -> Result<Bytes, String> {
-    let address = cluster.pd.urls().into_iter().next().unwrap_or_default();
-    let answer = exchange(LARGEST, cluster.pd.security(), &address, request);
-    limited(PATIENCE, answer).await
+fn http_client(security: &Security) -> Client<Connector, Body> {
+    Client::builder(TokioExecutor::new()).build(security.http(PATIENCE))
 }
 
 async fn get_up_to(
@@ -96,7 +118,12 @@ async fn get_up_to(
     let request = Request::get(path)
         .header(ACCEPT_ENCODING, "gzip")
         .body(Body::empty());
-    limited(limit, exchange(largest, security, address, request)).await
+    let client = http_client(security);
+    limited(
+        limit,
+        exchange(&client, largest, security, address, request),
+    )
+    .await
 }
 
 async fn limited<F>(limit: Duration, answer: F) -> Result<Bytes, String>
@@ -108,6 +135,7 @@ where
 }
 
 async fn exchange(
+    client: &Client<Connector, Body>,
     largest: usize,
     security: &Security,
     address: &str,
@@ -117,7 +145,6 @@ async fn exchange(
     let mut request = request.map_err(|error| error.to_string())?;
     let url = format!("{host}{}", request.uri());
     *request.uri_mut() = url.parse().map_err(|error: InvalidUri| error.to_string())?;
-    let client = Client::builder(TokioExecutor::new()).build(security.http(PATIENCE));
     let answer = client.request(request).await;
     let answer = answer.map_err(|error| pitr_failure::chain(&error))?;
     if answer.status() != StatusCode::OK {
