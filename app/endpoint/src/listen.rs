@@ -16,6 +16,16 @@ pub fn serve_grpc(
     security: &Security,
     listener: TcpListener,
 ) -> BoxFuture<'static, Result<(), String>> {
+    serve_with(Server::builder(), routes, security, listener)
+}
+
+/// The same with other settings of the server.
+pub fn serve_with(
+    mut server: Server,
+    routes: Routes,
+    security: &Security,
+    listener: TcpListener,
+) -> BoxFuture<'static, Result<(), String>> {
     let security = security.clone();
     Box::pin(async move {
         let listener = tokio::net::TcpListener::from_std(listener).map_err(|e| e.to_string())?;
@@ -23,8 +33,8 @@ pub fn serve_grpc(
             let (stream, _) = listener.accept().await;
             Some((Ok::<_, std::io::Error>(stream), listener))
         });
-        let server = Server::builder().add_routes(routes);
-        let ended = server.serve_with_incoming(incoming).await;
+        let router = server.add_routes(routes);
+        let ended = router.serve_with_incoming(incoming).await;
         ended.map_err(|e| e.to_string())
     })
 }

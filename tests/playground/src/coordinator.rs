@@ -6,16 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use pitr_cluster::tls::Security;
-use pitr_endpoint::listen::{reachable, serve_grpc};
+use pitr_endpoint::listen::{reachable, serve_with};
 use pitr_endpoint::pd::routes::routes;
 use pitr_format::Ts;
 use pitr_proto::metapb;
+use tonic::transport::Server;
 
 use crate::config::{PlaygroundConfig, StartError};
 use crate::etcd::service::EtcdService;
 use crate::etcd::store::EtcdStore;
 use crate::pd::clock::Clock;
 use crate::pd::gc_calls::GcCalls;
+use crate::pd::http_api::with_http_api;
 use crate::pd::service::PdService;
 use crate::pd::state::{StateError, StateFile};
 use crate::pd::topology::Topology;
@@ -143,12 +145,14 @@ impl OwnPd {
         let pd = PdService::new(
             self.state.clone(),
             self.oracle.clone(),
-            topology,
+            topology.clone(),
             self.clock.clone(),
             format!("{}://{}", self.security.scheme(), reachable(self.addr)),
             self.gc_states.then_some(&GcCalls),
         );
-        serve_grpc(routes(pd, &self.etcd), &self.security, listener)
+        let services = with_http_api(routes(pd, &self.etcd), topology);
+        let server = Server::builder().accept_http1(true);
+        serve_with(server, services, &self.security, listener)
             .await
             .map_err(|e| format!("PD: {e}"))
     }

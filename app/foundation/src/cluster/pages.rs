@@ -31,6 +31,8 @@ const LARGEST: usize = 1 << 20;
 const LARGEST_METRICS: usize = 64 << 20;
 /// An overloaded store renders them slowly, and a seal proves nothing without them.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The size and time limits for a list of regions, each of which takes about 550 bytes.
+const REGION_LIST_LIMITS: (usize, Duration) = (128 << 20, Duration::from_secs(30));
 
 /// Asks the sidecar at `address` (`host:port`) for its page.
 pub async fn status<T: DeserializeOwned>(security: &Security, address: &str) -> Result<T, Failure> {
@@ -89,6 +91,12 @@ impl<'a> PdApi<'a> {
         let answer = exchange(&self.client, LARGEST, pd.security(), &address, request);
         limited(PATIENCE, answer).await
     }
+}
+
+/// A page of PD's API that lists regions; else why there is none.
+pub async fn region_list(cluster: &Cluster, path: &str) -> Result<Bytes, String> {
+    let address = cluster.pd.urls().into_iter().next().unwrap_or_default();
+    get_up_to(REGION_LIST_LIMITS, cluster.pd.security(), &address, path).await
 }
 
 /// Sends a JSON document to PD's API.

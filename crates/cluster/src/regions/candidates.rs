@@ -4,6 +4,7 @@
 //! on its way. `epoch.version`, which both raise, decides: a region is taken only if it is newer
 //! than everything tracked in its range. Source: pingcap/ticdc `logservice/logpuller/regionlock`.
 
+use bytes::Bytes;
 use pitr_format::EncodedRange;
 use pitr_proto::metapb;
 use tokio::time::Instant;
@@ -30,7 +31,7 @@ impl Core {
         }
     }
 
-    fn take(&mut self, region: metapb::Region, range: EncodedRange) {
+    fn take(&mut self, mut region: metapb::Region, range: EncodedRange) {
         let overlaps = |other: &EncodedRange| other.intersect(&range).is_some();
         if !self.wanted.iter().any(overlaps) || self.lost.iter().any(overlaps) {
             return;
@@ -54,7 +55,11 @@ impl Core {
             self.actions.push_back(Action::Unsubscribe(sub));
             self.end(sub, EndReason::new(EndKind::EpochNotMatch, text));
         }
-        self.ready.insert(range, region);
+
+        // Keys from the change stream share the buffer of their message, which they would retain for as long as the region is tracked.
+        region.start_key = Bytes::copy_from_slice(&region.start_key);
+        region.end_key = Bytes::copy_from_slice(&region.end_key);
+        self.ready.insert(range_of(&region), region);
     }
 }
 

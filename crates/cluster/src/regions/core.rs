@@ -10,8 +10,9 @@ use pitr_proto::metapb;
 use tokio::time::Instant;
 
 use super::held::HeldRanges;
-use super::hints::Hint;
+use super::hints::{Hint, HintQueue};
 use super::index::RangeIndex;
+use super::listing_schedule::ListingSchedule;
 use super::penalty::Penalties;
 use super::rewrites::Rewrites;
 use super::scans::Scans;
@@ -38,16 +39,21 @@ const PD_ANSWERED: Duration = Duration::from_secs(30);
 /// more and PD is asked.
 const TRUSTED_HINTS: u32 = 3;
 
-/// Hints that are followed within a second; the coordinator may ask for every region of a task that has just begun.
-const HINTS: usize = 64;
+/// While more regions wait for a scan, hints are not queued: the coordinator asks for each of these, and they are known already.
+const SCAN_BACKLOG: usize = 1024;
 /// Regions that were tracked, and whose new leader is not known yet.
 const LEFT: usize = 1 << 17;
 
 /// What the shell has to do.
 #[derive(Debug)]
 pub(super) enum Action {
-    /// Ask PD for the regions of a range and for the GC safe point; answer with `on_loaded`.
+    /// Ask PD for the regions of a range and for the GC safe point; answer with `on_loaded` or `on_too_large`.
     Load(EncodedRange),
+    /// Ask PD for the regions that have a peer on the store; answer with `on_listed`.
+    List {
+        /// Whether all regions of the task may be listed if PD does not return those of the store.
+        may_scan: bool,
+    },
     /// Ask PD for one region and for the GC safe point; answer with `on_hinted`.
     LoadRegion(u64),
     /// Ask PD for the GC safe point; answer with `on_safe_point`.
@@ -74,6 +80,14 @@ pub(super) struct Loaded {
     /// What PD could not tell at the moment.
     pub rest: Option<EncodedRange>,
     pub safe_point: Ts,
+}
+
+/// Answer to [`Action::List`].
+#[derive(Debug)]
+pub(super) struct Listed {
+    pub loaded: Loaded,
+    /// Regions that PD sent, including those that were filtered out.
+    pub received: usize,
 }
 
 /// PD did not answer.
@@ -122,8 +136,7 @@ pub(super) struct Core {
     region_ids: BTreeSet<u64>,
     /// Regions that were tracked and are no longer: whoever leads them now is told.
     left: BTreeSet<u64>,
-    /// Hints that were followed in the second that began then.
-    hinted: (Instant, usize),
+    hinted: HintQueue,
     scans: Scans,
     next_sub: u64,
     /// Regions that wait for the window.
@@ -134,6 +147,8 @@ pub(super) struct Core {
     pub penalties: Penalties,
     pub lost: Vec<EncodedRange>,
     audit_due: Instant,
+    /// Set once the task has turned out to be large. From then on, an audit lists the regions of the store.
+    listings: Option<ListingSchedule>,
     pd_answered: Instant,
     pub stalls: Stalls,
     pub rewrites: Rewrites,
@@ -178,7 +193,7 @@ impl Core {
             tracked: RangeIndex::new(),
             region_ids: BTreeSet::new(),
             left: BTreeSet::new(),
-            hinted: (now, 0),
+            hinted: HintQueue::new(now),
             scans: Scans::new(now),
             next_sub: options.first_sub,
             ready: RangeIndex::new(),
@@ -187,6 +202,7 @@ impl Core {
             penalties: Penalties::default(),
             lost: Vec::new(),
             audit_due: now,
+            listings: None,
             pd_answered: now,
             stalls: Stalls::new(now),
             blocked_polls: BTreeMap::new(),
@@ -208,11 +224,10 @@ impl Core {
         if self.failed {
             return;
         }
-        if now >= self.audit_due {
-            self.audit_due = now + self.until_next_audit();
-            self.told = 0;
-            self.audit_at(now);
+        if self.next_audit().is_some_and(|due| now >= due) {
+            self.start_audit(now);
         }
+        self.follow_hints(now);
         while self.loads < LOADS {
             let due = self.pending.iter().position(|(_, due)| *due <= now);
             let Some(at) = due else { break };
@@ -254,17 +269,18 @@ impl Core {
     }
 
     /// When `tick` has something to do again, if nothing else happens.
-    pub fn next_wake(&self) -> Instant {
-        let mut wake = self.audit_due;
-        if self.loads < LOADS {
-            let dues = self.pending.iter().map(|(_, due)| *due);
-            wake = dues.fold(wake, Instant::min);
-        }
-        if !self.reading && !self.unverified.is_empty() {
-            wake = wake.min(self.read_due);
-        }
-        let checks = [self.stalls.next_wake(), self.scans.next_wake()];
-        checks.into_iter().flatten().fold(wake, Instant::min)
+    pub fn next_wake(&self) -> Option<Instant> {
+        let loads = self.pending.iter().map(|(_, due)| *due);
+        let must_read = !self.reading && !self.unverified.is_empty();
+        let wakes = [
+            self.next_audit(),
+            loads.min().filter(|_| self.loads < LOADS),
+            must_read.then_some(self.read_due),
+            self.hinted.next_wake(),
+            self.stalls.next_wake(),
+            self.scans.next_wake(),
+        ];
+        wakes.into_iter().flatten().min()
     }
 
     pub fn stats(&self) -> TrackerStats {
@@ -291,18 +307,33 @@ impl Core {
         pace.max(QUICK_AUDIT).min(self.audit_interval)
     }
 
-    fn audit_at(&mut self, due: Instant) {
-        let ranges: Vec<_> = if self.wanted.len() <= AUDIT_RANGES {
-            self.wanted.to_vec()
-        } else {
-            let start = self.wanted.first().map(|r| r.start.clone());
-            let end = self.wanted.last().map(|r| r.end.clone());
-            vec![EncodedRange::new(
-                start.unwrap_or_default(),
-                end.unwrap_or_default(),
-            )]
+    /// `None` while a listing runs.
+    fn next_audit(&self) -> Option<Instant> {
+        match &self.listings {
+            Some(listings) => listings.next_start(self.audit_due),
+            None => Some(self.audit_due),
+        }
+    }
+
+    fn start_audit(&mut self, now: Instant) {
+        let Some(listings) = &mut self.listings else {
+            self.audit_due = now + self.until_next_audit();
+            self.told = 0;
+            return self.audit_at(now);
         };
-        for range in ranges {
+
+        listings.start(now);
+        let may_scan = listings.may_scan();
+        self.actions.push_back(Action::List { may_scan });
+        self.audit_due = now + self.audit_interval;
+    }
+
+    fn audit_at(&mut self, due: Instant) {
+        if self.listings.is_some() {
+            self.audit_due = self.audit_due.min(due);
+            return;
+        }
+        for range in audit_ranges(&self.wanted) {
             self.load_at(range, due);
         }
     }
@@ -594,9 +625,48 @@ impl Core {
                 return self.load_at(range, now + RELOAD);
             }
         };
+        self.told += loaded.regions.len();
+        self.apply(loaded, now);
+    }
+
+    /// The range of a load has too many regions for each sidecar to list them.
+    pub fn on_too_large(&mut self, now: Instant) {
+        self.loads -= 1;
+        self.pd_answered = now;
+
+        let seed = self.store_id;
+        self.listings
+            .get_or_insert_with(|| ListingSchedule::new(seed, now));
+        self.audit_at(now);
+    }
+
+    pub fn on_listed(&mut self, answer: Result<Listed, LoadFailed>, now: Instant) {
+        if let Ok(listed) = &answer {
+            self.told = listed.received;
+        }
+        let interval = self.until_next_audit();
+        let Some(listings) = &mut self.listings else {
+            return;
+        };
+
+        match answer {
+            Ok(listed) => {
+                let next = listings.succeed(listed.received, interval, now);
+                self.audit_at(next);
+                self.apply(listed.loaded, now);
+            }
+            Err(failed) if failed.permanent => self.fail(failed.text),
+            Err(failed) => {
+                tracing::warn!(error = %failed.text, "cannot list the regions of the store, trying again");
+                listings.fail(now);
+                self.audit_at(now);
+            }
+        }
+    }
+
+    fn apply(&mut self, loaded: Loaded, now: Instant) {
         self.pd_answered = now;
         self.safe_point = self.safe_point.max(loaded.safe_point);
-        self.told += loaded.regions.len();
         if let Some(rest) = loaded.rest {
             self.load_at(rest, now + RELOAD);
         }
@@ -621,9 +691,10 @@ impl Core {
         }
     }
 
-    /// Follows a hint, unless there are very many: then the next audit finds what they tell.
+    /// Queues a hint. If there are very many, an audit is cheaper than following them.
     pub fn on_hint(&mut self, hint: Hint, now: Instant) {
         let region_id = match hint {
+            Hint::LookAtAll if self.listings.is_some() => return,
             Hint::LookAtAll => return self.audit_at(now),
             Hint::Leads {
                 store_id,
@@ -631,12 +702,22 @@ impl Core {
             } if store_id == self.store_id && !self.region_ids.contains(&region_id) => region_id,
             Hint::Leads { .. } => return,
         };
-        if now.saturating_duration_since(self.hinted.0) >= Duration::from_secs(1) {
-            self.hinted = (now, 0);
+
+        self.hinted.push(region_id);
+        if self.hinted.is_full() {
+            self.hinted.clear();
+            self.audit_at(now);
         }
-        if self.hinted.1 < HINTS {
-            self.hinted.1 += 1;
-            self.actions.push_back(Action::LoadRegion(region_id));
+    }
+
+    fn follow_hints(&mut self, now: Instant) {
+        while let Some(id) = self.hinted.pop(now) {
+            if !self.region_ids.contains(&id) {
+                self.actions.push_back(Action::LoadRegion(id));
+            }
+        }
+        if self.ready.len() > SCAN_BACKLOG {
+            self.hinted.clear();
         }
     }
 
@@ -732,8 +813,21 @@ impl Core {
     }
 }
 
+/// The ranges that an audit lists for a task.
+fn audit_ranges(wanted: &[EncodedRange]) -> Vec<EncodedRange> {
+    match wanted {
+        [first, .., last] if wanted.len() > AUDIT_RANGES => {
+            vec![EncodedRange::new(first.start.clone(), last.end.clone())]
+        }
+        _ => wanted.to_vec(),
+    }
+}
+
 #[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+mod listing_tests;
 
 #[cfg(test)]
 mod model_tests;

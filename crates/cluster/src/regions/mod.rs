@@ -12,6 +12,8 @@ mod core;
 mod held;
 mod hints;
 mod index;
+mod listing_schedule;
+mod lookup;
 mod penalty;
 mod rewrites;
 mod scans;
@@ -27,6 +29,7 @@ use pitr_format::{EncodedRange, RecordBatch, Ts, r_keys};
 use pitr_proto::metapb;
 
 pub use hints::{Hint, Hints};
+pub use lookup::StoreRegionsFn;
 pub(crate) use stalls::STALL;
 pub use tracker::RegionTracker;
 

@@ -5,18 +5,19 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use pitr_format::{Class, EncodedRange, Ts};
+use pitr_format::{EncodedRange, Ts};
 use tokio::sync::{broadcast, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Duration, Instant, sleep_until, timeout};
 
-use super::core::{Action, Core, LoadFailed, Loaded};
+use super::core::{Action, Core, Listed, LoadFailed, Loaded};
 use super::hints::{Hint, Hints};
+use super::lookup::{StoreRegionsFn, failed, list, load, load_region};
 use super::stalls::{Looked, STALL};
 use super::{Holder, TrackerEvent, TrackerOptions, TrackerStats};
 use crate::cdc::{Address, CdcClient, CdcError, CdcEvents, CdcStats, EndReason, SubId};
 use crate::kv::{KvClient, KvError, LockMode, resolve_locks};
-use crate::pd::{PdClient, PdError};
+use crate::pd::PdClient;
 use crate::poll::{Poller, column_changes};
 use crate::stores::StoreChannels;
 
@@ -33,6 +34,7 @@ pub struct RegionTracker {
     poller: Poller,
     column_changes: mpsc::Receiver<column_changes::Reading>,
     core: Core,
+    store_regions: Option<StoreRegionsFn>,
     answers: JoinSet<Answer>,
     /// Held so that the inbox stays open.
     _hints: Hints,
@@ -41,6 +43,8 @@ pub struct RegionTracker {
 
 enum Answer {
     Loaded(EncodedRange, Result<Loaded, LoadFailed>),
+    TooLarge,
+    Listed(Result<Listed, LoadFailed>),
     Hinted(Result<Loaded, LoadFailed>),
     SafePoint(Result<Ts, LoadFailed>),
     Looked(SubId, Ts, Looked),
@@ -63,6 +67,7 @@ impl RegionTracker {
         }
         RegionTracker {
             core,
+            store_regions: None,
             column_changes,
             poller: Poller::new(
                 stores.clone(),
@@ -80,6 +85,12 @@ impl RegionTracker {
         }
     }
 
+    /// Sets where the audits of a large task get the regions of the store. Without this, they list all regions of the task.
+    pub fn with_store_regions(mut self, store_regions: StoreRegionsFn) -> Self {
+        self.store_regions = Some(store_regions);
+        self
+    }
+
     /// The next event. `None` after [`TrackerEvent::Failed`]. Cancel-safe.
     pub async fn next_event(&mut self) -> Option<TrackerEvent> {
         loop {
@@ -91,6 +102,7 @@ impl RegionTracker {
             if self.core.failed {
                 return None;
             }
+            let wake = self.core.next_wake();
             tokio::select! {
                 event = self.stream.next() => {
                     self.core.on_cdc(event?, Instant::now());
@@ -105,6 +117,8 @@ impl RegionTracker {
                     Ok(Answer::Loaded(range, answer)) => {
                         self.core.on_loaded(range, answer, Instant::now());
                     }
+                    Ok(Answer::TooLarge) => self.core.on_too_large(Instant::now()),
+                    Ok(Answer::Listed(answer)) => self.core.on_listed(answer, Instant::now()),
                     Ok(Answer::Hinted(answer)) => self.core.on_hinted(answer, Instant::now()),
                     Ok(Answer::SafePoint(answer)) => {
                         self.core.on_safe_point(answer, Instant::now());
@@ -115,9 +129,13 @@ impl RegionTracker {
                     // Only a runtime that shuts down ends these tasks early.
                     Err(_) => return None,
                 },
-                // Those that were dropped are found by the next audit.
-                Ok(hint) = self.hinted.recv() => self.core.on_hint(hint, Instant::now()),
-                () = sleep_until(self.core.next_wake()) => {}
+                // Those that were dropped are found by the next audit; the rest must be read without delay.
+                hint = self.hinted.recv() => {
+                    if let Ok(hint) = hint {
+                        self.core.on_hint(hint, Instant::now());
+                    }
+                }
+                () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
             }
         }
     }
@@ -157,8 +175,19 @@ impl RegionTracker {
                 Action::Load(range) => {
                     let pd = self.pd.clone();
                     self.answers.spawn(async move {
-                        let answer = load(&pd, &range).await.map_err(failed);
-                        Answer::Loaded(range, answer)
+                        match load(&pd, &range).await.transpose() {
+                            Some(answer) => Answer::Loaded(range, answer.map_err(failed)),
+                            None => Answer::TooLarge,
+                        }
+                    });
+                }
+                Action::List { may_scan } => {
+                    let pd = self.pd.clone();
+                    let source = self.store_regions.clone();
+                    let store_id = self.core.store_id;
+                    let wanted = self.core.wanted.clone();
+                    self.answers.spawn(async move {
+                        Answer::Listed(list(&pd, source, store_id, &wanted, may_scan).await)
                     });
                 }
                 Action::LoadRegion(id) => {
@@ -227,25 +256,6 @@ fn address(pd: Arc<PdClient>, options: &TrackerOptions) -> Address {
     })
 }
 
-/// The safe point is read last, right before the registers.
-async fn load(pd: &PdClient, range: &EncodedRange) -> Result<Loaded, PdError> {
-    let (regions, rest) = pd.regions_in(range).await?;
-    Ok(Loaded {
-        regions,
-        rest,
-        safe_point: pd.gc_safe_point().await?,
-    })
-}
-
-async fn load_region(pd: &PdClient, id: u64) -> Result<Loaded, PdError> {
-    let region = pd.region_by_id(id).await?;
-    Ok(Loaded {
-        regions: vec![region],
-        rest: None,
-        safe_point: pd.gc_safe_point().await?,
-    })
-}
-
 /// Resolves what holds a range back that stands at `resolved`, up to a little above it and never
 /// above PD's time.
 async fn look(
@@ -260,11 +270,4 @@ async fn look(
     }
     let report = resolve_locks(stores, range, behind, LockMode::LeaveAlive).await?;
     Ok(Looked::Locks(report, now))
-}
-
-fn failed(error: PdError) -> LoadFailed {
-    LoadFailed {
-        permanent: error.class() == Class::Permanent,
-        text: error.to_string(),
-    }
 }

@@ -201,7 +201,13 @@ impl Pd for Member {
             region.intersect(&range).is_some()
         };
         let regions = self.shared.regions.lock();
-        let regions = regions.iter().filter(inside).take(2);
+        // Short pages exercise the paging, but would make a test with many regions slow.
+        let page = if regions.len() > 1000 {
+            request.limit as usize
+        } else {
+            2
+        };
+        let regions = regions.iter().filter(inside).take(page);
         Ok(Response::new(ScanRegionsResponse {
             header: self.header()?,
             regions: regions

@@ -2,10 +2,12 @@
 //! tells, from the first scan to a store that moved.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use pitr_cluster::pd::Region;
 use pitr_cluster::regions::{RegionTracker, TrackerEvent, TrackerOptions};
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_proto::metapb::{self, Peer, RegionEpoch};
@@ -159,6 +161,42 @@ async fn a_region_that_becomes_led_here_is_taken_by_the_next_audit_and_another_o
     }
     // Who leads is the store's own word: the stream of region 4 ends when the store says so.
     assert!(!seen.iter().any(|event| event.starts_with("1 NotLeader")));
+}
+
+/// More regions than a tracker lists. Only the last one has a peer on the store.
+fn many_regions() -> Vec<metapb::Region> {
+    let bound = |at: u64| format!("{at:04}");
+    let mut regions = vec![region(1, "", &bound(1), 8)];
+    regions.extend((1..1030).map(|at| region(at + 1, &bound(at), &bound(at + 1), 8)));
+    regions.push(region(2000, &bound(1030), "", OWN));
+    regions
+}
+
+#[tokio::test]
+async fn a_large_task_takes_its_regions_from_the_list_of_the_store() {
+    let mut world = World::start(many_regions()).await;
+    // A listing of all regions would find region 2000 instead.
+    world.tracker = world.tracker.with_store_regions(Arc::new(|store_id: u64| {
+        let meta = region(3000, "1030", "", store_id);
+        let leader = meta.peers.first().copied();
+        async move { Ok::<_, String>(vec![Region::new(meta, leader)]) }.boxed()
+    }));
+
+    assert_eq!(world.next().await, "1 region 3000 from 200");
+}
+
+#[tokio::test]
+async fn a_large_task_is_listed_completely_after_three_failures_of_that_list() {
+    let mut world = World::start(many_regions()).await;
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counted = requests.clone();
+    world.tracker = world.tracker.with_store_regions(Arc::new(move |_: u64| {
+        counted.fetch_add(1, Ordering::SeqCst);
+        async { Err::<Vec<Region>, _>("status 404".to_owned()) }.boxed()
+    }));
+
+    assert_eq!(world.next().await, "1 region 2000 from 200");
+    assert_eq!(requests.load(Ordering::SeqCst), 3);
 }
 
 #[tokio::test]

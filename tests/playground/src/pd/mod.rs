@@ -2,5 +2,6 @@
 
 pub(crate) mod gc_calls;
 pub mod gc_states;
+pub(crate) mod http_api;
 
 pub use pitr_endpoint::pd::*;

@@ -19,17 +19,15 @@ use tokio::time::{Instant, sleep};
 
 use super::Capture;
 use super::br_restores::BrRestores;
+use super::ended_sidecars::{EndedSidecars, notify_leaders};
 use super::pump::Pump;
 use super::store_adoption::{Seen, StoreAdoption};
+use super::store_regions::StoreRegions;
 use crate::serve::reporting::checkpoint_blockers::{CheckpointBlockers, Located};
 use crate::serve::reporting::region_page::RegionPage;
 
 /// How often the stores are compared with those that are captured.
 const STORE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A sidecar that ends does not say who leads its regions afterwards. For this long after its end PD is asked for all regions, at this
-/// interval, because elections take time.
-const ELECTION_LIMIT: Duration = Duration::from_secs(30);
-const FULL_LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 /// How often PD is asked who leads the region that holds the checkpoint back.
 const LOCATE_INTERVAL: Duration = Duration::from_secs(5);
 /// Polled keys delay the checkpoint by at most this fraction of the flush interval.
@@ -51,13 +49,13 @@ pub(super) struct CapturedStores {
     /// Trackers that were begun.
     begun: u64,
     located: Option<Instant>,
-    /// The stores that had a sidecar.
-    served: BTreeSet<u64>,
-    /// When one of them lost it last, and when PD was asked for all regions since.
-    deserted: Option<(Instant, Instant)>,
+    store_regions: Arc<StoreRegions>,
+    ended_sidecars: EndedSidecars,
+    /// The running searches for the new leaders, by the store whose sidecar has ended.
+    leader_searches: BTreeMap<u64, Follower>,
 }
 
-/// The pump of one store; ends with this.
+/// The task for one store; ends with this.
 struct Follower(JoinHandle<()>);
 
 impl Drop for Follower {
@@ -90,8 +88,9 @@ impl CapturedStores {
             followers: BTreeMap::new(),
             begun: 0,
             located: None,
-            served: BTreeSet::new(),
-            deserted: None,
+            store_regions: StoreRegions::new(capture),
+            ended_sidecars: EndedSidecars::default(),
+            leader_searches: BTreeMap::new(),
         }
     }
 
@@ -103,7 +102,7 @@ impl CapturedStores {
             sleep(STORE_POLL_INTERVAL).await;
             let stores = self.capture.seat.stores();
             self.give_up_broken().await;
-            self.look_after_desertion(&stores);
+            self.search_leaders(&stores);
             self.compare(&stores).await;
             self.locate(&stores).await;
         }
@@ -134,7 +133,8 @@ impl CapturedStores {
         self.begun += 1;
         let pump = Pump {
             store,
-            tracker: RegionTracker::new(self.capture.cluster.pd.clone(), options),
+            tracker: RegionTracker::new(self.capture.cluster.pd.clone(), options)
+                .with_store_regions(self.store_regions.for_tracker()),
             observer: self.observer.clone(),
             page: self.page.clone(),
             blockers: self.blockers.clone(),
@@ -158,21 +158,33 @@ impl CapturedStores {
         self.followers.insert(store, Follower(pump));
     }
 
-    /// Lets all leaders be looked up anew while a store has just lost its sidecar.
-    fn look_after_desertion(&mut self, stores: &[StoreStatus]) {
-        let now = Instant::now();
+    /// Finds the new leaders of the regions of stores that have just lost their sidecar.
+    fn search_leaders(&mut self, stores: &[StoreStatus]) {
         let served = stores.iter().filter(|store| store.sidecar.is_some());
-        let served: BTreeSet<u64> = served.map(|store| store.store_id).collect();
-        let is_deserted = !self.served.is_subset(&served);
-        self.served = served;
-        let asked = match self.deserted {
-            _ if is_deserted => None,
-            Some((since, asked)) if now < since + ELECTION_LIMIT => Some((since, asked)),
-            _ => return,
-        };
-        if asked.is_none_or(|(_, asked)| now >= asked + FULL_LOOKUP_INTERVAL) {
+        let served_ids = served.map(|store| store.store_id).collect();
+        let due = self.ended_sidecars.due(served_ids, Instant::now());
+        if !due.is_empty() {
             self.capture.hints.tell(Hint::LookAtAll);
-            self.deserted = Some((asked.map_or(now, |(since, _)| since), now));
+        }
+
+        // The trackers of a large task ignore that hint, and one sidecar searches for all of them.
+        if !self.store_regions.is_task_large() {
+            return;
+        }
+        self.leader_searches
+            .retain(|_, search| !search.0.is_finished());
+        for store in due {
+            if self.ended_sidecars.successor(store) != Some(self.capture.store.id) {
+                continue;
+            }
+            self.leader_searches.entry(store).or_insert_with(|| {
+                Follower(tokio::spawn(notify_leaders(
+                    self.capture.clone(),
+                    self.store_regions.clone(),
+                    self.ranges.clone(),
+                    store,
+                )))
+            });
         }
     }
 

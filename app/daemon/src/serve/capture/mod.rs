@@ -6,12 +6,14 @@
 
 pub(super) mod br_restores;
 mod captured_stores;
+mod ended_sidecars;
 mod pump;
 mod region_moves;
 mod requirements;
 mod second_writer;
 mod source;
 mod store_adoption;
+mod store_regions;
 
 use std::sync::Arc;
 

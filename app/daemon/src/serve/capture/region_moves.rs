@@ -73,18 +73,27 @@ async fn pass_on(
                 epoch_version: 0,
             });
         }
-        let stores = seat.stores();
-        let sidecars = stores.iter().filter_map(|store| {
-            let sidecar = store.sidecar.as_ref()?;
-            let regions = of_store.remove(&store.store_id)?;
-            Some((sidecar.log_backup_address.clone(), regions))
-        });
-        iter(sidecars.collect::<Vec<_>>())
-            .for_each_concurrent(MAX_CONCURRENT_CALLS, |(address, regions)| {
-                notify(&security, address, regions)
-            })
-            .await;
+        notify_sidecars(&seat, &security, of_store).await;
     }
+}
+
+/// Sends each store's sidecar the regions that the store leads. It looks up those that it does not know in that version.
+pub(super) async fn notify_sidecars(
+    seat: &StoreSeat,
+    security: &Security,
+    mut of_store: BTreeMap<u64, Vec<RegionIdentity>>,
+) {
+    let stores = seat.stores();
+    let sidecars = stores.iter().filter_map(|store| {
+        let sidecar = store.sidecar.as_ref()?;
+        let regions = of_store.remove(&store.store_id)?;
+        Some((sidecar.log_backup_address.clone(), regions))
+    });
+    iter(sidecars.collect::<Vec<_>>())
+        .for_each_concurrent(MAX_CONCURRENT_CALLS, |(address, regions)| {
+            notify(security, address, regions)
+        })
+        .await;
 }
 
 async fn notify(security: &Security, address: String, regions: Vec<RegionIdentity>) {

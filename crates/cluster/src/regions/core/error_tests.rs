@@ -506,11 +506,11 @@ fn the_core_sleeps_no_longer_than_until_the_next_thing_is_due() {
     rig.step();
     rig.ended(1, reason(EndKind::NotLeader));
     rig.step();
-    let due = rig.core.next_wake();
+    let due = rig.core.next_wake().unwrap();
     assert!(due > rig.now && due <= rig.now + Duration::from_millis(50));
     rig.now = due;
     assert_eq!(rig.step(), ["load all"]);
     rig.loaded(Vec::new());
-    let audit = rig.core.next_wake();
+    let audit = rig.core.next_wake().unwrap();
     assert!(audit <= rig.now + Duration::from_secs(10), "then the audit");
 }

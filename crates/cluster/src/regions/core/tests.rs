@@ -4,6 +4,7 @@ use bytes::Bytes;
 use pitr_format::EncodedKey;
 
 use super::*;
+use crate::regions::hints::HINTS_PER_SECOND;
 
 pub(super) const OWN: u64 = 1;
 
@@ -68,6 +69,8 @@ impl Rig {
         let actions = self.core.actions.drain(..).map(|action| match action {
             Action::Load(range) if range == EncodedRange::ALL => "load all".to_owned(),
             Action::Load(_) => "load".to_owned(),
+            Action::List { may_scan: false } => "list".to_owned(),
+            Action::List { may_scan: true } => "list or scan".to_owned(),
             Action::LoadRegion(id) => format!("load region {id}"),
             Action::ReadSafePoint => "read".to_owned(),
             Action::Subscribe(s) => {
@@ -480,8 +483,8 @@ fn a_hint_is_followed_for_the_own_store_and_untracked_regions_only_and_not_witho
     };
     rig.core.on_hinted(Ok(answer), rig.now);
     assert!(rig.step().contains(&"sub 2 region 12 from 100".to_owned()));
-    let followed = (100..1_000).filter(|id| !hint(&mut rig, OWN, *id).is_empty());
-    assert!(followed.count() < HINTS);
+    let followed = (100..500).filter(|id| !hint(&mut rig, OWN, *id).is_empty());
+    assert!(followed.count() < HINTS_PER_SECOND);
     rig.wait(1_000);
     assert!(hint(&mut rig, OWN, 99).contains(&"load region 99".to_owned()));
 }
