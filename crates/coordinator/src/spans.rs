@@ -5,13 +5,20 @@
 //! its ranges: one part that nobody spoke for holds all of it. Used by [`crate::task_coordinator`], and by the
 //! simulation.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use pitr_format::{EncodedRange, Ts};
 use pitr_observer::{FrontierMap, TaskRanges};
 
-/// What is durable of a task.
+/// What is durable of a task. It may have a step for each of a million regions and is queried after each report, so an index
+/// spares the queries a pass over all steps.
 #[derive(Clone, Debug)]
 pub struct SpanMap {
+    /// Keys outside the task are at [`Ts::MAX`], so that they never lag.
     map: FrontierMap,
+    /// The value and the start of each step of the map.
+    by_ts: BTreeSet<(Ts, Bytes)>,
     ranges: TaskRanges,
 }
 
@@ -19,48 +26,97 @@ impl SpanMap {
     /// Begins at the checkpoint that PD holds, which is a truth for every range; at nothing for a
     /// task that has none yet, as a stock advancer does.
     pub fn new(ranges: TaskRanges, stored: Option<Ts>) -> Self {
-        SpanMap {
-            map: FrontierMap::new(stored.unwrap_or(Ts::ZERO)),
-            ranges,
+        let mut map = FrontierMap::new(stored.unwrap_or(Ts::ZERO));
+        let mut outside_from = Some(Bytes::new());
+        for range in ranges.as_slice() {
+            if let Some(start) = outside_from.filter(|start| *start < range.start) {
+                map.raise(&EncodedRange::new(start, range.start.clone()), Ts::MAX);
+            }
+            outside_from = Some(range.end.clone()).filter(|end| !end.is_empty());
         }
+        if let Some(start) = outside_from {
+            map.raise(&EncodedRange::new(start, Bytes::new()), Ts::MAX);
+        }
+
+        let by_ts = index_entries(&map, &EncodedRange::ALL).collect();
+        SpanMap { map, by_ts, ranges }
     }
 
     /// Somebody told that everything of `range` up to `ts` is durable.
     pub fn told(&mut self, range: &EncodedRange, ts: Ts) {
-        for part in self.ranges.intersect(range) {
-            self.map.raise(&part, ts);
+        if ts <= self.global() {
+            return;
         }
+
+        // The bounds of a report share the buffer of its whole message, which the map must not retain.
+        let copy = Bytes::copy_from_slice;
+        let range = EncodedRange::new(copy(&range.start), copy(&range.end));
+        for entry in index_entries(&self.map, &range) {
+            self.by_ts.remove(&entry);
+        }
+        self.map.raise(&range, ts);
+        self.by_ts.extend(index_entries(&self.map, &range));
     }
 
     /// Forgets every report above the checkpoint that PD holds.
     pub fn reset(&mut self, stored: Option<Ts>) {
-        self.map = FrontierMap::new(stored.unwrap_or(Ts::ZERO));
+        *self = SpanMap::new(self.ranges.clone(), stored);
     }
 
     /// The checkpoint of the whole task; zero while some part was never told, and for a task
     /// without ranges.
     pub fn global(&self) -> Ts {
-        match self.ranges.as_slice() {
-            [] => Ts::ZERO,
-            ranges => self.map.global(ranges),
-        }
+        self.lowest_step().map_or(Ts::ZERO, |(ts, _)| *ts)
     }
 
     /// The first part that has got no further than the checkpoint.
     pub fn lowest(&self) -> Option<(EncodedRange, Ts)> {
-        self.map.lowest(self.ranges.as_slice())
+        let (ts, start) = self.lowest_step()?;
+        Some((self.step_at(start), *ts))
     }
 
     /// The parts that have not reached `ts`, joined where they touch, in key order.
     pub fn below(&self, ts: Ts) -> Vec<EncodedRange> {
-        let ranges = self.ranges.as_slice().iter();
-        ranges.flat_map(|range| self.map.below(range, ts)).collect()
+        let lagging = self.by_ts.iter().take_while(|(value, _)| *value < ts);
+        let mut starts: Vec<&Bytes> = lagging.map(|(_, start)| start).collect();
+        starts.sort_unstable();
+
+        let mut parts: Vec<EncodedRange> = Vec::new();
+        for start in starts {
+            let step = self.step_at(start);
+            match parts.last_mut() {
+                Some(last) if last.end == step.start => last.end = step.end,
+                _ => parts.push(step),
+            }
+        }
+        parts
+    }
+
+    fn lowest_step(&self) -> Option<&(Ts, Bytes)> {
+        let has_ranges = !self.ranges.as_slice().is_empty();
+        self.by_ts.first().filter(|_| has_ranges)
+    }
+
+    fn step_at(&self, start: &Bytes) -> EncodedRange {
+        let next = self.map.steps_from(start).nth(1);
+        let end = next.map(|(key, _)| key.clone()).unwrap_or_default();
+        EncodedRange::new(start.clone(), end)
     }
 
     /// Number of steps of the map: what it costs.
     pub fn steps(&self) -> usize {
         self.map.len()
     }
+}
+
+/// The entries of the steps that raising `range` can change: those that start in it or at its end.
+fn index_entries<'a>(
+    map: &'a FrontierMap,
+    range: &'a EncodedRange,
+) -> impl Iterator<Item = (Ts, Bytes)> + 'a {
+    map.steps_from(&range.start)
+        .take_while(move |(key, _)| range.end.is_empty() || key[..] <= range.end[..])
+        .map(|(key, ts)| (ts, key.clone()))
 }
 
 #[cfg(test)]
@@ -127,6 +183,33 @@ mod tests {
         assert_eq!(below(31), [range(1, 5), range(7, 0)]);
     }
 
+    #[test]
+    fn a_report_does_not_retain_the_buffer_of_its_message() {
+        let message = Bytes::from(vec![3, 9]);
+        let mut spans = spans([EncodedRange::ALL], None);
+        let reported = EncodedRange::new(message.slice(..1), message.slice(1..));
+        spans.told(&reported, Ts::new(20));
+        drop(reported);
+        assert!(message.is_unique());
+    }
+
+    /// A pass over all steps after each report would take billions of steps.
+    #[test]
+    fn the_checkpoint_of_many_regions_can_be_queried_after_each_report() {
+        const REGIONS: u32 = 30_000;
+        let key = |region: u32| region.to_be_bytes().to_vec();
+        let mut spans = spans([EncodedRange::new(key(0), key(REGIONS))], Some(1));
+        for region in 0..REGIONS {
+            assert_eq!(spans.lowest().unwrap().0.start, key(region));
+            assert_eq!(spans.below(Ts::new(2)).len(), 1);
+
+            let ts = Ts::new(u64::from(2 + region % 100));
+            spans.told(&EncodedRange::new(key(region), key(region + 1)), ts);
+            spans.told(&EncodedRange::ALL, spans.global());
+        }
+        assert_eq!(spans.global(), Ts::new(2));
+    }
+
     /// Reports over twelve keys; each with the ts that is told.
     fn reports() -> impl Strategy<Value = Vec<(u8, u8, u64)>> {
         prop::collection::vec((0u8..12, 0u8..12, 1u64..40), 0..30)
@@ -161,6 +244,8 @@ mod tests {
                 spans.told(&range(*start, *end), Ts::new(*ts));
                 prop_assert!(spans.global() >= before, "it never falls");
                 before = spans.global();
+                let entries: BTreeSet<_> = index_entries(&spans.map, &EncodedRange::ALL).collect();
+                prop_assert_eq!(&spans.by_ts, &entries);
             }
             let keys = naive(&reports);
             // Key 0 stands for everything below the byte 1; the last one for all above.
