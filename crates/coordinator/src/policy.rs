@@ -48,6 +48,12 @@ impl Policy {
         }
     }
 
+    /// The pause after a poll of so many regions. While a store is down, a large part of all regions lags at every tick.
+    pub(crate) fn poll_pause(&self, regions: usize) -> Duration {
+        const REGIONS_PER_SECOND: u64 = 200;
+        Duration::from_secs(regions as u64 / REGIONS_PER_SECOND).min(self.flush_interval / 3)
+    }
+
     /// How often it is looked whether something lags: a fifteenth of the interval, as 12 s are of
     /// three minutes.
     pub fn tick(&self) -> Duration {
@@ -182,6 +188,12 @@ mod tests {
             lag_limit: Duration::from_secs(48 * 3600),
             standstill: Some(Duration::from_secs(180)),
         }
+    }
+
+    #[test]
+    fn only_a_poll_of_many_regions_is_followed_by_a_pause() {
+        let pauses = [100, 4_000, 400_000].map(|regions| stock().poll_pause(regions).as_secs());
+        assert_eq!(pauses, [0, 20, 60]);
     }
 
     #[test]

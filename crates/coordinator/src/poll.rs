@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pitr_cluster::pd::{PdClient, Region};
+use pitr_cluster::pd::{PdClient, Region, RegionListing};
+use pitr_cluster::tls::Security;
 use pitr_format::{EncodedRange, Ts};
 use pitr_proto::logbackup::log_backup_client::LogBackupClient;
 use pitr_proto::logbackup::{
@@ -54,7 +55,7 @@ impl Polled {
     }
 }
 
-/// Asks for `ranges`.
+/// Asks for `ranges`, whose regions are listed once for all of them.
 pub async fn poll(
     pd: &PdClient,
     endpoints: &[Endpoint],
@@ -62,39 +63,76 @@ pub async fn poll(
     speaks: &SpeaksSince,
     ranges: &[EncodedRange],
 ) -> Result<Polled, CoordinatorError> {
-    let mut polled = Polled::default();
-    let mut by_leader: BTreeMap<u64, BTreeMap<u64, Region>> = BTreeMap::new();
-    for range in ranges {
-        // Where PD has a hole at the moment, the next poll asks again.
-        let (regions, _) = pd.regions_in(range).await?;
-        for region in regions {
+    let mut poller = Poller {
+        security: pd.security(),
+        endpoints,
+        registered,
+        speaks,
+        clients: BTreeMap::new(),
+        polled: Polled::default(),
+    };
+    let mut batches: BTreeMap<u64, Vec<Region>> = BTreeMap::new();
+    let mut listing = RegionListing::new(ranges.to_vec());
+    // Where PD has a hole, the next poll asks again.
+    while let Some(page) = listing.next_page(pd).await? {
+        for region in page.regions {
             let leader = region.leader_store();
-            polled.first.get_or_insert((region.meta.id, leader));
-            let of_leader = by_leader.entry(leader).or_default();
-            of_leader.insert(region.meta.id, region);
+            poller.polled.first.get_or_insert((region.meta.id, leader));
+            let batch = batches.entry(leader).or_default();
+            batch.push(region);
+            if batch.len() == BATCH {
+                let regions = std::mem::take(batch);
+                poller.poll_batch(leader, &regions).await;
+            }
         }
     }
-    for (leader, regions) in by_leader {
-        let regions: Vec<Region> = regions.into_values().collect();
-        let endpoint = endpoints.iter().find(|end| end.store_id == leader);
-        let since = match speaks_since(speaks, leader, endpoint) {
+
+    for (leader, regions) in batches {
+        if !regions.is_empty() {
+            poller.poll_batch(leader, &regions).await;
+        }
+    }
+    Ok(poller.polled)
+}
+
+struct Poller<'a> {
+    security: &'a Security,
+    endpoints: &'a [Endpoint],
+    registered: i64,
+    speaks: &'a SpeaksSince,
+    /// By store. After a call has failed, its error stands for the remaining batches, each of which might wait for a timeout.
+    clients: BTreeMap<u64, Result<LogBackupClient<Channel>, String>>,
+    polled: Polled,
+}
+
+impl Poller<'_> {
+    async fn poll_batch(&mut self, leader: u64, regions: &[Region]) {
+        let endpoint = self.endpoints.iter().find(|end| end.store_id == leader);
+        let since = match speaks_since(self.speaks, leader, endpoint) {
             Ok(since) => since,
-            Err(why) => {
-                polled.fail_all(&regions, why);
-                continue;
-            }
+            Err(why) => return self.polled.fail_all(regions, why),
         };
-        match endpoint.map(|end| client(pd.security(), &end.address)) {
-            Some(Ok(mut client)) => {
-                for batch in regions.chunks(BATCH) {
-                    ask(&mut client, registered, since, batch, &mut polled).await;
-                }
+
+        let security = self.security;
+        let store = self
+            .clients
+            .entry(leader)
+            .or_insert_with(|| match endpoint {
+                Some(end) => client(security, &end.address).map_err(|error| error.to_string()),
+                None => Err("it has no leader on a store that can be queried".to_owned()),
+            });
+        let answer = match store {
+            Ok(client) => ask(client, self.registered, regions).await,
+            Err(why) => Err(why.clone()),
+        };
+        match answer {
+            Ok(answer) => read(regions, answer, since, &mut self.polled),
+            Err(why) => {
+                self.polled.fail_all(regions, &why);
+                self.clients.insert(leader, Err(why));
             }
-            Some(Err(error)) => polled.fail_all(&regions, &error.to_string()),
-            None => polled.fail_all(&regions, "it has no leader on a store that can be queried"),
         }
     }
-    Ok(polled)
 }
 
 /// Behind which ts a store speaks of this registration; else why it does not.
@@ -115,21 +153,16 @@ fn speaks_since<'a>(
 async fn ask(
     client: &mut LogBackupClient<Channel>,
     registered: i64,
-    since: Ts,
     regions: &[Region],
-    polled: &mut Polled,
-) {
+) -> Result<GetLastFlushTsOfRegionResponse, String> {
     let request = GetLastFlushTsOfRegionRequest {
         regions: regions.iter().map(identity).collect(),
     };
     let call = client.get_last_flush_ts_of_region(for_task(request, registered));
     match timeout(CALL, call).await {
-        Ok(Ok(answer)) => read(regions, answer.into_inner(), since, polled),
-        Ok(Err(status)) => {
-            let why = format!("{:?}: {}", status.code(), status.message());
-            polled.fail_all(regions, &why);
-        }
-        Err(_) => polled.fail_all(regions, "the store did not answer in time"),
+        Ok(Ok(answer)) => Ok(answer.into_inner()),
+        Ok(Err(status)) => Err(format!("{:?}: {}", status.code(), status.message())),
+        Err(_) => Err("the store did not answer in time".to_owned()),
     }
 }
 

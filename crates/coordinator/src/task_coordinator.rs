@@ -97,8 +97,11 @@ pub(crate) struct TaskCoordinator {
     speaks: SpeaksSince,
     following: JoinSet<()>,
     jobs: JoinSet<Done>,
-    /// Whether PD's clock or regions are being read.
+    is_reading_clock: bool,
     is_polling: bool,
+    is_resolving_locks: bool,
+    /// No poll starts before this time.
+    next_poll: Instant,
     heard: (mpsc::Sender<Heard>, mpsc::Receiver<Heard>),
     retry: Option<Retry>,
     /// Why the log could not continue after lost history when that was tried last.
@@ -179,7 +182,10 @@ impl TaskCoordinator {
             speaks: SpeaksSince::new(),
             following,
             jobs: JoinSet::new(),
+            is_reading_clock: false,
             is_polling: false,
+            is_resolving_locks: false,
+            next_poll: Instant::now(),
             heard: mpsc::channel(QUEUE),
             retry: None,
             skip_trouble: String::new(),
@@ -228,7 +234,12 @@ impl TaskCoordinator {
                 () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
                 Some(done) = self.jobs.join_next() => match done {
                     Ok(done) => self.done(done).await,
-                    Err(_) => self.is_polling = false,
+                    Err(_) => {
+                        // It is not known which job has panicked.
+                        self.is_reading_clock = false;
+                        self.is_polling = false;
+                        self.is_resolving_locks = false;
+                    }
                 },
             }
             let raised = self.raise_checkpoint().await;
@@ -474,7 +485,7 @@ impl TaskCoordinator {
 
     /// Reads PD's clock, on which all that is done at a tick depends. One question at a time.
     fn read_clock(&mut self) {
-        if !std::mem::replace(&mut self.is_polling, true) {
+        if !std::mem::replace(&mut self.is_reading_clock, true) {
             let pd = self.shared.pd.clone();
             self.jobs
                 .spawn(async move { Done::Clock(pd.tso().await.map_err(Into::into)) });
@@ -482,12 +493,20 @@ impl TaskCoordinator {
     }
 
     async fn done(&mut self, done: Done) {
-        if matches!(done, Done::Clock(_) | Done::Polled(_)) {
-            self.is_polling = false;
-            if std::mem::take(&mut self.is_poll_outdated) {
-                return;
+        match &done {
+            Done::Clock(_) => self.is_reading_clock = false,
+            Done::LocksResolved(_) => self.is_resolving_locks = false,
+            Done::FlushesRequested => {}
+            Done::Polled(polled) => {
+                let regions = polled.as_ref().map_or(0, |it| it.told.len() + it.failures);
+                self.next_poll = Instant::now() + self.shared.options.policy.poll_pause(regions);
+                self.is_polling = false;
+                if std::mem::take(&mut self.is_poll_outdated) {
+                    return;
+                }
             }
         }
+
         match done {
             Done::Clock(Ok(now)) => {
                 self.checkpoint.set_time(now, self.began.elapsed());
@@ -554,6 +573,10 @@ impl TaskCoordinator {
     }
 
     fn poll(&mut self, ranges: Vec<EncodedRange>) {
+        if self.is_polling || Instant::now() < self.next_poll {
+            return;
+        }
+
         self.is_polling = true;
         let (shared, registered) = (self.shared.clone(), self.registered);
         let speaks = self.speaks.clone();
@@ -758,6 +781,11 @@ impl TaskCoordinator {
         let Some(locks) = self.shared.options.locks.clone() else {
             return;
         };
+        // A search of many regions may outlast the interval between two of them.
+        if std::mem::replace(&mut self.is_resolving_locks, true) {
+            return;
+        }
+
         tracing::info!(task = self.task.name, %target, ranges = ranges.len(), "looking for locks");
         self.jobs
             .spawn(async move { Done::LocksResolved(locks(ranges, target).await) });
