@@ -32,6 +32,8 @@ const SIDECAR_OPEN_TIMEOUT: Duration = Duration::from_secs(8);
 const TIKV_REFUSAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// How often a stock store is asked whether it logs the task, until it does.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// The same once it has had this long to load the task. Each time, it renders all its metrics.
+const ASK_AGAIN_LATER: Duration = Duration::from_secs(5);
 /// Longest answer that is taken: 1024 events with keys of some kilobytes.
 const MAX_MESSAGE: usize = 64 << 20;
 
@@ -154,7 +156,7 @@ impl Follower {
                     Some(message) => self.flushed(message.events),
                     None => return Err(Status::unavailable("the store ended the stream")),
                 },
-                _ = asking.tick(), if self.since.is_none() => self.ask().await,
+                _ = asking.tick(), if self.since.is_none() => self.ask(&mut asking).await,
             };
             if self.heard.send(heard).await.is_err() {
                 return Ok(());
@@ -180,7 +182,7 @@ impl Follower {
                     self.report_subscribed().await
                 }
                 _ = asking.tick(), if self.since.is_none() => {
-                    let heard = self.ask().await;
+                    let heard = self.ask(asking).await;
                     self.heard.send(heard).await
                 }
             };
@@ -207,7 +209,11 @@ impl Follower {
     }
 
     /// Asks a stock store whether it logs this registration.
-    async fn ask(&mut self) -> Heard {
+    async fn ask(&mut self, asking: &mut Interval) -> Heard {
+        if self.registration.known_since.elapsed() >= ASK_AGAIN_LATER {
+            asking.reset_after(ASK_AGAIN_LATER);
+        }
+
         let address = self.endpoint.own_status_address.as_deref();
         let address = address.unwrap_or_default();
         let since = speaks_since(&self.pd, &self.metrics, &self.registration, address).await;

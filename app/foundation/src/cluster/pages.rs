@@ -34,6 +34,11 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size and time limits for a list of regions, each of which takes about 550 bytes.
 const REGION_LIST_LIMITS: (usize, Duration) = (128 << 20, Duration::from_secs(30));
 
+/// The encoding of a compressed page.
+pub(super) const GZIP: &str = "gzip";
+/// The encoding of a page that is not compressed.
+pub(super) const IDENTITY: &str = "identity";
+
 /// Asks the sidecar at `address` (`host:port`) for its page.
 pub async fn status<T: DeserializeOwned>(security: &Security, address: &str) -> Result<T, Failure> {
     let silent = |why: String| {
@@ -49,13 +54,13 @@ pub async fn status<T: DeserializeOwned>(security: &Security, address: &str) -> 
 
 /// The body of the page at `path`; else why there is none.
 pub async fn get(security: &Security, address: &str, path: &str) -> Result<Bytes, String> {
-    get_up_to((LARGEST, PATIENCE), security, address, path).await
+    let client = PageClient::new(security);
+    client.get((LARGEST, PATIENCE), address, path, GZIP).await
 }
 
 /// The metrics of the store with this status address; else why there are none.
 pub async fn store_metrics(security: &Security, address: &str) -> Result<Bytes, String> {
-    let limits = (LARGEST_METRICS, METRICS_TIMEOUT);
-    get_up_to(limits, security, address, "/metrics").await
+    PageClient::new(security).store_metrics(address, GZIP).await
 }
 
 /// A JSON page of PD's API; `None` if PD does not give it.
@@ -68,13 +73,13 @@ pub async fn get_from_pd<T: DeserializeOwned>(cluster: &Cluster, path: &str) -> 
 /// Changes something through PD's API. Its requests share their connections.
 pub struct PdApi<'a> {
     cluster: &'a Cluster,
-    client: Client<Connector, Body>,
+    client: PageClient,
 }
 
 impl<'a> PdApi<'a> {
     /// Connects with the first request.
     pub fn new(cluster: &'a Cluster) -> Self {
-        let client = http_client(cluster.pd.security());
+        let client = PageClient::new(cluster.pd.security());
         PdApi { cluster, client }
     }
 
@@ -88,7 +93,7 @@ impl<'a> PdApi<'a> {
     async fn send(&self, request: axum::http::Result<Request<Body>>) -> Result<Bytes, String> {
         let pd = &self.cluster.pd;
         let address = pd.urls().into_iter().next().unwrap_or_default();
-        let answer = exchange(&self.client, LARGEST, pd.security(), &address, request);
+        let answer = exchange(LARGEST, &self.client, &address, request);
         limited(PATIENCE, answer).await
     }
 }
@@ -110,28 +115,41 @@ pub async fn delete_in_pd(cluster: &Cluster, path: &str) -> Result<Bytes, String
     PdApi::new(cluster).send(request).await
 }
 
-fn http_client(security: &Security) -> Client<Connector, Body> {
-    Client::builder(TokioExecutor::new()).build(security.http(PATIENCE))
+/// Reuses its connections. Clones share them.
+#[derive(Clone)]
+pub(super) struct PageClient {
+    security: Security,
+    http: Client<Connector, Body>,
 }
 
-async fn get_up_to(
-    (largest, limit): (usize, Duration),
-    security: &Security,
-    address: &str,
-    path: &str,
-) -> Result<Bytes, String> {
-    if address.is_empty() {
-        return Err("it advertises no status address, or only a local one".to_owned());
+impl PageClient {
+    pub fn new(security: &Security) -> Self {
+        PageClient {
+            security: security.clone(),
+            http: Client::builder(TokioExecutor::new()).build(security.http(PATIENCE)),
+        }
     }
-    let request = Request::get(path)
-        .header(ACCEPT_ENCODING, "gzip")
-        .body(Body::empty());
-    let client = http_client(security);
-    limited(
-        limit,
-        exchange(&client, largest, security, address, request),
-    )
-    .await
+
+    pub async fn store_metrics(&self, address: &str, encoding: &str) -> Result<Bytes, String> {
+        let limits = (LARGEST_METRICS, METRICS_TIMEOUT);
+        self.get(limits, address, "/metrics", encoding).await
+    }
+
+    async fn get(
+        &self,
+        (largest, limit): (usize, Duration),
+        address: &str,
+        path: &str,
+        encoding: &str,
+    ) -> Result<Bytes, String> {
+        if address.is_empty() {
+            return Err("it advertises no status address, or only a local one".to_owned());
+        }
+        let request = Request::get(path)
+            .header(ACCEPT_ENCODING, encoding)
+            .body(Body::empty());
+        limited(limit, exchange(largest, self, address, request)).await
+    }
 }
 
 async fn limited<F>(limit: Duration, answer: F) -> Result<Bytes, String>
@@ -143,17 +161,16 @@ where
 }
 
 async fn exchange(
-    client: &Client<Connector, Body>,
     largest: usize,
-    security: &Security,
+    client: &PageClient,
     address: &str,
     request: Result<Request<Body>, axum::http::Error>,
 ) -> Result<Bytes, String> {
-    let host = normalize(security, address).map_err(|error| error.to_string())?;
+    let host = normalize(&client.security, address).map_err(|error| error.to_string())?;
     let mut request = request.map_err(|error| error.to_string())?;
     let url = format!("{host}{}", request.uri());
     *request.uri_mut() = url.parse().map_err(|error: InvalidUri| error.to_string())?;
-    let answer = client.request(request).await;
+    let answer = client.http.request(request).await;
     let answer = answer.map_err(|error| pitr_failure::chain(&error))?;
     if answer.status() != StatusCode::OK {
         return Err(format!("status {}", answer.status()));

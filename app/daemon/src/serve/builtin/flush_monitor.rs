@@ -20,8 +20,12 @@ use tokio::time::{Instant, timeout};
 use super::store_flushes::{FlushTrouble, StoreFlushes};
 use crate::serve::OpenStorage;
 
-/// How often the stores are asked.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the stores are judged at most, by the readings of other loops.
+const MIN_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often they are judged at least. By default, the check for unlogged changes reads them sooner.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(20);
+/// Another loop that has started no successful request for so long has read all stores.
+const READINGS_COMPLETE: Duration = Duration::from_secs(1);
 /// Flush interval of a TiKV whose configuration cannot be read: its default.
 const DEFAULT_FLUSH_INTERVAL: Duration = Duration::from_secs(180);
 /// How often the configuration of a store is read again.
@@ -89,7 +93,7 @@ impl FlushMonitor {
 
     /// Asks the stores, if that is due. A store that does not answer is left out: if it is down, others write its regions.
     pub async fn poll(&mut self) -> Result<Option<FlushReport>, Failure> {
-        if self.polled.is_some_and(|at| at.elapsed() < POLL_INTERVAL) {
+        if !self.is_due() {
             return Ok(None);
         }
         self.polled = Some(Instant::now());
@@ -124,6 +128,17 @@ impl FlushMonitor {
         }
         report.interval = self.stores.values().map(|store| store.interval).max();
         Ok(Some(report))
+    }
+
+    fn is_due(&self) -> bool {
+        let Some(elapsed) = self.polled.map(|at| at.elapsed()) else {
+            return true;
+        };
+
+        let requested = self.cluster.metrics.last_requested();
+        let has_new_readings = requested > self.read_at
+            && requested.is_some_and(|at| at.elapsed() >= READINGS_COMPLETE);
+        elapsed >= MAX_POLL_INTERVAL || (elapsed >= MIN_POLL_INTERVAL && has_new_readings)
     }
 
     /// Returns why a store does not write the log.

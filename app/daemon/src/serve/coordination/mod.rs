@@ -232,10 +232,18 @@ fn with_import_gaps(cluster: &Cluster, config: &Config, others: Beside) -> Besid
 
 /// Reads the metrics of the store at a status address.
 fn metrics_page(cluster: &Cluster) -> MetricsPage {
-    let metrics = cluster.metrics.clone();
+    const TIME_TIMEOUT: Duration = Duration::from_secs(1);
+
+    let cluster = cluster.clone();
     Arc::new(move |address| {
-        let metrics = metrics.clone();
-        Box::pin(async move { metrics.read(&address).await })
+        let cluster = cluster.clone();
+        Box::pin(async move {
+            // With PD's time, the reading also serves the check for unlogged changes.
+            let now = timeout(TIME_TIMEOUT, cluster.pd.tso()).await;
+            let after = now.ok().and_then(Result::ok).unwrap_or_default();
+            let reading = cluster.metrics.read(&address, after).await;
+            reading.map(|reading| reading.lines)
+        })
     })
 }
 

@@ -5,6 +5,8 @@
 //!
 //! They are also read before a checkpoint passes the last reading. The next checkpoint that passes that reading needs a new flush of every
 //! store, so this adds at most one reading for each round of flushes, and no write unless a counter has risen.
+//!
+//! A reading that the process has just made for a seal or for another task replaces a new one, if it is late enough.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -70,6 +72,7 @@ pub(super) fn with_unlogged_changes(
             interval,
             known: None,
             read_at: Ts::ZERO,
+            reused_age: Duration::ZERO,
             stored_at: None,
             imports: None,
             blind: BlindStores::default(),
@@ -89,6 +92,11 @@ struct Imports {
 }
 
 impl Imports {
+    /// Whether none was running or had just ended when [`Self::were_running`] was called last.
+    fn are_idle(&self) -> bool {
+        self.running.is_empty() && self.ended_at.is_none()
+    }
+
     /// Whether one has run since shortly before this was asked last.
     fn were_running(&mut self) -> bool {
         let mut were_running = self.ended_at.is_some();
@@ -116,8 +124,10 @@ struct Watcher {
     checkpoints: mpsc::Receiver<PendingCheckpoint>,
     interval: Duration,
     known: Option<Readings>,
-    /// When the last reading of the counters began.
+    /// The last readings of all stores began after this time.
     read_at: Ts,
+    /// The age of the oldest reading that was reused then. The next check is due that much earlier.
+    reused_age: Duration,
     stored_at: Option<Instant>,
     imports: Option<Imports>,
     blind: BlindStores,
@@ -147,7 +157,8 @@ impl Watcher {
 
             // The last check must begin after the last flush.
             let is_last = *leaving.borrow();
-            let checked = self.check().await;
+            let may_reuse = !is_last && waiting.is_none() && self.known.is_some();
+            let checked = self.check(may_reuse.then_some(Ts::ZERO)).await;
             drop(waiting);
             if let (Err(failure), false) = (&checked, is_failing) {
                 let (task, reason) = (&self.task.name, failure.one_line());
@@ -170,7 +181,7 @@ impl Watcher {
         &mut self,
         leaving: &mut watch::Receiver<bool>,
     ) -> Option<PendingCheckpoint> {
-        let mut due = pin!(sleep(self.interval));
+        let mut due = pin!(sleep(self.interval.saturating_sub(self.reused_age)));
         loop {
             let checkpoint = tokio::select! {
                 biased;
@@ -178,15 +189,15 @@ impl Watcher {
                 () = &mut due => return None,
                 Some(checkpoint) = self.checkpoints.recv() => checkpoint,
             };
-            if checkpoint.at > self.read_at && self.may_have_changes().await {
+            if checkpoint.at > self.read_at && self.may_have_changes(checkpoint.at).await {
                 return Some(checkpoint);
             }
         }
     }
 
     /// Only compares the counters. Whole checks in quick succession would take a store that is starting for one that cannot be read.
-    async fn may_have_changes(&mut self) -> bool {
-        let Ok((current, _)) = self.read_stores().await else {
+    async fn may_have_changes(&mut self, checkpoint: Ts) -> bool {
+        let Ok((current, _)) = self.read_stores(Some(checkpoint)).await else {
             return true;
         };
 
@@ -197,13 +208,13 @@ impl Watcher {
     }
 
     /// After a failure, the next check finds the same changes.
-    async fn check(&mut self) -> Result<(), Failure> {
+    async fn check(&mut self, reuse_after: Option<Ts>) -> Result<(), Failure> {
         let key = format!("{COUNTERS}{}", uri_of_task(&self.task.info));
         let known = match self.known.clone() {
             Some(known) => known,
             None => self.load(&key).await?,
         };
-        let (current, stores) = self.read_stores().await?;
+        let (current, stores) = self.read_stores(reuse_after).await?;
         let now = self.cluster.now().await?;
         let is_changed = current
             .iter()
@@ -324,20 +335,51 @@ impl Watcher {
         Ok(self.known.insert(readings.unwrap_or_default()).clone())
     }
 
-    /// The counts of the stores that answer, and all stores.
-    async fn read_stores(&mut self) -> Result<(Readings, Vec<Store>), Failure> {
+    /// The counts of the stores that answer, and all stores. Recent readings that began after `reuse_after` are reused.
+    async fn read_stores(
+        &mut self,
+        reuse_after: Option<Ts>,
+    ) -> Result<(Readings, Vec<Store>), Failure> {
+        self.reused_age = Duration::ZERO;
         let (stores, at) = (self.cluster.tikv_stores().await?, self.cluster.now().await?);
         self.read_at = at;
 
+        // An import explains only readings that are as new as the knowledge of it.
+        let reuse_after =
+            reuse_after.filter(|_| self.imports.as_ref().is_none_or(Imports::are_idle));
+        let (started, max_age) = (Instant::now(), self.interval / 3 * 2);
         let metrics = &self.cluster.metrics;
         let read = |store: Store| async move {
-            let page = metrics.read(&status_address(&store).await).await;
-            Some((store.id, (at.get(), Counts::read(&page.ok()?))))
+            let address = status_address(&store).await;
+            let reusable = metrics.recent(&address).filter(|reading| {
+                reuse_after.is_some_and(|time| reading.after > time)
+                    && reading.requested.elapsed() < max_age
+            });
+            let reading = match reusable {
+                Some(reading) => reading,
+                None => metrics.read(&address, at).await.ok()?,
+            };
+            let counts = Counts::read(&reading.lines);
+            Some((store.id, reading.after, reading.requested, counts))
         };
         let reads = futures::stream::iter(stores.clone())
             .map(read)
             .buffer_unordered(store_metrics::CONCURRENCY);
-        let mut readings: Vec<_> = reads.collect().await;
+        let results: Vec<_> = reads.collect().await;
+
+        let mut readings = Vec::new();
+        for (store, after, requested, counts) in results.into_iter().flatten() {
+            self.read_at = self.read_at.min(after);
+            self.reused_age = self
+                .reused_age
+                .max(started.saturating_duration_since(requested));
+            readings.push(Some((store, (after.get(), counts))));
+        }
+        if readings.len() < stores.len() {
+            // A store that is starting needs the whole interval, or it would be taken for one that cannot be read.
+            self.reused_age = Duration::ZERO;
+        }
+
         if ranges::overlap(
             &self.task.ranges,
             &ranges::of_key(&tidb_keys::schema_version()),
