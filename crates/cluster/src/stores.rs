@@ -9,9 +9,11 @@ use parking_lot::Mutex;
 use pitr_proto::kvrpcpb::GetRequest;
 use pitr_proto::metapb::Store;
 use pitr_proto::tikvpb::tikv_client::TikvClient;
+use tokio::time::timeout;
+use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::net::{AddressError, store_channel};
+use crate::net::{AddressError, describe, store_channel};
 use crate::pd::{PdClient, PdError};
 use crate::tls::Security;
 
@@ -20,19 +22,70 @@ pub(crate) const MAX_MESSAGE: usize = 256 << 20;
 /// One attempt of one call.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Makes an idle store publish its request counters. Each of its gRPC threads does that only when it handles a request, and new
-/// connections are distributed over the threads.
+/// Calls [`CounterPublisher::publish`] once, and ignores a failure.
 pub async fn publish_counters(security: &Security, address: &str) {
+    let mut publisher = CounterPublisher::new(security, address);
+    let _ = timeout(Duration::from_secs(1), publisher.publish()).await;
+}
+
+/// Makes an idle store publish its request counters. Each of its gRPC threads does that only when it handles a request. New
+/// connections are assigned to the threads in turn and stay there, so they are opened together and then reused.
+#[doc(hidden)]
+pub struct CounterPublisher {
+    security: Security,
+    address: String,
+    channels: Vec<Channel>,
+}
+
+impl CounterPublisher {
+    /// More than twice the largest default number of gRPC threads, because other clients connect in between.
     const CONNECTIONS: usize = 32;
-    let channels = (0..CONNECTIONS).filter_map(|_| store_channel(security, address).ok());
-    // Without a region, the store rejects the request at once.
-    let requests = channels.map(|channel| async {
-        TikvClient::new(channel)
-            .kv_get(GetRequest::default())
-            .await
-            .is_ok()
-    });
-    let _ = tokio::time::timeout(Duration::from_secs(1), join_all(requests)).await;
+    const TIMEOUT: Duration = Duration::from_secs(4);
+
+    /// Connects at the first call.
+    pub fn new(security: &Security, address: &str) -> Self {
+        CounterPublisher {
+            security: security.clone(),
+            address: address.to_owned(),
+            channels: Vec::new(),
+        }
+    }
+
+    /// Sends a request on each connection. After an error, the metrics of the store may lack requests that it has answered.
+    pub async fn publish(&mut self) -> Result<(), String> {
+        if !self.channels.is_empty() && Self::request_all(&self.channels).await.is_ok() {
+            return Ok(());
+        }
+
+        self.channels.clear();
+        let channels = (0..Self::CONNECTIONS)
+            .map(|_| store_channel(&self.security, &self.address))
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|error| error.to_string())?;
+
+        // A store that is down costs one attempt to connect.
+        Self::request_all(&channels[..1]).await?;
+        Self::request_all(&channels).await?;
+        self.channels = channels;
+        Ok(())
+    }
+
+    async fn request_all(channels: &[Channel]) -> Result<(), String> {
+        let requests: Vec<_> = channels.iter().cloned().map(Self::request).collect();
+        match timeout(Self::TIMEOUT, join_all(requests)).await {
+            Ok(results) => results.into_iter().collect(),
+            Err(_) => Err(format!("no response within {:?}", Self::TIMEOUT)),
+        }
+    }
+
+    async fn request(channel: Channel) -> Result<(), String> {
+        // Without a region, the store rejects the request at once.
+        match TikvClient::new(channel).kv_get(GetRequest::default()).await {
+            // A server without this service has no such counters.
+            Err(status) if status.code() != Code::Unimplemented => Err(describe(&status)),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Whether a store is a TiFlash node of any role.
@@ -136,9 +189,39 @@ impl StoreChannels {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+    use futures::StreamExt;
     use pitr_proto::metapb::StoreLabel;
+    use tokio::net::TcpSocket;
+    use tonic::service::Routes;
+    use tonic::transport::Server;
+    use tonic::transport::server::TcpIncoming;
 
     use super::*;
+
+    #[tokio::test]
+    async fn publishing_counters_reports_a_failure_and_reuses_its_connections() {
+        // Bound, so that nobody else gets the address, but not listening yet.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = socket.local_addr().unwrap().to_string();
+        let mut publisher = CounterPublisher::new(&Security::default(), &address);
+        assert!(publisher.publish().await.is_err());
+
+        let connections = Arc::new(AtomicUsize::new(0));
+        let counter = connections.clone();
+        let incoming = TcpIncoming::from(socket.listen(128).unwrap()).inspect(move |_| {
+            counter.fetch_add(1, SeqCst);
+        });
+        let server = Server::builder().add_routes(Routes::default());
+        tokio::spawn(server.serve_with_incoming(incoming));
+
+        for _ in 0..3 {
+            publisher.publish().await.unwrap();
+        }
+        assert_eq!(connections.load(SeqCst), CounterPublisher::CONNECTIONS);
+    }
 
     #[test]
     fn only_tiflash_is_called_at_its_peer_address() {

@@ -6,10 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use pitr_cluster::kv::{KvError, LockMode, resolve_locks};
+use pitr_cluster::backoff::Backoff;
+use pitr_cluster::kv::{KvError, LockMode, LockResolution};
 use pitr_cluster::stores::StoreChannels;
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::{Class, EncodedRange, Ts};
+use tokio::time::sleep;
 
 use crate::own_log::{PROCESS_START, sum_of};
 
@@ -43,19 +46,34 @@ pub(crate) struct LockScan {
     ended: Ts,
 }
 
-/// Resolves the locks of finished transactions, and finds the oldest running one.
+/// Resolves the locks of finished transactions, and finds the oldest running one. After a temporary error, it continues with the
+/// regions that remain.
 pub(crate) async fn scan_locks(
     stores: Arc<StoreChannels>,
     ranges: Vec<EncodedRange>,
     now: Ts,
 ) -> Result<LockScan, KvError> {
-    let mut complete_until = now;
-    for range in ranges {
-        let report = resolve_locks(&stores, range, complete_until, LockMode::LeaveAlive).await?;
-        complete_until = report.oldest.map_or(complete_until, |lock| lock.start_ts);
+    let mut resolution = LockResolution::new(ranges, now, LockMode::LeaveAlive);
+    let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10), now.get());
+    loop {
+        match finish_scan(&mut resolution, &stores, now).await {
+            Err(error) if error.class() != Class::Permanent => {
+                tracing::warn!(%error, "the lock scan for pipelined transactions is interrupted, and will resume");
+                sleep(backoff.next_delay()).await;
+            }
+            result => return result,
+        }
     }
+}
+
+async fn finish_scan(
+    resolution: &mut LockResolution,
+    stores: &Arc<StoreChannels>,
+    now: Ts,
+) -> Result<LockScan, KvError> {
+    let report = resolution.run(stores).await?;
     Ok(LockScan {
-        complete_until,
+        complete_until: report.oldest.map_or(now, |lock| lock.start_ts),
         ended: stores.pd().tso().await?,
     })
 }
@@ -75,6 +93,18 @@ impl PipelineGuard {
         self.has_new_writes |= self.writes.insert(store, writes).flatten() != writes;
     }
 
+    /// The metrics of a store may lack its latest requests, which may have been pipelined writes.
+    pub fn add_stale_reading(&mut self) {
+        self.has_new_writes = true;
+    }
+
+    /// Attributes the writes that the readings have shown to transactions that started before `now`.
+    pub fn set_time(&mut self, now: Ts) {
+        if std::mem::take(&mut self.has_new_writes) {
+            self.open_before = Some(now);
+        }
+    }
+
     pub fn add_scan(&mut self, scan: LockScan) {
         self.scan = Some(scan);
     }
@@ -90,9 +120,7 @@ impl PipelineGuard {
 
     /// Returns the highest safe checkpoint if all regions report `flushed`. The readings have to be newer than these reports.
     pub fn limit(&mut self, flushed: Ts, now: Ts) -> Ts {
-        if std::mem::take(&mut self.has_new_writes) {
-            self.open_before = Some(now);
-        }
+        self.set_time(now);
         let scan = self.scan.take_if(|scan| scan.ended <= flushed);
         let complete_until = scan.map_or(Ts::ZERO, |scan| scan.complete_until);
         self.open_before.take_if(|before| *before <= complete_until);
@@ -125,6 +153,31 @@ mod tests {
         let mut guard = PipelineGuard::default();
         assert_eq!(round(&mut guard, 0, 10), 10);
         assert!(!guard.needs_scan());
+    }
+
+    #[test]
+    fn a_scan_before_the_first_round_lets_that_round_pass() {
+        let mut guard = PipelineGuard::default();
+        guard.add_reading(
+            1,
+            Some(Writes {
+                started: 0,
+                count: 1,
+            }),
+        );
+        guard.set_time(Ts::new(3));
+        scan(&mut guard, 3, 5);
+        assert_eq!(round(&mut guard, 1, 10), 10);
+        assert!(!guard.needs_scan());
+    }
+
+    #[test]
+    fn a_reading_that_may_be_stale_requires_a_scan() {
+        let mut guard = PipelineGuard::default();
+        guard.add_stale_reading();
+        assert_eq!(round(&mut guard, 0, 10), 0);
+        scan(&mut guard, 11, 15);
+        assert_eq!(round(&mut guard, 0, 20), 20);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{StreamExt, iter};
 use pitr_cluster::kv::KvError;
-use pitr_cluster::stores::{StoreChannels, publish_counters};
+use pitr_cluster::stores::{CounterPublisher, StoreChannels};
 use pitr_cluster::tasks::Task;
 use pitr_format::seal::{Counters, Round, StoreReading};
 use pitr_format::{Class, Ts};
@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::CoordinatorError;
+use crate::directory::Endpoint;
 use crate::flush_guard::{FlushGuard, Reading, Verdict};
 use crate::leadership::Leadership;
 use crate::own_log::{OwnLog, read_counters, read_metrics};
@@ -65,6 +66,10 @@ pub(crate) struct Witness {
     lost: BTreeSet<u64>,
     guard: FlushGuard,
     pipelined: PipelineGuard,
+    /// By store. Another process or address of a store gets a new one.
+    publishers: BTreeMap<u64, (Endpoint, CounterPublisher)>,
+    /// For the lock scans.
+    channels: Arc<StoreChannels>,
     scanning: JoinSet<Result<LockScan, KvError>>,
     /// The stores have refused the last scan, and a retry would not help.
     is_scan_refused: bool,
@@ -90,6 +95,7 @@ impl Witness {
         seal: Seal,
     ) -> Self {
         let is_new = shared.began.elapsed() > TASKS_LISTED;
+        let channels = StoreChannels::new(shared.pd.clone());
         let mut witness = Witness {
             shared,
             task,
@@ -100,6 +106,8 @@ impl Witness {
             lost: BTreeSet::new(),
             guard: FlushGuard::default(),
             pipelined: PipelineGuard::default(),
+            publishers: BTreeMap::new(),
+            channels,
             scanning: JoinSet::new(),
             is_scan_refused: false,
             is_unscanned: false,
@@ -124,6 +132,12 @@ impl Witness {
             }
         }
         witness.guard.judge(checkpoint, &readings, Duration::ZERO);
+
+        // Earlier pipelined writes need a scan. If it started only with the first round, the checkpoint would wait for one more flush.
+        if let Ok(now) = witness.shared.pd.tso().await {
+            witness.pipelined.set_time(now);
+            witness.start_scan_if_needed(now);
+        }
         witness
     }
 
@@ -151,13 +165,17 @@ impl Witness {
         !self.scanning.is_empty() || self.pipelined.needs_flush(reported)
     }
 
+    fn start_scan_if_needed(&mut self, now: Ts) {
+        if self.pipelined.needs_scan() && self.scanning.is_empty() {
+            let ranges = self.task.encoded_ranges();
+            self.scanning
+                .spawn(scan_locks(self.channels.clone(), ranges, now));
+        }
+    }
+
     fn limit_for_pipelined(&mut self, flushed: Ts, now: Ts) -> Ts {
         let limit = self.pipelined.limit(flushed, now);
-        if self.pipelined.needs_scan() && self.scanning.is_empty() {
-            let stores = StoreChannels::new(self.shared.pd.clone());
-            self.scanning
-                .spawn(scan_locks(stores, self.task.encoded_ranges(), now));
-        }
+        self.start_scan_if_needed(now);
         // A log that never advances would lose more.
         if std::mem::take(&mut self.is_scan_refused) {
             self.is_unscanned = true;
@@ -188,8 +206,21 @@ impl Witness {
             return Ok(None);
         }
         (self.last_round, self.has_new_reports) = (Some(Instant::now()), false);
-        self.publish_counters().await;
+        let unpublished = self.publish_counters().await;
         let mut readings = self.readings().await;
+        for (store, reason) in unpublished {
+            // The flush guard handles a store whose metrics cannot be read at all.
+            if readings.get(&store).is_some_and(Option::is_some) {
+                tracing::warn!(
+                    task = self.task.name,
+                    store,
+                    reason,
+                    "the metrics of the store may lack pipelined writes, so the checkpoint waits for a lock scan"
+                );
+                self.pipelined.add_stale_reading();
+            }
+        }
+
         let stored = self.shared.tasks.global_checkpoint(&self.task.name).await?;
         let now = self.shared.pd.tso().await?;
         let verdict = self.guard.judge(candidate, &readings, self.began.elapsed());
@@ -275,16 +306,34 @@ impl Witness {
         result.and_then(Result::ok).unwrap_or(SealOutcome::Failed)
     }
 
-    async fn publish_counters(&self) {
+    /// Returns the stores that may not have published their counters, and why.
+    async fn publish_counters(&mut self) -> Vec<(u64, String)> {
         /// Each store takes many connections.
         const STORES_AT_ONCE: usize = 8;
+
         let endpoints = self.shared.endpoints.borrow().clone();
-        let security = self.shared.pd.security();
-        iter(endpoints.iter())
-            .for_each_concurrent(STORES_AT_ONCE, |store| {
-                publish_counters(security, &store.address)
-            })
-            .await;
+        let mut previous = std::mem::take(&mut self.publishers);
+        let mut requests = Vec::new();
+        for endpoint in endpoints.iter() {
+            let endpoint = endpoint.clone();
+            let mut publisher = match previous.remove(&endpoint.store_id) {
+                Some((known, publisher)) if known == endpoint => publisher,
+                _ => CounterPublisher::new(self.shared.pd.security(), &endpoint.address),
+            };
+            requests.push(async move {
+                let result = publisher.publish().await;
+                (endpoint, publisher, result)
+            });
+        }
+
+        let mut results = iter(requests).buffer_unordered(STORES_AT_ONCE);
+        let mut failures = Vec::new();
+        while let Some((endpoint, publisher, result)) = results.next().await {
+            let store = endpoint.store_id;
+            failures.extend(result.err().map(|reason| (store, reason)));
+            self.publishers.insert(store, (endpoint, publisher));
+        }
+        failures
     }
 
     async fn readings(&mut self) -> Readings {
