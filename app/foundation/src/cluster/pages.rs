@@ -101,7 +101,8 @@ impl<'a> PdApi<'a> {
 /// A page of PD's API that lists regions; else why there is none.
 pub async fn region_list(cluster: &Cluster, path: &str) -> Result<Bytes, String> {
     let address = cluster.pd.urls().into_iter().next().unwrap_or_default();
-    get_up_to(REGION_LIST_LIMITS, cluster.pd.security(), &address, path).await
+    let client = PageClient::new(cluster.pd.security());
+    client.get(REGION_LIST_LIMITS, &address, path, GZIP).await
 }
 
 /// Sends a JSON document to PD's API.
