@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use pitr_failure::{Argument, Code, Failure, advice, chain, command};
 use pitr_format::Ts;
-use pitr_format::digest::{PairChecksum, QuickDigest, ScanDigest};
+use pitr_format::digest::{QuickDigest, ScanDigest};
 use pitr_foundation::cluster::{Cluster, scan};
 use pitr_foundation::juicefs;
 use pitr_foundation::plural::counted;
@@ -156,13 +156,8 @@ async fn compare_checksum(cluster: &Cluster, restored: &ProvenRanges<'_>) -> Res
         cluster.kv(),
         cluster.now().await.map_err(|failure| failure.one_line())?,
     );
-    let mut sums = stream::iter(cut(restored).concat())
-        .map(|(start, end)| client.checksum(start, end, now))
-        .buffer_unordered(CONCURRENT_PARTS);
-    let mut seen = PairChecksum::default();
-    while let Some(sum) = sums.try_next().await.map_err(|error| chain(&error))? {
-        seen.merge(&sum);
-    }
+    let seen = client.checksum(&restored.ranges, now).await;
+    let seen = seen.map_err(|error| chain(&error))?;
     if seen == expected {
         Ok(())
     } else {

@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
-use futures::stream::iter;
 use pitr_cluster::kv::{KvClient, KvError};
 use pitr_failure::{Code, Failure};
 use pitr_format::digest::{QuickDigest, ScanDigest};
@@ -15,8 +13,6 @@ use tokio::time::timeout;
 use crate::cluster::Cluster;
 use crate::ranges::RawRange;
 
-/// Regions that are asked at a time for a first key: a cluster can have very many empty ones.
-const AT_A_TIME: usize = 32;
 /// Regions that PD names at a time.
 const PAGE: usize = 1024;
 /// How long stores are asked how they keep their keys.
@@ -24,24 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Whether no key is visible in any of the ranges at `ts`.
 pub async fn is_empty(cluster: &Cluster, ranges: &[RawRange], ts: Ts) -> Result<bool, Failure> {
-    let client = cluster.kv();
-    for range in EncodedRange::of_user_keys(ranges) {
-        let mut rest = Some(range);
-        while let Some(range) = rest {
-            let parts;
-            (parts, rest) = divide(cluster, &range, 1).await?;
-            let parts = parts.into_iter().map(Ok::<_, Failure>);
-            let client = &client;
-            let asked = iter(parts)
-                .map_ok(|(from, to)| async move { Ok(client.is_empty(from, to, ts).await?) })
-                .try_buffer_unordered(AT_A_TIME);
-            let is_empty = asked.try_all(|empty| async move { empty }).await?;
-            if !is_empty {
-                return Ok(false);
-            }
-        }
-    }
-    Ok(true)
+    Ok(cluster.kv().are_empty(ranges, ts).await?)
 }
 
 /// Divides the beginning of a range into parts of so many regions, and returns the rest. The bounds only divide the range: a region

@@ -2,17 +2,19 @@
 //!
 //! Source: tikv/tikv `src/coprocessor/checksum.rs`; pingcap/kvproto `coprocessor.proto`; pingcap/tipb `checksum.proto`.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
-use pitr_format::Ts;
 use pitr_format::digest::PairChecksum;
+use pitr_format::{EncodedRange, Ts};
 use pitr_proto::{errorpb, kvrpcpb};
 use prost::Message;
 use tonic::transport::Channel;
 
 use super::error::{KvError, hex};
-use super::region_call::{RegionAnswer, end_at, start_behind, unary};
-use super::region_cursor::RegionCursor;
+use super::region_call::{RegionAnswer, end_at, unary};
 use super::scan::KvClient;
+use super::visit::{RegionVisit, Visited};
 use crate::pd::Region;
 
 const CHECKSUM_CALL: &str = "Coprocessor";
@@ -97,38 +99,55 @@ impl Response {
 }
 
 impl KvClient {
-    /// The checksum of what is visible in `[start, end)` at `ts` (raw keys, empty end = no bound). A lock is an error.
+    /// The checksum of what is visible in the ranges at `ts` (raw keys, empty end = no bound). A lock is an error.
     pub async fn checksum(
         &self,
-        start: Bytes,
-        end: Bytes,
+        ranges: &[(Bytes, Bytes)],
         ts: Ts,
     ) -> Result<PairChecksum, KvError> {
-        let (mut sum, mut regions) = (PairChecksum::default(), RegionCursor::default());
-        let mut next = Some(start);
-        while let Some(start) = next {
-            let ask = |channel: Channel, context, region: &Region| {
-                let bound = Some(end_at(region, &end)).filter(|bound| !bound.is_empty());
-                let request = Request {
-                    context: Some(kvrpcpb::Context {
-                        not_fill_cache: true,
-                        ..context
-                    }),
-                    tp: CHECKSUM_REQUEST_TYPE,
-                    ranges: vec![KeyRange {
-                        start: start.clone(),
-                        end: bound.unwrap_or(Bytes::from_static(&LAST_KEY)),
-                    }],
-                    start_ts: ts.get(),
-                };
-                unary::<_, Response>(channel, "/tikvpb.Tikv/Coprocessor", request)
-            };
-            let (answer, region) = regions
-                .call(self, CHECKSUM_CALL, (&start, &end), ask)
-                .await?;
-            sum.merge(&answer.into_checksum()?);
-            next = start_behind(&region, &end);
-        }
+        let mut sum = PairChecksum::default();
+        let visit = move |region: Region, part: EncodedRange| self.checksum_part(region, part, ts);
+        let collect = |part: PairChecksum| {
+            sum.merge(&part);
+            ControlFlow::Continue(())
+        };
+
+        let mut regions = RegionVisit::new(EncodedRange::of_user_keys(ranges));
+        regions
+            .run(self.pd(), CHECKSUM_CALL, visit, collect)
+            .await?;
         Ok(sum)
+    }
+
+    async fn checksum_part(
+        &self,
+        region: Region,
+        part: EncodedRange,
+        ts: Ts,
+    ) -> Result<Visited<PairChecksum>, KvError> {
+        let Some((start, end)) = part.user_keys() else {
+            return Ok(Visited::Done(PairChecksum::default()));
+        };
+        let ask = |channel: Channel, context: kvrpcpb::Context, region: &Region| {
+            let bound = Some(end_at(region, &end)).filter(|bound| !bound.is_empty());
+            let request = Request {
+                context: Some(kvrpcpb::Context {
+                    not_fill_cache: true,
+                    ..context
+                }),
+                tp: CHECKSUM_REQUEST_TYPE,
+                ranges: vec![KeyRange {
+                    start: start.clone(),
+                    end: bound.unwrap_or(Bytes::from_static(&LAST_KEY)),
+                }],
+                start_ts: ts.get(),
+            };
+            unary::<_, Response>(channel, "/tikvpb.Tikv/Coprocessor", request)
+        };
+
+        match self.attempt(CHECKSUM_CALL, &region, &ask).await? {
+            Ok(answer) => answer.into_checksum().map(Visited::Done),
+            Err(reason) => Ok(Visited::Retry(reason)),
+        }
     }
 }

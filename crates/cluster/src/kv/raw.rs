@@ -33,7 +33,7 @@ use tokio::time::{sleep, timeout};
 
 use super::error::KvError;
 use super::scan::KvClient;
-use crate::pd::Region;
+use crate::pd::{Region, RegionListing};
 use crate::stores::StoreChannels;
 
 /// A write to a raw key of fewer bytes ends a TiKV whose changes are tailed.
@@ -181,18 +181,18 @@ impl Search {
         let pd = self.client.pd();
         let (mut known, mut bounds, mut others) = (HashSet::new(), Vec::new(), Vec::new());
         let mut holes = 0;
-        for range in ranges {
-            let (regions, hole) = pd.regions_in(range).await?;
-            holes += usize::from(hole.is_some());
-            for region in regions {
+        let mut listing = RegionListing::new(ranges.to_vec());
+        while let Some(page) = listing.next_page(pd).await? {
+            holes += page.holes.len();
+            for (region, part) in page.parts() {
                 let part = match scope {
-                    RawScope::Regions => Some(region.range()),
-                    RawScope::Ranges => region.range().intersect(range),
+                    RawScope::Regions => region.range(),
+                    RawScope::Ranges => part,
                 };
-                let Some(part) = part.filter(|part| known.insert(part.start.clone())) else {
+                if !known.insert(part.start.clone()) {
                     continue;
-                };
-                match raw_bound(&region) {
+                }
+                match raw_bound(region) {
                     Some(key) => bounds.push((part, Some(key))),
                     None => others.push((region.meta.id, part)),
                 }

@@ -22,6 +22,13 @@ pub(super) struct RegionCursor {
 }
 
 impl RegionCursor {
+    /// A cursor whose first region is known.
+    pub fn at(region: Region) -> Self {
+        RegionCursor {
+            ahead: VecDeque::from([region]),
+        }
+    }
+
     /// [`KvClient::call_over`] for raw keys that ascend towards `end`.
     pub async fn call<T, F, Fut>(
         &mut self,

@@ -1,11 +1,12 @@
 //! Scanning raw key ranges at a timestamp, page by page.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pitr_format::Ts;
+use pitr_format::{EncodedRange, Ts};
 use pitr_proto::kvrpcpb::{self, LockInfo};
 use tokio::time::{Instant, sleep};
 
@@ -14,6 +15,7 @@ use super::locks::{Resolver, TxnLocks, Verdict};
 use super::region_call::{end_at, start_behind, unary};
 use super::region_cursor::RegionCursor;
 use super::scan_page::ScanPage;
+use super::visit::{RegionVisit, Visited};
 use crate::backoff::Backoff;
 use crate::pd::{PdClient, Region};
 use crate::stores::StoreChannels;
@@ -89,12 +91,31 @@ impl KvClient {
         end: impl Into<Bytes>,
         ts: Ts,
     ) -> Result<bool, KvError> {
-        let mut scan = self.scan(start, end, ts);
-        (scan.page, scan.lock_wait) = (1, SHORT_LOCK_WAIT);
-        match scan.next_page().await {
-            Err(KvError::Locked { .. }) => Ok(false),
-            page => Ok(page?.is_none()),
-        }
+        self.scan(start, end, ts).finds_nothing().await
+    }
+
+    /// [`KvClient::is_empty`] for ranges that may have many regions.
+    pub async fn are_empty(&self, ranges: &[(Bytes, Bytes)], ts: Ts) -> Result<bool, KvError> {
+        let mut are_empty = true;
+        let visit = move |region: Region, part: EncodedRange| async move {
+            let Some((start, end)) = part.user_keys() else {
+                return Ok(Visited::Done(true));
+            };
+            let mut scan = self.scan(start, end, ts);
+            scan.regions = RegionCursor::at(region);
+            scan.finds_nothing().await.map(Visited::Done)
+        };
+        let collect = |is_empty: bool| {
+            if is_empty {
+                return ControlFlow::Continue(());
+            }
+            are_empty = false;
+            ControlFlow::Break(())
+        };
+
+        let mut regions = RegionVisit::new(EncodedRange::of_user_keys(ranges));
+        regions.run(self.pd(), "KvScan", visit, collect).await?;
+        Ok(are_empty)
     }
 }
 
@@ -159,6 +180,14 @@ impl Scan {
             }
         }
         Ok(None)
+    }
+
+    async fn finds_nothing(mut self) -> Result<bool, KvError> {
+        (self.page, self.lock_wait) = (1, SHORT_LOCK_WAIT);
+        match self.next_page().await {
+            Err(KvError::Locked { .. }) => Ok(false),
+            page => Ok(page?.is_none()),
+        }
     }
 
     async fn ask(&mut self, start: &Bytes) -> Result<(ScanPage, Region), KvError> {

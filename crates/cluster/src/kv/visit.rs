@@ -259,9 +259,9 @@ impl Pass {
             self.last_failure = format!("PD has no region for {hole:?}");
         }
 
-        for (index, range) in page.parts {
-            let region = page.regions[index].clone();
+        for (region, range) in page.parts() {
             if region.leader.is_some() {
+                let region = region.clone();
                 self.enqueue(Part { region, range });
             } else {
                 self.deferred += 1;

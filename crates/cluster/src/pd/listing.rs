@@ -35,7 +35,15 @@ pub struct RegionPage {
     /// The parts of the ranges for which PD has no region, as while a split is being reported. Ascending.
     pub holes: Vec<EncodedRange>,
     /// The other parts, each with the index of its region.
-    pub(crate) parts: Vec<(usize, EncodedRange)>,
+    parts: Vec<(usize, EncodedRange)>,
+}
+
+impl RegionPage {
+    /// The listed ranges, cut at the region bounds, ascending. A region appears once for each range that it overlaps.
+    pub fn parts(&self) -> impl Iterator<Item = (&Region, EncodedRange)> {
+        let parts = self.parts.iter();
+        parts.map(|(index, range)| (&self.regions[*index], range.clone()))
+    }
 }
 
 impl RegionListing {

@@ -13,3 +13,4 @@ mod store;
 mod stream;
 mod tls;
 mod tracker;
+mod visit;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -42,6 +42,10 @@ pub struct Shared {
     /// `None` for a PD without GC states.
     gc_state: Mutex<Option<GcState>>,
     gc_state_calls: AtomicUsize,
+    /// Whether this PD serves `BatchScanRegions`.
+    pub has_batch_scan: AtomicBool,
+    pub batch_scan_calls: AtomicUsize,
+    pub scan_calls: AtomicUsize,
 }
 
 pub struct Member {
@@ -67,6 +71,31 @@ impl Member {
             true => self.own_header(),
             false => self.header(),
         }
+    }
+
+    /// The first regions of the ranges.
+    fn page_of_regions(&self, ranges: &[EncodedRange], limit: i32) -> Vec<pdpb::Region> {
+        let inside = |region: &&metapb::Region| {
+            let region = EncodedRange::new(region.start_key.clone(), region.end_key.clone());
+            ranges.iter().any(|range| region.intersect(range).is_some())
+        };
+        let regions = self.shared.regions.lock();
+        // Short pages exercise the paging, but would make a test with many regions slow.
+        let page = if regions.len() > 1000 {
+            limit as usize
+        } else {
+            2
+        };
+        regions
+            .iter()
+            .filter(inside)
+            .take(page)
+            .map(|region| pdpb::Region {
+                region: Some(region.clone()),
+                leader: region.peers.first().cloned(),
+                ..Default::default()
+            })
+            .collect()
     }
 
     fn own_header(&self) -> Result<Option<ResponseHeader>, Status> {
@@ -194,30 +223,32 @@ impl Pd for Member {
         &self,
         request: Request<ScanRegionsRequest>,
     ) -> Result<Response<ScanRegionsResponse>, Status> {
+        self.shared.scan_calls.fetch_add(1, Ordering::SeqCst);
         let request = request.into_inner();
         let range = EncodedRange::new(request.start_key, request.end_key);
-        let inside = |region: &&metapb::Region| {
-            let region = EncodedRange::new(region.start_key.clone(), region.end_key.clone());
-            region.intersect(&range).is_some()
-        };
-        let regions = self.shared.regions.lock();
-        // Short pages exercise the paging, but would make a test with many regions slow.
-        let page = if regions.len() > 1000 {
-            request.limit as usize
-        } else {
-            2
-        };
-        let regions = regions.iter().filter(inside).take(page);
         Ok(Response::new(ScanRegionsResponse {
             header: self.header()?,
-            regions: regions
-                .map(|region| pdpb::Region {
-                    region: Some(region.clone()),
-                    leader: region.peers.first().cloned(),
-                    ..Default::default()
-                })
-                .collect(),
+            regions: self.page_of_regions(&[range], request.limit),
             ..Default::default()
+        }))
+    }
+
+    async fn batch_scan_regions(
+        &self,
+        request: Request<BatchScanRegionsRequest>,
+    ) -> Result<Response<BatchScanRegionsResponse>, Status> {
+        self.shared.batch_scan_calls.fetch_add(1, Ordering::SeqCst);
+        if !self.shared.has_batch_scan.load(Ordering::SeqCst) {
+            return Err(Status::unimplemented("batch_scan_regions"));
+        }
+
+        let request = request.into_inner();
+        let to_range = |range: KeyRange| EncodedRange::new(range.start_key, range.end_key);
+        let ranges: Vec<_> = request.ranges.into_iter().map(to_range).collect();
+        assert!(ranges.windows(2).all(|pair| pair[0].end <= pair[1].start));
+        Ok(Response::new(BatchScanRegionsResponse {
+            header: self.header()?,
+            regions: self.page_of_regions(&ranges, request.limit),
         }))
     }
 
@@ -257,7 +288,6 @@ impl Pd for Member {
         get_store(GetStoreRequest) -> GetStoreResponse;
         get_prev_region(GetRegionRequest) -> GetRegionResponse;
         get_region_by_id(GetRegionByIdRequest) -> GetRegionResponse;
-        batch_scan_regions(BatchScanRegionsRequest) -> BatchScanRegionsResponse;
         get_cluster_config(GetClusterConfigRequest) -> GetClusterConfigResponse;
         scatter_region(ScatterRegionRequest) -> ScatterRegionResponse;
         update_gc_safe_point(UpdateGcSafePointRequest) -> UpdateGcSafePointResponse;

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::{StreamExt, stream};
 use pitr_proto::pdpb::{
-    AllocIdRequest, ErrorType, GetAllStoresRequest, GetGcSafePointRequest, GetMembersRequest,
-    GetRegionByIdRequest, GetRegionRequest, RequestHeader, ScanRegionsRequest, TsoRequest,
-    UpdateGcSafePointRequest, UpdateServiceGcSafePointRequest,
+    AllocIdRequest, BatchScanRegionsRequest, ErrorType, GetAllStoresRequest, GetGcSafePointRequest,
+    GetMembersRequest, GetRegionByIdRequest, GetRegionRequest, KeyRange, RequestHeader,
+    ScanRegionsRequest, TsoRequest, UpdateGcSafePointRequest, UpdateServiceGcSafePointRequest,
 };
 
 use super::system::{SELDOM, System, encode};
@@ -313,6 +313,30 @@ async fn regions_are_found_by_encoded_key_by_id_and_in_pages() {
         assert_eq!(regions, expected, "{start}..{end} {limit}");
         assert_eq!(answer.region_metas, expected);
         assert_eq!(answer.leaders.len(), expected.len());
+    }
+
+    // A region that two ranges share is listed once. `None` stands for a rejected request.
+    for (ranges, limit, expected) in [
+        ([("a", "b"), ("c", "h")], 0, Some(all[..2].to_vec())),
+        ([("a", "b"), ("c", "h")], 1, Some(all[..1].to_vec())),
+        ([("a", "d"), ("c", "h")], 0, None),
+        ([("a", "b"), ("h", "c")], 0, None),
+    ] {
+        let encoded = ranges.map(|(start, end)| KeyRange {
+            start_key: encode(start.as_bytes()),
+            end_key: encode(end.as_bytes()),
+        });
+        let request = BatchScanRegionsRequest {
+            header: system.header(),
+            ranges: encoded.to_vec(),
+            limit,
+            ..BatchScanRegionsRequest::default()
+        };
+        let answer = pd.batch_scan_regions(request).await.unwrap().into_inner();
+        let is_accepted = answer.header.unwrap().error.is_none();
+        let regions = answer.regions.into_iter().map(|r| r.region.unwrap());
+        let regions: Vec<_> = regions.collect();
+        assert_eq!(is_accepted.then_some(regions), expected, "{ranges:?}");
     }
     system.stop().await;
 }

@@ -17,11 +17,12 @@ mod unlogged_changes;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_cluster::kv::{LockMode, LockReport, resolve_locks};
+use pitr_cluster::kv::{LockMode, LockReport, LockResolution};
 use pitr_cluster::stores::StoreChannels;
 use pitr_coordinator::leadership::{Beside, Locks};
 use pitr_coordinator::own_log::MetricsPage;
 use pitr_coordinator::{Coordinator, CoordinatorStatus, GcDriver, Options, Policy};
+use pitr_format::EncodedKey;
 use pitr_foundation::Source;
 use pitr_foundation::cluster::Cluster;
 use tokio::sync::watch;
@@ -253,24 +254,26 @@ fn locks(cluster: &Cluster, mode: LockMode, reports: Option<Reports>) -> Locks {
     Arc::new(move |ranges, target| {
         let (stores, reports) = (stores.clone(), reports.clone());
         Box::pin(async move {
-            for range in ranges {
-                let report = resolve_locks(&stores, range.clone(), target, mode)
-                    .await
-                    .map_err(|error| error.to_string())?;
-                if report.found > 0 {
-                    tracing::info!(
-                        ?range,
-                        found = report.found,
-                        resolved = report.resolved,
-                        oldest = ?report.oldest,
-                        "looked for locks"
-                    );
-                }
-                if mode == LockMode::GcRollback && report.alive > 0 {
-                    return Err(left(&report));
-                }
-                if let (Some(reports), Some(lock)) = (&reports, report.oldest) {
-                    reports.show_lock(&range, lock);
+            let mut resolution = LockResolution::new(ranges.clone(), target, mode);
+            let report = resolution.run(&stores).await;
+            let report = report.map_err(|error| error.to_string())?;
+            if report.found > 0 {
+                tracing::info!(
+                    ranges = ranges.len(),
+                    found = report.found,
+                    resolved = report.resolved,
+                    oldest = ?report.oldest,
+                    "looked for locks"
+                );
+            }
+            if mode == LockMode::GcRollback && report.alive > 0 {
+                return Err(left(&report));
+            }
+
+            if let (Some(reports), Some(lock)) = (&reports, report.oldest) {
+                let key = EncodedKey::encode(&lock.key);
+                if let Some(range) = ranges.iter().find(|range| range.contains(key.as_bytes())) {
+                    reports.show_lock(range, lock);
                 }
             }
             Ok(())

@@ -194,6 +194,19 @@ fn disk(error: StateError) -> Status {
     Status::unavailable(error.to_string())
 }
 
+/// Why PD would reject the ranges of a `BatchScanRegions` request.
+fn invalid_ranges(ranges: &[pdpb::KeyRange]) -> Option<&'static str> {
+    let overlap = |pair: &[pdpb::KeyRange]| pair[1].start_key < pair[0].end_key;
+    let is_reversed = |it: &pdpb::KeyRange| !it.end_key.is_empty() && it.start_key > it.end_key;
+    if ranges.windows(2).any(overlap) {
+        Some("invalid key range: the ranges overlap or do not ascend")
+    } else if ranges.iter().any(is_reversed) {
+        Some("invalid key range: it ends before its start")
+    } else {
+        None
+    }
+}
+
 #[tonic::async_trait]
 impl Pd for PdService {
     async fn get_cluster_info(
@@ -425,6 +438,13 @@ impl Pd for PdService {
     ) -> Answer<pdpb::BatchScanRegionsResponse> {
         let request = request.into_inner();
         self.check(request.header.as_ref())?;
+        if let Some(reason) = invalid_ranges(&request.ranges) {
+            return Ok(Response::new(pdpb::BatchScanRegionsResponse {
+                header: self.error_header(pdpb::ErrorType::Unknown, reason.to_owned()),
+                regions: Vec::new(),
+            }));
+        }
+
         let all = self.topology.regions();
         let mut found: Vec<&Placed> = Vec::new();
         for range in &request.ranges {

@@ -12,12 +12,25 @@ pub(super) struct Answered(BTreeMap<Bytes, (EncodedRange, Vec<File>)>);
 
 impl Answered {
     /// Takes an answer. False if a part of its range was answered before: then the files are not used.
-    pub fn add(&mut self, range: EncodedRange, files: Vec<File>) -> bool {
+    pub fn add(&mut self, range: EncodedRange, mut files: Vec<File>) -> bool {
         let before = self.0.range(..=range.start.clone()).next_back();
         let behind = self.0.range(range.start.clone()..).next();
         let mut neighbours = before.into_iter().chain(behind);
         if range.is_empty() || neighbours.any(|(_, (other, _))| other.intersect(&range).is_some()) {
             return false;
+        }
+
+        // As decoded, these bytes would hold the buffers of all responses in memory until the snapshot ends.
+        let range = EncodedRange::new(range.start.to_vec(), range.end.to_vec());
+        for file in &mut files {
+            for bytes in [
+                &mut file.sha256,
+                &mut file.start_key,
+                &mut file.end_key,
+                &mut file.cipher_iv,
+            ] {
+                *bytes = Bytes::copy_from_slice(bytes);
+            }
         }
         self.0.insert(range.start.clone(), (range, files));
         true
@@ -34,7 +47,12 @@ impl Answered {
     fn gaps_in(&self, wanted: &EncodedRange) -> Vec<EncodedRange> {
         let mut gaps = Vec::new();
         let mut next = wanted.start.clone();
-        for (answered, _) in self.0.values() {
+        let before = self.0.range(..=next.clone()).next_back();
+        let first = before.map_or(&wanted.start, |(start, _)| start);
+        for (start, (answered, _)) in self.0.range(first.clone()..) {
+            if !wanted.end.is_empty() && *start >= wanted.end {
+                break;
+            }
             let Some(part) = answered.intersect(wanted) else {
                 continue;
             };

@@ -12,6 +12,7 @@ mod answered;
 pub mod estimate;
 pub mod folders;
 mod kept;
+mod pieces;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,9 +25,9 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use pitr_archive::encryption::write_keys;
 use pitr_cluster::backoff::Backoff;
-use pitr_cluster::kv::{LockMode, resolve_locks};
+use pitr_cluster::kv::{KvError, LockMode, LockResolution};
 use pitr_cluster::net::describe;
-use pitr_cluster::pd::{Region, is_history_lost};
+use pitr_cluster::pd::{Region, RegionListing, is_history_lost};
 use pitr_cluster::stores::StoreChannels;
 use pitr_encryption::Keys;
 use pitr_env::SystemClock;
@@ -55,6 +56,7 @@ use tonic::transport::Channel;
 
 use self::answered::Answered;
 use self::kept::Keeper;
+use self::pieces::{Piece, Pieces};
 
 /// GC is held for so long, and that is renewed in a third of it.
 const HOLD: Duration = Duration::from_secs(3600);
@@ -444,14 +446,8 @@ struct Trouble {
     /// Rounds in a row in which a store failed in a way that asking elsewhere does not mend.
     failures: u32,
     has_failed: bool,
-    locked: Vec<EncodedRange>,
-}
-
-/// Keys that a store is asked for at once. Between regions that it leads there may be others, for which it does not answer.
-struct Piece {
-    range: EncodedRange,
-    /// How many of its regions the store leads.
-    regions: u64,
+    /// The raw keys of the locks that the stores have reported in this round.
+    locked: Vec<Bytes>,
 }
 
 /// What the stores have answered, and where that is kept.
@@ -498,7 +494,9 @@ impl Taking<'_> {
                 let mut trouble = self.trouble.lock();
                 trouble.failures += u32::from(std::mem::take(&mut trouble.has_failed));
             }
-            self.resolve().await;
+            if let Err(error) = self.resolve().await {
+                tracing::info!(%error, "locks are not resolved yet");
+            }
             let mut answers = answers.lock().await;
             let Answers { keeper, .. } = &mut *answers;
             keeper.flush(&self.storage).await?;
@@ -537,34 +535,17 @@ impl Taking<'_> {
             0 => REGIONS_PER_REQUEST,
             _ => 1,
         };
-        let mut pieces = BTreeMap::<u64, Vec<Piece>>::new();
-        for gap in gaps {
-            // What PD does not know at the moment is left for the next round.
-            let (regions, _) = self.cluster.pd.regions_in(gap).await?;
-            let mut unfinished = BTreeMap::<u64, Piece>::new();
-            for region in &regions {
-                refuse_raw_bounds(region)?;
-                let (Some(range), Some(leader)) = (region.range().intersect(gap), &region.leader)
-                else {
-                    continue;
-                };
-                let store = leader.store_id;
-                let end = range.end.clone();
-                let piece = unfinished
-                    .entry(store)
-                    .or_insert(Piece { range, regions: 0 });
-                piece.range.end = end;
-                piece.regions += 1;
-                if piece.regions == at_a_time {
-                    let full = unfinished.remove(&store);
-                    pieces.entry(store).or_default().extend(full);
-                }
-            }
-            for (store, piece) in unfinished {
-                pieces.entry(store).or_default().push(piece);
+
+        // What PD does not know at present is left for the next round.
+        let mut pieces = Pieces::new(at_a_time);
+        let mut listing = RegionListing::new(gaps.to_vec());
+        while let Some(page) = listing.next_page(&self.cluster.pd).await? {
+            page.regions.iter().try_for_each(refuse_raw_bounds)?;
+            for (region, range) in page.parts() {
+                pieces.add(region.leader.map(|leader| leader.store_id), range);
             }
         }
-        Ok(pieces)
+        Ok(pieces.into_stores())
     }
 
     /// Asks one store for its pieces, until it fails.
@@ -652,7 +633,8 @@ impl Taking<'_> {
             match error.detail {
                 Some(Detail::KvError(error)) if error.locked.is_some() => {
                     trouble.what = format!("a transaction holds a lock: {:?}", error.locked);
-                    trouble.locked.push(piece.clone());
+                    let key = error.locked.map(|lock| Bytes::copy_from_slice(&lock.key));
+                    trouble.locked.extend(key);
                 }
                 Some(Detail::RegionError(error)) => {
                     trouble.what = format!("store {store}: {}", error.message)
@@ -683,16 +665,29 @@ impl Taking<'_> {
         Ok(())
     }
 
-    /// Gets the locks of dead clients out of the way; those of living ones end by themselves.
-    async fn resolve(&self) {
-        let locked = std::mem::take(&mut self.trouble.lock().locked);
-        for range in locked {
-            let resolved = resolve_locks(&self.stores, range, self.ts, LockMode::LeaveAlive).await;
-            if let Err(error) = resolved {
-                tracing::info!(%error, "locks are not resolved yet");
+    /// Resolves the locks of dead clients in the regions of the reported locks. Those of running clients end by themselves.
+    async fn resolve(&self) -> Result<(), KvError> {
+        let keys = std::mem::take(&mut self.trouble.lock().locked);
+        let mut listing = RegionListing::new(keys.into_iter().map(range_of_key));
+        let mut ranges = Vec::new();
+        while let Some(page) = listing.next_page(&self.cluster.pd).await? {
+            for region in &page.regions {
+                let range = region.range();
+                ranges.extend(self.wanted.iter().filter_map(|it| it.intersect(&range)));
             }
         }
+
+        let mut resolution = LockResolution::new(ranges, self.ts, LockMode::LeaveAlive);
+        resolution.run(&self.stores).await?;
+        Ok(())
     }
+}
+
+/// The range that contains only this raw key.
+fn range_of_key(key: Bytes) -> EncodedRange {
+    let start = EncodedKey::encode(&key).into_bytes();
+    let end = [&start[..], &[0]].concat();
+    EncodedRange::new(start, end)
 }
 
 /// Whether a store was refused by the storage, in the words of the operating system or of an object store.

@@ -1,0 +1,218 @@
+//! Listing and visiting regions, against a PD whose pages have two regions.
+
+use std::future::{pending, ready};
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use bytes::Bytes;
+use pitr_cluster::kv::{KvError, RegionVisit, Visited};
+use pitr_cluster::pd::{PdClient, PdOptions, Region, RegionListing};
+use pitr_format::EncodedRange;
+use pitr_proto::metapb;
+
+use crate::pd::{Shared, cluster};
+
+fn keys(range: Range<u8>) -> EncodedRange {
+    EncodedRange::new(vec![range.start], vec![range.end])
+}
+
+/// A region whose ID is its first key.
+fn region(range: Range<u8>, store_id: u64) -> metapb::Region {
+    let leader = metapb::Peer {
+        id: 1,
+        store_id,
+        ..Default::default()
+    };
+    metapb::Region {
+        id: range.start.into(),
+        start_key: vec![range.start].into(),
+        end_key: vec![range.end].into(),
+        peers: vec![leader],
+        ..Default::default()
+    }
+}
+
+/// Twenty regions of ten keys each, led by stores 1 and 2 in turn.
+async fn twenty_regions() -> (Arc<Shared>, Arc<PdClient>) {
+    let (shared, _) = cluster().await;
+    let regions = (0..20u8).map(|n| region(n * 10..n * 10 + 10, u64::from(n % 2) + 1));
+    *shared.regions.lock() = regions.collect();
+
+    // No retry or refresh may change the counts of calls.
+    let options = PdOptions {
+        call_timeout: Duration::from_secs(60),
+        deadline: Duration::from_secs(60),
+        refresh: Duration::from_secs(3600),
+        ..PdOptions::default()
+    };
+    let url = shared.urls.lock()[&0].clone();
+    let pd = PdClient::connect_with(&[url], options).await.unwrap();
+    (shared, pd)
+}
+
+/// The IDs of the regions, and the holes.
+async fn list(pd: &PdClient, ranges: Vec<EncodedRange>) -> (Vec<u64>, Vec<EncodedRange>) {
+    let mut listing = RegionListing::new(ranges);
+    let (mut ids, mut holes) = (Vec::new(), Vec::new());
+    while let Some(page) = listing.next_page(pd).await.unwrap() {
+        ids.extend(page.regions.iter().map(|region| region.meta.id));
+        holes.extend(page.holes);
+    }
+    (ids, holes)
+}
+
+/// Collects the keys of visited ranges.
+fn note(visited: &mut Vec<u8>, range: EncodedRange) -> ControlFlow<()> {
+    visited.extend(range.start[0]..range.end[0]);
+    visited.sort_unstable();
+    ControlFlow::Continue(())
+}
+
+#[tokio::test]
+async fn scattered_ranges_cost_no_more_calls_than_their_hull() {
+    // Two ranges in every other region, in descending order.
+    let starts = (0..10u8).rev().flat_map(|n| [n * 20 + 5, n * 20 + 1]);
+    let ranges: Vec<_> = starts.map(|start| keys(start..start + 2)).collect();
+    let expected: Vec<u64> = (0..10).map(|n| n * 20).collect();
+
+    for (has_batch_scan, calls) in [(true, (5, 0)), (false, (1, 10))] {
+        let (shared, pd) = twenty_regions().await;
+        shared.has_batch_scan.store(has_batch_scan, SeqCst);
+
+        let (ids, holes) = list(&pd, ranges.clone()).await;
+        assert_eq!(ids, expected);
+        assert!(holes.is_empty(), "{holes:?}");
+        let batch_scans = shared.batch_scan_calls.load(SeqCst);
+        assert_eq!((batch_scans, shared.scan_calls.load(SeqCst)), calls);
+    }
+}
+
+#[tokio::test]
+async fn a_listing_reports_holes_and_continues_behind_them() {
+    for has_batch_scan in [true, false] {
+        let (shared, pd) = twenty_regions().await;
+        shared.has_batch_scan.store(has_batch_scan, SeqCst);
+        shared.regions.lock().retain(|region| region.id != 10);
+
+        let ranges = vec![keys(5..15), keys(12..25), keys(195..210), keys(220..230)];
+        let (ids, holes) = list(&pd, ranges).await;
+        assert_eq!(ids, [0, 20, 190]);
+        assert_eq!(holes, [keys(10..20), keys(200..210), keys(220..230)]);
+    }
+}
+
+#[tokio::test]
+async fn each_key_is_visited_once_while_regions_split_merge_and_move() {
+    let (shared, pd) = twenty_regions().await;
+    let calls = AtomicUsize::new(0);
+    let visit = |listed: Region, part: EncodedRange| {
+        let mut regions = shared.regions.lock();
+        if calls.fetch_add(1, SeqCst) == 1 {
+            *regions = vec![region(0..4, 2), region(4..95, 3), region(95..200, 1)];
+        }
+
+        // At most seven keys per call.
+        let (start, end) = (part.start[0], part.end[0]);
+        let result = if !regions.contains(&listed.meta) {
+            Visited::Retry("epoch not match".to_owned())
+        } else if end - start > 7 {
+            Visited::Until(Bytes::from(vec![start + 7]), keys(start..start + 7))
+        } else {
+            Visited::Done(part)
+        };
+        ready(Ok(result))
+    };
+
+    let mut visited = Vec::new();
+    let mut regions = RegionVisit::new([keys(0..200)]);
+    let run = regions.run(&pd, "Test", visit, |range| note(&mut visited, range));
+    run.await.unwrap();
+    assert_eq!(visited, Vec::from_iter(0..200));
+    assert!(regions.remaining().is_empty());
+}
+
+#[tokio::test]
+async fn a_failed_visit_resumes_with_the_remaining_regions() {
+    let (_shared, pd) = twenty_regions().await;
+    let calls = AtomicUsize::new(0);
+    let visit = |_: Region, part: EncodedRange| {
+        let refusal = KvError::Refused {
+            call: "Test",
+            text: String::new(),
+        };
+        let fails = calls.fetch_add(1, SeqCst) == 12;
+        ready(if fails {
+            Err(refusal)
+        } else {
+            Ok(Visited::Done(part))
+        })
+    };
+
+    let mut visited = Vec::new();
+    let mut regions = RegionVisit::new([keys(0..200)]).with_limits(1, 1);
+    let run = regions.run(&pd, "Test", &visit, |range| note(&mut visited, range));
+    run.await.unwrap_err();
+    assert_eq!(visited.len(), 120);
+
+    let run = regions.run(&pd, "Test", &visit, |range| note(&mut visited, range));
+    run.await.unwrap();
+    assert_eq!(visited, Vec::from_iter(0..200));
+    assert_eq!(calls.load(SeqCst), 21);
+}
+
+#[tokio::test]
+async fn a_store_that_hangs_occupies_only_its_own_slots() {
+    let (_shared, pd) = twenty_regions().await;
+    let hanging = &AtomicUsize::new(0);
+    let visit = move |region: Region, _: EncodedRange| async move {
+        if region.leader_store() == 1 {
+            hanging.fetch_add(1, SeqCst);
+            pending::<()>().await;
+        }
+        Ok(Visited::Done(()))
+    };
+    let mut done = 0;
+    let collect = |(): ()| {
+        done += 1;
+        if done == 10 {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    };
+
+    let mut regions = RegionVisit::new([keys(0..200)]).with_limits(3, 2);
+    regions.run(&pd, "Test", visit, collect).await.unwrap();
+    assert_eq!(hanging.load(SeqCst), 2);
+    let of_store_1: Vec<_> = (0..10u8).map(|n| keys(n * 20..n * 20 + 10)).collect();
+    assert_eq!(regions.remaining(), of_store_1);
+}
+
+#[tokio::test]
+async fn a_store_that_fails_is_not_called_for_each_of_its_regions() {
+    let (shared, pd) = twenty_regions().await;
+    let (failures, successes) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let visit = |region: Region, part: EncodedRange| {
+        if region.leader_store() == 1 {
+            failures.fetch_add(1, SeqCst);
+            return ready(Ok(Visited::Retry("connection refused".to_owned())));
+        }
+
+        // The other store takes over once its own regions are done.
+        if successes.fetch_add(1, SeqCst) == 9 {
+            for region in shared.regions.lock().iter_mut() {
+                region.peers[0].store_id = 2;
+            }
+        }
+        ready(Ok(Visited::Done(part)))
+    };
+
+    let mut visited = Vec::new();
+    let mut regions = RegionVisit::new([keys(0..200)]).with_limits(2, 1);
+    let run = regions.run(&pd, "Test", visit, |range| note(&mut visited, range));
+    run.await.unwrap();
+    assert_eq!(visited, Vec::from_iter(0..200));
+    assert_eq!(failures.load(SeqCst), 4);
+}
