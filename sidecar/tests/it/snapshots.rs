@@ -96,6 +96,33 @@ fn locks_splits_and_an_interrupted_run_cost_no_key() {
 }
 
 #[test]
+fn a_snapshot_scans_for_locks_only_in_the_regions_that_report_one() {
+    let (source, base) = (Cluster::start(), Storage::new());
+    let client = Client::of(&source);
+    client.write(&load(1));
+    let cuts: Vec<_> = (0..20).map(|n| format!("k{n:02}")).collect();
+    let cuts: Vec<_> = cuts.iter().map(String::as_str).collect();
+    crate::troubles::split(&source, &cuts);
+    for key in ["k03-dead", "k11-dead"] {
+        client.lock_for(key, Duration::from_millis(1));
+    }
+
+    backup(&source, &base, &[]).json();
+
+    let (pds, security) = (source.pds(), source.security());
+    let cluster = client
+        .ask(|_| Connection::connect(&pds, &security))
+        .unwrap();
+    let address = source.playground.status_addr().unwrap().to_string();
+    let page = client.ask(|_| cluster.metrics.read(&address)).unwrap();
+    let page = String::from_utf8_lossy(&page);
+    let series = "tikv_grpc_msg_duration_seconds_count{type=\"kv_scan_lock\"} ";
+    let scans = page.lines().find_map(|line| line.strip_prefix(series));
+    let scans: usize = scans.unwrap().parse().unwrap();
+    assert!(scans < cuts.len(), "{scans} scans for two locks");
+}
+
+#[test]
 fn a_snapshot_that_gc_has_passed_is_not_finished() {
     let (source, base) = (Cluster::start(), Storage::new());
     let client = Client::of(&source);

@@ -19,6 +19,8 @@ use crate::pd::Region;
 
 const CHECKSUM_CALL: &str = "Coprocessor";
 const CHECKSUM_REQUEST_TYPE: i64 = 105;
+/// A checksum reads all data of a region, and a restore checks many partitions at a time.
+const CONCURRENT_REGIONS: usize = 4;
 /// The coprocessor takes an empty end for the smallest key. This one is longer than TiKV's default `max-key-size`.
 static LAST_KEY: [u8; 8193] = [0xFF; 8193];
 
@@ -112,7 +114,8 @@ impl KvClient {
             ControlFlow::Continue(())
         };
 
-        let mut regions = RegionVisit::new(EncodedRange::of_user_keys(ranges));
+        let mut regions = RegionVisit::new(EncodedRange::of_user_keys(ranges))
+            .with_limits(CONCURRENT_REGIONS, CONCURRENT_REGIONS);
         regions
             .run(self.pd(), CHECKSUM_CALL, visit, collect)
             .await?;
