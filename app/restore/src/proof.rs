@@ -156,8 +156,10 @@ async fn compare_checksum(cluster: &Cluster, restored: &ProvenRanges<'_>) -> Res
         cluster.kv(),
         cluster.now().await.map_err(|failure| failure.one_line())?,
     );
-    let seen = client.checksum(&restored.ranges, now).await;
-    let seen = seen.map_err(|error| chain(&error))?;
+    let seen = client
+        .checksum(&restored.ranges, now)
+        .await
+        .map_err(|error| chain(&error))?;
     if seen == expected {
         Ok(())
     } else {

@@ -334,8 +334,11 @@ async fn regions_are_found_by_encoded_key_by_id_and_in_pages() {
         };
         let answer = pd.batch_scan_regions(request).await.unwrap().into_inner();
         let is_accepted = answer.header.unwrap().error.is_none();
-        let regions = answer.regions.into_iter().map(|r| r.region.unwrap());
-        let regions: Vec<_> = regions.collect();
+        let regions: Vec<_> = answer
+            .regions
+            .into_iter()
+            .map(|r| r.region.unwrap())
+            .collect();
         assert_eq!(is_accepted.then_some(regions), expected, "{ranges:?}");
     }
     system.stop().await;

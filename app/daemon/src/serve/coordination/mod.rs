@@ -255,8 +255,10 @@ fn locks(cluster: &Cluster, mode: LockMode, reports: Option<Reports>) -> Locks {
         let (stores, reports) = (stores.clone(), reports.clone());
         Box::pin(async move {
             let mut resolution = LockResolution::new(ranges.clone(), target, mode);
-            let report = resolution.run(&stores).await;
-            let report = report.map_err(|error| error.to_string())?;
+            let report = resolution
+                .run(&stores)
+                .await
+                .map_err(|error| error.to_string())?;
             if report.found > 0 {
                 tracing::info!(
                     ranges = ranges.len(),
