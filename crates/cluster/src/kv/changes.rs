@@ -1,9 +1,9 @@
 //! Asks the stores whether any transaction has committed in a time window.
 //!
-//! An incremental backup to the `noop` storage skips the SST files without such commits, so its cost follows the recent changes. It raises
+//! An incremental backup to the `noop` storage skips the SST files without such commits, but it wakes and reads every region. It raises
 //! the store's `max_ts` and fails on locks, so after an empty result nothing can commit in the window any more.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,19 +18,21 @@ use pitr_proto::kvrpcpb::KeyRange;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{KvError, hex};
-use super::region_call::start_behind;
 use super::scan::KvClient;
 use crate::backoff::Backoff;
 use crate::net::describe;
+use crate::pd::{Region, RegionListing};
 
 /// Client keys; an empty end is unbounded.
 type Range = (Bytes, Bytes);
 
 /// The time that a store may take for its next region.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Longer than an election.
+/// How long a search continues without progress. Longer than an election.
 const RETRY_LIMIT: Duration = Duration::from_secs(45);
-const CONCURRENT_STORES: usize = 16;
+/// Each store limits its own load, by its number of backup threads.
+const CONCURRENT_STORES: usize = 256;
+const CONCURRENT_SCANS: usize = 16;
 
 /// Evidence of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +90,73 @@ fn is_decodable(bound: &Bytes) -> bool {
     bound.is_empty() || EncodedKey::from_encoded(bound.clone()).decode().is_ok()
 }
 
+/// The keys that no store has confirmed as unchanged yet.
+struct Pending {
+    /// Ascending and disjoint.
+    ranges: Vec<Range>,
+    deadline: Instant,
+}
+
+impl Pending {
+    fn new(keys: &[Range], now: Instant) -> Self {
+        Pending {
+            ranges: complement(complement(keys.to_vec())),
+            deadline: now + RETRY_LIMIT,
+        }
+    }
+
+    /// Progress renews the deadline, so that a region which has moved is tried again even after a long pass.
+    fn remove(&mut self, mut unchanged: Vec<Range>, now: Instant) {
+        unchanged.extend(complement(self.ranges.clone()));
+        let left = complement(unchanged);
+        if left != self.ranges {
+            self.ranges = left;
+            self.deadline = now + RETRY_LIMIT;
+        }
+    }
+}
+
+/// The requests of one pass over the pending keys.
+#[derive(Default)]
+struct Plan {
+    /// By store. It skips the regions of other leaders, so it gets one range for each run of adjacent regions in which it leads any.
+    backups: BTreeMap<u64, Vec<KeyRange>>,
+    /// The keys of regions with a RawKV bound.
+    scans: Vec<Range>,
+    /// The current run. It ends where PD knows no region, because the bounds there may be unsafe.
+    run: Option<Range>,
+}
+
+impl Plan {
+    /// Adds the pending part of the next region.
+    fn add(&mut self, region: &Region, part: &EncodedRange) {
+        let run = self.run.take();
+        let Some((start, end)) = part.user_keys() else {
+            return;
+        };
+        if !is_decodable(&region.meta.start_key) || !is_decodable(&region.meta.end_key) {
+            self.scans.push((start, end));
+            return;
+        }
+
+        let run_start = match run {
+            Some((run_start, run_end)) if run_end == start => run_start,
+            _ => start.clone(),
+        };
+        if let Some(leader) = &region.leader {
+            let ranges = self.backups.entry(leader.store_id).or_default();
+            match ranges.last_mut() {
+                Some(last) if last.start_key >= run_start => last.end_key = end.clone(),
+                _ => ranges.push(KeyRange {
+                    start_key: start,
+                    end_key: end.clone(),
+                }),
+            }
+        }
+        self.run = Some((run_start, end));
+    }
+}
+
 impl KvClient {
     /// Returns a change of these keys in `(after, until]`, or `None` once every region has confirmed that it has none. `until` must come
     /// from PD.
@@ -99,76 +168,100 @@ impl KvClient {
         after: Ts,
         until: Ts,
     ) -> Result<Option<Change>, KvError> {
-        let (after, pd) = (after.max(Ts::new(1)), self.pd());
-        let mut unchanged = complement(keys.to_vec());
-        let (mut backoff, deadline) = (
-            Backoff::for_regions(until.get()),
-            Instant::now() + RETRY_LIMIT,
-        );
+        let after = after.max(Ts::new(1));
+        let mut pending = Pending::new(keys, Instant::now());
+        let mut backoff = Backoff::for_regions(until.get());
         loop {
-            let (mut leaders, mut skipped) = (BTreeSet::new(), Vec::new());
-            for (start, end) in complement(unchanged.clone()) {
-                let asked = EncodedRange::of_user_keys(&[(start.clone(), end.clone())]);
-                let mut next = Some(start);
-                for region in pd.regions_in(&asked[0]).await?.0 {
-                    let Some(start) = std::mem::replace(&mut next, start_behind(&region, &end))
-                    else {
-                        break;
-                    };
-                    let part_end = next.clone().unwrap_or(end.clone());
-                    if is_decodable(&region.meta.start_key) && is_decodable(&region.meta.end_key) {
-                        leaders.extend(region.leader.map(|leader| leader.store_id));
-                    } else if next.as_ref() != Some(&start) {
-                        if let Some(write) = self
-                            .written_since(start.clone(), part_end.clone(), after, &[])
-                            .await?
-                        {
-                            return Ok(Some(
-                                write
-                                    .commit_ts
-                                    .map_or(Change::Lock(write.key), |_| Change::Commit(start)),
-                            ));
-                        }
-                        unchanged.push((start, part_end));
-                    }
-                }
-                // PD does not know these regions, so their bounds may be unsafe.
-                skipped.extend(next.map(|start| (start, end)));
+            let plan = self.plan_pass(&pending.ranges).await?;
+            if let Some(change) = self.scan_for_change(&plan.scans, after).await? {
+                return Ok(Some(change));
             }
-            let pending = complement([&unchanged[..], &skipped].concat());
-            let ranges = pending
-                .into_iter()
-                .map(|(start_key, end_key)| KeyRange { start_key, end_key });
-            let mut last = "no leader has answered for its region".to_owned();
-            if let Some(request) =
-                incremental_backup(pd.cluster_id(), ranges.collect(), after, until)
-            {
-                let asking: Vec<_> = leaders
-                    .into_iter()
-                    .map(|store| self.ask_store(store, request.clone()))
-                    .collect();
-                let mut answers = stream::iter(asking).buffer_unordered(CONCURRENT_STORES);
-                while let Some(answer) = answers.next().await {
-                    if answer.change.is_some() {
-                        return Ok(answer.change);
-                    }
-                    unchanged.extend(answer.unchanged);
-                    last = answer.error.unwrap_or(last);
-                }
+            let answer = self.ask_stores(plan.backups, after, until).await;
+            if answer.change.is_some() {
+                return Ok(answer.change);
             }
-            let Some((key, _)) = complement(unchanged.clone()).into_iter().next() else {
+
+            let mut unchanged = answer.unchanged;
+            unchanged.extend(plan.scans);
+            pending.remove(unchanged, Instant::now());
+            let Some((key, _)) = pending.ranges.first() else {
                 return Ok(None);
             };
-            if Instant::now() >= deadline {
+
+            if Instant::now() >= pending.deadline {
+                let silence = || "no leader has answered for its region".to_owned();
                 return Err(KvError::Exhausted {
                     call: "Backup",
-                    key: hex(&key),
+                    key: hex(key),
                     attempts: backoff.attempts() + 1,
-                    last,
+                    last: answer.error.unwrap_or_else(silence),
                 });
             }
             sleep(backoff.next_delay()).await;
         }
+    }
+
+    async fn plan_pass(&self, pending: &[Range]) -> Result<Plan, KvError> {
+        let mut listing = RegionListing::new(EncodedRange::of_user_keys(pending));
+        let mut plan = Plan::default();
+        while let Some(page) = listing.next_page(self.pd()).await? {
+            for (index, part) in &page.parts {
+                plan.add(&page.regions[*index], part);
+            }
+        }
+        Ok(plan)
+    }
+
+    async fn scan_for_change(
+        &self,
+        ranges: &[Range],
+        after: Ts,
+    ) -> Result<Option<Change>, KvError> {
+        let scan = |(start, end): Range| async move {
+            let found = self.written_since(start.clone(), end, after, &[]).await?;
+            Ok::<_, KvError>(found.map(|write| match write.commit_ts {
+                Some(_) => Change::Commit(start),
+                None => Change::Lock(write.key),
+            }))
+        };
+        let ranges = ranges.to_vec();
+
+        let mut results = stream::iter(ranges)
+            .map(scan)
+            .buffer_unordered(CONCURRENT_SCANS);
+        while let Some(result) = results.next().await {
+            if let Some(change) = result? {
+                return Ok(Some(change));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Combines the answers of the stores, up to the first change.
+    async fn ask_stores(
+        &self,
+        backups: BTreeMap<u64, Vec<KeyRange>>,
+        after: Ts,
+        until: Ts,
+    ) -> StoreAnswer {
+        let mut asking = Vec::new();
+        for (store, ranges) in backups {
+            if let Some(request) = incremental_backup(self.pd().cluster_id(), ranges, after, until)
+            {
+                asking.push(self.ask_store(store, request));
+            }
+        }
+
+        let mut all = StoreAnswer::default();
+        let mut answers = stream::iter(asking).buffer_unordered(CONCURRENT_STORES);
+        while let Some(answer) = answers.next().await {
+            if answer.change.is_some() {
+                return answer;
+            }
+            all.unchanged.extend(answer.unchanged);
+            all.error = answer.error.or(all.error);
+        }
+        all
     }
 
     async fn ask_store(&self, store: u64, request: BackupRequest) -> StoreAnswer {
@@ -223,16 +316,92 @@ async fn in_time<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Res
 
 #[cfg(test)]
 mod tests {
+    use pitr_proto::metapb;
+
     use super::*;
+
+    fn ranges(text: &'static str) -> Vec<Range> {
+        text.split_whitespace()
+            .filter_map(|range| range.split_once('-'))
+            .map(|(start, end)| (start.into(), end.into()))
+            .collect()
+    }
+
+    fn encoded(keys: &'static str) -> EncodedRange {
+        EncodedRange::of_user_keys(&ranges(keys)).remove(0)
+    }
+
+    /// Plans whole regions, each with the store of its leader.
+    fn plan_of(regions: Vec<(EncodedRange, u64)>) -> Plan {
+        let mut plan = Plan::default();
+        for (range, store_id) in regions {
+            let meta = metapb::Region {
+                start_key: range.start.clone(),
+                end_key: range.end.clone(),
+                ..Default::default()
+            };
+            let leader = metapb::Peer {
+                id: 1,
+                store_id,
+                ..Default::default()
+            };
+            plan.add(&Region::new(meta, Some(leader)), &range);
+        }
+        plan
+    }
+
+    fn backup_of(plan: &Plan, store: u64) -> Vec<Range> {
+        plan.backups[&store]
+            .iter()
+            .map(|range| (range.start_key.clone(), range.end_key.clone()))
+            .collect()
+    }
+
+    #[test]
+    fn a_store_gets_one_range_for_each_run_in_which_it_leads_a_region() {
+        let regions = [
+            ("-a", 1),
+            ("a-b", 2),
+            ("b-c", 1),
+            ("e-f", 2),
+            ("g-h", 3),
+            ("h-", 1),
+        ];
+        let plan = plan_of(regions.map(|(keys, store)| (encoded(keys), store)).to_vec());
+
+        assert_eq!(backup_of(&plan, 1), ranges("-c h-"));
+        assert_eq!(backup_of(&plan, 2), ranges("a-b e-f"));
+        assert_eq!(backup_of(&plan, 3), ranges("g-h"));
+    }
+
+    #[test]
+    fn no_backup_spans_a_raw_bound() {
+        let plan = plan_of(vec![
+            (encoded("-a"), 1),
+            (EncodedRange::new(encoded("-a").end, "b"), 1),
+            (EncodedRange::new("b", encoded("c-").start), 1),
+            (encoded("c-"), 1),
+        ]);
+
+        assert_eq!(backup_of(&plan, 1), ranges("-a c-"));
+        assert_eq!(plan.scans, ranges("a-b b-c"));
+    }
+
+    #[test]
+    fn only_progress_renews_the_deadline() {
+        let began = Instant::now();
+        let mut pending = Pending::new(&ranges("-"), began);
+
+        let first_pass_ended = began + 2 * RETRY_LIMIT;
+        pending.remove(ranges("-a b-"), first_pass_ended);
+        pending.remove(ranges("-a"), first_pass_ended + RETRY_LIMIT / 2);
+
+        assert_eq!(pending.ranges, ranges("a-b"));
+        assert_eq!(pending.deadline, first_pass_ended + RETRY_LIMIT);
+    }
 
     #[test]
     fn the_complement_has_every_hole_and_the_unbounded_end() {
-        let ranges = |text: &'static str| -> Vec<Range> {
-            text.split_whitespace()
-                .filter_map(|range| range.split_once('-'))
-                .map(|(start, end)| (start.into(), end.into()))
-                .collect()
-        };
         for (covered, holes) in [
             ("", "-"),
             ("-", ""),
