@@ -7,9 +7,9 @@ use pitr_format::Ts;
 use pitr_foundation::ranges::RawRange;
 use pitr_foundation::time;
 use pitr_timeline::time_gate::Limit;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Change, StandbyCluster};
+use crate::cluster::{Change, LateRequests, StandbyCluster};
 use crate::compare::show_key;
 use crate::seat::Seat;
 use crate::state::{Cause, State};
@@ -18,6 +18,45 @@ use crate::state::{Cause, State};
 const MAX_CLOCK_WAIT: Duration = Duration::from_secs(1);
 /// PD advances the physical part of its timestamps at this interval.
 const TSO_INTERVAL: Duration = Duration::from_millis(50);
+/// A search for transactions wakes every region. If it takes longer than this, the follower spaces out its periodic searches.
+const CHEAP_SEARCH: Duration = Duration::from_millis(1500);
+/// Their interval is then this multiple of their duration.
+const INTERVAL_PER_SEARCH: u32 = 20;
+const MAX_SEARCH_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Returns how long the last search for transactions took.
+pub(crate) fn search_time(state: &State) -> Duration {
+    Duration::from_millis(state.check_ms)
+}
+
+/// Returns the minimum interval of the follower's periodic searches.
+pub(crate) fn search_interval(state: &State) -> Duration {
+    match search_time(state) {
+        time if time <= CHEAP_SEARCH => Duration::ZERO,
+        time => MAX_SEARCH_INTERVAL.min(time * INTERVAL_PER_SEARCH),
+    }
+}
+
+/// The periodic check of a follower. Steps and promotions do not rely on it: they search by themselves.
+pub(crate) async fn check_if_due(seat: &Seat<'_>) -> Result<(), Failure> {
+    let before = seat.state();
+    if search_interval(&before).is_zero() {
+        return check(seat).await;
+    }
+
+    let counters = check_counters(seat).await;
+    let now = seat.cluster.now().await?;
+    if is_search_due(&before, &seat.state(), now) {
+        check_versions(seat, &[RawRange::default()]).await?;
+    }
+    counters
+}
+
+/// The counters reveal most clients early, but stores publish them late, so they cannot replace the search.
+fn is_search_due(before: &State, state: &State, now: Ts) -> bool {
+    state.client_writes != before.client_writes
+        || time::lag(now, state.data.checked_until) >= search_interval(state)
+}
 
 /// Runs both checks.
 pub(crate) async fn check(seat: &Seat<'_>) -> Result<(), Failure> {
@@ -35,9 +74,14 @@ pub(crate) async fn check_versions(seat: &Seat<'_>, keys: &[RawRange]) -> Result
     let mut after = data.checked_until;
     loop {
         let now = cluster.now().await?;
+        let began = Instant::now();
         let Some(change) = cluster.find_change(keys, after, now).await? else {
+            let check_ms = began.elapsed().as_millis() as u64;
             return seat
-                .update(|state| state.data.checked_until = state.data.checked_until.max(now))
+                .update(|state| {
+                    state.data.checked_until = state.data.checked_until.max(now);
+                    state.check_ms = check_ms;
+                })
                 .await;
         };
         // A concurrent step may have checked a part of the window, and then written into it.
@@ -117,9 +161,22 @@ pub(crate) async fn allow_writes(seat: &Seat<'_>, commit_ts: Ts) -> Result<Durat
         raised = pass(seat.cluster, commit_ts).await?;
         check_versions(seat, &[RawRange::default()]).await?;
     }
+    refuse_client(seat).map(|()| raised)
+}
+
+/// [`allow_writes`] for a step without changes. It needs no search, because it adds no version that could be taken for a client's.
+pub(crate) async fn allow_empty_step(seat: &Seat<'_>, read_at: Ts) -> Result<Duration, Failure> {
+    let mut raised = Duration::ZERO;
+    if seat.state().data.checked_until < read_at {
+        raised = pass(seat.cluster, read_at).await?;
+    }
+    refuse_client(seat).map(|()| raised)
+}
+
+fn refuse_client(seat: &Seat<'_>) -> Result<(), Failure> {
     match seat.state().data.doubt(Cause::Client) {
         Some(client) => Err(Failure::new(Code::StandbyDiffers, client)),
-        None => Ok(raised),
+        None => Ok(()),
     }
 }
 
@@ -157,8 +214,63 @@ pub(crate) async fn discard(seat: &Seat<'_>) -> Result<(), Failure> {
     if let Some(lease) = seat.lease() {
         lease.resolve_locks().await?;
         // After a range delete, a late request of a completed step would no longer just repeat a version.
-        lease.fence().await?;
+        if may_have_range_delete(&seat.state()) {
+            lease.fence(LateRequests::All).await?;
+        }
     }
     let now = seat.cluster.now().await?;
     seat.update(|state| state.data.discard_client(now)).await
+}
+
+/// Returns false only if the counters of all stores rule it out.
+fn may_have_range_delete(state: &State) -> bool {
+    state.unmonitored.is_some()
+        || state.unwatched_until.is_some()
+        || state.range_deletes.values().any(|count| *count > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_search_is_repeated_rarely_unless_a_counter_changes() {
+        let with_search = |check_ms| State {
+            check_ms,
+            ..State::default()
+        };
+        let is_due_after = |check_ms, seconds: u64| {
+            let state = with_search(check_ms);
+            is_search_due(&state, &state, Ts::compose(seconds * 1000, 0))
+        };
+        assert!(is_due_after(100, 0));
+        assert!(!is_due_after(20_000, 399));
+        assert!(is_due_after(20_000, 400));
+        assert!(is_due_after(100_000, 600));
+
+        let mut written = with_search(20_000);
+        written.client_writes.insert(1, (0, 1));
+        assert!(is_search_due(&with_search(20_000), &written, Ts::ZERO));
+    }
+
+    #[test]
+    fn only_complete_counters_rule_out_a_range_delete() {
+        let counted = |count| State {
+            range_deletes: [(1, 0), (2, count)].into(),
+            ..State::default()
+        };
+        let unmonitored = State {
+            unmonitored: Some("store 2 is down".to_owned()),
+            ..counted(0)
+        };
+        let restarted = State {
+            unwatched_until: Some(1),
+            ..counted(0)
+        };
+
+        assert!(!may_have_range_delete(&counted(0)));
+        for state in [counted(1), unmonitored, restarted] {
+            assert!(may_have_range_delete(&state), "{state:?}");
+        }
+    }
 }

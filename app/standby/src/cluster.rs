@@ -89,13 +89,18 @@ pub trait Lease: Send + Sync {
     async fn confirm(&self) -> Result<(), Failure>;
 
     /// Stores the state. While `is_reserved`, no log and no restore can start in the cluster.
-    async fn store(&self, state: Vec<u8>, is_reserved: bool) -> Result<(), Failure>;
+    async fn store(
+        &self,
+        state: Vec<u8>,
+        is_reserved: bool,
+        has_open_step: bool,
+    ) -> Result<(), Failure>;
 
-    /// Revokes the registrations under which earlier holders ingest.
-    async fn revoke_imports(&self) -> Result<(), Failure>;
+    /// Revokes the registrations under which earlier holders ingest, and accounts for their writes to an open step.
+    async fn take_over(&self, has_open_step: bool) -> Result<(), Failure>;
 
-    /// Makes sure that no earlier request takes effect from now on.
-    async fn fence(&self) -> Result<(), Failure>;
+    /// Makes sure that none of these requests takes effect from now on.
+    async fn fence(&self, requests: LateRequests) -> Result<(), Failure>;
 
     /// Restores a time into the empty cluster, or resumes that. Returns `None` if the archive has no data then.
     fn load<'a>(
@@ -126,6 +131,15 @@ pub trait Lease: Send + Sync {
 
     /// Gives JuiceFS volumes object IDs that the source has not used.
     async fn raise_counters(&self, volumes: &BTreeSet<String>) -> Result<(), Failure>;
+}
+
+/// The earlier requests that [`Lease::fence`] stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LateRequests {
+    /// Those that could add a version: they belong to the open step, and have not succeeded. This splits few regions.
+    Unfinished,
+    /// Also those that repeat a version. This splits every region.
+    All,
 }
 
 /// A registered ingest.

@@ -15,7 +15,7 @@
 //! 1. A step is recorded before its first write.
 //! 2. It commits after all earlier versions, with a later timestamp than the source's if necessary. So the position stays readable, any
 //!    step can be undone, and a standby can follow again after a rewind.
-//! 3. It commits no later than the time up to which the stores were checked for clients. So any later version is foreign.
+//! 3. Its versions commit no later than the time up to which the stores were checked for clients. So any later version is foreign.
 
 mod clients;
 pub mod cluster;

@@ -50,12 +50,12 @@ impl<'a> Seat<'a> {
             if let Some(first) = first
                 && cluster.read_state().await?.is_none()
             {
-                lease.store(first.encode()?, false).await?;
+                lease.store(first.encode()?, false, false).await?;
                 return Ok(first);
             }
             let state = State::require(cluster).await?;
             if !matches!(state.role, Role::Promoted(_)) {
-                lease.revoke_imports().await?;
+                lease.take_over(state.data.step().is_some()).await?;
             }
             Ok(state)
         };
@@ -100,7 +100,10 @@ impl<'a> Seat<'a> {
         if let Some(lease) = self.lease().filter(|_| state != *self.state.lock()) {
             // The first load has a registration of its own, which tolerates no other.
             let is_reserved = state.at().is_some() && !matches!(state.role, Role::Promoted(_));
-            lease.store(state.encode()?, is_reserved).await?;
+            let has_open_step = state.data.step().is_some();
+            lease
+                .store(state.encode()?, is_reserved, has_open_step)
+                .await?;
         }
         *self.state.lock() = state;
         Ok(())

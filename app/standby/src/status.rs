@@ -8,6 +8,7 @@ use pitr_foundation::time::{self, Shown};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::clients;
 use crate::cluster::StandbyCluster;
 use crate::follow::resume_or_cancel;
 use crate::readiness::{self, Freshness, Readiness};
@@ -16,13 +17,29 @@ use crate::state::{Role, State, StepKind};
 
 /// By how much the lag may exceed the delay, unless another limit is specified.
 pub const MAX_LAG: Duration = Duration::from_secs(600);
-/// What a promotion takes besides its steps.
+/// What a promotion takes besides its steps and its checks for clients.
 const PROMOTION_OVERHEAD: Duration = Duration::from_secs(2);
-/// A follower checks for clients more often than this, so monitoring normally adds no such check.
-const MONITORING: Freshness = Freshness {
-    max_age: Duration::from_secs(90),
-    timeout: Duration::from_secs(4),
-};
+/// A promotion checks for clients before its steps, and again before its commit.
+const PROMOTION_CHECKS: u32 = 2;
+/// By how much a follower's check for clients may be late before monitoring runs one.
+const MONITORING_SLACK: Duration = Duration::from_secs(90);
+const MONITORING_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Accepts the checks of a follower, so monitoring normally adds none.
+fn monitoring(state: &State, has_follower: bool) -> Freshness {
+    let search_time = clients::search_time(state);
+    // A check that cannot end in time would report a stopped follower as stores that do not respond.
+    let max_age = if !has_follower && search_time > MONITORING_TIMEOUT / 2 {
+        Duration::MAX
+    } else {
+        MONITORING_SLACK + clients::search_interval(state) + 2 * search_time
+    };
+
+    Freshness {
+        max_age,
+        timeout: MONITORING_TIMEOUT,
+    }
+}
 
 /// What a standby is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -125,19 +142,21 @@ pub struct StandbyStatus {
 impl StandbyStatus {
     /// Reads the status, and checks for clients up to the present.
     pub async fn read(cluster: &dyn StandbyCluster) -> Result<Self, Failure> {
-        Self::read_with(cluster, Freshness::NOW).await
+        Self::read_with(cluster, |_, _| Freshness::NOW).await
     }
 
     /// Reads the status for a caller that polls it. It accepts a recent check for clients.
     pub async fn poll(cluster: &dyn StandbyCluster) -> Result<Self, Failure> {
-        Self::read_with(cluster, MONITORING).await
+        Self::read_with(cluster, monitoring).await
     }
 
     async fn read_with(
         cluster: &dyn StandbyCluster,
-        freshness: Freshness,
+        freshness: fn(&State, bool) -> Freshness,
     ) -> Result<Self, Failure> {
         let seat = Seat::preview(cluster).await?;
+        let follower = cluster.lease_holder().await?;
+        let freshness = freshness(&seat.state(), follower.is_some());
         let readiness = match seat.state().role.promotion() {
             Some(promotion) => Readiness {
                 warnings: promotion.doubts.clone(),
@@ -148,12 +167,7 @@ impl StandbyStatus {
         let now = seat
             .state()
             .source_time(cluster.now().await?, cluster.wall_clock());
-        Ok(StandbyStatus::of(
-            seat.state(),
-            readiness,
-            cluster.lease_holder().await?,
-            now,
-        ))
+        Ok(StandbyStatus::of(seat.state(), readiness, follower, now))
     }
 
     fn of(state: State, readiness: Readiness, follower: Option<String>, now: Ts) -> Self {
@@ -187,7 +201,8 @@ impl StandbyStatus {
                 .as_ref()
                 .filter(|_| needs_reload)
                 .map(|last| Duration::from_millis(last.busy_ms));
-            (PROMOTION_OVERHEAD + reload.unwrap_or(steps)).as_secs()
+            let checks = clients::search_time(&state) * PROMOTION_CHECKS;
+            (PROMOTION_OVERHEAD + checks + reload.unwrap_or(steps)).as_secs()
         });
         let divergence = state.data.doubts.first().map(|doubt| doubt.reason.clone());
         let is_promoted = promotion.is_some();
@@ -266,5 +281,34 @@ impl StandbyStatus {
             Code::StandbyBehind,
             format!("{what}{problem}"),
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::{Content, Position};
+
+    fn up_to_date(check_ms: u64) -> State {
+        let mut state = State {
+            check_ms,
+            ..State::default()
+        };
+        state.data.content = Content::At(Position::default());
+        state
+    }
+
+    #[test]
+    fn the_estimate_of_a_promotion_includes_both_checks_for_clients() {
+        let status = StandbyStatus::of(up_to_date(20_000), Readiness::default(), None, Ts::ZERO);
+        assert_eq!(status.promotion_seconds, Some(42));
+    }
+
+    #[test]
+    fn monitoring_does_not_repeat_a_slow_check() {
+        let slow = up_to_date(20_000);
+        assert!(monitoring(&slow, true).max_age > clients::search_interval(&slow));
+        assert_eq!(monitoring(&slow, false).max_age, Duration::MAX);
+        assert_eq!(monitoring(&up_to_date(0), false).max_age, MONITORING_SLACK);
     }
 }

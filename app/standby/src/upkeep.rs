@@ -69,7 +69,7 @@ impl Upkeep<'_> {
         };
         tokio::select! {
             biased;
-            never = repeat("cannot check for clients", short, || clients::check(self.seat)) => never,
+            never = repeat("cannot check for clients", short, || clients::check_if_due(self.seat)) => never,
             never = repeat("cannot raise the GC safepoint", LONG_PAUSE.min(options.gc_life_time / 2), || self.collect_garbage(&previous)) => never,
             never = repeat("cannot compare the standby with the archive", short, || Box::pin(self.compare_if_due())) => never,
             never = pinning => never,
@@ -91,6 +91,8 @@ impl Upkeep<'_> {
         };
         let target = position.earlier(self.options.gc_life_time.as_millis() as u64);
         let target = self.comparing_at.lock().map_or(target, |at| at.min(target));
+        // GC could remove the evidence of a client before the next search finds it.
+        let target = target.min(state.data.checked_until);
         lease.collect_garbage(target).await
     }
 

@@ -1,12 +1,14 @@
 //! A standby, from its first load to its promotion.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
+use pitr_cluster::etcd::{EtcdClient, op};
 use pitr_cluster::kv::{Change, KvClient};
 use pitr_format::key_version::KeyVersion;
-use pitr_format::{Ts, tidb_keys};
+use pitr_format::{EncodedKey, Ts, tidb_keys};
 use serde_json::{Value, json};
 
 use crate::command::{Ran, cache_home, fits, in_background, kill, tikv_pitr};
@@ -451,8 +453,10 @@ fn a_client_stops_the_follower_and_a_reload_discards_its_writes() {
         .run(&["standby", "status"])
         .fails_with(20, &["a client has written", "standby reload"]);
     assert_eq!(sites.position(), position);
+    let regions = Client::of(&sites.standby).regions();
     sites.standby.run(&["standby", "reload", "--json"]).json();
     wait_until("the standby reloads", || sites.status()["reloads"] == 1);
+    assert_eq!(Client::of(&sites.standby).regions(), regions);
     sites.standby.run(&["standby", "status", "--json"]).json();
     sites.assert_promoted(&[]);
 }
@@ -500,7 +504,7 @@ fn without_the_archive_an_open_step_is_undone_and_a_paused_follower_writes_nothi
     state["step"] = json!({"kind": "changes", "to": later.get(), "take_overs": 0});
     Client::of(&sites.standby)
         .ask(async |pd| {
-            pitr_cluster::etcd::EtcdClient::of(&pd)
+            EtcdClient::of(&pd)
                 .unwrap()
                 .put(key, state.to_string())
                 .await
@@ -508,12 +512,15 @@ fn without_the_archive_an_open_step_is_undone_and_a_paused_follower_writes_nothi
         .unwrap();
     sites.plant("b-old", later);
     sites.plant("new", later);
+    let regions = Client::of(&sites.standby).regions().len();
 
     sites
         .promote(&["-s", &Storage::new().url()])
         .fails_with(10, &["--without-archive"]);
     let (at, _) = sites.assert_promoted(&["--without-archive"]);
     assert!((position..later).contains(&at));
+    // That version does not record where it writes.
+    assert_eq!(Client::of(&sites.standby).regions().len(), 2 * regions);
     follower.signal("-CONT");
     assert_eq!(follower.exit_code(), Some(0));
     assert_eq!(
@@ -655,6 +662,93 @@ fn a_planned_switch_refuses_a_range_delete_that_no_coordinator_has_recorded() {
         .promote(&["--source-pd", &sites.source.pd()])
         .fails_with(11, &["a range delete"]);
     sites.sidecar.signal("-CONT");
+}
+
+#[test]
+fn an_abandoned_step_splits_only_the_regions_of_its_unfinished_writes() {
+    const WRITES: &str = "/tikv-pitr/v1/standby/writes/";
+    let sites = Sites::start();
+    let follower = sites.follow(&[]);
+    sites.wait_for(sites.write(2));
+    crate::troubles::split(&sites.standby, &["g", "p"]);
+
+    // A step that writes one key stores the marker and one range.
+    let client = Client::of(&sites.standby);
+    let (_etcd, mut watcher) = client.ask(async |pd| {
+        let etcd = EtcdClient::of(&pd).unwrap();
+        let (_, revision) = etcd.get_prefix(WRITES.as_bytes()).await.unwrap();
+        let watcher = etcd.watch_prefix(WRITES.as_bytes(), revision + 1).await;
+        (etcd, watcher.unwrap())
+    });
+    sites.client.put(b"h", b"1");
+    sites.wait_for(sites.archived());
+    drop(follower);
+    let records = client.ask(move |_| async move {
+        let mut records = BTreeMap::new();
+        while records.len() < 2 {
+            let events = watcher.next().await.unwrap().events;
+            for record in events.into_iter().filter_map(|event| event.kv) {
+                records.entry(record.key).or_insert(record.value);
+            }
+        }
+        records
+    });
+    let keys = Keys::of(&sites.standby);
+    assert_eq!(keys.list(WRITES), Vec::<String>::new());
+
+    // The follower is killed before it has a response.
+    let mut state: Value =
+        serde_json::from_slice(&keys.get(pitr_standby::state::KEY).unwrap()).unwrap();
+    let position = state["data"]["content"]["at"].clone();
+    state["data"]["content"] = json!({"moving": [position, {"kind": "changes", "to": position}]});
+    let mut operations = vec![op::put(pitr_standby::state::KEY, state.to_string())];
+    operations.extend(records.into_iter().map(|(key, value)| op::put(key, value)));
+    client.ask(move |pd| async move {
+        let etcd = EtcdClient::of(&pd).unwrap();
+        etcd.txn(Vec::new(), operations).await.unwrap();
+    });
+
+    let versions = || [b"a", b"h", b"x"].map(|key| client.region_of(key).version());
+    let before = versions();
+    sites.assert_promoted(&["--without-archive"]);
+    let after = versions();
+    assert_eq!((after[0], after[2]), (before[0], before[2]));
+    assert!(after[1] > before[1]);
+    assert_eq!(keys.list(WRITES), Vec::<String>::new());
+}
+
+#[test]
+fn versions_are_written_in_batches_of_few_regions_also_after_a_split() {
+    let cluster = Cluster::start();
+    let client = Client::of(&cluster);
+    let names: Vec<_> = (0..70).map(|index| format!("k{index:02}")).collect();
+    let bounds: Vec<_> = names.iter().map(String::as_str).collect();
+    crate::troubles::split(&cluster, &bounds);
+    let commit_ts = client.now();
+    let versions: Vec<_> = names
+        .iter()
+        .flat_map(|name| [format!("{name}a"), format!("{name}c")])
+        .map(|key| KeyVersion {
+            key: key.into(),
+            value: Some("1".into()),
+            start_ts: commit_ts.prev(),
+            commit_ts,
+        })
+        .collect();
+    let keys: Vec<_> = versions.iter().map(|version| version.key.clone()).collect();
+
+    let read = client.ask(async |pd| {
+        let kv = KvClient::new(pd);
+        let batch = kv.next_batch(&versions).await.unwrap().unwrap();
+        let is_in_batch = |key: &[u8]| batch.range.contains(EncodedKey::encode(key).as_bytes());
+        assert!(is_in_batch(b"k00a") && is_in_batch(b"k63c") && !is_in_batch(b"k64a"));
+
+        kv.split(&["k00b".into()]).await.unwrap();
+        kv.put_batch(&batch, &|| true).await.unwrap();
+        kv.put_versions(batch.rest, || true).await.unwrap();
+        kv.committed_values(&keys, commit_ts).await.unwrap()
+    });
+    assert_eq!(read.len(), keys.len());
 }
 
 #[test]

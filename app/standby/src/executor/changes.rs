@@ -27,7 +27,7 @@ pub(super) async fn write(
     changes: &CheckedState,
     hidden_until: Option<Ts>,
 ) -> Result<(), Failure> {
-    let is_large = !changes.is_empty() && plan::bytes_of(changes) >= writer.standby.ingest_bytes;
+    let is_large = plan::bytes_of(changes) >= writer.standby.ingest_bytes;
     // An ingest needs every replica, and Raft only a majority.
     let files = if is_large
         && hidden_until.is_none()

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::correction::CURSOR_INTERVAL;
 use self::writer::{Writer, commit_after};
+use crate::cluster::LateRequests;
 use crate::compare::{self, Pairs};
 use crate::plan::{self, Action};
 use crate::seat::Seat;
@@ -175,12 +176,14 @@ impl<'a> Executor<'a> {
                 ..from.clone()
             },
         };
-        let result = match self.writer(&step).await? {
-            Some(writer) => {
-                let result = changes::write(&writer, changes, hidden_until).await;
-                writer.finish(result).await
-            }
-            None => read(self.standby, changes, &NoTarget).await.map(|()| 0),
+        let result = if changes.is_empty() && self.seat.lease().is_some() {
+            self.clock_raised += clients::allow_empty_step(self.seat, read_at).await?;
+            Ok(0)
+        } else if let Some(writer) = self.writer(&step).await? {
+            let result = changes::write(&writer, changes, hidden_until).await;
+            writer.finish(result).await
+        } else {
+            read(self.standby, changes, &NoTarget).await.map(|()| 0)
         };
         self.keys_written += match result {
             Err(failure) if failure.code == Code::VolumeReplaced => {
@@ -228,7 +231,7 @@ impl<'a> Executor<'a> {
         let data = self.seat.state().data;
         // A late request of a completed step repeats a version, but one of an open step could add one after its key was compared.
         if let (Some(lease), Some(_)) = (self.seat.lease(), data.step()) {
-            lease.fence().await?;
+            lease.fence(LateRequests::Unfinished).await?;
         }
         Ok(commit_after(data.written_until).max(at))
     }

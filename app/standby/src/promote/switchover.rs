@@ -48,10 +48,12 @@ pub(super) async fn wait_for_last_write(
         sleep(MIN_IDLE).await;
         // A stopped client may have left locks, which also block the log.
         let (keys, now) = (state.log.keys(), origin.now().await?);
-        if !options.dry_run
-            && let Some(Change::Lock(_)) = origin.find_change(&keys, since, now).await?
-        {
-            origin.resolve_dead_locks(&keys).await?;
+        if !options.dry_run {
+            match origin.find_change(&keys, since, now).await? {
+                None => return Ok(now),
+                Some(Change::Lock(_)) => origin.resolve_dead_locks(&keys).await?,
+                Some(Change::Commit(_)) => {}
+            }
         }
         prove_idle(origin, state, since).await
     };

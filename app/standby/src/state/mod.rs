@@ -70,6 +70,9 @@ pub struct State {
     pub pinned_elsewhere: Option<String>,
     /// Milliseconds of the log that recent steps have covered, and those that they took.
     pub speed: (u64, u64),
+    /// How long the last search for the transactions of clients took.
+    #[serde(default)]
+    pub check_ms: u64,
 }
 
 /// What distinguishes a log from others.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use pitr_authority::process::{ProcessName, host_name};
-use pitr_cluster::etcd::{self, compare, op};
+use pitr_cluster::etcd::{self, EtcdClient, compare, op};
 use pitr_cluster::kv::{KvClient, KvError, LockMode, resolve_locks};
 use pitr_cluster::stores::StoreChannels;
 use pitr_cluster::tasks::imports;
@@ -25,8 +26,9 @@ use pitr_timeline::Timeline;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::in_flight::InFlight;
 use super::load::{self, RegisteredImport};
-use crate::cluster::{Import, Lease, LoadOptions, Loaded};
+use crate::cluster::{Import, LateRequests, Lease, LoadOptions, Loaded};
 use crate::state;
 
 const KEY: &str = "/tikv-pitr/v1/standby/follower";
@@ -72,6 +74,7 @@ pub(super) struct PdLease {
     client: KvClient,
     lease: etcd::Lease,
     revision: i64,
+    in_flight: Arc<InFlight>,
     taken: Instant,
     /// When the last successful confirmation was sent.
     confirmed: Mutex<Option<Instant>>,
@@ -111,15 +114,20 @@ impl PdLease {
             client: cluster.kv(),
             lease,
             revision: taken.revision,
+            in_flight: Arc::new(InFlight::new(cluster.etcd.clone(), taken.revision)),
             taken: Instant::now(),
             confirmed: Mutex::default(),
         })))
     }
 
     async fn transact(&self, operations: Vec<RequestOp>) -> Result<(), Failure> {
-        let is_held = compare::unchanged(KEY, self.revision);
-        let outcome = self.cluster.etcd.txn(vec![is_held], operations).await?;
-        outcome.succeeded.then_some(()).ok_or_else(lost)
+        transact(&self.cluster.etcd, self.revision, operations).await
+    }
+
+    /// Notes that a transaction which was sent at this time has succeeded.
+    fn note_confirmation(&self, sent: Instant) {
+        let mut confirmed = self.confirmed.lock();
+        *confirmed = confirmed.max(Some(sent));
     }
 
     /// Whether a request to a store may begin now.
@@ -160,23 +168,32 @@ impl Lease for PdLease {
     async fn confirm(&self) -> Result<(), Failure> {
         let sent = Instant::now();
         self.transact(Vec::new()).await?;
-        let mut confirmed = self.confirmed.lock();
-        *confirmed = confirmed.max(Some(sent));
+        self.note_confirmation(sent);
         Ok(())
     }
 
-    async fn store(&self, state: Vec<u8>, is_reserved: bool) -> Result<(), Failure> {
+    async fn store(
+        &self,
+        state: Vec<u8>,
+        is_reserved: bool,
+        has_open_step: bool,
+    ) -> Result<(), Failure> {
         let import = imports::key_of(imports::STANDBY_NAME);
         let reservation = if is_reserved {
             op::put(import, "")
         } else {
             op::delete(import)
         };
-        self.transact(vec![op::put(state::KEY, state), reservation])
+        let records = self.in_flight.with_state(has_open_step);
+        self.transact(vec![op::put(state::KEY, state), reservation, records])
             .await
     }
 
-    async fn revoke_imports(&self) -> Result<(), Failure> {
+    async fn take_over(&self, has_open_step: bool) -> Result<(), Failure> {
+        if has_open_step {
+            self.in_flight.take_over_step().await?;
+        }
+
         let (found, _) = self
             .cluster
             .etcd
@@ -188,9 +205,16 @@ impl Lease for PdLease {
         Ok(())
     }
 
-    async fn fence(&self) -> Result<(), Failure> {
+    async fn fence(&self, requests: LateRequests) -> Result<(), Failure> {
+        // Until then, the previous holder may begin requests with new epochs.
         sleep_until(self.taken + WRITE_WINDOW).await;
-        Ok(self.client.fence().await?)
+
+        let (records, mut ranges) = self.in_flight.read().await?;
+        if requests == LateRequests::All {
+            ranges.push(EncodedRange::ALL);
+        }
+        self.client.fence_ranges(ranges).await?;
+        self.in_flight.remove(&records).await
     }
 
     fn load<'a>(
@@ -200,13 +224,10 @@ impl Lease for PdLease {
         temp_dir: &'a Path,
         options: &'a LoadOptions,
     ) -> LocalBoxFuture<'a, Result<Option<Loaded>, Failure>> {
-        Box::pin(load::restore(
-            &self.cluster,
-            timeline,
-            to,
-            temp_dir,
-            options,
-        ))
+        Box::pin(async move {
+            self.in_flight.add_all_keys().await?;
+            load::restore(&self.cluster, timeline, to, temp_dir, options).await
+        })
     }
 
     async fn end_restore(&self) -> Result<(), Failure> {
@@ -214,17 +235,23 @@ impl Lease for PdLease {
     }
 
     async fn write(&self, versions: &[KeyVersion]) -> Result<(), Failure> {
-        self.confirm().await?;
-        match self
-            .client
-            .put_versions(versions, || self.may_write())
-            .await
-        {
-            Err(error @ KvError::TooLarge { .. }) => {
-                Err(Failure::from_error(Code::ClusterRefused, &error))
+        let may_write = || self.may_write();
+        let mut rest = versions;
+        while let Some(batch) = self.client.next_batch(rest).await? {
+            let sent = Instant::now();
+            let record = self.in_flight.add(&batch.range).await?;
+            self.note_confirmation(sent);
+
+            match self.client.put_batch(&batch, &may_write).await {
+                Err(error @ KvError::TooLarge { .. }) => {
+                    return Err(Failure::from_error(Code::ClusterRefused, &error));
+                }
+                written => written?,
             }
-            written => Ok(written?),
+            self.in_flight.complete(record);
+            rest = batch.rest;
         }
+        Ok(())
     }
 
     async fn read(&self, keys: &[Bytes], at: Ts) -> Result<HashMap<Bytes, Bytes>, Failure> {
@@ -233,7 +260,7 @@ impl Lease for PdLease {
 
     async fn import(&self, archive: String, until: Ts) -> Result<Box<dyn Import>, Failure> {
         Ok(Box::new(
-            RegisteredImport::enter(&self.cluster, archive, until).await?,
+            RegisteredImport::enter(&self.cluster, self.in_flight.clone(), archive, until).await?,
         ))
     }
 
@@ -260,6 +287,17 @@ impl Lease for PdLease {
         self.confirm().await?;
         set_next_chunk(&self.cluster, volumes, self.cluster.now().await?).await
     }
+}
+
+/// Runs the operations if the key of the lease still has this revision.
+pub(super) async fn transact(
+    etcd: &EtcdClient,
+    revision: i64,
+    operations: Vec<RequestOp>,
+) -> Result<(), Failure> {
+    let is_held = compare::unchanged(KEY, revision);
+    let outcome = etcd.txn(vec![is_held], operations).await?;
+    outcome.succeeded.then_some(()).ok_or_else(lost)
 }
 
 fn lost() -> Failure {

@@ -1,12 +1,14 @@
 //! The two ways in which files reach a standby: the first restore, and the ingest of a step.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::FutureExt;
 use pitr_cluster::import::ImportClient;
 use pitr_cluster::stores::StoreChannels;
 use pitr_cluster::tasks::imports;
+use pitr_failure::restore::target_error;
 use pitr_failure::{Code, Failure};
 use pitr_format::{EncodedRange, Ts};
 use pitr_foundation::cluster::Cluster;
@@ -18,6 +20,7 @@ use pitr_restore_worker::sst::SstFile;
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_timeline::{LogSource, Timeline, When};
 
+use super::in_flight::InFlight;
 use crate::cluster::{Import, LoadOptions, Loaded};
 
 pub(super) async fn restore(
@@ -63,10 +66,16 @@ pub(super) struct RegisteredImport {
     cluster: Cluster,
     registration: Registration,
     client: ImportClient,
+    in_flight: Arc<InFlight>,
 }
 
 impl RegisteredImport {
-    pub async fn enter(cluster: &Cluster, archive: String, restored: Ts) -> Result<Self, Failure> {
+    pub async fn enter(
+        cluster: &Cluster,
+        in_flight: Arc<InFlight>,
+        archive: String,
+        restored: Ts,
+    ) -> Result<Self, Failure> {
         let restore = RegisteredRestore {
             archive,
             restored,
@@ -79,6 +88,7 @@ impl RegisteredImport {
             cluster: cluster.clone(),
             registration: Registration::enter(cluster, restore).await?,
             client: ImportClient::new(StoreChannels::new(cluster.pd.clone())),
+            in_flight,
         })
     }
 
@@ -100,7 +110,12 @@ impl Target for RegisteredImport {
     }
 
     async fn ingest(&self, region: &TargetRegion, ssts: &[SstFile]) -> Result<(), TargetError> {
-        self.target().ingest(region, ssts).await
+        let added = self.in_flight.add(&region.range).await;
+        let record = added.map_err(|failure| target_error(&failure))?;
+
+        self.target().ingest(region, ssts).await?;
+        self.in_flight.complete(record);
+        Ok(())
     }
 }
 

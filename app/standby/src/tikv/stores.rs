@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use pitr_cluster::net::status_address;
-use pitr_cluster::pd::Region;
+use pitr_cluster::pd::{Region, RegionListing};
 use pitr_cluster::stores::publish_counters;
 use pitr_coordinator::own_log::{PROCESS_START, sum_of};
 use pitr_failure::Failure;
@@ -99,9 +99,15 @@ pub(super) async fn health(cluster: &Cluster) -> Result<Health, Failure> {
             .count()
             >= voters.count()
     };
-    let (regions, _) = cluster.pd.regions_in(&EncodedRange::ALL).await?;
+
+    let mut listing = RegionListing::new([EncodedRange::ALL]);
+    let mut unwritable_regions = 0;
+    while let Some(page) = listing.next_page(&cluster.pd).await? {
+        unwritable_regions += page.regions.iter().filter(lacks_majority).count();
+    }
+
     Ok(Health {
-        unwritable_regions: regions.iter().filter(lacks_majority).count(),
+        unwritable_regions,
         impaired: impaired.into_values().collect(),
     })
 }

@@ -12,7 +12,7 @@ use super::region_call::Stub;
 use super::scan::KvClient;
 use crate::pd::Region;
 
-const SPLIT_CALL: &str = "SplitRegion";
+pub(super) const SPLIT_CALL: &str = "SplitRegion";
 /// Keys of one request. All of them become one entry of the region's log.
 const KEYS_AT_ONCE: usize = 256;
 

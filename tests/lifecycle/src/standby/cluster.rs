@@ -18,7 +18,8 @@ use pitr_restore_worker::RestoreOptions;
 use pitr_restore_worker::sst::{SstFile, Tables, visit_newest_versions};
 use pitr_restore_worker::target::{Target, TargetError, TargetRegion};
 use pitr_standby::cluster::{
-    Change, Counters, Health, Import, Lease, LoadOptions, Loaded, Pages, Reader, StandbyCluster,
+    Change, Counters, Health, Import, LateRequests, Lease, LoadOptions, Loaded, Pages, Reader,
+    StandbyCluster,
 };
 use pitr_timeline::no_target::NoTarget;
 use pitr_timeline::{LogSource, Timeline, When, Writing};
@@ -42,6 +43,8 @@ pub(crate) struct Stores {
     written: BTreeMap<(Bytes, Ts), KeyVersion>,
     /// A request of a killed process that is still in the network.
     delayed: Vec<KeyVersion>,
+    /// Whether PD still has the record of its keys, which ends with its step.
+    is_delayed_recorded: bool,
     safe_point: Ts,
     pub has_lock: bool,
     pub range_deletes: u64,
@@ -186,7 +189,9 @@ impl ModelCluster {
         }
         for half in versions.chunks(versions.len().div_ceil(2).max(1)) {
             if self.conditions.lock().kill == Some(0) {
-                self.lock().delayed = half.to_vec();
+                let mut stores = self.lock();
+                stores.delayed = half.to_vec();
+                stores.is_delayed_recorded = true;
             }
             self.change(|| self.put(half)).await?;
         }
@@ -314,16 +319,27 @@ impl Lease for ModelCluster {
         Ok(())
     }
 
-    async fn store(&self, state: Vec<u8>, _: bool) -> Result<(), Failure> {
-        self.change(|| self.lock().state = Some(state.into())).await
+    async fn store(&self, state: Vec<u8>, _: bool, has_open_step: bool) -> Result<(), Failure> {
+        self.change(|| {
+            let mut stores = self.lock();
+            stores.state = Some(state.into());
+            stores.is_delayed_recorded &= has_open_step;
+        })
+        .await
     }
 
-    async fn revoke_imports(&self) -> Result<(), Failure> {
+    async fn take_over(&self, _: bool) -> Result<(), Failure> {
         Ok(())
     }
 
-    async fn fence(&self) -> Result<(), Failure> {
-        self.change(|| self.lock().delayed.clear()).await
+    async fn fence(&self, requests: LateRequests) -> Result<(), Failure> {
+        self.change(|| {
+            let mut stores = self.lock();
+            if requests == LateRequests::All || stores.is_delayed_recorded {
+                stores.delayed.clear();
+            }
+        })
+        .await
     }
 
     fn load<'a>(
