@@ -205,8 +205,8 @@ impl KvClient {
         let mut listing = RegionListing::new(EncodedRange::of_user_keys(pending));
         let mut plan = Plan::default();
         while let Some(page) = listing.next_page(self.pd()).await? {
-            for (index, part) in &page.parts {
-                plan.add(&page.regions[*index], part);
+            for (region, part) in page.parts() {
+                plan.add(region, &part);
             }
         }
         Ok(plan)
