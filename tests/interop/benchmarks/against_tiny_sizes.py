@@ -11,6 +11,8 @@ from harness.workplace import ROOT, TARGET
 from interop.benchmarks import cluster, large_volume, operator_scale
 from interop.launchers.programs import program
 
+SHORT_OVERHEAD = "--rounds", "1", "--seconds", "10"
+
 
 class LongHistory(unittest.TestCase):
     peer = "minio"
@@ -28,7 +30,8 @@ class RealCluster(unittest.TestCase):
 
     def test_every_restore_is_compared_with_the_baseline(self) -> None:
         with contextlib.redirect_stdout(io.StringIO()) as printed:
-            cluster.main(["--gb", "0.005", "--regions", "20", "--row-bytes", "1000", "--program", str(TARGET / "tikv-pitr")])
+            cluster.main(["--gb", "0.005", "--regions", "20", "--row-bytes", "1000", "--program", str(TARGET / "tikv-pitr"), *SHORT_OVERHEAD])
+        self.assertEqual(printed.getvalue().count("goal for the total"), 2)
         self.assertEqual(printed.getvalue().count("times the baseline"), 4 * printed.getvalue().count("SHA instructions"))
 
 

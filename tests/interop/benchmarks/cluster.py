@@ -1,7 +1,9 @@
 """Measures snapshots, capture, verifications and restores on a real tikv-server, and compares the restores with the least that any tool must do.
 
 Four fifths of the rows are loaded before the first snapshot, and one fifth is appended. After a second snapshot, every fifth row is overwritten.
-PITR_RELEASED names an earlier tikv-pitr to compare with, and BR a `br` for a second baseline."""
+PITR_RELEASED names an earlier tikv-pitr to compare with, and BR a `br` for a second baseline.
+
+The case `overhead` measures what a log costs a store under a steady load; see overhead.py."""
 
 import argparse
 import contextlib
@@ -16,7 +18,8 @@ from typing import Any
 
 from harness.parts import Sidecar
 from harness.txn_client import TxnClient
-from harness.workplace import START_SECONDS, TARGET, Failure, Workplace, wait_until
+from harness.workplace import START_SECONDS, Failure, Workplace, wait_until
+from interop.benchmarks import overhead
 from interop.benchmarks.bare_restore import BareRestore
 from interop.benchmarks.cost import HEADER, Cost, measured, run
 from interop.launchers.programs import program
@@ -26,7 +29,7 @@ from interop.tikv.against_audit import advance_clock
 
 SUMMARY = "tikv-pitr/restored-files"
 STEP_SECONDS = 4 * 3600
-CASES = ["verify-live", "verify-data", "verify-restore", "appended", "scattered", "checksum", "unsummarized", "derived", "audit"]
+CASES = ["verify-live", "verify-data", "verify-restore", "appended", "scattered", "checksum", "unsummarized", "derived", "audit", "overhead"]
 # What `serve` logs at the end of an audit.
 AUDIT_RESULTS = b"a snapshot confirms the log", b"was not compared with", b"the log lacks changes"
 # Hides the SHA instructions from AWS-LC and from the OpenSSL of TiKV.
@@ -271,9 +274,13 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--regions", type=int, default=0, help="by default, TiKV divides the source by size")
     parser.add_argument("--row-bytes", type=int, nargs="+", default=[1000, 139])
     parser.add_argument("--only", nargs="+", choices=CASES, default=CASES, metavar="CASE", help=f"some of: {', '.join(CASES)}")
-    parser.add_argument("--program", default=TARGET.parent / "release" / "tikv-pitr")
-    parser.add_argument("--keep", action="store_true", help="do not delete the archive")
+    overhead.add_arguments(parser)
     args = parser.parse_args(argv)
+    if "overhead" in args.only:
+        overhead.measure(args)
+    if set(args.only) == {"overhead"}:
+        return
+
     has_sha = "sha_ni" in pathlib.Path("/proc/cpuinfo").read_text().split()
     for is_masked in [False, True] if has_sha else [False]:
         if is_masked:
@@ -281,7 +288,7 @@ def main(argv: list[str] | None = None) -> None:
         for row_bytes in args.row_bytes:
             sha = "with" if has_sha and not is_masked else "without"
             print(f"\n{args.gb} GB in rows of {row_bytes} bytes, {sha} SHA instructions; {version()}")
-            if set(args.only) - {"audit"}:
+            if set(args.only) - {"audit", "overhead"}:
                 # Released versions use the instructions whatever the mask is.
                 measure(args, row_bytes, None if is_masked else os.environ.get("PITR_RELEASED"), Bench.run)
             if "audit" in args.only:
