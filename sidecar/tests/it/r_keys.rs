@@ -34,6 +34,24 @@ fn an_empty_range_causes_no_split_and_no_backup() {
     assert!(!recorder.end().contains(BACKUP_CALL));
 }
 
+/// For a new timestamp, TiKV logs a warning with each of these calls.
+#[test]
+fn polls_need_no_scan_lock_call() {
+    let (mut cluster, archive) = (Cluster::start(), Storage::new());
+    let client = Client::of(&cluster);
+    let recorder = Recorder::before(&mut cluster);
+    cluster
+        .log_start_with(&archive.url(), &["--prefix", "re"])
+        .json();
+    recorder.refuse("tikvpb.Tikv/KvScanLock");
+
+    let sidecar = Sidecar::start(&cluster);
+    client.put(b"reports", b"1");
+    cluster.wait_checkpoint(client.now());
+    sidecar.stop();
+    assert_eq!(restore(&archive, &["--json"]).json()["keys"], 1);
+}
+
 #[test]
 fn they_are_split_from_logged_keys_although_the_task_excludes_them() {
     let (cluster, archive) = (Cluster::start(), Storage::new());

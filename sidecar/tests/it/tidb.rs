@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::command::{Ran, tikv_pitr};
 use crate::pauses::Keys;
+use crate::recorder::Recorder;
 use crate::system::{Client, Cluster, Sidecar, Storage, wait_until};
 
 /// Spelled out, so that they do not depend on the product's idea of them.
@@ -120,6 +121,23 @@ fn rows_of_a_column_change_are_logged_whether_or_not_the_sidecar_runs_meanwhile(
         .run(&["restore", "point", "-s", &archive.url(), "--json"])
         .json();
     assert_eq!(target.scan_digest(at), cluster.scan_digest(at));
+}
+
+#[test]
+fn the_search_for_column_changes_asks_pd_for_its_region_only_once() {
+    let (mut cluster, archive) = (Cluster::start(), Storage::new());
+    Keys::of(&cluster).put("/tidb/ddl/global_schema_version".to_owned(), b"1".to_vec());
+    let client = Client::of(&cluster);
+    let recorder = Recorder::before(&mut cluster);
+    cluster.log_start(&archive.url()).json();
+    let sidecar = Sidecar::start_with(&cluster, "unlogged-check-interval = \"0s\"\n");
+    cluster.wait_checkpoint(client.now());
+
+    // The checkpoint advances only as far as the last search.
+    recorder.refuse("pdpb.PD/GetRegion");
+    cluster.wait_checkpoint(client.now());
+    recorder.mend();
+    sidecar.stop();
 }
 
 #[test]

@@ -64,6 +64,7 @@ class Setting:
 
     def start(self) -> None:
         pd = self.cluster.start().pd
+        assert self.cluster.real_pd
         self.processes = {"TiKV": self.cluster.tikv.process, "PD": self.cluster.real_pd.process}
         self.place.run(program("client-go"), "load", pd, "-count", ROWS, "-row-bytes", ROW_BYTES)
         if self.name != NO_LOG:

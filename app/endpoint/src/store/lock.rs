@@ -1,7 +1,7 @@
 //! The value of the lock column family.
 //!
-//! Own encoding (nothing outside this process reads locks): a version byte, then the fields in
-//! order, integers as LEB128, byte strings with their length in front. The decoder is
+//! It begins like TiKV's, because polls read that part: the kind, the primary key after its doubled length, and the start ts.
+//! The rest is our own: a version byte, then the other fields in order, integers as LEB128, byte strings with their length in front. The decoder is
 //! bounds-checked and never allocates more than it was given, because the directory may have
 //! been damaged. Called by every transactional command and by the initial scan of change data.
 
@@ -138,8 +138,11 @@ impl LockRecord {
     /// The stored form.
     pub fn to_bytes(&self) -> Bytes {
         let mut out = Vec::with_capacity(64 + self.primary.len());
-        out.push(VERSION);
         out.push(self.kind as u8);
+        put_varint(&mut out, 2 * self.primary.len() as u64);
+        out.extend_from_slice(&self.primary);
+        put_varint(&mut out, self.start_ts.get());
+        out.push(VERSION);
         let mut flags = 0;
         if self.use_async_commit {
             flags |= FLAG_ASYNC_COMMIT;
@@ -147,9 +150,7 @@ impl LockRecord {
         flags |= self.short_value.as_ref().map_or(0, |_| FLAG_SHORT_VALUE);
         flags |= self.last_change.map_or(0, |_| FLAG_LAST_CHANGE);
         out.push(flags);
-        put_bytes(&mut out, &self.primary);
         for number in [
-            self.start_ts.get(),
             self.ttl,
             self.for_update_ts.get(),
             self.txn_size,
@@ -179,18 +180,19 @@ impl LockRecord {
     /// Reads the stored form.
     pub fn parse(bytes: &[u8]) -> Result<Self, LockError> {
         let mut reader = Reader { rest: bytes };
-        if reader.byte()? != VERSION {
-            return Err(reader.error("unknown version"));
-        }
         let Some(kind) = LockKind::of_code(reader.byte()?) else {
             return Err(reader.error("unknown kind"));
         };
+        let doubled_length = reader.varint()?;
+        let primary = reader.take(doubled_length / 2)?;
+        let start_ts = reader.ts()?;
+        if reader.byte()? != VERSION {
+            return Err(reader.error("unknown version"));
+        }
         let flags = reader.byte()?;
         if flags & !FLAGS_KNOWN != 0 {
             return Err(reader.error("unknown flags"));
         }
-        let primary = reader.bytes()?;
-        let start_ts = reader.ts()?;
         let mut lock = LockRecord::new(kind, primary, start_ts, reader.varint()?);
         lock.for_update_ts = reader.ts()?;
         lock.txn_size = reader.varint()?;
@@ -264,7 +266,12 @@ impl Reader<'_> {
     }
 
     fn bytes(&mut self) -> Result<Bytes, LockError> {
-        let len = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
+        let len = self.varint()?;
+        self.take(len)
+    }
+
+    fn take(&mut self, len: u64) -> Result<Bytes, LockError> {
+        let len = usize::try_from(len).unwrap_or(usize::MAX);
         let bytes = self.rest.split_off(..len).map(Bytes::copy_from_slice);
         bytes.ok_or_else(|| self.error("a length beyond the end"))
     }

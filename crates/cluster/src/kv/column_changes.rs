@@ -30,7 +30,7 @@ pub(crate) struct ColumnChangeReader {
 impl ColumnChangeReader {
     pub fn new(client: KvClient) -> Self {
         ColumnChangeReader {
-            client,
+            client: client.caching_last_region(),
             cache: HashMap::new(),
         }
     }

@@ -44,6 +44,7 @@ macro_rules! region_answer {
 }
 
 region_answer!(
+    ScanResponse,
     ScanLockResponse,
     CheckTxnStatusResponse,
     CheckSecondaryLocksResponse,
@@ -96,9 +97,19 @@ impl KvClient {
         let mut backoff = Backoff::for_regions(key.len() as u64);
         let mut last = String::new();
         while backoff.attempts() < ATTEMPTS {
-            let region = self.pd().region_of(encoded.as_bytes()).await?;
+            let cache = self.last_region.as_ref();
+            let cached = cache.and_then(|cache| cache.lock().take());
+            let region = match cached {
+                Some(region) if region.range().contains(encoded.as_bytes()) => region,
+                _ => self.pd().region_of(encoded.as_bytes()).await?,
+            };
             last = match self.attempt(call, &region, &run).await? {
-                Ok(answer) => return Ok((answer, region)),
+                Ok(answer) => {
+                    if let Some(cache) = cache {
+                        *cache.lock() = Some(region.clone());
+                    }
+                    return Ok((answer, region));
+                }
                 Err(text) => text,
             };
             tracing::debug!(call, region = region.meta.id, reason = %last, "trying again");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use pitr_format::{EncodedRange, Ts};
 use pitr_proto::kvrpcpb::{self, LockInfo};
 use tokio::time::{Instant, sleep};
@@ -35,6 +36,8 @@ const SHORT_LOCK_WAIT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct KvClient {
     pub(super) stores: Arc<StoreChannels>,
+    /// See [`KvClient::caching_last_region`].
+    pub(super) last_region: Option<Arc<Mutex<Option<Region>>>>,
 }
 
 impl KvClient {
@@ -45,7 +48,18 @@ impl KvClient {
 
     /// A client that shares channels with others.
     pub fn with_stores(stores: Arc<StoreChannels>) -> Self {
-        KvClient { stores }
+        KvClient {
+            stores,
+            last_region: None,
+        }
+    }
+
+    /// For a client that reads the same few keys repeatedly: it asks PD for their region only after the store has rejected it.
+    pub(super) fn caching_last_region(self) -> Self {
+        KvClient {
+            last_region: Some(Arc::default()),
+            ..self
+        }
     }
 
     pub(super) fn pd(&self) -> &PdClient {

@@ -5,29 +5,34 @@ use std::time::Duration;
 
 use pitr_format::Ts;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::pace::QUIET_INTERVAL;
 use crate::etcd::{EtcdClient, EtcdError};
 use crate::kv::{ColumnChangeReader, ColumnChanges, KvClient};
 
 /// A TiDB creates this key before it runs a DDL job, and never deletes it.
 const SCHEMA_VERSION: &[u8] = b"/tidb/ddl/global_schema_version";
-const INTERVAL: Duration = Duration::from_secs(1);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(15);
+/// A watch is renewed after this time, in case it has stopped without an error.
+const WATCH_LIFETIME: Duration = Duration::from_secs(30);
 
 pub(crate) type Reading = Result<ColumnChanges, String>;
 
-/// Sends readings until their receiver is dropped.
+/// Sends readings until their receiver is dropped. The time between them adds to the lag, as `poll_interval` does.
 pub(crate) async fn watch(
     etcd: Arc<EtcdClient>,
     client: KvClient,
+    poll_interval: Duration,
     readings: mpsc::Sender<Reading>,
 ) {
+    let interval = poll_interval.clamp(MIN_INTERVAL, QUIET_INTERVAL);
     let watching = async {
         // A sidecar that cannot reach PD publishes no checkpoint either, so the last reading can stay in effect.
         while let Err(error) = wait_for_tidb(&etcd, &readings).await {
             tracing::debug!(%error, "cannot check whether the cluster has a TiDB");
-            sleep(INTERVAL).await;
+            sleep(MIN_INTERVAL).await;
         }
         let (mut reader, mut reading) = (
             ColumnChangeReader::new(client),
@@ -39,7 +44,7 @@ pub(crate) async fn watch(
             let began = Instant::now();
             reading = reader.read().await.map_err(|error| error.to_string());
             // All sidecars read the same region.
-            pause = (began.elapsed() * 10).clamp(INTERVAL, MAX_INTERVAL);
+            pause = (began.elapsed() * 10).clamp(interval, MAX_INTERVAL);
         }
     };
     tokio::select! {
@@ -52,14 +57,25 @@ async fn wait_for_tidb(
     etcd: &EtcdClient,
     readings: &mpsc::Sender<Reading>,
 ) -> Result<(), EtcdError> {
-    while etcd.get(SCHEMA_VERSION).await?.is_none() {
+    loop {
+        let (found, revision) = etcd.get_prefix(SCHEMA_VERSION).await?;
+        if !found.is_empty() {
+            return Ok(());
+        }
+
         let _ = readings
             .send(Ok(ColumnChanges {
                 until: Ts::MAX,
                 ..ColumnChanges::default()
             }))
             .await;
-        sleep(INTERVAL).await;
+
+        let created = async {
+            let mut watcher = etcd.watch_prefix(SCHEMA_VERSION, revision + 1).await?;
+            watcher.next().await
+        };
+        if let Ok(Err(error)) = timeout(WATCH_LIFETIME, created).await {
+            return Err(error);
+        }
     }
-    Ok(())
 }

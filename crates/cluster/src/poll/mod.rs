@@ -2,8 +2,8 @@
 //!
 //! One poll of a region, from the timestamp `after` that the previous one reached:
 //!
-//! 1. Take a timestamp from PD, and list the locks up to it. This raises the store's `max_ts`, so only the listed transactions can
-//!    still commit at or before it. `until` is that timestamp, or the start of the oldest of them.
+//! 1. Take a recent timestamp from PD, and read at it. This raises the store's `max_ts`, so only transactions that have a lock by now
+//!    can still commit at or before it. `until` is that timestamp, or the start of the oldest of them.
 //! 2. In a large region, ask the store which [`segments`] have no commit in `(after, until]`.
 //! 3. Scan the `write` column family of all others, and emit every version in that window.
 //! 4. Check that GC has not passed `after`, and report `until` as the resolved timestamp.
@@ -12,9 +12,12 @@
 
 pub(crate) mod column_changes;
 mod isolate;
+mod lock_record;
+mod pace;
 mod reader;
 mod region;
 mod segments;
+mod shared_read;
 mod value_slots;
 
 use std::collections::BTreeMap;
@@ -30,8 +33,10 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
+use self::pace::Pace;
 use self::reader::RegionReader;
 use self::region::RegionPoll;
+use self::shared_read::SharedRead;
 use crate::cdc::{EndReason, SubId};
 use crate::regions::Holder;
 use crate::stores::StoreChannels;
@@ -40,10 +45,6 @@ use crate::stores::StoreChannels;
 const CONCURRENT_POLLS: usize = 2;
 /// At most two regions contain a bound of the range, but each may have been subscribed again in the meantime.
 const CONCURRENT_SPLITS: usize = 4;
-/// Interval for small regions: that of the change stream's resolved timestamps.
-const SHORT_INTERVAL: Duration = Duration::from_secs(1);
-/// With many small regions, the interval grows by this much for each.
-const INTERVAL_PER_REGION: Duration = Duration::from_millis(50);
 
 /// A region to poll.
 #[derive(Debug)]
@@ -82,12 +83,16 @@ struct Shared {
     regions: AtomicU32,
     /// No backup is requested before this.
     backups_resume: Mutex<Instant>,
+    tso: SharedRead,
+    safe_point: SharedRead,
 }
 
 impl Shared {
-    fn short_interval(&self) -> Duration {
-        let spread = INTERVAL_PER_REGION * self.regions.load(Ordering::Relaxed);
-        spread.max(SHORT_INTERVAL).min(self.max_interval)
+    fn pace(&self) -> Pace {
+        Pace {
+            max_interval: self.max_interval,
+            regions: self.regions.load(Ordering::Relaxed),
+        }
     }
 }
 
@@ -120,6 +125,8 @@ impl Poller {
                 max_interval,
                 regions: AtomicU32::new(0),
                 backups_resume: Mutex::new(Instant::now()),
+                tso: SharedRead::default(),
+                safe_point: SharedRead::default(),
             }),
             events,
             polls: BTreeMap::new(),

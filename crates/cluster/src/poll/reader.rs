@@ -8,7 +8,7 @@ use bytes::Bytes;
 use pitr_format::key::split_versioned;
 use pitr_format::{EncodedKey, EncodedRange, Ts};
 use pitr_proto::backup::backup_client::BackupClient;
-use pitr_proto::kvrpcpb::{Context, KeyRange, KvPair, LockInfo, RawGetRequest, RawScanRequest};
+use pitr_proto::kvrpcpb::{Context, KeyRange, KvPair, RawGetRequest, RawScanRequest, ScanRequest};
 use pitr_proto::rawkv::tikv_client::TikvClient as RawClient;
 use pitr_proto::tikvpb::tikv_client::TikvClient;
 use pitr_proto::{cdcpb, errorpb, metapb};
@@ -16,11 +16,10 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
+use super::lock_record::start_of_change;
 use crate::backoff::Backoff;
 use crate::cdc::{EndKind, EndReason};
-use crate::kv::{
-    RegionAnswer, holds_resolved_ts, incremental_backup, lock_page, region_error_text,
-};
+use crate::kv::{RegionAnswer, end_at, incremental_backup, region_error_text};
 use crate::net::describe;
 use crate::pd::Region;
 use crate::stores::{CALL_TIMEOUT, MAX_MESSAGE, StoreChannels};
@@ -29,7 +28,7 @@ use crate::stores::{CALL_TIMEOUT, MAX_MESSAGE, StoreChannels};
 pub(super) const PAGE_RECORDS: usize = 1024;
 /// Keys of long values in one response. The store reads their values too.
 const PAGE_VALUES: usize = 256;
-/// Attempts to list locks while a prewrite has its lock in memory only.
+/// Attempts to read while a prewrite has its lock in memory only.
 const LOCK_ATTEMPTS: u32 = 6;
 /// A snapshot can occupy the store's backup threads for hours. After this time, scanning is the faster way.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -86,45 +85,56 @@ impl RegionReader {
     }
 
     /// Returns the start of the oldest transaction that can still change a key of `range` at or before `now`.
+    ///
+    /// `KvScanLock` does both steps at once, but for a new timestamp, TiKV 8.5.7 logs a warning and blocks a thread to ask PD.
     pub async fn oldest_lock(
         &self,
         range: &EncodedRange,
         now: Ts,
     ) -> Result<Option<Ts>, ReadError> {
-        let Some((mut start, end)) = range.user_keys() else {
+        let Some((start, end)) = range.user_keys() else {
             return Ok(None);
         };
-        let mut oldest = None;
-        loop {
-            let locks = self.lock_page(&start, &end, now).await?;
-            let changes = locks.iter().filter(|lock| holds_resolved_ts(lock));
-            oldest = changes
-                .map(|lock| Ts::new(lock.lock_version))
-                .chain(oldest)
-                .min();
-            match lock_page::next_start(&locks) {
-                Some(next) if next < end => start = next,
-                _ => return Ok(oldest),
+        self.read_barrier(&start, &end, now).await?;
+
+        let (mut rest, mut oldest) = (range.clone(), None);
+        while !rest.is_empty() {
+            let request = self.scan_request("lock", &rest, PAGE_RECORDS);
+            let page = self.scan(request).await?;
+            for lock in &page {
+                let started = start_of_change(&lock.value).map_err(ReadError::Failed)?;
+                oldest = started.into_iter().chain(oldest).min();
             }
+
+            let Some(last) = page.get(PAGE_RECORDS - 1) else {
+                break;
+            };
+            rest.start = successor(&last.key);
         }
+        Ok(oldest.filter(|started| *started <= now))
     }
 
-    async fn lock_page(
-        &self,
-        start: &Bytes,
-        end: &Bytes,
-        now: Ts,
-    ) -> Result<Vec<LockInfo>, ReadError> {
+    /// Afterwards, every transaction that commits one of these keys at or before `now` has stored its lock or its write record.
+    ///
+    /// Before any read, even one of zero rows, the store raises its `max_ts` and checks the range for locks that are only in memory.
+    async fn read_barrier(&self, start: &Bytes, end: &Bytes, now: Ts) -> Result<(), ReadError> {
         let mut backoff = Backoff::for_regions(now.get());
         let mut client =
             TikvClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE);
         loop {
-            let request = lock_page::request(self.context(), &self.region, start, end, now);
-            let response = self.checked(client.kv_scan_lock(request)).await?;
+            let request = ScanRequest {
+                context: self.context(),
+                start_key: start.clone(),
+                end_key: end_at(&self.region, end),
+                version: now.get(),
+                limit: 0,
+                ..Default::default()
+            };
+            let response = self.checked(client.kv_scan(request)).await?;
             match response.error {
-                None => return Ok(response.locks),
+                None => return Ok(()),
                 Some(error) if error.locked.is_none() => {
-                    return Err(ReadError::Failed(format!("KvScanLock failed: {error:?}")));
+                    return Err(ReadError::Failed(format!("KvScan failed: {error:?}")));
                 }
                 Some(_) if backoff.attempts() >= LOCK_ATTEMPTS => {
                     return Err(ReadError::failed("a prewrite is still in progress"));

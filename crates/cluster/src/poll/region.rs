@@ -84,44 +84,61 @@ impl RegionPoll {
                 }
             }
             // A slow store gets a pause too.
-            let interval = self.interval();
+            let interval = self.shared.pace().interval(self.records());
             sleep_until((started + interval).max(Instant::now() + interval / 2)).await;
         }
     }
 
-    fn interval(&self) -> Duration {
-        if self.is_large() {
-            self.shared.max_interval
-        } else {
-            self.shared.short_interval()
-        }
+    /// The approximate number of write records; `None` before they are counted.
+    fn records(&self) -> Option<usize> {
+        let counts = self.segments.iter().map(|segment| segment.records);
+        counts.reduce(|sum, count| sum + count)
     }
 
     fn is_large(&self) -> bool {
-        self.segments
-            .iter()
-            .map(|segment| segment.records)
-            .sum::<usize>()
-            >= PAGE_RECORDS
+        self.records()
+            .is_some_and(|records| records >= PAGE_RECORDS)
     }
 
     async fn poll(&mut self) -> Result<(), ReadError> {
         let (shared, pd) = (self.shared.clone(), self.reader.stores.pd().clone());
         let permit = shared.permits.acquire().await;
-        let now = pd.tso().await.map_err(ReadError::failed)?;
-        let mut until = now;
+        let pace = shared.pace();
+        if self.segments.is_empty() {
+            self.segments = self.initial_segments().await?;
+        }
+
+        let tso = async { pd.tso().await.map_err(|error| error.to_string()) };
+        let now = shared
+            .tso
+            .recent(pace.read_spacing(), tso)
+            .await
+            .map_err(ReadError::Failed)?;
+        let mut unlocked = now;
         for range in &self.ranges {
             // A transaction commits after its start, so the start itself is resolved.
-            until = until.min(self.reader.oldest_lock(range, now).await?.unwrap_or(now));
+            unlocked = unlocked.min(self.reader.oldest_lock(range, now).await?.unwrap_or(now));
         }
+
+        let until = if self.is_large() {
+            unlocked.min(pace.backup_limit(now))
+        } else {
+            unlocked
+        };
         let read = if until > self.resolved {
             self.read_changes(until).await
         } else {
             Ok(())
         };
         drop(permit);
-        // GC may have removed versions during the scan, and may be the reason why that failed.
-        let safe_point = pd.gc_safe_point().await.map_err(ReadError::failed)?;
+
+        // GC may have removed versions during the scan, and may be the reason why that failed. So an earlier read does not count.
+        let reading = async { pd.gc_safe_point().await.map_err(|error| error.to_string()) };
+        let safe_point = shared
+            .safe_point
+            .next(pace.read_spacing(), reading)
+            .await
+            .map_err(ReadError::Failed)?;
         if is_history_lost(self.resolved, safe_point) {
             self.send(PollEvent::HistoryLost { safe_point }).await;
             return Ok(());
@@ -130,7 +147,7 @@ impl RegionPoll {
         self.resolved = self.resolved.max(until);
         self.send(PollEvent::Resolved(self.resolved)).await;
         let stale = now.earlier(STALL.as_millis() as u64);
-        if until <= stale {
+        if unlocked <= stale {
             self.resolve_locks(stale).await?;
         }
         Ok(())
@@ -156,9 +173,6 @@ impl RegionPoll {
 
     /// Delivers every version in `(self.resolved, until]`.
     async fn read_changes(&mut self, until: Ts) -> Result<(), ReadError> {
-        if self.segments.is_empty() {
-            self.segments = self.initial_segments().await?;
-        }
         let unchanged = self.unchanged_segments(until).await;
         let (mut segments, mut versions) = (Vec::new(), 0);
         for segment in &self.segments {

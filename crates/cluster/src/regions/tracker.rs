@@ -62,6 +62,7 @@ impl RegionTracker {
             tokio::spawn(column_changes::watch(
                 etcd,
                 KvClient::with_stores(stores.clone()),
+                options.poll_interval,
                 readings,
             ));
         }
