@@ -483,6 +483,12 @@ fn register_bounds(region: &EncodedRange, wanted: &[EncodedRange]) -> (Bytes, By
             },
         });
     }
+
+    // The store logs a warning for an empty bound. The smallest key can replace the start, but no key can replace the end.
+    if let Some(hull) = hull.as_mut().filter(|hull| hull.start.is_empty()) {
+        hull.start = EncodedKey::encode(b"").into_bytes();
+    }
+
     let valid = |key: &Bytes| EncodedKey::from_encoded(key.clone()).decode().is_ok();
     match hull {
         Some(hull) if valid(&hull.start) && valid(&hull.end) => (hull.start, hull.end),
