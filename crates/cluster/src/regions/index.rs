@@ -35,6 +35,10 @@ impl<T> RangeIndex<T> {
         Some(self.by_start.pop_first()?.1)
     }
 
+    pub fn retain(&mut self, mut keep: impl FnMut(&T) -> bool) {
+        self.by_start.retain(|_, (_, value)| keep(value));
+    }
+
     pub fn clear(&mut self) {
         self.by_start.clear();
     }

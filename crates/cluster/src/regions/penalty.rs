@@ -9,13 +9,16 @@ use std::time::Duration;
 use pitr_format::EncodedRange;
 use tokio::time::Instant;
 
+use super::index::RangeIndex;
 use crate::backoff::Backoff;
 use crate::cdc::{EndKind, EndReason};
 
 const FORGET: Duration = Duration::from_secs(300);
+/// How often quiet ranges are removed. That visits all entries, and all regions of a store may fail at once.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
+#[derive(Clone)]
 struct Penalty {
-    range: EncodedRange,
     /// For errors of the region.
     region: Backoff,
     /// For a store or a client that has too much to do.
@@ -24,9 +27,19 @@ struct Penalty {
     touched: Instant,
 }
 
-#[derive(Default)]
 pub(super) struct Penalties {
-    entries: Vec<Penalty>,
+    /// The last failure of each key.
+    entries: RangeIndex<Penalty>,
+    swept: Option<Instant>,
+}
+
+impl Default for Penalties {
+    fn default() -> Self {
+        Penalties {
+            entries: RangeIndex::new(),
+            swept: None,
+        }
+    }
 }
 
 impl Penalties {
@@ -38,14 +51,14 @@ impl Penalties {
         seed: u64,
         now: Instant,
     ) -> (Instant, u32) {
-        self.entries.retain(|entry| now < entry.touched + FORGET);
-        let overlapping = self
-            .entries
-            .iter()
-            .filter(|entry| entry.range.intersect(range).is_some())
+        self.sweep(now);
+
+        let worst = self
+            .cut_out(range)
+            .into_iter()
             .max_by_key(|entry| entry.region.attempts() + entry.load.attempts());
-        let (mut region, mut load) = match overlapping {
-            Some(entry) => (entry.region.clone(), entry.load.clone()),
+        let (mut region, mut load) = match worst {
+            Some(entry) => (entry.region, entry.load),
             None => (
                 Backoff::for_regions(seed),
                 Backoff::new(Duration::from_secs(1), Duration::from_secs(30), seed),
@@ -57,30 +70,59 @@ impl Penalties {
             _ => region.next_delay(),
         };
         let until = now + delay.max(reason.retry_after.unwrap_or_default());
-        // What lies inside the failing range is replaced; a wider entry stays for its other parts.
-        self.entries
-            .retain(|entry| entry.range.intersect(range).as_ref() != Some(&entry.range));
-        self.entries.push(Penalty {
-            range: range.clone(),
+
+        let penalty = Penalty {
             region,
             load,
             until,
             touched: now,
-        });
+        };
+        self.entries.insert(range.clone(), penalty);
         (until, before)
+    }
+
+    fn sweep(&mut self, now: Instant) {
+        if self.swept.is_none_or(|at| now >= at + SWEEP_INTERVAL) {
+            self.swept = Some(now);
+            self.entries.retain(|entry| now < entry.touched + FORGET);
+        }
+    }
+
+    /// Removes and returns the penalties of a range. A wider entry stays for its other parts.
+    fn cut_out(&mut self, range: &EncodedRange) -> Vec<Penalty> {
+        let overlapping: Vec<_> = self.entries.overlapping(range).cloned().collect();
+        for (other, penalty) in &overlapping {
+            self.entries.remove(other);
+            if other.start < range.start {
+                let before = EncodedRange::new(other.start.clone(), range.start.clone());
+                self.entries.insert(before, penalty.clone());
+            }
+            if !range.end.is_empty() && other.contains(&range.end) {
+                let after = EncodedRange::new(range.end.clone(), other.end.clone());
+                self.entries.insert(after, penalty.clone());
+            }
+        }
+
+        overlapping.into_iter().map(|(_, entry)| entry).collect()
     }
 
     /// Forgets the failures of what lies inside of a range.
     pub fn forgive(&mut self, range: &EncodedRange) {
-        self.entries
-            .retain(|entry| entry.range.intersect(range).as_ref() != Some(&entry.range));
+        let inside: Vec<_> = self
+            .entries
+            .overlapping(range)
+            .map(|(other, _)| other.clone())
+            .filter(|other| other.intersect(range).as_ref() == Some(other))
+            .collect();
+        for other in inside {
+            self.entries.remove(&other);
+        }
     }
 
     /// Whether a part of the range has to wait.
     pub fn blocks(&self, range: &EncodedRange, now: Instant) -> bool {
-        let blocking = |entry: &&Penalty| now < entry.until;
-        let mut entries = self.entries.iter().filter(blocking);
-        entries.any(|entry| entry.range.intersect(range).is_some())
+        let mut entries = self.entries.overlapping(range);
+        entries.any(|(_, entry)| now < entry.until)
     }
 
     pub fn len(&self) -> usize {
@@ -121,6 +163,21 @@ mod tests {
         assert_eq!(attempts, 0);
         assert!(until - later <= Duration::from_millis(50));
         assert_eq!(penalties.len(), 1);
+    }
+
+    #[test]
+    fn a_failure_inside_a_range_leaves_the_penalty_of_both_sides() {
+        let mut penalties = Penalties::default();
+        let now = Instant::now();
+        let congested = reason(EndKind::Congested);
+        penalties.note(&EncodedRange::ALL, &congested, 1, now);
+        penalties.note(&range("f", "m"), &congested, 1, now);
+        assert_eq!(penalties.len(), 3);
+
+        penalties.forgive(&range("a", "z"));
+        assert!(penalties.blocks(&range("", "f"), now));
+        assert!(!penalties.blocks(&range("f", "m"), now));
+        assert!(penalties.blocks(&range("m", ""), now));
     }
 
     #[test]

@@ -62,7 +62,7 @@ proptest! {
             let reason = EndReason::new(*kind, "");
             penalties.note(&range(*from, from + len), &reason, 3, now);
         }
-        prop_assert!(penalties.len() <= failures.len());
+        prop_assert!(penalties.len() < 2 * failures.len());
         for cell in 0..40u8 {
             let failed = failures.iter().any(|(_, from, len)| (*from..from + len).contains(&cell));
             let here = range(cell, cell + 1);
