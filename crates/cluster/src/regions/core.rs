@@ -143,6 +143,8 @@ pub(super) struct Core {
     pub ready: RangeIndex<metapb::Region>,
     /// Ranges to ask PD about, and when.
     pending: Vec<(EncodedRange, Instant)>,
+    /// When the last of the loads was due that were replaced by an audit.
+    dropped_until: Instant,
     loads: usize,
     pub penalties: Penalties,
     pub lost: Vec<EncodedRange>,
@@ -198,6 +200,7 @@ impl Core {
             next_sub: options.first_sub,
             ready: RangeIndex::new(),
             pending: Vec::new(),
+            dropped_until: now,
             loads: 0,
             penalties: Penalties::default(),
             lost: Vec::new(),
@@ -345,7 +348,8 @@ impl Core {
             return;
         }
         if self.pending.len() >= PENDING {
-            self.pending.clear();
+            let dues = self.pending.drain(..).map(|(_, due)| due);
+            self.dropped_until = dues.fold(self.dropped_until.max(due), Instant::max);
             self.audit_due = self.audit_due.min(due);
             return;
         }
@@ -653,6 +657,11 @@ impl Core {
             Ok(listed) => {
                 let next = listings.succeed(listed.received, interval, now);
                 self.audit_at(next);
+
+                // This listing skips the ranges that still back off, and no load is pending for them.
+                if self.dropped_until > now {
+                    self.audit_at(self.dropped_until);
+                }
                 self.apply(listed.loaded, now);
             }
             Err(failed) if failed.permanent => self.fail(failed.text),

@@ -114,6 +114,27 @@ fn after_a_broken_stream_the_next_listing_finds_the_new_leaders() {
 }
 
 #[test]
+fn a_listing_that_replaces_loads_is_repeated_when_their_backoff_ends() {
+    let mut rig = large();
+    listed(&mut rig, Vec::new());
+    rig.wait(20_000);
+
+    let backoff = Duration::from_secs(25);
+    for at in 0..PENDING {
+        let range = EncodedRange::new(format!("{at:04}"), format!("{:04}", at + 1));
+        rig.core.load_at(range, rig.now + backoff);
+    }
+    rig.core.load_at(EncodedRange::new("a", "b"), rig.now);
+    assert_eq!(rig.step(), ["list"]);
+
+    listed(&mut rig, Vec::new());
+    assert_eq!(wake(&mut rig), (backoff, vec!["list".to_owned()]));
+
+    listed(&mut rig, Vec::new());
+    assert!(wake(&mut rig).0 >= Duration::from_secs(150));
+}
+
+#[test]
 fn failed_listings_back_off_and_only_the_third_may_list_all_regions() {
     let mut rig = large();
     for (least_ms, step) in [
