@@ -15,10 +15,12 @@ use pitr_cluster::tls::Security;
 use pitr_coordinator::streams::client;
 use pitr_proto::logbackup::{GetLastFlushTsOfRegionRequest, RegionIdentity};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-/// Messages that may wait; more are dropped.
-const QUEUE_SIZE: usize = 4096;
+/// Messages that may wait; more are dropped. After a store has restarted, one listing reports all of its former leaders.
+const QUEUE_SIZE: usize = 1 << 16;
+/// Each batch opens a connection to each of its stores, so moves are collected for this long after one.
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a sidecar may take to answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Sidecars that are informed at a time.
@@ -74,6 +76,7 @@ async fn pass_on(
             });
         }
         notify_sidecars(&seat, &security, of_store).await;
+        sleep(BATCH_INTERVAL).await;
     }
 }
 
