@@ -114,8 +114,10 @@ fn a_snapshot_scans_for_locks_only_in_the_regions_that_report_one() {
         .ask(|_| Connection::connect(&pds, &security))
         .unwrap();
     let address = source.playground.status_addr().unwrap().to_string();
-    let page = client.ask(|_| cluster.metrics.read(&address)).unwrap();
-    let page = String::from_utf8_lossy(&page);
+    let reading = client
+        .ask(|_| cluster.metrics.read(&address, Ts::ZERO))
+        .unwrap();
+    let page = String::from_utf8_lossy(&reading.lines);
     let series = "tikv_grpc_msg_duration_seconds_count{type=\"kv_scan_lock\"} ";
     let scans = page.lines().find_map(|line| line.strip_prefix(series));
     let scans: usize = scans.unwrap().parse().unwrap();
