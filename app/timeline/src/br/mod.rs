@@ -30,7 +30,7 @@ pub const PIN_PREFIX: &str = "br-full-backup-";
 const PATH: &str = "tikv-pitr/br-backups.json";
 /// An older listing allows no deletion, and promises nothing.
 const MAX_AGE: Duration = Duration::from_secs(3600);
-/// Once in this period, the listing also looks for backups that were written into the folder of another one.
+/// Once in this period, and before the pin advances, the listing also looks for backups in the folder of another one.
 const EXHAUSTIVE_PERIOD_MS: u64 = 24 * 3_600_000;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -146,13 +146,25 @@ pub struct Update {
 
 /// Lists the full backups, and moves the pin. If they cannot be listed, the pin stays, or is created at the start of the log.
 pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
+    if !try_update(archive, &update, update.is_first).await? {
+        try_update(archive, &update, true).await?;
+    }
+    Ok(())
+}
+
+/// Returns false, and changes nothing, if the pin would advance after a listing that may have overlooked a backup.
+async fn try_update(
+    archive: &Archive,
+    update: &Update,
+    must_list_all: bool,
+) -> Result<bool, Failure> {
     let own_folder = folder_within(&archive.info.uri, &update.url)?;
     let previous = Listing::read(archive).await?;
     let cached = previous
         .as_ref()
         .filter(|previous| previous.url == update.url);
     let period = |at: Ts| at.physical_ms() / EXHAUSTIVE_PERIOD_MS;
-    let is_exhaustive = update.is_first
+    let is_exhaustive = must_list_all
         || cached.is_none_or(|listing| period(Ts::new(listing.listed_at)) != period(update.now));
     let mut folders = match listing::folders(
         &update.backups,
@@ -186,7 +198,7 @@ pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
         .unwrap_or_default()
         .min(update.checkpoint.unwrap_or(Ts::MAX));
     let listing = Listing {
-        url: update.url,
+        url: update.url.clone(),
         listed_at: update.now.get(),
         has_rewrites_since: previous
             .filter(|_| !update.has_older_sidecars && !had_older_sidecars)
@@ -197,11 +209,21 @@ pub async fn update(archive: &Archive, update: Update) -> Result<(), Failure> {
         folders,
         unconfirmed,
     };
-    holds::move_pin(archive, PIN_PREFIX, listing.needed_from(archive)).await?;
-    Ok(archive
-        .storage()
-        .put(PATH, json::encode(&listing).into())
-        .await?)
+
+    let needed_from = listing.needed_from(archive);
+    let is_advance = !archive
+        .catalog()
+        .holds
+        .iter()
+        .any(|hold| hold.name.starts_with(PIN_PREFIX) && hold.at >= needed_from);
+    if is_advance && !is_exhaustive {
+        return Ok(false);
+    }
+
+    holds::move_pin(archive, PIN_PREFIX, needed_from).await?;
+    let encoded = json::encode(&listing);
+    archive.storage().put(PATH, encoded.into()).await?;
+    Ok(true)
 }
 
 /// The folder of the archive, without a trailing slash, if it is below the location of the backups.
@@ -265,6 +287,13 @@ fn pin(archive: &Archive) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use pitr_archive::Env;
+    use pitr_format::backup_meta::{self, LogBackupMeta};
+    use pitr_format::object_name::checkpoint_path;
+    use pitr_proto::backup::BackupMeta;
+    use prost::Message;
+
     use super::*;
 
     const AT: u64 = 150;
@@ -301,6 +330,64 @@ mod tests {
 
         // It was still running after the interruption.
         assert!(!is_unconfirmed_after(&[unfinished, unreadable, full]));
+    }
+
+    #[tokio::test]
+    async fn the_pin_does_not_pass_a_backup_between_the_store_folders_of_another() {
+        let log = pitr_storage::open_url("memory://").unwrap();
+        let head = backup_meta::encode(&LogBackupMeta {
+            cluster_id: 7,
+            cluster_version: String::new(),
+            start_ts: Ts::new(1),
+            backup_schema_version: 1,
+        });
+        log.put("backupmeta", head.into()).await.unwrap();
+        let checkpoint = Bytes::copy_from_slice(&90_u64.to_le_bytes());
+        log.put(&checkpoint_path(1), checkpoint.into())
+            .await
+            .unwrap();
+
+        let backups = pitr_storage::open_url("memory://").unwrap();
+        let add_backup = async |path: &str, start_version: u64, end_version: u64| {
+            let meta = BackupMeta {
+                cluster_id: 7,
+                start_version,
+                end_version,
+                ..BackupMeta::default()
+            };
+            backups
+                .put(path, meta.encode_to_vec().into())
+                .await
+                .unwrap();
+        };
+        let pins_after_update = async || {
+            let arguments = Update {
+                backups: backups.clone(),
+                url: "s3://b/full".to_owned(),
+                retention: None,
+                now: Ts::new(100),
+                checkpoint: None,
+                has_older_sidecars: false,
+                is_first: false,
+            };
+            let before = Archive::open(log.clone(), Env::default()).await.unwrap();
+            update(&before, arguments).await.unwrap();
+
+            let after = Archive::open(log.clone(), Env::default()).await.unwrap();
+            Vec::from_iter(after.catalog().holds.iter().map(|hold| hold.at.get()))
+        };
+
+        // An incremental backup, whose first store fills a page of the listing.
+        add_backup("a/backupmeta", 5, 10).await;
+        for number in 0..1000 {
+            let path = format!("a/1/{number}_write.sst");
+            backups.put(&path, Bytes::new().into()).await.unwrap();
+        }
+        assert_eq!(pins_after_update().await, [1]);
+
+        add_backup("a/2026/backupmeta", 0, 20).await;
+        add_backup("b/backupmeta", 0, 30).await;
+        assert_eq!(pins_after_update().await, [20]);
     }
 
     #[test]
