@@ -462,6 +462,19 @@ fn a_split_that_somebody_else_makes_at_the_same_time_counts_as_done() {
 }
 
 #[test]
+fn existing_bounds_are_not_looked_up_one_by_one() {
+    let mut cluster = Cluster::start();
+    crate::troubles::split(&cluster, &["g", "m", "p"]);
+    let recorder = Recorder::before(&mut cluster);
+    let client = Client::of(&cluster);
+    recorder.refuse("pdpb.PD/GetRegion");
+
+    let keys = ["g", "m", "p"].map(bytes::Bytes::from);
+    let made = client.ask(async |pd| KvClient::new(pd).split(&keys).await);
+    assert!(made.unwrap().is_empty());
+}
+
+#[test]
 fn nothing_is_ingested_next_to_live_data_on_a_version_where_that_is_unsafe() {
     for (source, is_safe) in [(Cluster::start(), false), (with_safe_ingests(), true)] {
         let mut live = living_in(source, "");
