@@ -2,6 +2,7 @@
 //! once per verb (or sidecar) and shared.
 
 pub mod advancer;
+pub mod counters;
 pub mod gc_holds;
 pub mod pages;
 pub mod pause_key;
@@ -23,6 +24,7 @@ use pitr_failure::Failure;
 use pitr_format::Ts;
 use tokio::time::timeout;
 
+use self::counters::CounterPublishers;
 use self::store_metrics::StoreMetrics;
 use crate::time;
 
@@ -37,6 +39,8 @@ pub struct Cluster {
     kv_client: KvClient,
     /// The metrics of its stores.
     pub metrics: StoreMetrics,
+    /// Brings the request counters among those metrics up to date.
+    pub counter_publishers: CounterPublishers,
 }
 
 impl Cluster {
@@ -47,6 +51,7 @@ impl Cluster {
             kv_client: KvClient::new(clients.pd.clone()),
             clients,
             metrics: StoreMetrics::new(security.clone()),
+            counter_publishers: CounterPublishers::new(security.clone()),
         })
     }
 

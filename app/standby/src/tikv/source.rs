@@ -95,12 +95,16 @@ impl SourceCluster for Cluster {
         );
         let (stores, mut problem) = (self.tikv_stores().await?, None);
         let read = async |store| {
-            super::stores::metrics_of(self, store)
-                .await
-                .map(|page| Counts::read(&page))
+            let published = super::stores::publish(self, store).await;
+            let page = super::stores::metrics_of(self, store).await;
+            (page.map(|page| Counts::read(&page)), published)
         };
-        for (store, counts) in stores.iter().zip(join_all(stores.iter().map(read)).await) {
+        let readings = join_all(stores.iter().map(read)).await;
+        for (store, (counts, published)) in stores.iter().zip(readings) {
             let id = store.id;
+            if let Err(why) = published {
+                problem = Some(format!("its store {id} is not reachable: {why}"));
+            }
             problem = match (&counts, earlier.get(&id).or(recorded.get(&id))) {
                 (Err(why), _) => Some(format!(
                     "the metrics of its store {id} cannot be read: {why}"

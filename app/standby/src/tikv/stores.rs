@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 use pitr_cluster::net::status_address;
 use pitr_cluster::pd::{Region, RegionListing};
-use pitr_cluster::stores::publish_counters;
 use pitr_coordinator::own_log::{PROCESS_START, sum_of};
 use pitr_failure::Failure;
 use pitr_format::EncodedRange;
@@ -37,12 +36,20 @@ pub(super) async fn counters(
         .await)
 }
 
-/// Returns the metrics of a store, including its latest requests.
+/// Makes the metrics of a store include its latest requests.
+pub(super) async fn publish(cluster: &Cluster, store: &Store) -> Result<(), String> {
+    let publishing = cluster.counter_publishers.publish(&store.address);
+    timeout(PAGE_TIMEOUT, publishing)
+        .await
+        .unwrap_or_else(|_| Err(format!("no response within {PAGE_TIMEOUT:?}")))
+        .map_err(|why| format!("the counters may be outdated ({why})"))
+}
+
+/// Returns the metrics of a store. Its counters are complete only after [`publish`].
 pub(super) async fn metrics_of(
     cluster: &Cluster,
     store: &Store,
 ) -> Result<impl Deref<Target = [u8]>, String> {
-    publish_counters(cluster.pd.security(), &store.address).await;
     let address = status_address(store).await;
     timeout(
         PAGE_TIMEOUT,
@@ -53,14 +60,25 @@ pub(super) async fn metrics_of(
 }
 
 async fn counters_of(cluster: &Cluster, store: &Store) -> Result<Counters, String> {
+    let published = publish(cluster, store).await;
     let page = metrics_of(cluster, store).await?;
-    let text = String::from_utf8_lossy(&page);
+    parse_counters(&page, published)
+}
+
+fn parse_counters(page: &[u8], published: Result<(), String>) -> Result<Counters, String> {
+    let text = String::from_utf8_lossy(page);
     let requests = |kind| sum_of(&text, REQUESTS, &format!("\"{kind}\""));
-    Ok(Counters {
+    let counters = Counters {
         started: sum_of(&text, PROCESS_START, ""),
         prewrites: requests("kv_prewrite"),
         range_deletes: requests("kv_delete_range") + requests("unsafe_destroy_range"),
-    })
+    };
+
+    // Outdated counters can show a range delete, but they cannot rule one out.
+    if counters.range_deletes == 0 {
+        published?;
+    }
+    Ok(counters)
 }
 
 pub(super) async fn health(cluster: &Cluster) -> Result<Health, Failure> {
@@ -145,4 +163,22 @@ async fn configured_reserve(cluster: &Cluster, store: &Store) -> Option<u64> {
     .ok()?;
     let config: serde_json::Value = serde_json::from_slice(&page).ok()?;
     size::parse_size(config["storage"]["reserve-space"].as_str()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outdated_counters_can_show_a_range_delete_but_not_rule_it_out() {
+        let range_deletes = |count: u64, published: Result<(), String>| {
+            let page = format!("{REQUESTS}{{type=\"kv_delete_range\"}} {count}\n");
+            parse_counters(page.as_bytes(), published).map(|counters| counters.range_deletes)
+        };
+        let outdated = || "outdated".to_owned();
+
+        assert_eq!(range_deletes(0, Ok(())), Ok(0));
+        assert_eq!(range_deletes(0, Err(outdated())), Err(outdated()));
+        assert_eq!(range_deletes(1, Err(outdated())), Ok(1));
+    }
 }
