@@ -17,11 +17,14 @@ use pitr_cluster::etcd::{EtcdClient, EtcdError, op};
 use pitr_proto::mvccpb::KeyValue;
 use serde::Deserialize;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::coordinator::stopped;
 use crate::leadership::Leadership;
 use crate::status::CoordinatorStatus;
+
+/// How much later than this election that of the coordinator may show the same new leader.
+const HANDOVER_DELAY: Duration = Duration::from_millis(500);
 
 /// What is read of a sidecar's leased key.
 #[derive(Default, Deserialize)]
@@ -135,6 +138,7 @@ async fn wait_in_queue(
         if seen.as_ref() != Some(&leader) {
             let foreign = match &leader {
                 Leader::Us => Ok(None),
+                Leader::Other(who) if is_coordinator(who, status).await => Ok(None),
                 Leader::Other(_) => foreign_advancer(etcd).await,
             };
             if let Ok(foreign) = foreign {
@@ -147,6 +151,14 @@ async fn wait_in_queue(
             return;
         }
     }
+}
+
+/// Whether `who` is the elected coordinator, or becomes it shortly. Our processes join and leave both elections together, so this
+/// usually spares all candidates three listings whenever the leader changes.
+async fn is_coordinator(who: &str, status: &watch::Sender<CoordinatorStatus>) -> bool {
+    let mut status = status.subscribe();
+    let elected = status.wait_for(|status| status.leader == who);
+    timeout(HANDOVER_DELAY, elected).await.is_ok()
 }
 
 fn show(status: &watch::Sender<CoordinatorStatus>, advancer: Option<String>) {
