@@ -13,7 +13,7 @@ use pitr_cluster::tasks::Task;
 use pitr_format::seal::{Counters, Round, StoreReading};
 use pitr_format::{Class, Ts};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::CoordinatorError;
 use crate::directory::Endpoint;
@@ -32,6 +32,8 @@ const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A store removes its temporary files between the upload of a meta and counting it.
 const RECOUNT_DELAY: Duration = Duration::from_secs(2);
 
+/// A thread of TiKV publishes its request counters only a second after it did so last, by a clock that lags by up to 200 ms.
+const PUBLISH_DELAY: Duration = Duration::from_millis(1300);
 /// A task that appears later than this in a leadership was registered just now.
 const TASKS_LISTED: Duration = Duration::from_secs(2);
 
@@ -83,6 +85,7 @@ pub(crate) struct Witness {
     approved: Ts,
     last_round: Option<Instant>,
     has_new_reports: bool,
+    last_report: Instant,
 }
 
 impl Witness {
@@ -117,6 +120,7 @@ impl Witness {
             approved: checkpoint,
             last_round: None,
             has_new_reports: false,
+            last_report: Instant::now(),
         };
         let mut readings = BTreeMap::new();
         for (store, read) in witness.read_stores().await {
@@ -145,6 +149,7 @@ impl Witness {
     pub fn add_report(&mut self, store: u64) {
         self.guard.add_report(store, self.began.elapsed());
         self.has_new_reports = true;
+        self.last_report = Instant::now();
     }
 
     /// See [`FlushGuard::restart_task`].
@@ -206,6 +211,9 @@ impl Witness {
             return Ok(None);
         }
         (self.last_round, self.has_new_reports) = (Some(Instant::now()), false);
+
+        // A pipelined transaction may have been written and committed just before the flush that was reported.
+        sleep_until(self.last_report + PUBLISH_DELAY).await;
         let unpublished = self.publish_counters().await;
         let mut readings = self.readings().await;
         for (store, reason) in unpublished {

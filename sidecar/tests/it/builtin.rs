@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -69,6 +69,8 @@ struct State {
     metrics: String,
     /// What the metrics count: flushes that began, those that succeeded, and errors.
     flushes: [u64; 3],
+    /// When it answered a pipelined write, which its metrics show a second later.
+    pipelined_at: Option<Instant>,
     /// What is sent to whoever subscribes: TiKV keeps it when a task ends.
     table: Vec<FlushEvent>,
 }
@@ -157,8 +159,14 @@ impl State {
     fn page(&self) -> String {
         let [begun, succeeded, errors] = self.flushes;
         let count = "tikv_log_backup_flush_duration_sec_count";
+        let pipelined = match self.pipelined_at {
+            Some(at) if at.elapsed() >= Duration::from_secs(1) => {
+                "tikv_grpc_msg_duration_seconds_count{type=\"kv_flush\"} 1\n"
+            }
+            _ => "",
+        };
         format!(
-            "{}{count}{{stage=\"generate_metadata\"}} {begun}\n{count}{{stage=\"clear_temp_files\"}} {succeeded}\n\
+            "{}{pipelined}{count}{{stage=\"generate_metadata\"}} {begun}\n{count}{{stage=\"clear_temp_files\"}} {succeeded}\n\
              tikv_log_backup_errors{{type=\"KV:LogBackup:Io\"}} {errors}\n",
             self.metrics
         )
@@ -686,6 +694,21 @@ fn locks_of_dead_transactions_are_resolved_when_the_checkpoint_stands() {
     // A live transaction is never touched.
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(locked(&world), [Bytes::from_static(b"alive")]);
+}
+
+#[test]
+fn a_pipelined_write_just_before_a_flush_holds_the_checkpoint_back() {
+    let world = World::start("");
+    let start_ts = world.client.lock("pipelined");
+    world.tikv.0.lock().pipelined_at = Some(Instant::now());
+
+    wait_until("the checkpoint is raised", || {
+        let now = world.client.now();
+        world.tikv.flush(now, now);
+        world.global().is_some()
+    });
+    assert!(world.global() <= Some(start_ts.get()));
+    world.daemon.stop();
 }
 
 fn locked(world: &World) -> Vec<Bytes> {
