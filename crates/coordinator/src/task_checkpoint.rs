@@ -143,6 +143,13 @@ impl TaskCheckpoint {
         self.spans.told(&EncodedRange::ALL, checkpoint);
     }
 
+    /// Whether the rise to `next` may wait for the next tick. In a large cluster, each of the staggered flushes raises the checkpoint,
+    /// and each rise costs every sidecar requests and a write. A recent time, as after a requested flush of all stores, does not wait.
+    pub(crate) fn may_defer(&self, next: Ts, stores: usize) -> bool {
+        const MAX_STORES_WITHOUT_LIMIT: usize = 10;
+        stores > MAX_STORES_WITHOUT_LIMIT && lag(self.now, next) > self.policy.tick()
+    }
+
     /// The checkpoint that PD holds, else the start of the task.
     pub fn current(&self) -> Ts {
         self.stored.unwrap_or(self.start_ts)
@@ -300,6 +307,15 @@ mod tests {
         actions
             .retain(|action| !matches!(action, Action::PollRegions(_) | Action::ResolveLocks(..)));
         actions
+    }
+
+    #[test]
+    fn only_a_large_cluster_defers_a_rise_and_never_one_to_a_recent_time() {
+        let task = task(None, at(1));
+        let staggered = earlier(at(1), policy().flush_interval);
+        assert!(task.may_defer(staggered, 11));
+        assert!(!task.may_defer(staggered, 10));
+        assert!(!task.may_defer(earlier(at(1), policy().tick()), 100));
     }
 
     #[test]

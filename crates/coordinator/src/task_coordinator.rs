@@ -11,7 +11,7 @@
 //! - after GC has passed it, where only the coordinator would notice, until the archive has recorded the gap;
 //! - while whoever runs beside it holds it ([`Coordinated::hold`]).
 //!
-//! A reported flush raises the checkpoint at once, without waiting for a tick.
+//! A reported flush raises the checkpoint at once, without waiting for a tick. With many sidecars, further rises may wait for the next tick.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -100,6 +100,7 @@ pub(crate) struct TaskCoordinator {
     is_reading_clock: bool,
     is_polling: bool,
     is_resolving_locks: bool,
+    has_risen_since_tick: bool,
     /// No poll starts before this time.
     next_poll: Instant,
     heard: (mpsc::Sender<Heard>, mpsc::Receiver<Heard>),
@@ -185,6 +186,7 @@ impl TaskCoordinator {
             is_reading_clock: false,
             is_polling: false,
             is_resolving_locks: false,
+            has_risen_since_tick: false,
             next_poll: Instant::now(),
             heard: mpsc::channel(QUEUE),
             retry: None,
@@ -228,6 +230,7 @@ impl TaskCoordinator {
                     continue;
                 }
                 _ = tick.tick() => {
+                    self.has_risen_since_tick = false;
                     self.read_clock();
                     continue;
                 }
@@ -365,6 +368,13 @@ impl TaskCoordinator {
         if !held.is_empty() {
             return Err(RaiseError::Held(held));
         }
+
+        // The witness limits its own rounds.
+        let is_limited = self.has_risen_since_tick && self.witness.is_none();
+        if is_limited && self.checkpoint.may_defer(next, self.streams.len()) {
+            return Ok(());
+        }
+
         if self.shared.options.history_unwatched {
             self.check_history().await?;
         }
@@ -390,6 +400,7 @@ impl TaskCoordinator {
         };
         match raised {
             Ok(stored) => {
+                self.has_risen_since_tick = true;
                 self.checkpoint.set_stored(stored);
                 self.publish_gc_need();
                 Ok(())
