@@ -34,6 +34,13 @@ pub fn reason(reporter: &dyn Reporter, global: Ts, safe_point: Ts, next: &str) -
     )
 }
 
+/// The checkpoint that a message with a [`reason`] names.
+pub fn checkpoint_of(message: &str) -> Option<Ts> {
+    let (_, rest) = message.split_once("broken at ")?;
+    let (tso, _) = rest.split_once(' ')?;
+    tso.parse().ok().map(Ts::new)
+}
+
 /// Waits until the checkpoint of a task lies behind the history that GC has removed.
 pub(crate) async fn wait_until_skipped(cluster: &Clients, task: &Task) {
     let start_ts = Ts::new(task.info.start_ts);

@@ -844,8 +844,7 @@ fn a_gap_report_that_outlived_its_coordinator_is_withdrawn_by_the_next() {
     world.daemon = Sidecar::start_builtin(&world.cluster, "");
     wait_until_gap_report_ends(&world);
     assert!(world.global() >= Some(safe_point.get()));
-    // There may be a second gap, for the time that was not sealed yet.
-    assert!(recorded_gaps(&world, safe_point).contains(&(reached, true)));
+    assert_gap_is_recorded(&world, reached, safe_point);
     world.daemon.stop();
 }
 

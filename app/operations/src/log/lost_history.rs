@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use pitr_capture::broken_task;
 use pitr_cluster::pd::is_history_lost;
 use pitr_cluster::tasks::Task;
 use pitr_failure::{Code, Failure};
@@ -59,10 +60,21 @@ pub async fn is_reported(cluster: &Cluster, task: &Task) -> Result<bool, Failure
     Ok(errors.iter().any(|(_, error)| error.error_code == GAP_CODE))
 }
 
+/// The latest checkpoint that a report in PD names as passed by GC.
+async fn reported_checkpoint(cluster: &Cluster, task: &Task) -> Result<Option<Ts>, Failure> {
+    let errors = cluster.tasks.last_errors(&task.name).await?;
+    Ok(errors
+        .iter()
+        .filter(|(_, error)| error.error_code == GAP_CODE)
+        .filter_map(|(_, error)| broken_task::checkpoint_of(&error.error_message))
+        .max())
+}
+
 /// Calls [`skip`] for lost history that the checkpoint has already passed, unless the archive has that gap. The advancer of TiDB or BR
 /// raises the checkpoint of TiKV's own log without recording one.
 ///
-/// Without `lost_after`, the gap starts where the seals end: the coordinator checks the GC safepoint before each seal.
+/// Without `lost_after`, the report in PD identifies the gap. If that is not recorded, it starts no later than where the seals end: the
+/// coordinator checks the GC safepoint before each seal.
 pub async fn ensure_recorded(
     cluster: &Cluster,
     archive: &SharedStorage,
@@ -70,14 +82,21 @@ pub async fn ensure_recorded(
     lost_after: Option<Ts>,
 ) -> Result<(), Failure> {
     let opened = catalog::open(archive).await?;
-    let sealed = opened.catalog().seals.until;
-    let lost_after = lost_after.unwrap_or(sealed.max(Ts::new(task.info.start_ts)));
+    let (lost_after, gap_start) = match lost_after {
+        Some(checkpoint) => (checkpoint, checkpoint),
+        None => {
+            let start_ts = Ts::new(task.info.start_ts);
+            let sealed = opened.catalog().seals.until.max(start_ts);
+            let reported = reported_checkpoint(cluster, task).await?.unwrap_or(sealed);
+            (reported, reported.min(sealed))
+        }
+    };
 
     let is_recorded = opened.catalog().findings().iter().any(|finding| {
         finding.kind == FindingKind::HistoryLost && (finding.from..finding.to).contains(&lost_after)
     });
     if !is_recorded {
-        skip(cluster, archive, task, lost_after).await?;
+        skip(cluster, archive, task, gap_start).await?;
     }
     Ok(())
 }
