@@ -53,6 +53,7 @@ mod past_queries;
 mod pasting;
 mod pauses;
 mod phantoms;
+mod polls;
 mod r_keys;
 mod raw_keys;
 mod reader_hazards;

@@ -40,8 +40,8 @@ use tower::{ServiceExt, service_fn};
 
 use crate::system::{Cluster, wait_until};
 
-/// What was called: `package.Service/Method`, or a key in PD's etcd that was written or deleted.
-type Calls = Arc<Mutex<BTreeSet<String>>>;
+/// What was called, and how often: `package.Service/Method`, or a key in PD's etcd that was written or deleted.
+type Calls = Arc<Mutex<BTreeMap<String, usize>>>;
 /// What happens to calls that do not go through, by `package.Service/Method`.
 type Faults = Arc<Mutex<BTreeMap<&'static str, Fault>>>;
 
@@ -170,13 +170,18 @@ impl Recorder {
 
     /// Waits until a call has come.
     pub fn wait_for(&self, call: &str) {
-        wait_until("the call comes", || self.calls.lock().contains(call));
+        wait_until("the call comes", || self.calls.lock().contains_key(call));
+    }
+
+    /// How often this was called.
+    pub fn count(&self, call: &str) -> usize {
+        self.calls.lock().get(call).copied().unwrap_or(0)
     }
 
     /// Everything that was called.
     pub fn end(self) -> BTreeSet<String> {
         let calls = self.calls.lock();
-        calls.clone()
+        calls.keys().cloned().collect()
     }
 }
 
@@ -278,7 +283,7 @@ impl Relay {
     }
 
     fn note(&self, call: impl Into<String>) {
-        self.calls.lock().insert(call.into());
+        *self.calls.lock().entry(call.into()).or_default() += 1;
     }
 
     fn note_keys(&self, call: &str, message: &[u8]) {
