@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use pitr_failure::{Argument, Code, Failure, advice, chain, command};
 use pitr_format::Ts;
-use pitr_format::digest::{PairChecksum, QuickDigest, ScanDigest};
+use pitr_format::digest::{QuickDigest, ScanDigest};
 use pitr_foundation::cluster::{Cluster, scan};
 use pitr_foundation::juicefs;
 use pitr_foundation::plural::counted;
@@ -104,10 +104,9 @@ pub(super) struct Verifier {
 
 impl Verifier {
     pub fn new(method: Method) -> Self {
-        let processors = available_parallelism().map_or(1, NonZero::get);
         Verifier {
             method,
-            read_backs: Semaphore::new(READ_BACKS_PER_PROCESSOR * processors),
+            read_backs: Semaphore::new(concurrent_read_backs()),
             has_warned: AtomicBool::new(false),
         }
     }
@@ -142,6 +141,11 @@ impl Verifier {
     }
 }
 
+/// Returns how many partitions this machine reads back at a time.
+pub(super) fn concurrent_read_backs() -> usize {
+    READ_BACKS_PER_PROCESSOR * available_parallelism().map_or(1, NonZero::get)
+}
+
 /// The error is the reason why the checksum does not confirm the data.
 async fn compare_checksum(cluster: &Cluster, restored: &ProvenRanges<'_>) -> Result<(), String> {
     let expected = restored
@@ -152,13 +156,10 @@ async fn compare_checksum(cluster: &Cluster, restored: &ProvenRanges<'_>) -> Res
         cluster.kv(),
         cluster.now().await.map_err(|failure| failure.one_line())?,
     );
-    let mut sums = stream::iter(cut(restored).concat())
-        .map(|(start, end)| client.checksum(start, end, now))
-        .buffer_unordered(CONCURRENT_PARTS);
-    let mut seen = PairChecksum::default();
-    while let Some(sum) = sums.try_next().await.map_err(|error| chain(&error))? {
-        seen.merge(&sum);
-    }
+    let seen = client
+        .checksum(&restored.ranges, now)
+        .await
+        .map_err(|error| chain(&error))?;
     if seen == expected {
         Ok(())
     } else {

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -69,6 +69,8 @@ struct State {
     metrics: String,
     /// What the metrics count: flushes that began, those that succeeded, and errors.
     flushes: [u64; 3],
+    /// When it answered a pipelined write, which its metrics show a second later.
+    pipelined_at: Option<Instant>,
     /// What is sent to whoever subscribes: TiKV keeps it when a task ends.
     table: Vec<FlushEvent>,
 }
@@ -157,8 +159,14 @@ impl State {
     fn page(&self) -> String {
         let [begun, succeeded, errors] = self.flushes;
         let count = "tikv_log_backup_flush_duration_sec_count";
+        let pipelined = match self.pipelined_at {
+            Some(at) if at.elapsed() >= Duration::from_secs(1) => {
+                "tikv_grpc_msg_duration_seconds_count{type=\"kv_flush\"} 1\n"
+            }
+            _ => "",
+        };
         format!(
-            "{}{count}{{stage=\"generate_metadata\"}} {begun}\n{count}{{stage=\"clear_temp_files\"}} {succeeded}\n\
+            "{}{pipelined}{count}{{stage=\"generate_metadata\"}} {begun}\n{count}{{stage=\"clear_temp_files\"}} {succeeded}\n\
              tikv_log_backup_errors{{type=\"KV:LogBackup:Io\"}} {errors}\n",
             self.metrics
         )
@@ -688,6 +696,21 @@ fn locks_of_dead_transactions_are_resolved_when_the_checkpoint_stands() {
     assert_eq!(locked(&world), [Bytes::from_static(b"alive")]);
 }
 
+#[test]
+fn a_pipelined_write_just_before_a_flush_holds_the_checkpoint_back() {
+    let world = World::start("");
+    let start_ts = world.client.lock("pipelined");
+    world.tikv.0.lock().pipelined_at = Some(Instant::now());
+
+    wait_until("the checkpoint is raised", || {
+        let now = world.client.now();
+        world.tikv.flush(now, now);
+        world.global().is_some()
+    });
+    assert!(world.global() <= Some(start_ts.get()));
+    world.daemon.stop();
+}
+
 fn locked(world: &World) -> Vec<Bytes> {
     let max_version = world.client.now().get();
     let request = ScanLockRequest {
@@ -730,17 +753,21 @@ fn lose_history_while_paused(world: &World) -> (Ts, Ts) {
     (reached, safe_point)
 }
 
-/// Asserts that the catalog has one gap with these times, and that a snapshot is due or taken.
-fn assert_gap_is_recorded(world: &World, lost_after: Ts, safe_point: Ts) {
+/// Returns where each gap in the catalog begins, and whether it reaches `safe_point`.
+fn recorded_gaps(world: &World, safe_point: Ts) -> Vec<(Ts, bool)> {
     let storage = pitr_storage::open_url(&world.archive.url()).unwrap();
     let opening = Archive::open(storage, Env::default());
     let archive = Runtime::new().unwrap().block_on(opening).unwrap();
     let findings = archive.catalog().findings().iter();
-    let gaps: Vec<_> = findings
+    findings
         .filter(|finding| finding.kind == FindingKind::HistoryLost)
         .map(|finding| (finding.from, finding.to >= safe_point))
-        .collect();
-    assert_eq!(gaps, [(lost_after, true)]);
+        .collect()
+}
+
+/// Asserts that the catalog has one gap with these times, and that a snapshot is due or taken.
+fn assert_gap_is_recorded(world: &World, lost_after: Ts, safe_point: Ts) {
+    assert_eq!(recorded_gaps(world, safe_point), [(lost_after, true)]);
 
     let is_due = !world.keys.list(SNAPSHOT_DUE).is_empty();
     assert!(is_due || world.archive.dir().join("bases").exists());
@@ -792,6 +819,32 @@ fn tikvs_own_log_that_an_operator_paused_continues_only_if_the_gap_is_accepted()
 
     wait_until_gap_report_ends(&world);
     raise_checkpoint(&world);
+    world.daemon.stop();
+}
+
+#[test]
+fn a_gap_report_that_outlived_its_coordinator_is_withdrawn_by_the_next() {
+    let mut world = World::start("");
+    let (reached, safe_point) = lose_history_while_paused(&world);
+    let report = world.keys.get(GAP_REPORT).unwrap();
+    world.daemon.stop();
+
+    // The state after a crash between moving the checkpoint and removing the report.
+    let resume = [
+        "log",
+        "resume",
+        "--task-name",
+        "t",
+        "--accept-gaps",
+        "--json",
+    ];
+    world.cluster.run(&resume).json();
+    world.keys.put(GAP_REPORT.to_owned(), report);
+
+    world.daemon = Sidecar::start_builtin(&world.cluster, "");
+    wait_until_gap_report_ends(&world);
+    assert!(world.global() >= Some(safe_point.get()));
+    assert_gap_is_recorded(&world, reached, safe_point);
     world.daemon.stop();
 }
 

@@ -2,6 +2,7 @@
 //! once per verb (or sidecar) and shared.
 
 pub mod advancer;
+pub mod counters;
 pub mod gc_holds;
 pub mod pages;
 pub mod pause_key;
@@ -18,12 +19,12 @@ use std::time::Duration;
 use pitr_capture::Clients;
 pub use pitr_capture::{members, task_state};
 use pitr_cluster::kv::KvClient;
-use pitr_cluster::pd::{PdError, Region};
 use pitr_cluster::tls::Security;
 use pitr_failure::Failure;
-use pitr_format::{EncodedRange, Ts};
+use pitr_format::Ts;
 use tokio::time::timeout;
 
+use self::counters::CounterPublishers;
 use self::store_metrics::StoreMetrics;
 use crate::time;
 
@@ -34,16 +35,23 @@ const NOW_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Cluster {
     clients: Clients,
+    /// Shared, so that a caller that runs once per region or partition does not connect to the stores each time.
+    kv_client: KvClient,
     /// The metrics of its stores.
     pub metrics: StoreMetrics,
+    /// Brings the request counters among those metrics up to date.
+    pub counter_publishers: CounterPublishers,
 }
 
 impl Cluster {
     /// Connects; fails with code 75 when nobody answers within some seconds.
     pub async fn connect(endpoints: &[String], security: &Security) -> Result<Self, Failure> {
+        let clients = Clients::connect(endpoints, security).await?;
         Ok(Cluster {
-            clients: Clients::connect(endpoints, security).await?,
+            kv_client: KvClient::new(clients.pd.clone()),
+            clients,
             metrics: StoreMetrics::new(security.clone()),
+            counter_publishers: CounterPublishers::new(security.clone()),
         })
     }
 
@@ -54,16 +62,7 @@ impl Cluster {
 
     /// A client for reads and transactions.
     pub fn kv(&self) -> KvClient {
-        KvClient::new(self.pd.clone())
-    }
-
-    /// The regions that PD knows in these ranges.
-    pub async fn regions_in(&self, ranges: &[EncodedRange]) -> Result<Vec<Region>, PdError> {
-        let mut regions = Vec::new();
-        for range in ranges {
-            regions.extend(self.pd.regions_in(range).await?.0);
-        }
-        Ok(regions)
+        self.kv_client.clone()
     }
 }
 

@@ -15,7 +15,7 @@ use flate2::bufread::MultiGzDecoder;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use pitr_cluster::net::normalize;
-use pitr_cluster::tls::Security;
+use pitr_cluster::tls::{Connector, Security};
 use pitr_failure::{Code, Failure};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -31,6 +31,13 @@ const LARGEST: usize = 1 << 20;
 const LARGEST_METRICS: usize = 64 << 20;
 /// An overloaded store renders them slowly, and a seal proves nothing without them.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The size and time limits for a list of regions, each of which takes about 550 bytes.
+const REGION_LIST_LIMITS: (usize, Duration) = (128 << 20, Duration::from_secs(30));
+
+/// The encoding of a compressed page.
+pub(super) const GZIP: &str = "gzip";
+/// The encoding of a page that is not compressed.
+pub(super) const IDENTITY: &str = "identity";
 
 /// Asks the sidecar at `address` (`host:port`) for its page.
 pub async fn status<T: DeserializeOwned>(security: &Security, address: &str) -> Result<T, Failure> {
@@ -47,13 +54,13 @@ pub async fn status<T: DeserializeOwned>(security: &Security, address: &str) -> 
 
 /// The body of the page at `path`; else why there is none.
 pub async fn get(security: &Security, address: &str, path: &str) -> Result<Bytes, String> {
-    get_up_to((LARGEST, PATIENCE), security, address, path).await
+    let client = PageClient::new(security);
+    client.get((LARGEST, PATIENCE), address, path, GZIP).await
 }
 
 /// The metrics of the store with this status address; else why there are none.
 pub async fn store_metrics(security: &Security, address: &str) -> Result<Bytes, String> {
-    let limits = (LARGEST_METRICS, METRICS_TIMEOUT);
-    get_up_to(limits, security, address, "/metrics").await
+    PageClient::new(security).store_metrics(address, GZIP).await
 }
 
 /// A JSON page of PD's API; `None` if PD does not give it.
@@ -63,40 +70,87 @@ pub async fn get_from_pd<T: DeserializeOwned>(cluster: &Cluster, path: &str) -> 
     serde_json::from_slice(&page).ok()
 }
 
+/// Changes something through PD's API. Its requests share their connections.
+pub struct PdApi<'a> {
+    cluster: &'a Cluster,
+    client: PageClient,
+}
+
+impl<'a> PdApi<'a> {
+    /// Connects with the first request.
+    pub fn new(cluster: &'a Cluster) -> Self {
+        let client = PageClient::new(cluster.pd.security());
+        PdApi { cluster, client }
+    }
+
+    /// Sends a JSON document.
+    pub async fn post(&self, path: &str, document: &Value) -> Result<Bytes, String> {
+        let request = Request::post(path).header(CONTENT_TYPE, "application/json");
+        self.send(request.body(document.to_string().into())).await
+    }
+
+    /// Any member of PD passes a request on to the leader.
+    async fn send(&self, request: axum::http::Result<Request<Body>>) -> Result<Bytes, String> {
+        let pd = &self.cluster.pd;
+        let address = pd.urls().into_iter().next().unwrap_or_default();
+        let answer = exchange(LARGEST, &self.client, &address, request);
+        limited(PATIENCE, answer).await
+    }
+}
+
+/// A page of PD's API that lists regions; else why there is none.
+pub async fn region_list(cluster: &Cluster, path: &str) -> Result<Bytes, String> {
+    let address = cluster.pd.urls().into_iter().next().unwrap_or_default();
+    let client = PageClient::new(cluster.pd.security());
+    client.get(REGION_LIST_LIMITS, &address, path, GZIP).await
+}
+
 /// Sends a JSON document to PD's API.
 pub async fn post_to_pd(cluster: &Cluster, path: &str, document: &Value) -> Result<Bytes, String> {
-    let request = Request::post(path).header(CONTENT_TYPE, "application/json");
-    send_to_pd(cluster, request.body(document.to_string().into())).await
+    PdApi::new(cluster).post(path, document).await
 }
 
 /// Deletes what is at `path` of PD's API.
 pub async fn delete_in_pd(cluster: &Cluster, path: &str) -> Result<Bytes, String> {
-    send_to_pd(cluster, Request::delete(path).body(Body::empty())).await
+    let request = Request::delete(path).body(Body::empty());
+    PdApi::new(cluster).send(request).await
 }
 
-/// Any member of PD passes a request on to the leader.
-async fn send_to_pd(
-    cluster: &Cluster,
-    request: axum::http::Result<Request<Body>>,
-) -> Result<Bytes, String> {
-    let address = cluster.pd.urls().into_iter().next().unwrap_or_default();
-    let answer = exchange(LARGEST, cluster.pd.security(), &address, request);
-    limited(PATIENCE, answer).await
+/// Reuses its connections. Clones share them.
+#[derive(Clone)]
+pub(super) struct PageClient {
+    security: Security,
+    http: Client<Connector, Body>,
 }
 
-async fn get_up_to(
-    (largest, limit): (usize, Duration),
-    security: &Security,
-    address: &str,
-    path: &str,
-) -> Result<Bytes, String> {
-    if address.is_empty() {
-        return Err("it advertises no status address, or only a local one".to_owned());
+impl PageClient {
+    pub fn new(security: &Security) -> Self {
+        PageClient {
+            security: security.clone(),
+            http: Client::builder(TokioExecutor::new()).build(security.http(PATIENCE)),
+        }
     }
-    let request = Request::get(path)
-        .header(ACCEPT_ENCODING, "gzip")
-        .body(Body::empty());
-    limited(limit, exchange(largest, security, address, request)).await
+
+    pub async fn store_metrics(&self, address: &str, encoding: &str) -> Result<Bytes, String> {
+        let limits = (LARGEST_METRICS, METRICS_TIMEOUT);
+        self.get(limits, address, "/metrics", encoding).await
+    }
+
+    async fn get(
+        &self,
+        (largest, limit): (usize, Duration),
+        address: &str,
+        path: &str,
+        encoding: &str,
+    ) -> Result<Bytes, String> {
+        if address.is_empty() {
+            return Err("it advertises no status address, or only a local one".to_owned());
+        }
+        let request = Request::get(path)
+            .header(ACCEPT_ENCODING, encoding)
+            .body(Body::empty());
+        limited(limit, exchange(largest, self, address, request)).await
+    }
 }
 
 async fn limited<F>(limit: Duration, answer: F) -> Result<Bytes, String>
@@ -109,16 +163,15 @@ where
 
 async fn exchange(
     largest: usize,
-    security: &Security,
+    client: &PageClient,
     address: &str,
     request: Result<Request<Body>, axum::http::Error>,
 ) -> Result<Bytes, String> {
-    let host = normalize(security, address).map_err(|error| error.to_string())?;
+    let host = normalize(&client.security, address).map_err(|error| error.to_string())?;
     let mut request = request.map_err(|error| error.to_string())?;
     let url = format!("{host}{}", request.uri());
     *request.uri_mut() = url.parse().map_err(|error: InvalidUri| error.to_string())?;
-    let client = Client::builder(TokioExecutor::new()).build(security.http(PATIENCE));
-    let answer = client.request(request).await;
+    let answer = client.http.request(request).await;
     let answer = answer.map_err(|error| pitr_failure::chain(&error))?;
     if answer.status() != StatusCode::OK {
         return Err(format!("status {}", answer.status()));

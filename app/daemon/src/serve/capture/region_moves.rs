@@ -15,10 +15,12 @@ use pitr_cluster::tls::Security;
 use pitr_coordinator::streams::client;
 use pitr_proto::logbackup::{GetLastFlushTsOfRegionRequest, RegionIdentity};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-/// Messages that may wait; more are dropped.
-const QUEUE_SIZE: usize = 4096;
+/// Messages that may wait; more are dropped. After a store has restarted, one listing reports all of its former leaders.
+const QUEUE_SIZE: usize = 1 << 16;
+/// Each batch opens a connection to each of its stores, so moves are collected for this long after one.
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a sidecar may take to answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Sidecars that are informed at a time.
@@ -73,18 +75,28 @@ async fn pass_on(
                 epoch_version: 0,
             });
         }
-        let stores = seat.stores();
-        let sidecars = stores.iter().filter_map(|store| {
-            let sidecar = store.sidecar.as_ref()?;
-            let regions = of_store.remove(&store.store_id)?;
-            Some((sidecar.log_backup_address.clone(), regions))
-        });
-        iter(sidecars.collect::<Vec<_>>())
-            .for_each_concurrent(MAX_CONCURRENT_CALLS, |(address, regions)| {
-                notify(&security, address, regions)
-            })
-            .await;
+        notify_sidecars(&seat, &security, of_store).await;
+        sleep(BATCH_INTERVAL).await;
     }
+}
+
+/// Sends each store's sidecar the regions that the store leads. It looks up those that it does not know in that version.
+pub(super) async fn notify_sidecars(
+    seat: &StoreSeat,
+    security: &Security,
+    mut of_store: BTreeMap<u64, Vec<RegionIdentity>>,
+) {
+    let stores = seat.stores();
+    let sidecars = stores.iter().filter_map(|store| {
+        let sidecar = store.sidecar.as_ref()?;
+        let regions = of_store.remove(&store.store_id)?;
+        Some((sidecar.log_backup_address.clone(), regions))
+    });
+    iter(sidecars.collect::<Vec<_>>())
+        .for_each_concurrent(MAX_CONCURRENT_CALLS, |(address, regions)| {
+            notify(security, address, regions)
+        })
+        .await;
 }
 
 async fn notify(security: &Security, address: String, regions: Vec<RegionIdentity>) {

@@ -17,11 +17,12 @@ mod unlogged_changes;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pitr_cluster::kv::{LockMode, LockReport, resolve_locks};
+use pitr_cluster::kv::{LockMode, LockReport, LockResolution};
 use pitr_cluster::stores::StoreChannels;
 use pitr_coordinator::leadership::{Beside, Locks};
 use pitr_coordinator::own_log::MetricsPage;
 use pitr_coordinator::{Coordinator, CoordinatorStatus, GcDriver, Options, Policy};
+use pitr_format::EncodedKey;
 use pitr_foundation::Source;
 use pitr_foundation::cluster::Cluster;
 use tokio::sync::watch;
@@ -232,10 +233,18 @@ fn with_import_gaps(cluster: &Cluster, config: &Config, others: Beside) -> Besid
 
 /// Reads the metrics of the store at a status address.
 fn metrics_page(cluster: &Cluster) -> MetricsPage {
-    let metrics = cluster.metrics.clone();
+    const TIME_TIMEOUT: Duration = Duration::from_secs(1);
+
+    let cluster = cluster.clone();
     Arc::new(move |address| {
-        let metrics = metrics.clone();
-        Box::pin(async move { metrics.read(&address).await })
+        let cluster = cluster.clone();
+        Box::pin(async move {
+            // With PD's time, the reading also serves the check for unlogged changes.
+            let now = timeout(TIME_TIMEOUT, cluster.pd.tso()).await;
+            let after = now.ok().and_then(Result::ok).unwrap_or_default();
+            let reading = cluster.metrics.read(&address, after).await;
+            reading.map(|reading| reading.lines)
+        })
     })
 }
 
@@ -245,24 +254,28 @@ fn locks(cluster: &Cluster, mode: LockMode, reports: Option<Reports>) -> Locks {
     Arc::new(move |ranges, target| {
         let (stores, reports) = (stores.clone(), reports.clone());
         Box::pin(async move {
-            for range in ranges {
-                let report = resolve_locks(&stores, range.clone(), target, mode)
-                    .await
-                    .map_err(|error| error.to_string())?;
-                if report.found > 0 {
-                    tracing::info!(
-                        ?range,
-                        found = report.found,
-                        resolved = report.resolved,
-                        oldest = ?report.oldest,
-                        "looked for locks"
-                    );
-                }
-                if mode == LockMode::GcRollback && report.alive > 0 {
-                    return Err(left(&report));
-                }
-                if let (Some(reports), Some(lock)) = (&reports, report.oldest) {
-                    reports.show_lock(&range, lock);
+            let mut resolution = LockResolution::new(ranges.clone(), target, mode);
+            let report = resolution
+                .run(&stores)
+                .await
+                .map_err(|error| error.to_string())?;
+            if report.found > 0 {
+                tracing::info!(
+                    ranges = ranges.len(),
+                    found = report.found,
+                    resolved = report.resolved,
+                    oldest = ?report.oldest,
+                    "looked for locks"
+                );
+            }
+            if mode == LockMode::GcRollback && report.alive > 0 {
+                return Err(left(&report));
+            }
+
+            if let (Some(reports), Some(lock)) = (&reports, report.oldest) {
+                let key = EncodedKey::encode(&lock.key);
+                if let Some(range) = ranges.iter().find(|range| range.contains(key.as_bytes())) {
+                    reports.show_lock(range, lock);
                 }
             }
             Ok(())
