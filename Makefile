@@ -2,7 +2,7 @@
 include scripts/env.mk
 SHELL := bash
 
-.PHONY: setup build package test test-slow embedded libraries lint demo screenshot playground soak bench bench-cluster bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
+.PHONY: setup build package test test-slow embedded libraries lint demo screenshot playground soak bench bench-cluster bench-scale bench-history bench-volume bench-br bench-standby bench-polling bench-empty-range sim fuzz interop interop-build chaos
 
 setup:
 	@scripts/setup
@@ -37,6 +37,7 @@ interop-build:
 # Every test against a real peer; PEER=br runs those of br. If a peer fails to build, the tests of the others still run.
 # TIKV_SERVER, PD_SERVER, BR and PITR_RELEASED supply programs (docs/developing.md).
 interop: build
+	cargo build --locked --workspace --bin tikv-pitr-scale
 	@scripts/interop build; built=$$?; $(TESTS) interop --peer $(PEER) $(SELECTION) && exit $$built
 
 # A black-box test under faults, on the tikv-server in TIKV_SERVER or on the playground; FLAGS=--help lists the options.
@@ -64,7 +65,7 @@ lint: setup
 	@$(PITR_VENV)/bin/pip install --quiet --disable-pip-version-check --only-binary :all: ruff==0.17.7 mypy==2.4.1
 	$(PITR_VENV)/bin/ruff check --no-cache
 	MYPYPATH=tests $(PITR_VENV)/bin/mypy --strict --follow-imports silent --cache-dir /dev/null --scripts-are-modules scripts/rocksdb scripts/tests tests/runner \
-	tests/chaos tests/interop/pd/against_large_tasks.py tests/interop/benchmarks/{bare_restore,cluster,cost,overhead}.py --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers
+	tests/chaos tests/interop/pd/against_large_tasks.py tests/interop/benchmarks/{bare_restore,cluster,cost,overhead,scale,scale_cases,scale_cluster}.py --untyped-calls-exclude harness --untyped-calls-exclude interop.launchers
 
 # `make demo PD=real` runs it on a real PD; `make demo SHOW=failover` promotes a standby instead of restoring.
 demo: build
@@ -98,6 +99,12 @@ bench-cluster: setup
 	scripts/interop build pd client-go $(if $(BR),pdfront)
 	cargo build --locked --release -p pitr-sidecar --bin tikv-pitr
 	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.cluster $(if $(GB),--gb $(GB)) $(if $(REGIONS),--regions $(REGIONS)) $(FLAGS)
+
+# Requests, bytes and connections at a real PD with 100 simulated stores and a million regions; FLAGS=--help lists the options.
+bench-scale: build
+	scripts/interop build pd
+	cargo build --locked --workspace --bin tikv-pitr-scale
+	PYTHONPATH=tests $(PITR_VENV)/bin/python -m interop.benchmarks.scale $(FLAGS)
 
 # Restores behind 1, 10 and 100 days of changes; PITR_HISTORY_MB is the size of the data.
 bench-history: build

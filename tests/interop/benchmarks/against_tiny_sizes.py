@@ -8,7 +8,7 @@ import sys
 import unittest
 
 from harness.workplace import ROOT, TARGET
-from interop.benchmarks import cluster, large_volume, operator_scale
+from interop.benchmarks import cluster, large_volume, operator_scale, scale
 from interop.launchers.programs import program
 
 SHORT_OVERHEAD = "--rounds", "1", "--seconds", "10"
@@ -42,6 +42,19 @@ class OperatorScale(unittest.TestCase):
         with contextlib.redirect_stdout(io.StringIO()) as printed:
             operator_scale.main(2, period_seconds=0.2)
         self.assertEqual(len(re.findall(r"API requests, [1-9]\d* MiB", printed.getvalue())), operator_scale.PERIODS)
+
+
+class LargeCluster(unittest.TestCase):
+    peer = "pd"
+
+    def test_requests_are_counted_at_every_server(self) -> None:
+        program("pd")
+        size = "--stores", "5", "--regions", "100", "--flush-seconds", "1", "--no-growth"
+        with contextlib.redirect_stdout(io.StringIO()) as printed:
+            status = scale.main([*size, "--cases", "snapshot", "sidecar-restart"])
+        self.assertEqual(status, 0, printed.getvalue())
+        self.assertEqual(re.findall(r"^  (\w+) +[1-9][\d,.]* requests", printed.getvalue(), re.M), 2 * ["pd", "etcd", "stores", "storage"])
+        self.assertRegex(printed.getvalue(), r"listings of all regions, at most 2 +\d")
 
 
 class LargeVolume(unittest.TestCase):

@@ -23,6 +23,7 @@ class RealPd:
         self.peer_url = f"{self.scheme}://127.0.0.1:{self.peer}"
         self.data = place.path(self.name)
         self.founders = [self]
+        self.flags: list[str] = []
 
     def start(self):
         self.spawn()
@@ -37,7 +38,7 @@ class RealPd:
             self.name, program("pd"), f"--name={self.name}", f"--data-dir={self.data}",
             f"--client-urls={self.scheme}://127.0.0.1:{self.client}", f"--advertise-client-urls={client}",
             f"--peer-urls={self.peer_url}", f"--advertise-peer-urls={self.peer_url}", cluster,
-            *(self.security.pd_flags if self.security else []),
+            *(self.security.pd_flags if self.security else []), *self.flags,
         )
 
     def healthy(self):
