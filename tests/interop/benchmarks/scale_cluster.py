@@ -75,6 +75,7 @@ class ScaleCluster:
 
     def __init__(self, folder: pathlib.Path, settings: Settings) -> None:
         self.place, self.settings = Workplace(folder), settings
+        self.folder: pathlib.Path = self.place.folder
         self.front_ports = [free_port() for _ in range(settings.sidecars + 1)]
         self.store_ports = [(free_port(), free_port()) for _ in range(settings.stores)]
         self.storage_port = free_port()
@@ -118,7 +119,7 @@ class ScaleCluster:
         return reply
 
     def last_lines(self, name: str) -> str:
-        return self.place.path(f"{name}.log").read_text(errors="replace")[-1000:].strip()
+        return (self.folder / f"{name}.log").read_text(errors="replace")[-1000:].strip()
 
     def archive(self, name: str) -> str:
         return f"s3://scale/{name}?endpoint=http://127.0.0.1:{self.storage_port}&region=us-east-1"
@@ -129,7 +130,7 @@ class ScaleCluster:
     def command(self, client: int, *arguments: object) -> list[str]:
         """The keys and the region keep the program from asking a metadata service."""
         variables = f"AWS_ACCESS_KEY_ID={client}", "AWS_SECRET_ACCESS_KEY=unchecked", "AWS_REGION=us-east-1", "AWS_EC2_METADATA_DISABLED=true"
-        program = "env", *variables, f"TMPDIR={self.place.folder}", self.settings.program
+        program = "env", *variables, f"TMPDIR={self.folder}", self.settings.program
         return [*map(str, (*program, *arguments)), "-u", f"127.0.0.1:{self.front_ports[client - 1]}"]
 
     def spawn(self, name: str, client: int, *arguments: object) -> None:
@@ -147,7 +148,7 @@ class ScaleCluster:
     def run(self, *arguments: object, ends: tuple[int, ...] = (0,)) -> str:
         """Runs a command of the program, and adds it to the current measurement."""
         name = " ".join(map(str, arguments[:2]))
-        output = self.place.path("command.out")
+        output = self.folder / "command.out"
         with output.open("wb") as printed, self.place.path("command.log").open("wb") as log:
             process = subprocess.Popen(self.command(len(self.front_ports), *arguments), stdout=printed, stderr=log)
 
