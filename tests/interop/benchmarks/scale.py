@@ -6,6 +6,7 @@ import dataclasses
 import json
 import pathlib
 import resource
+import signal
 import sys
 import tempfile
 import threading
@@ -210,4 +211,6 @@ def main(arguments: Sequence[str]) -> int:
 
 
 if __name__ == "__main__":
+    # So that the servers are stopped.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.exit(main(sys.argv[1:]))
