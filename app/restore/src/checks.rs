@@ -150,9 +150,9 @@ async fn any_leftover(
     visit: &mut RegionVisit,
 ) -> Result<Option<(EncodedRange, Leftover)>, Failure> {
     let client = &cluster.kv();
-    let search = move |_: Region, part: EncodedRange| async move {
+    let search = move |region: Region, part: EncodedRange| async move {
         let leftover = match part.user_keys() {
-            Some((start, end)) => client.leftover(start, end).await?,
+            Some((start, end)) => client.for_region(region).leftover(start, end).await?,
             None => None,
         };
         Ok::<_, KvError>(Visited::Done(leftover.map(|leftover| (part, leftover))))

@@ -98,7 +98,9 @@ impl KvClient {
         let mut last = String::new();
         while backoff.attempts() < ATTEMPTS {
             let cache = self.last_region.as_ref();
-            let cached = cache.and_then(|cache| cache.lock().take());
+            let cached = cache
+                .filter(|_| backoff.attempts() == 0)
+                .and_then(|cache| cache.lock().clone());
             let region = match cached {
                 Some(region) if region.range().contains(encoded.as_bytes()) => region,
                 _ => self.pd().region_of(encoded.as_bytes()).await?,

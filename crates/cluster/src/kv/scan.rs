@@ -62,6 +62,14 @@ impl KvClient {
         }
     }
 
+    /// For the calls of a [visit](super::RegionVisit), which has listed the region: PD is asked only if the store rejects it.
+    pub fn for_region(&self, region: Region) -> Self {
+        KvClient {
+            stores: self.stores.clone(),
+            last_region: Some(Arc::new(Mutex::new(Some(region)))),
+        }
+    }
+
     pub(super) fn pd(&self) -> &PdClient {
         self.stores.pd()
     }
