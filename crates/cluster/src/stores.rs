@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use pitr_proto::kvrpcpb::GetRequest;
 use pitr_proto::metapb::Store;
 use pitr_proto::tikvpb::tikv_client::TikvClient;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -108,6 +108,33 @@ fn service_address(store: Store) -> String {
 pub struct StoreChannels {
     pd: Arc<PdClient>,
     channels: Mutex<BTreeMap<u64, (Channel, String)>>,
+    listed: tokio::sync::Mutex<ListedStores>,
+}
+
+/// The last list of stores, so that connecting to all of them costs one request to PD.
+#[derive(Default)]
+struct ListedStores {
+    expires: Option<Instant>,
+    /// An address is removed when it is used, so a store that has failed is looked up again.
+    addresses: BTreeMap<u64, String>,
+}
+
+impl ListedStores {
+    const LIFETIME: Duration = Duration::from_secs(10);
+
+    async fn take_address(&mut self, pd: &PdClient, store_id: u64) -> Result<String, StoreError> {
+        let is_fresh = self.expires.is_some_and(|expires| Instant::now() < expires);
+        if !(is_fresh && self.addresses.contains_key(&store_id)) {
+            let stores = pd.stores().await?.into_iter();
+            self.addresses = stores
+                .map(|store| (store.id, service_address(store)))
+                .collect();
+            self.expires = Some(Instant::now() + Self::LIFETIME);
+        }
+
+        let address = self.addresses.remove(&store_id);
+        address.ok_or(StoreError::Unknown { store_id })
+    }
 }
 
 /// A store cannot be dialled.
@@ -149,6 +176,7 @@ impl StoreChannels {
         Arc::new(StoreChannels {
             pd,
             channels: Mutex::new(BTreeMap::new()),
+            listed: tokio::sync::Mutex::default(),
         })
     }
 
@@ -159,18 +187,27 @@ impl StoreChannels {
 
     /// The channel of a store; dials lazily.
     pub async fn of(&self, store_id: u64) -> Result<Channel, StoreError> {
-        if let Some((channel, _)) = self.channels.lock().get(&store_id) {
-            return Ok(channel.clone());
+        if let Some(channel) = self.cached(store_id) {
+            return Ok(channel);
         }
-        let stores = self.pd.stores().await?;
-        let store = stores.into_iter().find(|store| store.id == store_id);
-        let store = store.ok_or(StoreError::Unknown { store_id })?;
-        let address = service_address(store);
+
+        let mut listed = self.listed.lock().await;
+        // Another caller may have connected meanwhile.
+        if let Some(channel) = self.cached(store_id) {
+            return Ok(channel);
+        }
+
+        let address = listed.take_address(&self.pd, store_id).await?;
         let channel = store_channel(self.pd.security(), &address)
             .map_err(|source| StoreError::Address { store_id, source })?;
         let mut channels = self.channels.lock();
         let (channel, _) = channels.entry(store_id).or_insert((channel, address));
         Ok(channel.clone())
+    }
+
+    fn cached(&self, store_id: u64) -> Option<Channel> {
+        let channels = self.channels.lock();
+        channels.get(&store_id).map(|(channel, _)| channel.clone())
     }
 
     /// Names a store with the address of its channel, for messages. Asks nobody, so ask before [`Self::forget`].

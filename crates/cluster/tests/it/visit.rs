@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use pitr_cluster::kv::{KvError, RegionVisit, Visited};
 use pitr_cluster::pd::{PdClient, PdOptions, Region, RegionListing};
+use pitr_cluster::stores::{StoreChannels, StoreError};
 use pitr_format::EncodedRange;
 use pitr_proto::metapb;
 
@@ -215,4 +216,25 @@ async fn a_store_that_fails_is_not_called_for_each_of_its_regions() {
     run.await.unwrap();
     assert_eq!(visited, Vec::from_iter(0..200));
     assert_eq!(failures.load(SeqCst), 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_list_serves_all_stores_until_one_of_them_fails() {
+    let (shared, pd) = twenty_regions().await;
+    let store = |id| metapb::Store {
+        id,
+        address: format!("store-{id}.invalid:20160"),
+        ..Default::default()
+    };
+    *shared.stores.lock() = vec![store(1), store(2)];
+    let channels = StoreChannels::new(pd);
+    channels.of(1).await.unwrap();
+
+    // Only the first list has store 2.
+    shared.stores.lock().clear();
+    channels.of(2).await.unwrap();
+
+    channels.forget(2);
+    let unknown = channels.of(2).await;
+    assert!(matches!(unknown, Err(StoreError::Unknown { store_id: 2 })));
 }
