@@ -49,9 +49,11 @@ impl Policy {
     }
 
     /// The pause after a poll of so many regions. While a store is down, a large part of all regions lags at every tick.
-    pub(crate) fn poll_pause(&self, regions: usize) -> Duration {
+    /// It grows with the polls in a row that have not advanced the checkpoint.
+    pub(crate) fn poll_pause(&self, regions: usize, futile_polls: u32) -> Duration {
         const REGIONS_PER_SECOND: u64 = 200;
-        Duration::from_secs(regions as u64 / REGIONS_PER_SECOND).min(self.flush_interval / 3)
+        let limit = self.flush_interval / 3 * 2_u32.pow(futile_polls.min(2));
+        Duration::from_secs(regions as u64 / REGIONS_PER_SECOND).min(limit)
     }
 
     /// How often it is looked whether something lags: a fifteenth of the interval, as 12 s are of
@@ -192,8 +194,15 @@ mod tests {
 
     #[test]
     fn only_a_poll_of_many_regions_is_followed_by_a_pause() {
-        let pauses = [100, 4_000, 400_000].map(|regions| stock().poll_pause(regions).as_secs());
+        let pauses = [100, 4_000, 400_000].map(|regions| stock().poll_pause(regions, 0).as_secs());
         assert_eq!(pauses, [0, 20, 60]);
+    }
+
+    #[test]
+    fn the_pause_grows_after_futile_polls_of_many_regions() {
+        let pause = |regions, futile| stock().poll_pause(regions, futile).as_secs();
+        assert_eq!([1, 2, 9].map(|it| pause(400_000, it)), [120, 240, 240]);
+        assert_eq!(pause(100, 9), 0);
     }
 
     #[test]

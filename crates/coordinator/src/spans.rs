@@ -5,20 +5,23 @@
 //! its ranges: one part that nobody spoke for holds all of it. Used by [`crate::task_coordinator`], and by the
 //! simulation.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use bytes::Bytes;
 use pitr_format::{EncodedRange, Ts};
-use pitr_observer::{FrontierMap, TaskRanges};
+use pitr_observer::TaskRanges;
 
-/// What is durable of a task. It may have a step for each of a million regions and is queried after each report, so an index
-/// spares the queries a pass over all steps.
+/// What is durable of a task. It may have a step for each of a million regions, which are reported again after every flush. Unlike a
+/// `FrontierMap`, it therefore retains the bounds of a report even between equal values, so that the next report takes one search.
 #[derive(Clone, Debug)]
 pub struct SpanMap {
-    /// Keys outside the task are at [`Ts::MAX`], so that they never lag.
-    map: FrontierMap,
-    /// The value and the start of each step of the map.
-    by_ts: BTreeSet<(Ts, Bytes)>,
+    /// The value from each key up to the next one. The first key is empty. Keys outside the task are at [`Ts::MAX`], so that they
+    /// never lag.
+    steps: BTreeMap<Box<[u8]>, Ts>,
+    counts: StepCounts,
+    /// What was reported for all keys at once. It overrides lower steps.
+    floor: Ts,
     ranges: TaskRanges,
 }
 
@@ -26,36 +29,90 @@ impl SpanMap {
     /// Begins at the checkpoint that PD holds, which is a truth for every range; at nothing for a
     /// task that has none yet, as a stock advancer does.
     pub fn new(ranges: TaskRanges, stored: Option<Ts>) -> Self {
-        let mut map = FrontierMap::new(stored.unwrap_or(Ts::ZERO));
-        let mut outside_from = Some(Bytes::new());
+        let mut steps: BTreeMap<Box<[u8]>, Ts> = BTreeMap::new();
+        steps.insert(Box::default(), Ts::MAX);
         for range in ranges.as_slice() {
-            if let Some(start) = outside_from.filter(|start| *start < range.start) {
-                map.raise(&EncodedRange::new(start, range.start.clone()), Ts::MAX);
+            steps.insert(Box::from(&range.start[..]), Ts::ZERO);
+            if !range.end.is_empty() {
+                steps.insert(Box::from(&range.end[..]), Ts::MAX);
             }
-            outside_from = Some(range.end.clone()).filter(|end| !end.is_empty());
-        }
-        if let Some(start) = outside_from {
-            map.raise(&EncodedRange::new(start, Bytes::new()), Ts::MAX);
         }
 
-        let by_ts = index_entries(&map, &EncodedRange::ALL).collect();
-        SpanMap { map, by_ts, ranges }
+        let mut counts = StepCounts::default();
+        steps.values().for_each(|value| counts.add(*value));
+        SpanMap {
+            steps,
+            counts,
+            floor: stored.unwrap_or(Ts::ZERO),
+            ranges,
+        }
     }
 
     /// Somebody told that everything of `range` up to `ts` is durable.
     pub fn told(&mut self, range: &EncodedRange, ts: Ts) {
-        if ts <= self.global() {
+        if ts <= self.global() || range.is_empty() {
             return;
         }
 
-        // The bounds of a report share the buffer of its whole message, which the map must not retain.
-        let copy = Bytes::copy_from_slice;
-        let range = EncodedRange::new(copy(&range.start), copy(&range.end));
-        for entry in index_entries(&self.map, &range) {
-            self.by_ts.remove(&entry);
+        let (start, end) = (&range.start[..], &range.end[..]);
+        if start.is_empty() && end.is_empty() {
+            self.floor = ts;
+        } else if !self.raise_single_step(start, end, ts) {
+            self.split_if_below(start, ts);
+            self.split_if_below(end, ts);
+            self.raise_steps(start, end, ts);
         }
-        self.map.raise(&range, ts);
-        self.by_ts.extend(index_entries(&self.map, &range));
+    }
+
+    /// Returns false unless exactly one step has these bounds.
+    fn raise_single_step(&mut self, start: &[u8], end: &[u8], ts: Ts) -> bool {
+        let mut steps = self
+            .steps
+            .range_mut::<[u8], _>((Included(start), Unbounded));
+        let Some((key, value)) = steps.next() else {
+            return false;
+        };
+
+        let step_end = steps.next().map(|(next, _)| &next[..]).unwrap_or_default();
+        let is_exact = key[..] == *start && step_end == end;
+        if is_exact {
+            self.counts.raise(value, ts);
+        }
+        is_exact
+    }
+
+    fn split_if_below(&mut self, key: &[u8], ts: Ts) {
+        let mut before = self.steps.range::<[u8], _>((Unbounded, Included(key)));
+        let Some((start, &value)) = before.next_back() else {
+            return;
+        };
+
+        if start[..] != *key && value < ts {
+            self.steps.insert(Box::from(key), value);
+            self.counts.add(value);
+        }
+    }
+
+    /// Raises the steps that start in the range, and joins the equal ones, so that the bounds of merged regions do not accumulate.
+    fn raise_steps(&mut self, start: &[u8], end: &[u8], ts: Ts) {
+        let end = if end.is_empty() {
+            Unbounded
+        } else {
+            Excluded(end)
+        };
+        let mut previous = None;
+        let mut redundant = Vec::new();
+        for (key, value) in self.steps.range_mut::<[u8], _>((Included(start), end)) {
+            self.counts.raise(value, ts);
+            if previous.replace(*value) == Some(*value) {
+                self.counts.remove(*value);
+                redundant.push(key.clone());
+            }
+        }
+
+        for key in redundant {
+            self.steps.remove(&key);
+        }
     }
 
     /// Forgets every report above the checkpoint that PD holds.
@@ -66,57 +123,69 @@ impl SpanMap {
     /// The checkpoint of the whole task; zero while some part was never told, and for a task
     /// without ranges.
     pub fn global(&self) -> Ts {
-        self.lowest_step().map_or(Ts::ZERO, |(ts, _)| *ts)
-    }
-
-    /// The first part that has got no further than the checkpoint.
-    pub fn lowest(&self) -> Option<(EncodedRange, Ts)> {
-        let (ts, start) = self.lowest_step()?;
-        Some((self.step_at(start), *ts))
-    }
-
-    /// The parts that have not reached `ts`, joined where they touch, in key order.
-    pub fn below(&self, ts: Ts) -> Vec<EncodedRange> {
-        let lagging = self.by_ts.iter().take_while(|(value, _)| *value < ts);
-        let mut starts: Vec<&Bytes> = lagging.map(|(_, start)| start).collect();
-        starts.sort_unstable();
-
-        let mut parts: Vec<EncodedRange> = Vec::new();
-        for start in starts {
-            let step = self.step_at(start);
-            match parts.last_mut() {
-                Some(last) if last.end == step.start => last.end = step.end,
-                _ => parts.push(step),
-            }
-        }
-        parts
-    }
-
-    fn lowest_step(&self) -> Option<&(Ts, Bytes)> {
         let has_ranges = !self.ranges.as_slice().is_empty();
-        self.by_ts.first().filter(|_| has_ranges)
+        let lowest = self.counts.0.first_key_value().filter(|_| has_ranges);
+        lowest.map_or(Ts::ZERO, |(value, _)| self.floor.max(*value))
     }
 
-    fn step_at(&self, start: &Bytes) -> EncodedRange {
-        let next = self.map.steps_from(start).nth(1);
-        let end = next.map(|(key, _)| key.clone()).unwrap_or_default();
-        EncodedRange::new(start.clone(), end)
+    /// The first part that has got no further than the checkpoint. This may take a pass over all steps.
+    pub fn lowest(&self) -> Option<(EncodedRange, Ts)> {
+        let global = self.global();
+        let part = self.parts(move |value| value <= global).next()?;
+        Some((part, global))
+    }
+
+    /// The parts that have not reached `ts`, joined where they touch, in key order. If there are any, this takes a pass over all steps.
+    pub fn below(&self, ts: Ts) -> Vec<EncodedRange> {
+        if ts <= self.global() {
+            return Vec::new();
+        }
+
+        self.parts(move |value| value < ts).collect()
+    }
+
+    /// The longest ranges whose steps all match.
+    fn parts(&self, matches: impl Fn(Ts) -> bool) -> impl Iterator<Item = EncodedRange> {
+        let mut steps = self.steps.iter();
+        std::iter::from_fn(move || {
+            let (start, _) = steps.find(|(_, value)| matches(**value))?;
+            let after = steps.find(|(_, value)| !matches(**value));
+            let end = after.map_or_else(Bytes::new, |(key, _)| Bytes::copy_from_slice(key));
+            Some(EncodedRange::new(Bytes::copy_from_slice(start), end))
+        })
     }
 
     /// Number of steps of the map: what it costs.
     pub fn steps(&self) -> usize {
-        self.map.len()
+        self.steps.len()
     }
 }
 
-/// The entries of the steps that raising `range` can change: those that start in it or at its end.
-fn index_entries<'a>(
-    map: &'a FrontierMap,
-    range: &'a EncodedRange,
-) -> impl Iterator<Item = (Ts, Bytes)> + 'a {
-    map.steps_from(&range.start)
-        .take_while(move |(key, _)| range.end.is_empty() || key[..] <= range.end[..])
-        .map(|(key, ts)| (ts, key.clone()))
+/// How many steps have each value, so that the minimum needs no pass over them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct StepCounts(BTreeMap<Ts, usize>);
+
+impl StepCounts {
+    fn add(&mut self, value: Ts) {
+        *self.0.entry(value).or_default() += 1;
+    }
+
+    fn remove(&mut self, value: Ts) {
+        match self.0.get_mut(&value) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => {
+                self.0.remove(&value);
+            }
+        }
+    }
+
+    fn raise(&mut self, value: &mut Ts, ts: Ts) {
+        if *value < ts {
+            self.remove(*value);
+            self.add(ts);
+            *value = ts;
+        }
+    }
 }
 
 #[cfg(test)]
@@ -200,14 +269,31 @@ mod tests {
         let key = |region: u32| region.to_be_bytes().to_vec();
         let mut spans = spans([EncodedRange::new(key(0), key(REGIONS))], Some(1));
         for region in 0..REGIONS {
-            assert_eq!(spans.lowest().unwrap().0.start, key(region));
-            assert_eq!(spans.below(Ts::new(2)).len(), 1);
+            assert_eq!(spans.global(), Ts::new(1));
 
             let ts = Ts::new(u64::from(2 + region % 100));
             spans.told(&EncodedRange::new(key(region), key(region + 1)), ts);
             spans.told(&EncodedRange::ALL, spans.global());
         }
         assert_eq!(spans.global(), Ts::new(2));
+    }
+
+    #[test]
+    fn the_bounds_of_regions_stay_until_they_are_merged() {
+        let mut spans = spans([EncodedRange::ALL], None);
+        for ts in [10, 20] {
+            spans.told(&range(1, 2), Ts::new(ts));
+            spans.told(&range(2, 3), Ts::new(ts));
+            assert_eq!(spans.steps(), 4);
+        }
+
+        spans.told(&range(1, 3), Ts::new(30));
+        assert_eq!(spans.steps(), 3);
+    }
+
+    /// Determines the value of every key, whatever the steps are.
+    fn content(spans: &SpanMap) -> Vec<Vec<EncodedRange>> {
+        (0..=60).map(|ts| spans.below(Ts::new(ts))).collect()
     }
 
     /// Reports over twelve keys; each with the ts that is told.
@@ -244,8 +330,9 @@ mod tests {
                 spans.told(&range(*start, *end), Ts::new(*ts));
                 prop_assert!(spans.global() >= before, "it never falls");
                 before = spans.global();
-                let entries: BTreeSet<_> = index_entries(&spans.map, &EncodedRange::ALL).collect();
-                prop_assert_eq!(&spans.by_ts, &entries);
+                let mut counts = StepCounts::default();
+                spans.steps.values().for_each(|value| counts.add(*value));
+                prop_assert_eq!(&spans.counts, &counts);
             }
             let keys = naive(&reports);
             // Key 0 stands for everything below the byte 1; the last one for all above.
@@ -269,7 +356,7 @@ mod tests {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 mixed.swap(at, (state >> 33) as usize % (at + 1));
             }
-            prop_assert_eq!(told(&reports).map, told(&mixed).map);
+            prop_assert_eq!(content(&told(&reports)), content(&told(&mixed)));
         }
 
         #[test]
@@ -286,7 +373,7 @@ mod tests {
             whole.told(&EncodedRange::ALL, Ts::new(ts));
             parts.told(&range(0, cut), Ts::new(ts));
             parts.told(&range(cut, 0), Ts::new(ts));
-            prop_assert_eq!(whole.map, parts.map);
+            prop_assert_eq!(content(&whole), content(&parts));
         }
 
         #[test]

@@ -23,16 +23,16 @@ use tonic::{Code, Request, Status};
 
 use crate::REGISTRATION;
 use crate::directory::Endpoint;
-use crate::own_log::{MetricsPage, Registration, speaks_since};
+use crate::own_log::{MetricsPage, Registration, SETTLED, speaks_since};
 use crate::status::StoreHealth;
 
 /// How long a sidecar may take to accept a subscription.
 const SIDECAR_OPEN_TIMEOUT: Duration = Duration::from_secs(8);
 /// A TiKV accepts a subscription silently, and responds with its first flush. If it has not refused within this time, it accepted.
 const TIKV_REFUSAL_TIMEOUT: Duration = Duration::from_secs(4);
-/// How often a stock store is asked whether it logs the task, until it does.
+/// How often a stock store is asked at first whether it logs the task.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
-/// The same once it has had this long to load the task. Each time, it renders all its metrics.
+/// The same once the registration has [settled](SETTLED).
 const ASK_AGAIN_LATER: Duration = Duration::from_secs(5);
 /// Longest answer that is taken: 1024 events with keys of some kilobytes.
 const MAX_MESSAGE: usize = 64 << 20;
@@ -210,9 +210,7 @@ impl Follower {
 
     /// Asks a stock store whether it logs this registration.
     async fn ask(&mut self, asking: &mut Interval) -> Heard {
-        if self.registration.known_since.elapsed() >= ASK_AGAIN_LATER {
-            asking.reset_after(ASK_AGAIN_LATER);
-        }
+        asking.reset_after(ask_delay(self.registration.known_since.elapsed()));
 
         let address = self.endpoint.own_status_address.as_deref();
         let address = address.unwrap_or_default();
@@ -220,6 +218,15 @@ impl Follower {
         self.since = since.as_ref().ok().copied();
         let store_id = self.endpoint.store_id;
         Heard::Speaks { store_id, since }
+    }
+}
+
+/// A store renders all its metrics for each request, so the delay doubles. The answer for a task that was running before changes only
+/// when the registration has settled.
+fn ask_delay(known_for: Duration) -> Duration {
+    match SETTLED.checked_sub(known_for) {
+        Some(remaining) if !remaining.is_zero() => known_for.max(ASK_AGAIN).min(remaining),
+        _ => ASK_AGAIN_LATER,
     }
 }
 
@@ -243,6 +250,13 @@ mod tests {
     use pitr_format::EncodedKey;
 
     use super::*;
+
+    #[test]
+    fn a_store_is_asked_at_doubling_intervals_and_as_soon_as_the_registration_has_settled() {
+        let times = std::iter::successors(Some(Duration::ZERO), |at| Some(*at + ask_delay(*at)));
+        let seconds: Vec<u64> = times.take(8).map(|at| at.as_secs()).collect();
+        assert_eq!(seconds, [0, 1, 2, 4, 8, 16, 30, 35]);
+    }
 
     fn event(start_key: &[u8], end_key: &[u8], checkpoint: u64) -> FlushEvent {
         FlushEvent {

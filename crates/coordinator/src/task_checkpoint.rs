@@ -165,6 +165,16 @@ impl TaskCheckpoint {
         self.stored
     }
 
+    /// Up to where all ranges are durable.
+    pub(crate) fn reported(&self) -> Ts {
+        self.spans.global()
+    }
+
+    /// The time after which every store should have flushed by now.
+    pub(crate) fn poll_threshold(&self, all_report: bool) -> Ts {
+        earlier(self.now, self.policy.poll_threshold(all_report))
+    }
+
     /// The first range that limits the next checkpoint, and up to where it is durable.
     pub fn lowest(&self) -> Option<(EncodedRange, Ts)> {
         self.spans.lowest()
@@ -195,8 +205,7 @@ impl TaskCheckpoint {
         if self.is_finished() {
             return actions;
         }
-        let threshold = earlier(self.now, self.policy.poll_threshold(all_report));
-        let lagging = self.spans.below(threshold);
+        let lagging = self.spans.below(self.poll_threshold(all_report));
         if !lagging.is_empty() {
             actions.push(Action::PollRegions(lagging));
         }

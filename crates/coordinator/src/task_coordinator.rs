@@ -27,7 +27,7 @@ use pitr_format::{EncodedRange, Ts};
 use pitr_observer::TaskRanges;
 use pitr_proto::logbackup::FlushNowRequest;
 use tokio::sync::{mpsc, watch};
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinSet, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 
 use crate::CoordinatorError;
@@ -44,6 +44,8 @@ use crate::witness::Witness;
 
 /// Messages of stores that wait; a full queue holds the streams back.
 const QUEUE: usize = 1024;
+/// Polled regions that are applied without yielding, as many as in a message of a store. The runtime also has to renew the lease.
+const REPORTS_PER_SLICE: usize = 1024;
 /// Delay before a failed attempt to raise the checkpoint is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Stores that are asked to flush at a time.
@@ -103,6 +105,10 @@ pub(crate) struct TaskCoordinator {
     has_risen_since_tick: bool,
     /// No poll starts before this time.
     next_poll: Instant,
+    /// The polls in a row that have not advanced the checkpoint.
+    futile_polls: u32,
+    /// Only flushes after this time count for some store, unless reports were forgotten since.
+    counts_after: Ts,
     heard: (mpsc::Sender<Heard>, mpsc::Receiver<Heard>),
     retry: Option<Retry>,
     /// Why the log could not continue after lost history when that was tried last.
@@ -188,6 +194,8 @@ impl TaskCoordinator {
             is_resolving_locks: false,
             has_risen_since_tick: false,
             next_poll: Instant::now(),
+            futile_polls: 0,
+            counts_after: Ts::ZERO,
             heard: mpsc::channel(QUEUE),
             retry: None,
             skip_trouble: String::new(),
@@ -210,12 +218,7 @@ impl TaskCoordinator {
         loop {
             let retry_at = self.retry.as_ref().map(|retry| retry.at);
             tokio::select! {
-                Some(heard) = self.heard.1.recv() => {
-                    self.take(heard);
-                    while let Ok(heard) = self.heard.1.try_recv() {
-                        self.take(heard);
-                    }
-                }
+                Some(heard) = self.heard.1.recv() => self.take_queued(heard).await,
                 changed = endpoints.changed() => match changed {
                     Ok(()) => {
                         self.follow_stores();
@@ -260,6 +263,18 @@ impl TaskCoordinator {
         }
     }
 
+    /// Takes a limited number of messages, so that busy stores cannot delay the checkpoint and the ticks for ever.
+    async fn take_queued(&mut self, first: Heard) {
+        self.take(first);
+        for _ in 0..QUEUE {
+            yield_now().await;
+            let Ok(heard) = self.heard.1.try_recv() else {
+                return;
+            };
+            self.take(heard);
+        }
+    }
+
     fn take(&mut self, heard: Heard) {
         match heard {
             Heard::Flushed(store, told) => {
@@ -290,6 +305,9 @@ impl TaskCoordinator {
     fn speaks_since(&mut self, store_id: u64, since: Result<Ts, String>) {
         if let Some(store) = self.page.stores.get_mut(&store_id) {
             store.not_counted = since.clone().err().unwrap_or_default();
+        }
+        if let Ok(since) = &since {
+            self.counts_after = self.counts_after.max(*since);
         }
         if let Some(known) = self.speaks.get_mut(&store_id) {
             *known = since;
@@ -378,10 +396,7 @@ impl TaskCoordinator {
         if self.shared.options.history_unwatched {
             self.check_history().await?;
         }
-        let reported = self
-            .checkpoint
-            .lowest()
-            .map_or(next, |(_, ts)| ts.max(next));
+        let reported = self.checkpoint.reported().max(next);
         if self
             .witness
             .as_mut()
@@ -456,6 +471,7 @@ impl TaskCoordinator {
             }
         }
         self.is_poll_outdated = self.is_polling;
+        self.counts_after = Ts::ZERO;
         self.checkpoint.forget_reports();
     }
 
@@ -510,7 +526,7 @@ impl TaskCoordinator {
             Done::FlushesRequested => {}
             Done::Polled(polled) => {
                 let regions = polled.as_ref().map_or(0, |it| it.told.len() + it.failures);
-                self.next_poll = Instant::now() + self.shared.options.policy.poll_pause(regions);
+                self.delay_next_poll(regions);
                 self.is_polling = false;
                 if std::mem::take(&mut self.is_poll_outdated) {
                     return;
@@ -523,7 +539,7 @@ impl TaskCoordinator {
                 self.checkpoint.set_time(now, self.began.elapsed());
                 self.tick().await;
             }
-            Done::Polled(Ok(polled)) => self.polled(polled),
+            Done::Polled(Ok(polled)) => self.polled(polled).await,
             Done::Clock(Err(error)) | Done::Polled(Err(error)) => {
                 tracing::debug!(task = self.task.name, %error, "the cluster does not answer");
             }
@@ -542,12 +558,19 @@ impl TaskCoordinator {
             self.is_history_there(false).await;
         }
 
-        let all_report = self.page.stores.values().all(|store| store.health.tells());
+        // Finding this range takes a pass over all regions, which is too slow for each report.
+        let lowest = self.checkpoint.lowest();
+        self.page.lowest_range = lowest
+            .map(|(range, _)| format!("{range:?}"))
+            .unwrap_or_default();
+
+        let all_report = self.all_report();
         let actions = self
             .checkpoint
             .tick(self.began.elapsed(), is_paused, all_report);
         if !actions.iter().any(|a| matches!(a, Action::PollRegions(_))) {
             self.explain(None, "");
+            self.futile_polls = 0;
         }
         let decided_at = self.checkpoint.current();
         for action in actions {
@@ -583,9 +606,41 @@ impl TaskCoordinator {
         }
     }
 
+    fn all_report(&self) -> bool {
+        self.page.stores.values().all(|store| store.health.tells())
+    }
+
+    /// Why no store's progress counts, if that is so.
+    fn why_no_store_counts(&self) -> Option<String> {
+        let reason = |store: &u64| self.speaks.get(store)?.clone().err();
+        let reasons: Option<Vec<String>> = self.streams.keys().map(reason).collect();
+        reasons?.into_iter().next()
+    }
+
+    /// Whether the checkpoint needs a flush that is not overdue yet, and that the streams will report.
+    fn is_awaiting_flush(&mut self) -> bool {
+        let threshold = self.checkpoint.poll_threshold(true);
+        let witness = self.witness.as_mut();
+        let is_waiting = witness.is_some_and(|witness| witness.is_waiting(threshold));
+        self.all_report() && (is_waiting || threshold < self.counts_after)
+    }
+
+    fn delay_next_poll(&mut self, regions: usize) {
+        let policy = &self.shared.options.policy;
+        self.next_poll = Instant::now() + policy.poll_pause(regions, self.futile_polls);
+    }
+
     fn poll(&mut self, ranges: Vec<EncodedRange>) {
         if self.is_polling || Instant::now() < self.next_poll {
             return;
+        }
+
+        // A poll may list all regions, so there is none whose answers could not advance the checkpoint.
+        if let Some(reason) = self.why_no_store_counts() {
+            return self.explain(None, &reason);
+        }
+        if self.is_awaiting_flush() {
+            return self.explain(None, "the next flush of its store is not due yet");
         }
 
         self.is_polling = true;
@@ -597,16 +652,30 @@ impl TaskCoordinator {
         });
     }
 
-    fn polled(&mut self, polled: Polled) {
+    async fn polled(&mut self, polled: Polled) {
         if let Some(witness) = &mut self.witness {
             polled
                 .stores
                 .iter()
                 .for_each(|store| witness.add_report(*store));
         }
-        for (range, ts) in &polled.told {
-            self.checkpoint.report(range, *ts);
+
+        let regions = polled.told.len() + polled.failures;
+        let before = self.checkpoint.reported();
+        for (index, (range, ts)) in polled.told.into_iter().enumerate() {
+            self.checkpoint.report(&range, ts);
+            if index % REPORTS_PER_SLICE == 0 {
+                yield_now().await;
+            }
         }
+
+        self.futile_polls = if self.checkpoint.reported() > before {
+            0
+        } else {
+            self.futile_polls.saturating_add(1)
+        };
+        self.delay_next_poll(regions);
+
         match polled.failed {
             Some((region, store, why)) => self.explain(Some((region, store)), &why),
             None => self.explain(
@@ -804,11 +873,7 @@ impl TaskCoordinator {
 
     fn show(&mut self) {
         self.page.global = self.checkpoint.stored().map_or(0, Ts::get);
-        let lowest = self.checkpoint.lowest();
-        self.page.lowest = lowest.as_ref().map_or(0, |(_, ts)| ts.get());
-        self.page.lowest_range = lowest
-            .map(|(range, _)| format!("{range:?}"))
-            .unwrap_or_default();
+        self.page.lowest = self.checkpoint.reported().get();
         self.page.trouble = self
             .retry
             .as_ref()

@@ -232,6 +232,12 @@ impl Witness {
         let stored = self.shared.tasks.global_checkpoint(&self.task.name).await?;
         let now = self.shared.pd.tso().await?;
         let verdict = self.guard.judge(candidate, &readings, self.began.elapsed());
+        if matches!(verdict, Verdict::Forget(_)) && !self.is_scan_refused {
+            // The next round may be a flush interval away, and a scan that started only then would need yet another flush.
+            self.pipelined.set_time(now);
+            self.start_scan_if_needed(now);
+        }
+
         let Verdict::Raise(confirmed) = verdict else {
             return Ok(Some(verdict));
         };

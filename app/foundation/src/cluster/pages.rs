@@ -19,6 +19,7 @@ use pitr_cluster::tls::{Connector, Security};
 use pitr_failure::{Code, Failure};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::cluster::Cluster;
@@ -184,7 +185,9 @@ async fn exchange(
     let body = body.map_err(|error| pitr_failure::chain(&error))?;
     match encoding.as_deref() {
         None | Some(b"" | b"identity") => Ok(body),
-        Some(b"gzip" | b"x-gzip") => gunzip(&body, largest),
+        Some(b"gzip" | b"x-gzip") => spawn_blocking(move || gunzip(&body, largest))
+            .await
+            .map_err(|error| error.to_string())?,
         // Read as text, it would look like a page whose counters are all zero.
         Some(other) => Err(format!(
             "the response has the unsupported encoding {}",

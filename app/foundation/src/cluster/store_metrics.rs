@@ -11,6 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use pitr_cluster::tls::Security;
 use pitr_format::Ts;
+use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use super::pages::{GZIP, IDENTITY, PageClient};
@@ -60,9 +61,17 @@ impl StoreMetrics {
     pub async fn read(&self, address: &str, after: Ts) -> Result<MetricsReading, String> {
         let requested = Instant::now();
         let page = self.request(address).await;
-        let reading = page.map(|page| MetricsReading {
-            is_slow: requested.elapsed() >= SLOW_REQUEST,
-            lines: without_details(&page),
+        let is_slow = requested.elapsed() >= SLOW_REQUEST;
+        let lines = match page {
+            // The pages of a large cluster would occupy a thread of the runtime for seconds.
+            Ok(page) => spawn_blocking(move || without_details(&page))
+                .await
+                .map_err(|error| error.to_string()),
+            Err(reason) => Err(reason),
+        };
+        let reading = lines.map(|lines| MetricsReading {
+            is_slow,
+            lines,
             after,
             requested,
         });

@@ -14,7 +14,7 @@ use crate::config::Config;
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// How many stores with heartbeats the coordinator of a large cluster probes in each reading. The other processes rely on the heartbeats.
-const SAMPLED_STORES: usize = 4;
+const SAMPLED_STORES: usize = 1;
 
 /// Asks the cluster until the result is dropped.
 pub(in crate::serve) fn start(
