@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use pitr_archive::{Archive, Env};
 use pitr_encryption::Keys;
 use pitr_failure::Failure;
@@ -11,6 +13,7 @@ use pitr_foundation::StorageUrl;
 use pitr_foundation::storage::keys_of_task;
 use pitr_foundation::storage_url::environment;
 use pitr_proto::backup::StreamBackupTaskInfo;
+use pitr_proto::backup::storage_backend::Backend;
 use pitr_restore_worker::base::Base;
 use pitr_storage::cloud::CloudAccess;
 use pitr_storage::{SharedStorage, StorageError};
@@ -22,6 +25,8 @@ use crate::serve::OpenStorage;
 
 /// Begins the variables with the credentials of the second copy, as in `TIKV_PITR_COPY_AWS_ACCESS_KEY_ID`.
 const COPY_PREFIX: &str = "TIKV_PITR_COPY_";
+/// How long a storage client is reused. A new one reads the credentials again.
+const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Opens the snapshot of `--snapshot`, unless it belongs to another history than the log. Also returns the doubt about that which
 /// `accept_gaps` has overridden.
@@ -72,6 +77,45 @@ pub fn opener(config: &Config) -> OpenStorage {
         let archive = open_for_serve(info, &config.storage)?;
         Ok(with_keys(archive, info, &keys_of(&config)))
     })
+}
+
+/// Like [`opener`], for frequent callers: they share the client of a remote storage, and thus its connections.
+pub(crate) fn caching_opener(config: &Config) -> OpenStorage {
+    let config = config.clone();
+    let cache = ClientCache(Mutex::new(None));
+    Arc::new(move |info| {
+        let open = || open_for_serve(info, &config.storage);
+        let backend = info.storage.as_ref().and_then(|it| it.backend.as_ref());
+        let archive = match backend {
+            Some(Backend::Local(_)) => open()?,
+            _ => cache.get_or_open(info, Instant::now(), open)?,
+        };
+        Ok(with_keys(archive, info, &keys_of(&config)))
+    })
+}
+
+/// The client that was opened last, for which task, and when.
+struct ClientCache<T>(Mutex<Option<(T, StreamBackupTaskInfo, Instant)>>);
+
+impl<T: Clone> ClientCache<T> {
+    fn get_or_open(
+        &self,
+        info: &StreamBackupTaskInfo,
+        now: Instant,
+        open: impl FnOnce() -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        let mut cached = self.0.lock();
+        if let Some((client, task, opened_at)) = cached.as_ref()
+            && task == info
+            && now.duration_since(*opened_at) < CLIENT_LIFETIME
+        {
+            return Ok(client.clone());
+        }
+
+        let client = open()?;
+        *cached = Some((client.clone(), info.clone(), now));
+        Ok(client)
+    }
 }
 
 /// The keys in the settings of `serve`. One that is unreadable is reported by the start of the log, and wherever it is needed.
@@ -176,4 +220,27 @@ pub async fn timeline(url: &StorageUrl, env: Env, temp_dir: PathBuf) -> Result<T
     timeline.completeness_cache = cache_file(&timeline.info().uri);
     timeline.temp_dir = Some(temp_dir);
     Ok(timeline)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_is_reused_for_the_same_task_until_it_expires() {
+        let (cache, start) = (ClientCache(Mutex::new(None)), Instant::now());
+        let get = |start_ts: u64, seconds: u64, new: u32| {
+            let info = StreamBackupTaskInfo {
+                start_ts,
+                ..Default::default()
+            };
+            let now = start + Duration::from_secs(seconds);
+            cache.get_or_open(&info, now, || Ok(new)).unwrap()
+        };
+
+        assert_eq!(get(7, 0, 1), 1);
+        assert_eq!(get(7, 59, 2), 1);
+        assert_eq!(get(7, 60, 3), 3);
+        assert_eq!(get(8, 61, 4), 4);
+    }
 }

@@ -64,7 +64,7 @@ impl JobRunner {
         JobRunner {
             cluster: cluster.clone(),
             config: Arc::new(config.clone()),
-            open_storage: storage::opener(config),
+            open_storage: storage::caching_opener(config),
             reports: reports.clone(),
             memory: JobMemory::new(budget, temp_dir),
         }
