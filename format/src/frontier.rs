@@ -141,11 +141,6 @@ impl FrontierMap {
         steps
     }
 
-    /// The start and the value of each step that starts at or after `key`, ascending.
-    pub fn steps_from(&self, key: &Bytes) -> impl Iterator<Item = (&Bytes, Ts)> + use<'_> {
-        self.steps.range(key.clone()..).map(|(key, ts)| (key, *ts))
-    }
-
     /// The first stretch of `range` whose value is `ts`; the whole range if none is.
     fn first_at(&self, range: &EncodedRange, ts: Ts) -> EncodedRange {
         let mut steps = self.steps_in(range).into_iter();
