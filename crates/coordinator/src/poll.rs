@@ -19,6 +19,7 @@ use tonic::transport::Channel;
 use crate::CoordinatorError;
 use crate::directory::Endpoint;
 use crate::own_log::{NOT_KNOWN_YET, SpeaksSince};
+use crate::status::StoreProgress;
 use crate::streams::{client, for_task};
 
 /// Regions asked for in one call.
@@ -53,6 +54,19 @@ impl Polled {
     fn fail_all(&mut self, regions: &[Region], why: &str) {
         regions.iter().for_each(|region| self.fail(region, why));
     }
+}
+
+/// Whether some store's progress can only be polled, so that polls must start before a flush is overdue. Such a poll lists most regions.
+///
+/// A sidecar without a stream is restarting or gone, and reports everything once it is subscribed to. The answers of a TiKV that does
+/// not log the task, as one whose sidecar has ended, do not count.
+pub(crate) fn needs_early_polls(
+    stores: &BTreeMap<u64, StoreProgress>,
+    speaks: &SpeaksSince,
+) -> bool {
+    stores
+        .iter()
+        .any(|(id, store)| !store.health.tells() && matches!(speaks.get(id), Some(Ok(_))))
 }
 
 /// Asks for `ranges`, whose regions are listed once for all of them.
@@ -214,6 +228,34 @@ mod tests {
     use pitr_proto::{errorpb, metapb};
 
     use super::*;
+    use crate::status::StoreHealth;
+
+    #[test]
+    fn only_a_tikv_that_logs_the_task_without_a_stream_is_polled_early() {
+        let is_early = |health: &StoreHealth, since: Option<Result<Ts, String>>| {
+            let store = StoreProgress {
+                address: "a:1".to_owned(),
+                health: health.clone(),
+                not_counted: String::new(),
+            };
+            let speaks: SpeaksSince = since.into_iter().map(|since| (1, since)).collect();
+            needs_early_polls(&BTreeMap::from([(1, store)]), &speaks)
+        };
+        let failing = StoreHealth::Failing {
+            reason: "connection refused".to_owned(),
+        };
+
+        assert!(is_early(&failing, Some(Ok(Ts::ZERO))));
+        assert!(!is_early(&StoreHealth::Subscribed, Some(Ok(Ts::ZERO))));
+
+        // A sidecar restarts: its stream fails, the TiKV is asked in its place, and the new one is subscribed to.
+        assert!(!is_early(&failing, None));
+        assert!(!is_early(
+            &StoreHealth::Unsupported,
+            Some(Err("no log".to_owned()))
+        ));
+        assert!(!is_early(&StoreHealth::Connecting, None));
+    }
 
     #[test]
     fn a_stock_store_does_not_count_before_it_was_asked_what_it_logs() {

@@ -36,7 +36,7 @@ use crate::flush_guard::Verdict;
 use crate::leadership::{Coordinated, Leadership, LostHistory, PauseCause, is_safe_to_resume};
 use crate::own_log::{NO_LOG, NOT_KNOWN_YET, Registration, SpeaksSince};
 use crate::policy::{LAG_MESSAGE, LagStage};
-use crate::poll::{Polled, poll};
+use crate::poll::{Polled, needs_early_polls, poll};
 use crate::status::{StoreHealth, StoreProgress, TaskProgress};
 use crate::streams::{Heard, client, follow};
 use crate::task_checkpoint::{Action, NextCheckpoint, TaskCheckpoint};
@@ -564,10 +564,10 @@ impl TaskCoordinator {
             .map(|(range, _)| format!("{range:?}"))
             .unwrap_or_default();
 
-        let all_report = self.all_report();
+        let is_early = needs_early_polls(&self.page.stores, &self.speaks);
         let actions = self
             .checkpoint
-            .tick(self.began.elapsed(), is_paused, all_report);
+            .tick(self.began.elapsed(), is_paused, !is_early);
         if !actions.iter().any(|a| matches!(a, Action::PollRegions(_))) {
             self.explain(None, "");
             self.futile_polls = 0;
