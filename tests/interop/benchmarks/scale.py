@@ -21,8 +21,8 @@ GROWTH_FACTOR = 10
 MAX_GROWTH = 12
 # The growth of a count below this is noise.
 SIGNIFICANT = {"requests": 200, "connections": 200, "bytes": 1 << 20}
-# One coordinates, two restart, and one represents the others.
-MIN_SIDECARS = 4
+# One coordinates, two restart, the next one searches for their leaders, and one represents the others.
+MIN_SIDECARS = 5
 
 
 @dataclasses.dataclass
@@ -49,7 +49,8 @@ class Outcome:
             lines.append(f"  {server:8} {requests:12,.1f} requests {size / 1e6:10,.3f} MB {connections:10,.2f} connections {period}")
         frequent = sorted(usage.methods.items(), key=lambda item: -item[1])[:8]
         lines.append("  most requests: " + ", ".join(f"{method} {count:,.0f}" for method, count in frequent))
-        lines.append(f"  PD listed all regions {usage.total('regions') / self.regions:.2f} times")
+        listings, audits = usage.total("regions") / self.regions, usage.audited_regions / self.regions
+        lines.append(f"  PD listed all regions {listings:.2f} times" + (f", {audits:.2f} of them for the audits of ordinary sidecars" if audits else ""))
         lines.extend(f"  {name}: {seconds:.1f} s of CPU time, {usage.peak_mib[name]} MiB" for name, seconds in usage.cpu_seconds.items())
         if usage.recovery_seconds is not None:
             lines.append(f"  the checkpoint advanced after {usage.recovery_seconds:.1f} s")
@@ -107,7 +108,7 @@ def goals(settings: Settings) -> Iterator[tuple[str, str, float, Callable[[Usage
         yield case, "MiB of the coordinator", 1024, memory
         yield case, "cores of the coordinator", 0.5, cores
 
-    yield "sidecar-restart", "listings of all regions", 2, lambda usage: usage.total("regions") / settings.regions
+    yield "sidecar-restart", "listings of all regions besides audits", 2, lambda usage: (usage.total("regions") - usage.audited_regions) / settings.regions
     for case in ("dead-store", "new-coordinator", "pipelined"):
         yield case, "seconds until the checkpoint advances", 2 * settings.flush_seconds + 60, lambda usage: usage.recovery_seconds or 0
     yield "promotion", "seconds", 120, lambda usage: usage.seconds

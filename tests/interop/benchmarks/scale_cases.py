@@ -163,13 +163,14 @@ class Cases:
 
     def sidecar_restart(self, usage: Usage) -> None:
         self.protect("cdc")
-        with self.cluster.measure(usage, self.weights(2)):
+        # Only the sidecar of the next store searches for the leaders of one that has ended.
+        with self.cluster.measure(usage, self.weights(2, 3)):
             usage.recovery_seconds = self.restart(2)
 
     def rolling_restart(self, usage: Usage) -> None:
         """Two sidecars in turn, which are not the coordinator. A whole upgrade costs half the number of stores times as much."""
         self.protect("cdc")
-        with self.cluster.measure(usage, self.weights(2, 3)):
+        with self.cluster.measure(usage, self.weights(2, 3, 4)):
             usage.recovery_seconds = max(self.restart(2), self.restart(3))
 
     def promotion(self, usage: Usage) -> None:

@@ -19,6 +19,8 @@ from interop.launchers.pd import RealPd
 from interop.launchers.tikv_stores import processor_seconds
 
 SERVERS = ("pd", "etcd", "stores", "storage")
+# The method by which a sidecar reads the regions of one store.
+STORE_REGIONS = "/pd/api/v1/regions/store"
 # Nothing may move, because the stores ignore operators.
 PD_CONFIG = """
 [log]
@@ -60,6 +62,8 @@ class Usage:
     totals: dict[str, float] = dataclasses.field(default_factory=dict)
     # Requests by server and method.
     methods: dict[str, float] = dataclasses.field(default_factory=dict)
+    # The part of "pd regions" that the sidecars which represent the others have read from the lists of stores.
+    audited_regions: float = 0
     # By the name of the process.
     cpu_seconds: dict[str, float] = dataclasses.field(default_factory=dict)
     peak_mib: dict[str, int] = dataclasses.field(default_factory=dict)
@@ -216,10 +220,13 @@ class ScaleCluster:
     def add_counts(self, usage: Usage, before: Counts, weights: Mapping[int, float] | None) -> None:
         totals: dict[str, float] = collections.defaultdict(float)
         methods: dict[str, float] = collections.defaultdict(float)
+        usage.audited_regions = 0
         for key, count in self.counts().items():
             server, number, method, unit = key
             added = (count - before.get(key, 0)) * (1 if weights is None else weights.get(number, 0))
             totals[f"{server} {unit}"] += added
             if unit == "requests" and added:
                 methods[f"{server} {method}"] += added
+            if (method, unit) == (STORE_REGIONS, "regions") and weights and weights.get(number, 0) > 1:
+                usage.audited_regions += added
         usage.totals, usage.methods = dict(totals), dict(methods)
