@@ -14,8 +14,8 @@ use crate::time;
 
 /// How long a store may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Up to this many stores, a [`StoreProbe`] connects to all of them.
-const MAX_FULLY_PROBED: usize = 10;
+/// Up to this many stores, a [`StoreProbe`] connects to all of them. Every sidecar does so, which makes the square of this number of connections.
+const MAX_FULLY_PROBED: usize = 3;
 /// A store sends PD a heartbeat every 10 s. After this long without one, PD calls it disconnected.
 const MAX_HEARTBEAT_AGE: Duration = Duration::from_secs(20);
 
@@ -121,7 +121,7 @@ mod tests {
         let nobody = TcpSocket::new_v4().unwrap();
         nobody.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let now = time::local_now().physical_ms() as i64 * 1_000_000;
-        let stores: Vec<_> = (0..20)
+        let stores: Vec<_> = (4..8)
             .map(|id| Store {
                 id,
                 address: nobody.local_addr().unwrap().to_string(),
@@ -134,8 +134,8 @@ mod tests {
         let found = probe.find_unreachable(&stores, 0).await;
         assert_eq!(found.keys().collect::<Vec<_>>(), [&7]);
 
-        assert_eq!(probe.find_unreachable(&stores, 1).await.len(), 20);
-        assert_eq!(probe.find_unreachable(&stores, 0).await.len(), 20);
+        assert_eq!(probe.find_unreachable(&stores, 1).await.len(), 4);
+        assert_eq!(probe.find_unreachable(&stores, 0).await.len(), 4);
     }
 
     #[tokio::test]

@@ -28,7 +28,7 @@ use crate::serve::reporting::region_page::RegionPage;
 
 /// How often the stores are compared with those that are captured.
 const STORE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often PD is asked who leads the region that holds the checkpoint back.
+/// How often PD is asked who leads the region that holds the checkpoint back, in a small cluster or by the coordinator.
 const LOCATE_INTERVAL: Duration = Duration::from_secs(5);
 /// Polled keys delay the checkpoint by at most this fraction of the flush interval.
 const POLLS_PER_FLUSH: u32 = 4;
@@ -248,9 +248,8 @@ impl CapturedStores {
 
     /// Finds out who leads what holds the checkpoint, if nobody here does.
     async fn locate(&mut self, stores: &[StoreStatus]) {
-        let due = self
-            .located
-            .is_none_or(|at| at.elapsed() >= LOCATE_INTERVAL);
+        let interval = LOCATE_INTERVAL * self.capture.reports.board.interval_factor();
+        let due = self.located.is_none_or(|at| at.elapsed() >= interval);
         let Some((range, _)) = self.frontier.lowest() else {
             return;
         };
