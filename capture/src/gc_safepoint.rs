@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::reporter::Event;
-use crate::{Context, gc_holds, time};
+use crate::{Context, gc_holds, members, time};
 
 /// How often the effective GC safepoint is read.
 const SAFEPOINT_POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -54,12 +54,13 @@ pub(crate) async fn release(context: &Context, task: &str) {
 pub(crate) async fn follow(context: &Context, task: &Task, mut checkpoints: watch::Receiver<Ts>) {
     let (mut renewed, mut renewed_at) = (Instant::now(), time::local_now());
     let mut was_lost = false;
+    let mut has_moved = false;
     loop {
         // Not more often than the poll, however fast the checkpoint moves.
         sleep(SAFEPOINT_POLL_INTERVAL).await;
         let until_due = gc_holds::REFRESH_EVERY.saturating_sub(renewed.elapsed());
         let wait = until_due.min(SAFEPOINT_POLL_INTERVAL);
-        let has_moved = match timeout(wait, checkpoints.changed()).await {
+        has_moved |= match timeout(wait, checkpoints.changed()).await {
             Ok(Ok(())) => true,
             Ok(Err(_)) => return,
             Err(_) => false,
@@ -68,7 +69,8 @@ pub(crate) async fn follow(context: &Context, task: &Task, mut checkpoints: watc
         // While a machine is suspended, `Instant` stands still, and PD lets safepoints expire.
         let by_wall_clock = time::lag(time::local_now(), renewed_at);
         let age = renewed.elapsed().max(by_wall_clock);
-        let is_due = has_moved || age >= gc_holds::REFRESH_EVERY;
+        let factor = members::interval_factor(&context.seat.stores());
+        let is_due = is_renewal_due(age, has_moved, factor);
         let effective = if is_due {
             hold(context, task, checkpoint).await
         } else {
@@ -83,6 +85,7 @@ pub(crate) async fn follow(context: &Context, task: &Task, mut checkpoints: watc
         };
         if is_due {
             (renewed, renewed_at) = (Instant::now(), time::local_now());
+            has_moved = false;
         }
         let is_lost = is_history_lost(checkpoint, effective);
         if is_lost && !was_lost {
@@ -101,6 +104,12 @@ pub(crate) async fn follow(context: &Context, task: &Task, mut checkpoints: watc
     }
 }
 
+/// A safepoint that trails its checkpoint only delays GC, so the sidecars of a large cluster raise theirs less often.
+fn is_renewal_due(age: Duration, has_moved: bool, interval_factor: u32) -> bool {
+    let may_raise = age >= SAFEPOINT_POLL_INTERVAL * interval_factor;
+    (has_moved && may_raise) || age >= gc_holds::REFRESH_EVERY
+}
+
 /// Holds GC at the checkpoint of a task that has no session, until the future is dropped.
 pub(crate) async fn hold_while_suspended(context: &Context, task: &Task) {
     let start_ts = Ts::new(task.info.start_ts);
@@ -111,4 +120,23 @@ pub(crate) async fn hold_while_suspended(context: &Context, task: &Task) {
     }
     let (_sender, checkpoints) = watch::channel(checkpoint);
     follow(context, task, checkpoints).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_cluster_raises_its_safepoints_less_often_but_never_lets_them_expire() {
+        let first_due = |has_moved: bool, factor: u32| {
+            (0..gc_holds::STORE_TTL.as_secs())
+                .find(|age| is_renewal_due(Duration::from_secs(*age), has_moved, factor))
+        };
+        let refresh = Some(gc_holds::REFRESH_EVERY.as_secs());
+
+        assert_eq!(first_due(true, 1), Some(10));
+        assert_eq!(first_due(true, 10), Some(100));
+        assert_eq!(first_due(true, 1000), refresh);
+        assert_eq!(first_due(false, 1), refresh);
+    }
 }
