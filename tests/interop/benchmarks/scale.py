@@ -95,18 +95,11 @@ def run_cases(cluster: ScaleCluster, names: Sequence[str], report: Report, outco
 
 def goals(settings: Settings) -> Iterator[tuple[str, str, float, Callable[[Usage], float]]]:
     """The case, what is measured, its limit, and how to compute it."""
-    for case, process in (("idle", "coordinator"), ("sidecar-idle", "sidecar-1")):
-
-        def memory(usage: Usage, process: str = process) -> float:
-            return usage.peak_mib[process]
-
-        def cores(usage: Usage, process: str = process) -> float:
-            return usage.cpu_seconds[process] / usage.seconds
-
+    for case in ("idle", "sidecar-idle"):
         yield case, "requests a second at PD and its etcd", 500, lambda usage: usage.total("requests", "pd", "etcd") / usage.seconds
         yield case, "new connections a second", 1, lambda usage: usage.total("connections") / usage.seconds
-        yield case, "MiB of the coordinator", 1024, memory
-        yield case, "cores of the coordinator", 0.5, cores
+        yield case, "MiB of the coordinator", 1024, lambda usage: usage.peak_mib[usage.coordinator]
+        yield case, "cores of the coordinator", 0.5, lambda usage: usage.cpu_seconds[usage.coordinator] / usage.seconds
 
     yield "sidecar-restart", "listings of all regions besides audits", 2, lambda usage: (usage.total("regions") - usage.audited_regions) / settings.regions
     for case in ("dead-store", "new-coordinator", "pipelined"):
@@ -162,11 +155,11 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--cases", nargs="+", choices=CASES, default=CASES, metavar="CASE", help="what to run")
     parser.add_argument("--sidecars", type=int, default=MIN_SIDECARS, help="real sidecars; the others are imitated")
     parser.add_argument("--latency-ms", type=int, default=1, help="of the stores and the storage")
-    parser.add_argument("--flush-seconds", type=int, default=30, help="the flush interval; the 180 of TiKV cost less and take longer")
-    parser.add_argument("--idle-seconds", type=int, default=60, help="how long the idle coordinator is measured")
-    parser.add_argument("--audit-seconds", type=int, default=300, help="the same for sidecars; less omits the audit of their regions")
+    parser.add_argument("--flush-seconds", type=int, default=180, help="the flush interval; a shorter one costs more and ends sooner")
+    parser.add_argument("--idle-seconds", type=int, default=180, help="how long the idle coordinator is measured; a multiple of the flush interval")
+    parser.add_argument("--audit-seconds", type=int, default=360, help="the same for sidecars; under 300 omits the audit of their regions")
     parser.add_argument("--write-rate", type=int, default=200, help="regions of a store that get a write in each second; with the log of TiKV, in each flush")
-    parser.add_argument("--timeout-seconds", type=int, default=240, help="after which a wait fails its case")
+    parser.add_argument("--timeout-seconds", type=int, default=600, help="after which a wait fails its case")
     parser.add_argument("--no-growth", action="store_true", help="omit the smaller cluster")
     parser.add_argument("--dir", type=pathlib.Path, help="an empty folder in which the logs and results.jsonl stay")
     args = parser.parse_args(arguments)

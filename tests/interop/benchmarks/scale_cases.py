@@ -6,10 +6,11 @@ import json
 import signal
 import subprocess
 import time
+from collections.abc import Iterator
 
 from harness.ports import free_port
 from harness.workplace import Failure
-from interop.benchmarks.scale_cluster import ScaleCluster, Usage
+from interop.benchmarks.scale_cluster import Coordinator, ScaleCluster, Usage
 from runner import rust_tests
 
 # In the order in which they run. A snapshot precedes the writes because the stores do not keep them.
@@ -73,13 +74,19 @@ class Cases:
 
         self.started_tasks += 1
         task = f"{source}-{self.started_tasks}"
-        self.cluster.run("log", "start", "--task-name", task, "-s", self.cluster.archive(task), "--source", source)
+        # Otherwise it reads every region. The source of a standby has few, and stays empty like its snapshot.
+        self.cluster.send({"show_key": self.settings.regions > self.settings.stores})
+        try:
+            self.cluster.run("log", "start", "--task-name", task, "-s", self.cluster.archive(task), "--source", source)
+        finally:
+            # A standby needs an empty cluster.
+            self.cluster.send({"show_key": False})
         self.task = task
         self.cluster.run("snapshot", "create")
 
         if source == "cdc":
             self.start_sidecar(1)
-            self.cluster.wait("the first sidecar coordinates", lambda: json.loads(self.cluster.send("candidates")) > 0)
+            self.cluster.wait("the first sidecar coordinates", lambda: self.cluster.coordinator() is not None)
             for store in range(2, self.settings.sidecars + 1):
                 self.start_sidecar(store)
         else:
@@ -87,16 +94,35 @@ class Cases:
         self.cluster.wait_for_checkpoint()
         self.source = source
 
-    def weights(self, *singular: int) -> dict[int, float]:
-        """Sidecar 1 coordinates, and counts once, like those in `singular`. The others represent the rest of the cluster."""
-        once = {1, *singular}
+    def coordinator(self) -> Coordinator:
+        found = self.cluster.coordinator()
+        if not found or found.name not in self.cluster.running:
+            raise Failure("none of the running processes coordinates")
+        return found
+
+    @contextlib.contextmanager
+    def measure(self, usage: Usage, *singular: int) -> Iterator[None]:
+        """Fails if the coordinator changes, because its successor would be counted as many ordinary sidecars."""
+        before = self.coordinator()
+        usage.coordinator = before.name
+        try:
+            with self.cluster.measure(usage, self.weights({before.store, *singular}) if before.store else None):
+                yield
+        finally:
+            # This also explains a wait that has timed out.
+            after = self.cluster.coordinator()
+            if after != before:
+                raise Failure(f"the coordinator changed unexpectedly from {before.name} to {after.name if after else 'none'}: see {before.name}.log")
+
+    def weights(self, once: set[int]) -> dict[int, float]:
+        """The sidecars that do not count once represent the rest of the cluster."""
         typical = set(range(1, self.settings.sidecars + 1)) - once
         return dict.fromkeys(once, 1.0) | dict.fromkeys(typical, (self.settings.stores - len(once)) / len(typical))
 
     def steady(self, usage: Usage, source: str, seconds: int, write_rate: int = 0) -> None:
         self.protect(source)
         self.cluster.send({"write": write_rate})
-        with self.cluster.measure(usage, self.weights() if source == "cdc" else None):
+        with self.measure(usage):
             time.sleep(seconds)
         self.cluster.send({"write": 0})
 
@@ -121,7 +147,7 @@ class Cases:
         self.protect("builtin")
         self.cluster.send({"lock": max(1, int(self.settings.regions * LOCKED_SHARE))})
         try:
-            with self.cluster.measure(usage):
+            with self.measure(usage):
                 self.cluster.run("snapshot", "create")
         finally:
             self.cluster.send({"lock": 0})
@@ -140,7 +166,7 @@ class Cases:
         self.protect("builtin")
         store = self.settings.stores
         try:
-            with self.cluster.measure(usage):
+            with self.measure(usage):
                 self.cluster.send({"stop": store})
                 time.sleep(2 * self.settings.flush_seconds)
                 self.cluster.send({"evict": store})
@@ -150,7 +176,7 @@ class Cases:
 
     def pipelined(self, usage: Usage) -> None:
         self.protect("builtin")
-        with self.cluster.measure(usage):
+        with self.measure(usage):
             self.cluster.send("pipeline")
             usage.recovery_seconds = self.cluster.wait_for_checkpoint()
 
@@ -161,17 +187,20 @@ class Cases:
         self.start_sidecar(store)
         return self.cluster.wait_for_checkpoint()
 
-    def sidecar_restart(self, usage: Usage) -> None:
+    def restart_sidecars(self, usage: Usage, count: int) -> None:
         self.protect("cdc")
+        coordinator = self.coordinator()
+        stores = [store for store in range(1, self.settings.sidecars + 1) if store != coordinator.store]
         # Only the sidecar of the next store searches for the leaders of one that has ended.
-        with self.cluster.measure(usage, self.weights(2, 3)):
-            usage.recovery_seconds = self.restart(2)
+        with self.measure(usage, *stores[: count + 1]):
+            usage.recovery_seconds = max(self.restart(store) for store in stores[:count])
+
+    def sidecar_restart(self, usage: Usage) -> None:
+        self.restart_sidecars(usage, 1)
 
     def rolling_restart(self, usage: Usage) -> None:
         """Two sidecars in turn, which are not the coordinator. A whole upgrade costs half the number of stores times as much."""
-        self.protect("cdc")
-        with self.cluster.measure(usage, self.weights(2, 3, 4)):
-            usage.recovery_seconds = max(self.restart(2), self.restart(3))
+        self.restart_sidecars(usage, 2)
 
     def promotion(self, usage: Usage) -> None:
         """The cluster follows the archive of another one with as many stores, and one region for each."""

@@ -53,6 +53,18 @@ class Settings:
     timeout_seconds: int
 
 
+@dataclasses.dataclass(frozen=True)
+class Coordinator:
+    # Differs if the same process is elected again.
+    revision: int
+    # Zero unless it is a sidecar.
+    store: int
+
+    @property
+    def name(self) -> str:
+        return f"sidecar-{self.store}" if self.store else "coordinator"
+
+
 @dataclasses.dataclass
 class Usage:
     """What our processes have cost in one case."""
@@ -67,6 +79,8 @@ class Usage:
     # By the name of the process.
     cpu_seconds: dict[str, float] = dataclasses.field(default_factory=dict)
     peak_mib: dict[str, int] = dataclasses.field(default_factory=dict)
+    # The name of the process that coordinated throughout.
+    coordinator: str = ""
     # From the end of a disturbance until the checkpoint had passed it.
     recovery_seconds: float | None = None
 
@@ -190,6 +204,10 @@ class ScaleCluster:
         began = time.time()
         self.wait("the checkpoint advances", lambda: int(self.send("checkpoint")) >> 18 > began * 1000)
         return time.time() - began
+
+    def coordinator(self) -> Coordinator | None:
+        found = json.loads(self.send("coordinator"))
+        return Coordinator(*found) if found else None
 
     def counts(self) -> Counts:
         return {(server, number, method, unit): count for (server, number, method), units in json.loads(self.send("counts")) for unit, count in units.items()}

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -48,6 +48,8 @@ pub struct Cluster {
     pub write_rate: AtomicU64,
     /// The stores up to this one have a real sidecar. Zero while TiKV writes the log.
     pub real_sidecars: AtomicU64,
+    /// Whether the check for an empty range finds a key.
+    pub shows_key: AtomicBool,
     pub padding: Padding,
 }
 
@@ -71,6 +73,7 @@ impl Cluster {
             task: Mutex::default(),
             write_rate: AtomicU64::new(0),
             real_sidecars: AtomicU64::new(0),
+            shows_key: AtomicBool::new(false),
             padding: Padding::new()?,
             config,
         });

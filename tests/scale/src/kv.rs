@@ -1,11 +1,13 @@
 //! The calls for one region. Regions have no keys, and at most the lock of a dead transaction.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use pitr_format::EncodedKey;
 use pitr_proto::{errorpb, kvrpcpb};
 use prost::Message;
 
 use crate::Result;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, VALUE};
 use crate::regions::Regions;
 
 /// The start of every request for a region.
@@ -50,6 +52,25 @@ pub fn get(cluster: &Cluster, store: u64, request: RegionRequest) -> kvrpcpb::Ge
         not_found: true,
         ..Default::default()
     }
+}
+
+/// Only the check for an empty range may find a key: it reads one pair with its value, and ignores both.
+pub fn scan(cluster: &Cluster, store: u64, request: kvrpcpb::ScanRequest) -> kvrpcpb::ScanResponse {
+    let context = request.context.unwrap_or_default();
+    let mut response = kvrpcpb::ScanResponse {
+        region_error: region_error(&cluster.regions.read(), store, &context),
+        ..Default::default()
+    };
+
+    let is_check = request.limit == 1 && !request.key_only;
+    if is_check && response.region_error.is_none() && cluster.shows_key.load(Relaxed) {
+        response.pairs.push(kvrpcpb::KvPair {
+            key: request.start_key,
+            value: VALUE.clone(),
+            ..Default::default()
+        });
+    }
+    response
 }
 
 pub fn scan_locks(

@@ -36,8 +36,10 @@ enum Command {
     Counts,
     /// Returns the global checkpoint, or zero without a task.
     Checkpoint,
-    /// Returns how many processes stand for election as the coordinator.
-    Candidates,
+    /// Returns the revision at which the coordinator stood for election, and the store that it serves or zero. Null without one.
+    Coordinator,
+    /// Sets whether the check for an empty range finds a key, so that it need not read every region.
+    ShowKey(bool),
     /// Sets how many regions of each store get a write: in a second of a change stream, or in a flush of TiKV's log.
     Write(u64),
     /// Ends a store. It still leads its regions.
@@ -67,7 +69,8 @@ async fn execute(cluster: &Arc<Cluster>, command: Command) -> Result<Value> {
                 .map_or(0, |task| task.checkpoint)
                 .into());
         }
-        Command::Candidates => return Ok(cluster.pd.list(seats::COORDINATORS).await?.len().into()),
+        Command::Coordinator => return seats::coordinator(cluster).await,
+        Command::ShowKey(shows) => cluster.shows_key.store(shows, Relaxed),
         Command::Write(rate) => cluster.write_rate.store(rate, Relaxed),
         Command::Stop(id) => cluster.store(id)?.stop(),
         Command::Evict(id) => cluster.move_leaders(id, 1).await?,

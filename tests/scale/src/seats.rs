@@ -17,7 +17,7 @@ use crate::store::Store;
 use crate::{Result, wire};
 
 const SEATS: &str = "/tikv-pitr/v1/store/";
-pub const COORDINATORS: &str = "/tikv-pitr/v1/coordinator/";
+const COORDINATORS: &str = "/tikv-pitr/v1/coordinator/";
 /// Their keys end with a lease, and their values name the process.
 const QUEUES: [&str; 3] = [
     "/tikv-pitr/v1/precedence/",
@@ -35,6 +35,23 @@ pub async fn imitate(cluster: Arc<Cluster>) {
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
+}
+
+pub async fn coordinator(cluster: &Cluster) -> Result<Value> {
+    let candidates = cluster.pd.list(COORDINATORS).await?;
+    let Some(leader) = candidates.iter().min_by_key(|key| key.create_revision) else {
+        return Ok(Value::Null);
+    };
+    let name = std::str::from_utf8(&leader.value)?;
+
+    let mut store: u64 = 0;
+    for seat in cluster.pd.list(SEATS).await? {
+        let member: Value = serde_json::from_slice(&seat.value)?;
+        if member["daemon"].as_str() == Some(name) {
+            store = std::str::from_utf8(&seat.key[SEATS.len()..])?.parse()?;
+        }
+    }
+    Ok(json!([leader.create_revision, store]))
 }
 
 #[derive(Default)]

@@ -145,7 +145,8 @@ async fn route(
             wire::read(body).await?,
         )),
         "KvGet" => wire::reply(&kv::get(cluster, store.id, wire::read(body).await?)),
-        "KvScan" | "KvBatchGet" | "KvCheckTxnStatus" | "RawScan" | "MvccGetByKey" => wire::reply(
+        "KvScan" => wire::reply(&kv::scan(cluster, store.id, wire::read(body).await?)),
+        "KvBatchGet" | "KvCheckTxnStatus" | "RawScan" | "MvccGetByKey" => wire::reply(
             &kv::find_nothing(cluster, store.id, wire::read(body).await?),
         ),
         _ => {
