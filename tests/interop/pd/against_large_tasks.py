@@ -5,6 +5,7 @@ import re
 import signal
 import tempfile
 import unittest
+from functools import partial
 from typing import Any
 
 from harness.parts import Cluster
@@ -37,7 +38,8 @@ class LargeTasks(unittest.TestCase):
         last = self.fleet.regions()[-1]["id"]
         for number in range(1, regions):
             key = b"k%05d" % number
-            self.assertTrue(self.fleet.command(f"/regions/{last}/split?key={key.hex()}"))
+            # PD refuses a split while it moves the region.
+            wait_until("the region is split", 60, partial(self.fleet.command, f"/regions/{last}/split?key={key.hex()}"))
         wait_until("PD knows all regions", 120, lambda: regions_of(self.fleet.pd) == regions)
 
     def list_requests(self) -> int:
