@@ -34,13 +34,12 @@ class LargeTasks(unittest.TestCase):
         self.stores = [store["id"] for store in self.fleet.stores]
 
     def split(self, regions: int) -> None:
-        # The right part of a split retains the ID.
+        # The right part of a split retains the ID. PD itself splits at the bounds of keyspaces, which lie before these keys.
         last = self.fleet.regions()[-1]["id"]
         for number in range(1, regions):
-            key = b"k%05d" % number
-            # PD refuses a split while it moves the region.
+            key = b"z%05d" % number
             wait_until("the region is split", 60, partial(self.fleet.command, f"/regions/{last}/split?key={key.hex()}"))
-        wait_until("PD knows all regions", 120, lambda: regions_of(self.fleet.pd) == regions)
+        wait_until("PD knows all regions", 120, lambda: regions_of(self.fleet.pd) >= regions)
 
     def list_requests(self) -> int:
         metrics = http(f"http://{self.fleet.pd}/metrics")
@@ -49,9 +48,9 @@ class LargeTasks(unittest.TestCase):
 
     def test_the_list_of_a_store_has_its_followers_too_and_the_form_that_the_playground_imitates(self) -> None:
         self.split(3)
-        expected = {(r["id"], r["start_key"].upper(), r["end_key"].upper(), r["version"]) for r in self.fleet.regions()}
         for store in self.stores:
             def is_listed(store: int = store) -> bool:
+                expected = {(r["id"], r["start_key"].upper(), r["end_key"].upper(), r["version"]) for r in self.fleet.regions()}
                 listed = store_regions(self.fleet.pd, store)
                 return {(r["id"], r["start_key"], r["end_key"], r["epoch"]["version"]) for r in listed} == expected
 
