@@ -5,6 +5,8 @@ use bytes::Bytes;
 use pitr_format::key::prefix_end;
 use pitr_format::{EncodedKey, EncodedRange, VersionedKey};
 
+use crate::plural::counted;
+
 /// A half-open range of raw keys `[start, end)`.
 pub type RawRange = (Bytes, Bytes);
 
@@ -121,7 +123,14 @@ pub fn show(range: &RawRange) -> String {
 
 /// Ranges for people: a prefix as it was typed, other bounds as text where they can be printed, else hex.
 pub fn show_all_as_text(ranges: &[RawRange]) -> String {
-    let shown: Vec<_> = ranges.iter().map(show_as_text).collect();
+    // The gap of one store has a range for each of its regions.
+    const MAX_SHOWN: usize = 50;
+
+    let mut shown: Vec<_> = ranges.iter().take(MAX_SHOWN).map(show_as_text).collect();
+    if ranges.len() > MAX_SHOWN {
+        let more = counted(ranges.len() - MAX_SHOWN, "more range");
+        shown.push(format!("and {more}"));
+    }
     shown.join(" ")
 }
 
@@ -240,6 +249,15 @@ mod tests {
         }
         let tables = [prefix_range(b"m"), prefix_range(b"t")];
         assert_eq!(show_all_as_text(&tables), "prefix \"m\" prefix \"t\"");
+    }
+
+    #[test]
+    fn the_text_of_many_ranges_is_short() {
+        let ranges = vec![prefix_range(b"m"); 10_000];
+
+        let text = show_all_as_text(&ranges);
+        assert_eq!(text.matches("prefix").count(), 50);
+        assert!(text.ends_with(" and 9950 more ranges"), "{text}");
     }
 
     #[test]

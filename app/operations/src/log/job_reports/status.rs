@@ -53,10 +53,17 @@ pub struct JobFailure {
 impl JobFailure {
     /// Describes a failure at the time `at`.
     pub fn new(failure: &Failure, at: Shown) -> Self {
-        let what = match failure.place.as_str() {
+        // It is stored in PD, from where every sidecar reads it.
+        const MAX_CHARS: usize = 4096;
+
+        let mut what = match failure.place.as_str() {
             "" => failure.what.clone(),
             place => format!("{} ({place})", failure.what),
         };
+        if let Some((end, _)) = what.char_indices().nth(MAX_CHARS) {
+            what.replace_range(end.., "…");
+        }
+
         JobFailure {
             at,
             code: failure.code.to_string(),
@@ -137,5 +144,23 @@ impl JobSettings {
             .find(|(size, _)| seconds.is_multiple_of(*size))
             .unwrap_or((1, "s"));
         Some(format!("{}{unit}", seconds / size))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pitr_failure::Code;
+    use pitr_format::Ts;
+
+    use super::*;
+
+    #[test]
+    fn a_long_failure_is_shortened_for_pd() {
+        let failure = Failure::new(Code::ArchiveIncomplete, "changes are missing");
+        let failure = failure.at("é".repeat(1 << 20));
+
+        let stored = JobFailure::new(&failure, pitr_foundation::time::show(Ts::ZERO));
+        assert!(stored.what.starts_with("changes are missing (éé"));
+        assert_eq!(stored.what.chars().count(), 4097);
     }
 }
