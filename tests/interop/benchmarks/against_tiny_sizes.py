@@ -54,7 +54,7 @@ class LargeCluster(unittest.TestCase):
             status = scale.main([*size, "--cases", "snapshot", "sidecar-restart"])
         self.assertEqual(status, 0, printed.getvalue())
         self.assertEqual(re.findall(r"^  (\w+) +[1-9][\d,.]* requests", printed.getvalue(), re.M), 2 * ["pd", "etcd", "stores", "storage"])
-        self.assertRegex(printed.getvalue(), r"listings of all regions, at most 2 +\d")
+        self.assertRegex(printed.getvalue(), r"listings of all regions besides audits, at most 2 +\d")
 
 
 class LargeVolume(unittest.TestCase):
