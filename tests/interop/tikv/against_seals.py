@@ -155,7 +155,7 @@ class Snapshots(Sealed):
         self.restores_equal("archive", ts)
 
     def is_delete_reported(self) -> bool:
-        return "a range of keys was deleted" in json.dumps(self.fleet.log_status())
+        return "a range of keys was deleted" in json.dumps(self.fleet.log_status().get("because"))
 
 
 class Volumes(Sealed):
